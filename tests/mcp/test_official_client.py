@@ -14,7 +14,7 @@ from mcp import Client, MCPError, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
 QUORATE = os.environ["QUORATE"]
-READ_ONLY = {"find_agents", "get_task", "watch_task", "list_tasks", "why", "read_more"}
+READ_ONLY = {"find_agents", "get_task", "watch_task", "list_tasks", "why", "task_tree", "read_more"}
 
 
 class OfficialClient(unittest.IsolatedAsyncioTestCase):
@@ -154,7 +154,9 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
                     self.assertEqual(await self.names(client), READ_ONLY)
                     self.assertIn("permission denied", await self.error(client, "call_echo"))
                 async with self.connect(transport, worker) as client:
-                    self.assertEqual(await self.names(client), READ_ONLY | {"call", "submit_task"})
+                    self.assertEqual(
+                        await self.names(client), READ_ONLY | {"call", "submit_task", "signal_task"}
+                    )
                     self.assertEqual((await self.data(client, "find_agents"))["agents"], [])
                     denied = await self.error(client, "call_echo", namespace="default")
                     self.assertIn("limited to namespace `team`", denied)

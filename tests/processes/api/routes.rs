@@ -218,6 +218,31 @@ async fn deployments_and_swarms(walk: &mut Walk) {
     walk.plain(&change("join", "x")).await;
 }
 
+async fn workflows(walk: &mut Walk) {
+    let worker = r#"POST /v1/agents {"name": "flow", "capabilities": ["work"], "slots": 2}"#;
+    let worker = walk.plain(worker).await;
+    // A repeated write answers with the entries after `after`, so each write gets a task of its own.
+    let suspend =
+        r#""after": 9, "entries": [{"name": "x", "signal": true}], "suspend": {"on": ["x"]}"#;
+    let (task, token) = walk.lease_task(&worker).await;
+    let write = format!(r#"POST /v1/tasks/{task}/journal {{"token": {token}, {suspend}}}"#);
+    walk.write("POST /v1/tasks/{id}/journal", &write, ["x", "y"]).await;
+    let (task, token) = walk.lease_task(&worker).await;
+    let writes = format!(r#"{{"writes": [{{"task": "{task}", "token": {token}, {suspend}}}]}}"#);
+    walk.write("POST /v1/tasks:journal", &format!("POST /v1/tasks:journal {writes}"), ["x", "y"])
+        .await;
+    let signal = format!(r#"PUT /v1/tasks/{task}/signals/other {{"value": "x"}}"#);
+    walk.write("PUT /v1/tasks/{id}/signals/{name}", &signal, ["x", "y"]).await;
+
+    let graph =
+        r#"POST /v1/tasks:graph {"tasks": [{"name": "a", "task": {"capabilities": ["x"]}}]}"#;
+    walk.write("POST /v1/tasks:graph", graph, ["x", "y"]).await;
+    walk.submit("doomed").await;
+    let cancel = "POST /v1/tasks:cancel?queue=doomed";
+    assert_eq!(walk.write("POST /v1/tasks:cancel", cancel, ["doomed", "b"]).await["count"], 1);
+    walk.submit("doomed").await;
+}
+
 async fn secrets(walk: &mut Walk) {
     walk.write("PUT /v1/secrets/{name}", "PUT /v1/secrets/X first", ["first", "second"]).await;
     walk.plain("PUT /v1/secrets/GONE value").await;
@@ -475,6 +500,7 @@ async fn walk_every_route(at_worker: bool) {
     tasks_and_agents(&mut walk).await;
     deployments_and_swarms(&mut walk).await;
     secrets(&mut walk).await;
+    workflows(&mut walk).await;
     queues_and_schedules(&mut walk).await;
     gossip_keys(&mut walk).await;
     keys_and_locks(&mut walk).await;
@@ -502,6 +528,9 @@ async fn walk_every_route(at_worker: bool) {
             "POST /v1/tasks" => {
                 let first = answer.1.to_string().replace("false", "true");
                 assert_eq!((status, body.to_string()), (200, first), "the task existed");
+            }
+            "POST /v1/tasks:graph" => {
+                assert_eq!((&body["tasks"], &body["existed"]), (&answer.1["tasks"], &json!(true)));
             }
             _ if answer.0 == 400 => assert_eq!(status, 400, "{request:?}: {body}"),
             _ => assert_eq!(&(status, body), answer, "{request:?}"),

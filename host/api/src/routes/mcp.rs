@@ -10,6 +10,7 @@ mod names;
 mod operations;
 mod tools;
 mod truncate;
+mod workflows;
 
 use std::convert::Infallible;
 

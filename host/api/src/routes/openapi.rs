@@ -239,8 +239,11 @@ fn access_description(route: &Route) -> String {
 }
 
 fn variable_name(route: &Route) -> Option<&'static str> {
-    let (name, _rest) = route.path.split_once('{')?.1.split_once('}')?;
-    Some(name.trim_start_matches('*'))
+    variable_names(route).next()
+}
+
+fn variable_names(route: &Route) -> impl Iterator<Item = &'static str> + use<> {
+    route.path.split(['{', '}']).skip(1).step_by(2).map(|name| name.trim_start_matches('*'))
 }
 
 fn parameter(location: &str, name: &str, description: &str, schema: Value) -> Value {
@@ -273,6 +276,12 @@ fn url_parameters(route: &Route, requests: &mut SchemaGenerator) -> Vec<Value> {
             false => "Identifies the resource.",
         };
         let mut variable = parameter("path", name, description, variable_schema(route, requests));
+        variable["required"] = Value::Bool(true);
+        parameters.push(variable);
+    }
+    if let Some(name) = variable_names(route).nth(1) {
+        let schema = json!({ "type": "string", "minLength": 1 });
+        let mut variable = parameter("path", name, "The name within the resource.", schema);
         variable["required"] = Value::Bool(true);
         parameters.push(variable);
     }

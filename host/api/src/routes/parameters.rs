@@ -4,6 +4,7 @@ use quorate_types::gossip::{Clock, TTL_MS_MAX};
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{LeaseId, Revision};
 use quorate_types::service::Consistency;
+use quorate_types::workflow::TIMER_MS_MAX;
 use quorate_types::{EventRevision, Incarnation, PolicyEpoch, TaskState, Time};
 
 use crate::server::params::LIMIT_MAX;
@@ -41,7 +42,12 @@ parameters! {
     TASK_CAPABILITY: String = "capability", "Selects the tasks that require this capability.";
     ORDER: String = "order", "`id`, the default, or `newest` for the latest submission first.",
         one_of(&["id", "newest"]);
-    ALL: bool = "all", "Selects every finished task.";
+    ALL: bool = "all", "Selects every task that the route accepts.";
+    ROOTS: bool = "roots", "Leaves out the children of other tasks.";
+    GRACE_MS: u64 = "grace_ms", "The time that a handler gets to compensate, milliseconds.",
+        within(0, TIMER_MS_MAX);
+    AFTER_SEQ: u64 = "after", "Selects the entries with a higher `seq`.";
+    TREE_LIMIT: u32 = "limit", "The number of tasks; 1000 by default.", within(1, LIMIT_MAX as u64);
     CAPABILITY: String = "capability", "A capability that the agent must have.";
     CALLABLE: bool = "callable", "Selects the agents that take calls.";
     INCARNATION: Incarnation = "incarnation", "The agent's incarnation.", required();

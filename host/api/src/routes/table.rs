@@ -19,7 +19,9 @@ use super::kv::{self, gossip, kv_watch, leases, locks};
 use super::parameters::*;
 use super::plugins::{self, policies};
 use super::stream::{self, stream_fallback};
-use super::tasks::{self, dead_letters, queues, schedules, submit, task_output, task_watch};
+use super::tasks::{
+    self, journal, listing, queues, schedules, select, submit, task_output, task_watch,
+};
 use super::{blobs, openapi};
 use crate::server::admission::NewWork;
 use crate::server::answer::{describe, describe_with_body};
@@ -76,10 +78,10 @@ pub(crate) static ROUTES: &[Route] = &[
 
     route!(Post "/v1/tasks", WORKER, Body, submit::submit(), "submit a task, or {\"tasks\": […]}")
         .parses::<submit::SubmitBody>().gate(NewWork::Submission),
-    route!(Get "/v1/tasks", VIEWER, Namespace, tasks::list(), "list tasks")
-        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ORDER, LIMIT, CURSOR, CONSISTENCY])
+    route!(Get "/v1/tasks", VIEWER, Namespace, listing::list(), "list tasks")
+        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, ORDER, LIMIT, CURSOR, CONSISTENCY])
         .repeatable(&["label", "capability"]),
-    route!(Get "/v1/tasks/{id}", VIEWER, Task, tasks::one(), "get a task").params(&[CONSISTENCY]),
+    route!(Get "/v1/tasks/{id}", VIEWER, Task, listing::one(), "get a task").params(&[CONSISTENCY]),
     route!(Get "/v1/tasks/{id}/why", VIEWER, Task, tasks::why(),
         "get the decisions of the balancer and the failure policy").params(&[CONSISTENCY]),
     route!(Get "/v1/tasks/{id}/progress", VIEWER, Task, tasks::progress(),
@@ -88,7 +90,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "SSE: the current state and each change until the end"),
     route!(Get "/v1/tasks/{id}/output", VIEWER, Task, task_output::follow(),
         "SSE: the task's output as it is produced, and then its end").params(&[ATTEMPT, OFFSET]),
-    route!(Post "/v1/tasks/{id}/cancel", OPERATOR, Task, tasks::cancel(), "cancel a task"),
+    route!(Post "/v1/tasks/{id}/cancel", OPERATOR, Task, select::cancel(), "cancel a task")
+        .params(&[GRACE_MS]),
     route!(Post "/v1/tasks/{id}/renew", WORKER, Task, tasks::renew(body),
         "renew a task's lease: {token}").effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/complete", WORKER, Task, tasks::complete(body),
@@ -101,16 +104,34 @@ pub(crate) static ROUTES: &[Route] = &[
         "report a task's progress: {token, done_ppm, note}").effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/output", WORKER, Task, attempts::task_output(body),
         "stream the start of a task's result: {token, offset, chunk}").effect(Effect::Liveness),
-    route!(Post "/v1/tasks/{id}/retry", OPERATOR, Task, dead_letters::retry(),
+    route!(Post "/v1/tasks/{id}/retry", OPERATOR, Task, select::retry(),
         "queue a dead-lettered, cancelled or retrying task again"),
-    route!(Delete "/v1/tasks/{id}", OPERATOR, Task, dead_letters::remove(),
+    route!(Delete "/v1/tasks/{id}", OPERATOR, Task, select::remove(),
         "remove a finished task"),
-    route!(Post "/v1/tasks:retry", OPERATOR, Namespace, dead_letters::retry_matching(),
+    route!(Post "/v1/tasks:retry", OPERATOR, Namespace, select::retry_matching(),
         "retry the matching tasks, by default all dead letters")
         .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY]).repeatable(&["label", "capability"]),
-    route!(Post "/v1/tasks:remove", OPERATOR, Namespace, dead_letters::remove_matching(),
+    route!(Post "/v1/tasks:remove", OPERATOR, Namespace, select::remove_matching(),
         "remove the matching finished tasks")
         .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ALL]).repeatable(&["label", "capability"]),
+    route!(Post "/v1/tasks:cancel", OPERATOR, Namespace, select::cancel_matching(),
+        "cancel the matching unfinished tasks")
+        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ALL, GRACE_MS])
+        .repeatable(&["label", "capability"]),
+
+    route!(Post "/v1/tasks/{id}/journal", WORKER, Task, journal::write(body),
+        "record steps, spawn children and suspend: {token, after, entries, handled, suspend}"),
+    route!(Post "/v1/tasks:journal", WORKER, Body, journal::write_many(body),
+        "write to several journals: {writes}"),
+    route!(Get "/v1/tasks/{id}/journal", VIEWER, Task, journal::read(),
+        "get a page of a task's journal").params(&[AFTER_SEQ, CONSISTENCY]),
+    route!(Put "/v1/tasks/{id}/signals/{name}", WORKER, Task, journal::signal(body),
+        "send a signal to a task: {value}"),
+    route!(Get "/v1/tasks/{id}/tree", VIEWER, Task, journal::tree(),
+        "get a task and its descendants").params(&[TREE_LIMIT, CONSISTENCY]),
+    route!(Post "/v1/tasks:graph", WORKER, Body, submit::graph(body),
+        "submit tasks that run after each other: {tasks: [{name, after, task}]}")
+        .gate(NewWork::Submission),
 
     route!(Get "/v1/queues", VIEWER, Namespace, queues::list(),
         "list the queues with their depth and oldest age").params(&[LIMIT, CURSOR, CONSISTENCY]),

@@ -1,8 +1,10 @@
-//! `/v1/tasks`: inspect and cancel tasks, and report on leased ones.
+//! `/v1/tasks`: inspect tasks, and report on leased ones.
 
-pub(super) mod dead_letters;
+pub(super) mod journal;
+pub(super) mod listing;
 pub(super) mod queues;
 pub(super) mod schedules;
+pub(super) mod select;
 pub(super) mod submit;
 pub(super) mod task_output;
 pub(super) mod task_watch;
@@ -11,44 +13,15 @@ use quorate_types::http::{
     Complete, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, TaskResponse,
     label_warning,
 };
-use quorate_types::queue::{LabelFilter, TaskQuery};
-use quorate_types::service::{Consistency, TaskFilter, op};
+use quorate_types::queue::LabelFilter;
+use quorate_types::service::{Consistency, op};
 use quorate_types::suggest::closest_match;
-use quorate_types::view::TaskPage;
 use quorate_types::{Request, TaskId, TaskState};
 
 use super::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
 use crate::server::params::parsed;
 use crate::server::{Api, ApiError, ApiResult, Input};
-
-pub(crate) async fn list(input: &Input) -> ApiResult<Json<TaskPage>> {
-    let params = &input.params;
-    let filter = TaskFilter {
-        namespace: input.namespace(),
-        state: state(input)?,
-        queue: params.one("queue")?,
-        cursor: params.one("cursor")?,
-        limit: params.page_size()?,
-    };
-    let newest_first = match params.text("order").map(str::to_ascii_lowercase).as_deref() {
-        None | Some("id") => false,
-        Some("newest") => true,
-        Some(other) => {
-            let next = "use `id` (the default) or `newest`";
-            return Err(ApiError::invalid(format!("unknown order `{other}`"), next));
-        }
-    };
-    let (labels, capabilities) = (labels(input)?, params.all("capability"));
-    let query = TaskQuery { filter, labels, capabilities, newest_first };
-    // A worker node forwards the request, and an older server decodes only the plain form.
-    let request = if query.is_plain() {
-        op::tasks(query.filter, params.consistency()?)
-    } else {
-        op::find_tasks(query, params.consistency()?)
-    };
-    Ok(Json(input.request(request).await?))
-}
 
 /// The query parameters `label`.
 pub(crate) fn labels(input: &Input) -> Result<Vec<LabelFilter>, ApiError> {
@@ -83,11 +56,6 @@ pub(crate) async fn read(
     Ok(TaskResponse { task, stale })
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult<Json<TaskResponse>> {
-    let task = read(&input.api, input.id()?, input.params.consistency()?, input.deadline()).await?;
-    Ok(Json(task))
-}
-
 pub(crate) async fn why(input: &Input) -> ApiResult<Json<ExplanationResponse>> {
     let consistency = input.params.consistency()?;
     let why = input.request(op::explain(input.id()?, consistency)).await?;
@@ -98,10 +66,6 @@ pub(crate) async fn why(input: &Input) -> ApiResult<Json<ExplanationResponse>> {
 pub(crate) async fn progress(input: &Input) -> ApiResult<Json<ProgressResponse>> {
     let progress = input.request(op::progress(input.id()?)).await?;
     Ok(Json(ProgressResponse { progress }))
-}
-
-pub(crate) async fn cancel(input: &Input) -> ApiResult<NoContent> {
-    input.commit(Request::Cancel(input.id()?)).await
 }
 
 pub(crate) async fn renew(input: &Input, Renew { token }: Renew) -> ApiResult<Json<Renewed>> {

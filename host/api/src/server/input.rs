@@ -45,6 +45,8 @@ pub(crate) struct Input {
     pub(crate) key: Option<String>,
     /// The path's variable, or empty if it has none.
     pub(crate) segment: String,
+    /// The path's second variable, or empty if it has none.
+    pub(crate) subresource: String,
     deadline_ms: Option<u64>,
     gate: Option<NewWork>,
     permit: Mutex<Option<Permit>>,
@@ -97,19 +99,20 @@ impl Input {
         mut parts: Parts,
         resolved: Option<Resolved>,
     ) -> Result<Self, ApiError> {
-        let (access, trace, segment) = match resolved {
-            Some((access, trace, segment)) => (access, trace, Some(segment)),
+        let (access, trace, variables) = match resolved {
+            Some((access, trace, segment)) => (access, trace, Some([segment, String::new()])),
             None => {
                 let path = RawPathParams::from_request_parts(&mut parts, &()).await.ok();
-                let segment = path.map(|path| {
-                    path.iter().next().map_or("", |(_name, text)| name_of_segment(text)).to_owned()
+                let variables = path.map(|path| {
+                    let mut texts = path.iter().map(|(_name, text)| name_of_segment(text));
+                    std::array::from_fn(|_index| texts.next().unwrap_or_default().to_owned())
                 });
                 let access = parts.extensions.remove::<Access>().unwrap_or_default();
-                (access, parts.extensions.get::<TraceId>().copied().unwrap_or_default(), segment)
+                (access, parts.extensions.get::<TraceId>().copied().unwrap_or_default(), variables)
             }
         };
         access.check_route(route)?;
-        let segment = segment.ok_or_else(|| {
+        let [segment, subresource] = variables.ok_or_else(|| {
             ApiError::invalid("the path is not UTF-8", "percent-encode UTF-8 text")
         })?;
         let params = Params::of(route, parts.uri.query().unwrap_or_default())?;
@@ -123,6 +126,7 @@ impl Input {
             preconditions: Preconditions::of(route, headers)?,
             key: idempotency::key_of(route, headers)?,
             segment,
+            subresource,
             deadline_ms: headers::one(headers, HEADER_DEADLINE_MS, deadline)?,
             gate: route.gate,
             permit: Mutex::new(None),

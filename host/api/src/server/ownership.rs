@@ -33,7 +33,20 @@ pub(crate) async fn check(scope: Scope, input: &Input) -> Result<(), ApiError> {
         Scope::Call => ("call", Resource::Agent(input.id::<WorkerCallId>()?.agent)),
         Scope::Lease => ("lease", Resource::Lease(input.id()?)),
     };
-    let id = &input.segment;
+    check_resource(input, kind, resource, &input.segment).await
+}
+
+/// Checks a resource against the caller's token, and against the namespace in the query.
+pub(crate) async fn check_resource(
+    input: &Input,
+    kind: &str,
+    resource: Resource,
+    id: &str,
+) -> Result<(), ApiError> {
+    let (access, named) = (&input.access, input.named_namespace());
+    if named.is_none() && !access.is_limited() {
+        return Ok(());
+    }
     let found = resource.namespace(&input.api, input.params.consistency()?, input.deadline());
     match (found.await?, named) {
         (Some(actual), _) if !access.allows(&actual) => {

@@ -104,7 +104,10 @@ async fn tools_have_the_role_and_namespaces_of_the_token() {
     let listed = rpc(&server, &viewer, "tools/list", &json!({})).await;
     let tools = listed["result"]["tools"].as_array().expect("tools");
     let names: Vec<_> = tools.iter().filter_map(|tool| tool["name"].as_str()).collect();
-    assert_eq!(names, ["find_agents", "get_task", "watch_task", "list_tasks", "why", "read_more"]);
+    assert_eq!(
+        names,
+        ["find_agents", "get_task", "watch_task", "list_tasks", "why", "task_tree", "read_more"]
+    );
 
     let worker = issue(&server, "worker", &["team"]).await;
     let task = json!({ "capabilities": ["x"], "input": { "n": 1 } });
@@ -186,7 +189,7 @@ async fn every_capability_has_its_own_portable_tool_name() {
     let portable = regex::Regex::new("^[A-Za-z0-9_-]{1,64}$").expect("a pattern");
     assert!(names.iter().all(|name| portable.is_match(name)), "{names:?}");
     let distinct: BTreeSet<_> = names.iter().collect();
-    assert_eq!((distinct.len(), names.len()), (9 + capabilities.len(), 9 + capabilities.len()));
+    assert_eq!((distinct.len(), names.len()), (11 + capabilities.len(), 11 + capabilities.len()));
     for (name, capability) in [
         ("call-email_send-baf96db4164b", "email.send"),
         ("call_email_send-baf96db4164b", "email_send-baf96db4164b"),

@@ -123,6 +123,8 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
             (_, "GET /v1/agents" | "GET /v1/events" | "GET /v1/deployments" | "GET /v1/swarms") => {
                 &["namespace=team"]
             }
+            // Each write of the batch gets its own 403, which the tests of real nodes check.
+            (_, "POST /v1/tasks:journal") => &["namespace=team"],
             ("namespace", _) => &["", "namespace=team"],
             _id => &["", "namespace=team", "namespace=other"],
         };

@@ -24,6 +24,15 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/calls/{id}/output", "", r#"{"offset": 0, "chunk": "r"}"#),
     ("POST /v1/calls/{id}/defer", "", r#"{"delay_ms": 5}"#),
     ("POST /v1/tasks:remove", "state=cancelled", ""),
+    ("POST /v1/tasks:cancel", "state=queued", ""),
+    (
+        "POST /v1/tasks/{id}/journal",
+        "",
+        r#"{"token": 1, "entries": [{"name": "a", "value": "r"}]}"#,
+    ),
+    ("POST /v1/tasks:journal", "", r#"{"writes": [{"task": "TASK", "token": 1}]}"#),
+    ("PUT /v1/tasks/{id}/signals/{name}", "", r#"{"value": "r"}"#),
+    ("POST /v1/tasks:graph", "", r#"{"tasks": [{"name": "a", "task": {"capabilities": ["a"]}}]}"#),
     ("POST /v1/schedules", "", r#"{"name": "s", "cron": "@daily", "task": {"queue": "a"}}"#),
     ("POST /v1/agents", "", r#"{"name": "w", "capabilities": ["a"], "slots": 1}"#),
     ("DELETE /v1/agents/{id}", "incarnation=1", ""),
@@ -102,6 +111,7 @@ impl Route {
             ("tokens/{name}", "tokens/old"),
             ("deployments/{name}", "deployments/d"),
             ("secrets/{name}", "secrets/S"),
+            ("signals/{name}", "signals/s"),
             ("swarms/{name}", "swarms/s"),
             ("queues/{name}", "queues/q"),
             ("schedules/{name}", "schedules/s"),
@@ -112,6 +122,7 @@ impl Route {
             ("{capability}", "echo"),
             ("{height}", "1"),
             ("{sha256}", &digest),
+            ("TASK", TASK),
             ("LEASE", LEASE),
             ("PEER", PEER),
         ];
@@ -198,6 +209,12 @@ async fn every_route_honours_or_rejects_a_namespace() {
             }
             // The server itself filters the events: see `events_are_filtered_by_namespace`.
             "namespace" if route.path == "/v1/events" => {}
+            // Each write of the batch gets its own answer.
+            "namespace" if route.path == "/v1/tasks:journal" => {
+                let answer = other.text().await.expect("a body");
+                assert!(answer.contains("not in namespace `other`, but in `team`"), "{answer}");
+                assert!(!asked.contains("Write"), "{asked}");
+            }
             "namespace" => {
                 assert!(asked.contains("\"other\""), "{name}: {asked}");
                 assert!(!asked.contains("namespace: \"default\""), "{name}: {asked}");

@@ -45,6 +45,11 @@ impl Target {
         Ok(Self(format!("{before}/{}{after}", encode(&path_segment(name)))))
     }
 
+    /// The path of a target that has no query.
+    pub(super) fn path(&self) -> &str {
+        &self.0
+    }
+
     /// Adds the parameter once for each value.
     pub(super) fn with(
         mut self,

@@ -141,18 +141,21 @@ async fn shorten_reply(gateway: &Gateway, data: &mut Value, reply: Bytes, bytes_
     data["truncated"] = json!([{ "size": length, "error": error }]);
 }
 
+pub(super) async fn store_if_large(gateway: &Gateway, bytes: Bytes) -> ApiResult<Payload> {
+    if bytes.len() <= INLINE_BYTES_MAX {
+        return Ok(Payload::Inline(bytes));
+    }
+    let stored = gateway.put_blob(bytes).await?;
+    Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
+}
+
 pub(super) async fn submit_task(
     gateway: &Gateway,
     task: SubmitTask,
     bytes_max: usize,
 ) -> ApiResult<Value> {
     let (content_type, bytes) = content(task.input, task.input_base64, task.content_type)?;
-    let input = if bytes.len() <= INLINE_BYTES_MAX {
-        Payload::Inline(bytes)
-    } else {
-        let stored = gateway.put_blob(bytes).await?;
-        Payload::Blob { digest: stored.sha256, size: stored.size }
-    };
+    let input = store_if_large(gateway, bytes).await?;
     let mut spec = json!({
         "namespace": gateway.namespace(task.namespace),
         "capabilities": task.capabilities,
@@ -175,7 +178,7 @@ pub(super) async fn submit_task(
     Ok(submitted)
 }
 
-fn of_task(id: &str, suffix: &str) -> Result<Target, ApiError> {
+pub(super) fn of_task(id: &str, suffix: &str) -> Result<Target, ApiError> {
     Target::named("/v1/tasks", "id", id, suffix)
 }
 

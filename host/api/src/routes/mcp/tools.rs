@@ -15,9 +15,10 @@ use super::gateway::{Gateway, Target};
 use super::names::{HASHED_PREFIX, LITERAL_PREFIX, tool_name};
 use super::operations::{self, Outcome};
 use super::truncate::{self, BYTES_DEFAULT, size};
+use super::workflows::{self, SignalTask};
 use super::{INVALID_PARAMS, RpcError};
 use crate::server::params::unknown;
-use crate::server::route::Method::{Get, Post};
+use crate::server::route::Method::{Get, Post, Put};
 use crate::server::{ApiError, ApiResult, body, route};
 
 const CALL_ROUTE: (route::Method, &str) = (Post, "/v1/call/{capability}");
@@ -39,7 +40,7 @@ struct Tool {
 }
 
 macro_rules! tool {
-    ($run:ident($arguments:ty), $route:expr, $description:expr) => {
+    ($module:ident::$run:ident($arguments:ty), $route:expr, $description:expr) => {
         Tool {
             name: stringify!($run),
             description: $description,
@@ -48,7 +49,7 @@ macro_rules! tool {
             run: |gateway, arguments, bytes_max| {
                 Box::pin(async move {
                     let arguments: $arguments = parse(&arguments)?;
-                    operations::$run(gateway, arguments, bytes_max).await.map(Into::<Outcome>::into)
+                    $module::$run(gateway, arguments, bytes_max).await.map(Into::<Outcome>::into)
                 })
             },
         }
@@ -56,26 +57,30 @@ macro_rules! tool {
 }
 
 #[rustfmt::skip]
-static TOOLS: [Tool; 9] = [
-    tool!(find_agents(FindAgents), (Get, "/v1/agents"),
+static TOOLS: [Tool; 11] = [
+    tool!(operations::find_agents(FindAgents), (Get, "/v1/agents"),
         "List agents with their capabilities, status and load."),
-    tool!(call(Call), CALL_ROUTE,
+    tool!(operations::call(Call), CALL_ROUTE,
         "Send input to an agent that has the given capabilities, and return its reply."),
-    tool!(submit_task(SubmitTask), (Post, "/v1/tasks"),
+    tool!(operations::submit_task(SubmitTask), (Post, "/v1/tasks"),
         "Queue a durable task, which is retried if it fails. Returns its id for `watch_task`."),
-    tool!(get_task(OneTask), (Get, "/v1/tasks/{id}"),
+    tool!(operations::get_task(OneTask), (Get, "/v1/tasks/{id}"),
         "Get a task's state, with its progress, result or error."),
-    tool!(watch_task(WatchTask), (Get, "/v1/tasks/{id}/watch"),
+    tool!(operations::watch_task(WatchTask), (Get, "/v1/tasks/{id}/watch"),
         "Wait until a task is completed, dead-letter or cancelled, and return it with its result. \
          At the timeout, return the current state; the task continues and can be watched again."),
-    tool!(list_tasks(ListTasks), (Get, "/v1/tasks"),
+    tool!(operations::list_tasks(ListTasks), (Get, "/v1/tasks"),
         "List tasks, newest first, with their counts by state."),
-    tool!(why(OneTask), (Get, "/v1/tasks/{id}/why"),
+    tool!(operations::why(OneTask), (Get, "/v1/tasks/{id}/why"),
         "Explain a task: why it still waits, which agent each attempt was routed to by which \
          policy, and what followed each failure."),
-    tool!(cancel_task(OneTask), (Post, "/v1/tasks/{id}/cancel"),
+    tool!(operations::cancel_task(OneTask), (Post, "/v1/tasks/{id}/cancel"),
         "Cancel a task that has not finished."),
-    tool!(read_more(ReadMore), (Get, "/v1/tasks/{id}"),
+    tool!(workflows::signal_task(SignalTask), (Put, "/v1/tasks/{id}/signals/{name}"),
+        "Send a named value, such as an approval, to a task that waits for it or will."),
+    tool!(workflows::task_tree(OneTask), (Get, "/v1/tasks/{id}/tree"),
+        "List a task and its child tasks, depth first, with their states and what they wait for."),
+    tool!(operations::read_more(ReadMore), (Get, "/v1/tasks/{id}"),
         "Continue a field that another answer lists under `truncated`: pass its `read_more` as the \
          arguments. Returns the next part, with a new `read_more` unless the part is the last."),
 ];

@@ -1,9 +1,10 @@
-//! `POST /v1/tasks`: submits one task or a batch.
+//! `POST /v1/tasks`: submits one task or a batch. `POST /v1/tasks:graph` submits a graph.
 
-use quorate_types::http::{SubmitOutcome, SubmittedMany, TaskInput};
+use quorate_types::http::{GraphInput, GraphTaskInput, SubmitOutcome, SubmittedMany, TaskInput};
 use quorate_types::limits::SUBMIT_BATCH_MAX;
 use quorate_types::service::op;
 use quorate_types::view::Submitted;
+use quorate_types::workflow::{GraphSubmitted, GraphTask};
 use quorate_types::{Digest, Submission, TraceId};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -120,6 +121,21 @@ async fn submit_many(input: &Input, tasks: Vec<TaskInput>) -> ApiResult<Many> {
         }),
     });
     Ok(input.with_warnings(SubmittedMany { tasks: outcomes.collect() }))
+}
+
+pub(crate) async fn graph(
+    input: &Input,
+    body: GraphInput,
+) -> ApiResult<Json<Warned<GraphSubmitted>>> {
+    input.count_tasks(body.tasks.len());
+    // The first task has the key of the whole graph.
+    let (mut key, mut tasks) = (input.key.as_deref(), Vec::new());
+    for GraphTaskInput { name, after, task } in body.tasks {
+        let submission = checked(input, submission(input, task)?, key.take()).await?;
+        tasks.push(GraphTask { name, after, submission });
+    }
+    let submitted = input.request(op::submit_graph(tasks)).await?;
+    Ok(input.with_warnings(submitted))
 }
 
 /// A shared key would merge all tasks into one, so each key gets the task's index as a suffix.

@@ -1,5 +1,6 @@
-//! Retries and removes tasks, by id or by filter.
+//! Retries, cancels and removes tasks, by id or by filter.
 
+use quorate_types::Request;
 use quorate_types::http::TaskCounts;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::problem::Problem;
@@ -10,7 +11,27 @@ use crate::routes::tasks;
 use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiError, ApiResult, Input, idempotency};
 
-type Change = fn(TaskSelector) -> TypedRequest<TasksChanged>;
+/// Makes the request that changes the selected tasks.
+trait Change: Fn(TaskSelector) -> TypedRequest<TasksChanged> {}
+
+impl<F: Fn(TaskSelector) -> TypedRequest<TasksChanged>> Change for F {}
+
+pub(crate) async fn cancel(input: &Input) -> ApiResult<NoContent> {
+    match grace_ms(input)? {
+        0 => input.commit(Request::Cancel(input.id()?)).await,
+        grace_ms => by_id(input, |task| op::cancel_tasks(task, grace_ms)).await,
+    }
+}
+
+pub(crate) async fn cancel_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
+    check_filtered(input, "cancel every unfinished task")?;
+    let grace_ms = grace_ms(input)?;
+    by_filter(input, |tasks| op::cancel_tasks(tasks, grace_ms)).await
+}
+
+fn grace_ms(input: &Input) -> ApiResult<u64> {
+    Ok(input.params.one("grace_ms")?.unwrap_or(0))
+}
 
 pub(crate) async fn retry(input: &Input) -> ApiResult<NoContent> {
     by_id(input, op::retry_tasks).await
@@ -25,31 +46,36 @@ pub(crate) async fn retry_matching(input: &Input) -> ApiResult<Json<TaskCounts>>
 }
 
 pub(crate) async fn remove_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
+    check_filtered(input, "remove every finished task")?;
+    by_filter(input, op::remove_tasks).await
+}
+
+fn check_filtered(input: &Input, effect_of_all: &str) -> ApiResult<()> {
     let filters = ["state", "queue", "label", "capability"];
     let is_filtered = filters.iter().any(|name| input.params.text(name).is_some());
     if input.params.flag("all")? != Some(true) && !is_filtered {
         let next =
-            "pass state, queue, label or capability, or all=true to remove every finished task";
+            format!("pass state, queue, label or capability, or all=true to {effect_of_all}");
         return Err(ApiError::invalid("the request selects no tasks", next));
     }
-    by_filter(input, op::remove_tasks).await
+    Ok(())
 }
 
-/// Neither change is idempotent, and a node proposes it again after a failover. So a request
+/// No change is idempotent, and a node proposes it again after a failover. So a request
 /// without a key gets a random one.
 fn identity(input: &Input, request: &TypedRequest<TasksChanged>) -> Idempotency {
     let key = input.key.clone().unwrap_or_else(|| input.api.ids.key());
     idempotency::identity(&input.key_scope(), &key, &request.request)
 }
 
-async fn by_id(input: &Input, change: Change) -> ApiResult<NoContent> {
+async fn by_id(input: &Input, change: impl Change) -> ApiResult<NoContent> {
     let request = change(TaskSelector::Id(input.id()?));
     input.write_as(Some(identity(input, &request)), request, input.deadline()).await?;
     Ok(NoContent)
 }
 
 /// Walks the shards, one bounded log entry at a time.
-async fn by_filter(input: &Input, change: Change) -> ApiResult<Json<TaskCounts>> {
+async fn by_filter(input: &Input, change: impl Change) -> ApiResult<Json<TaskCounts>> {
     let (state, queue) = (tasks::state(input)?, input.params.one::<String>("queue")?);
     let (labels, capabilities) = (tasks::labels(input)?, input.params.all("capability"));
     let request = |from| {

@@ -1,0 +1,174 @@
+//! A task's journal: the lease holder's writes, signals from outside, and reads.
+
+use futures::future::join_all;
+use quorate_types::http::{
+    EntryInput, JournalOutcome, JournalOutcomes, SendSignal, TaskInput, WriteJournal, WriteJournals,
+};
+use quorate_types::limits::REASON_BYTES_MAX;
+use quorate_types::service::{Consistency, WorkflowRequest, op};
+use quorate_types::text::clipped;
+use quorate_types::workflow::{
+    EntryContent, JournalPage, JournalWrite, JournalWritten, NewEntry, Signal, TaskTree,
+    WRITE_ENTRIES_MAX,
+};
+use quorate_types::{Request, RequestError, Submission, TaskId, TaskSpec, cbor};
+
+use crate::routes::blobs::check_payload;
+use crate::server::answer::{Json, NoContent};
+use crate::server::ownership::{self, Resource};
+use crate::server::params::LIMIT_MAX;
+use crate::server::{ApiError, ApiResult, Input};
+
+/// The entries in the answer to a batch: eight full pages.
+const BATCH_ANSWER_BYTES_MAX: usize = 8 << 20;
+
+pub(crate) async fn read(input: &Input) -> ApiResult<Json<JournalPage>> {
+    let after = input.params.one("after")?.unwrap_or(0);
+    input.request(op::journal(input.id()?, after, input.params.consistency()?)).await.map(Json)
+}
+
+pub(crate) async fn tree(input: &Input) -> ApiResult<Json<TaskTree>> {
+    let limit = match input.params.text("limit") {
+        Some(_limit) => input.params.page_size()?,
+        None => LIMIT_MAX,
+    };
+    input.request(op::tree(input.id()?, limit, input.params.consistency()?)).await.map(Json)
+}
+
+pub(crate) async fn signal(input: &Input, body: SendSignal) -> ApiResult<NoContent> {
+    let signal = Signal { task: input.id()?, name: input.subresource.clone(), value: body.value };
+    check_payload(input, "the signal's value", &signal.value).await?;
+    input.commit(Request::Workflow(WorkflowRequest::Signal(signal))).await
+}
+
+pub(crate) async fn write(input: &Input, body: WriteJournal) -> ApiResult<Json<JournalWritten>> {
+    let task = input.id()?;
+    if let Some(other) = body.task.filter(|named| *named != task) {
+        let detail = format!("the path names task {task}, but the field `task` is {other}");
+        return Err(ApiError::invalid(detail, "remove the field"));
+    }
+    let write = checked(input, task, body).await?;
+    claim_key(input, &[&write]).await?;
+    input.request(op::write_journal(write)).await.map(Json)
+}
+
+pub(crate) async fn write_many(
+    input: &Input,
+    WriteJournals { writes }: WriteJournals,
+) -> ApiResult<Json<JournalOutcomes>> {
+    if writes.len() > WRITE_ENTRIES_MAX {
+        let detail =
+            format!("{} writes in one request; the limit is {WRITE_ENTRIES_MAX}", writes.len());
+        return Err(ApiError::invalid(detail, "send them in several requests"));
+    }
+    let check = async |body: WriteJournal| {
+        let absent = || ApiError::invalid("a write names no task", "add the field `task`");
+        let task = body.task.ok_or_else(absent)?;
+        ownership::check_resource(input, "task", Resource::Task(task), &task.to_string()).await?;
+        checked(input, task, body).await
+    };
+    let writes = join_all(writes.into_iter().map(check)).await;
+    claim_key(input, &writes.iter().flatten().collect::<Vec<_>>()).await?;
+    let mut results = join_all(writes.into_iter().map(|write| commit_one(input, write))).await;
+    limit_size(&mut results);
+    Ok(Json(JournalOutcomes { results }))
+}
+
+/// Leaves out the entries past [`BATCH_ANSWER_BYTES_MAX`], which the writers then read by page.
+fn limit_size(results: &mut [JournalOutcome]) {
+    let mut bytes = 0;
+    for result in results {
+        let JournalOutcome::Written(written) = result else { continue };
+        bytes += cbor::length(&written.entries);
+        if bytes > BATCH_ANSWER_BYTES_MAX && !written.entries.is_empty() {
+            (written.entries, written.more) = (Vec::new(), true);
+        }
+    }
+}
+
+async fn commit_one(input: &Input, write: ApiResult<JournalWrite>) -> JournalOutcome {
+    let written = async { input.request(op::write_journal(write?)).await };
+    written.await.map_or_else(
+        |error| JournalOutcome::Problem(error.problem().clone()),
+        JournalOutcome::Written,
+    )
+}
+
+/// A write is safe to repeat, and its answer is large. So a key is only bound to its request.
+async fn claim_key(input: &Input, writes: &[&JournalWrite]) -> ApiResult<()> {
+    if let Some(identity) = input.identity(&input.key_scope(), &writes) {
+        input.claim(identity).await?;
+    }
+    Ok(())
+}
+
+async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<JournalWrite> {
+    let WriteJournal { task: _, token, after, entries: inputs, handled, suspend } = body;
+    let has_children = inputs.iter().any(|entry| entry.child.is_some());
+    let parent = if has_children { spec_of(input, task).await? } else { TaskSpec::default() };
+    let mut entries = Vec::with_capacity(inputs.len());
+    for entry in inputs {
+        let entry = new_entry(entry, &parent)?;
+        let payload = match &entry.content {
+            EntryContent::Step { result, .. } => result.as_ref().ok(),
+            EntryContent::Child { submission, .. } => {
+                input.warn_of_capabilities(&submission.spec.capabilities);
+                Some(&submission.spec.input)
+            }
+            EntryContent::Signal { .. } | EntryContent::Sleep { .. } => None,
+        };
+        if let Some(payload) = payload {
+            check_payload(input, &format!("the content of `{}`", entry.name), payload).await?;
+        }
+        entries.push(entry);
+    }
+    Ok(JournalWrite { task, token, after, entries, handled, suspend })
+}
+
+/// The fields that a child inherits never change, so the local copy is right if it has the task.
+async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskSpec> {
+    let read = |consistency| input.api.request_raw(op::task(task, consistency), input.deadline());
+    let found = match read(Consistency::Stale).await {
+        Err(RequestError::NotFound(_)) => read(Consistency::Linearizable).await,
+        found => found,
+    };
+    Ok(found?.0.spec)
+}
+
+fn new_entry(entry: EntryInput, parent: &TaskSpec) -> ApiResult<NewEntry> {
+    let EntryInput { name, value, error, took_ms, child, detached, signal, timeout_ms, sleep_ms } =
+        entry;
+    let is_step = value.is_some() || error.is_some();
+    let misplaced = [
+        ("took_ms", took_ms.is_some() && !is_step, "`value` or `error`"),
+        ("detached", detached && child.is_none(), "`child`"),
+        ("timeout_ms", timeout_ms.is_some() && !signal, "`\"signal\": true`"),
+    ];
+    if let Some((field, _, needed)) = misplaced.iter().find(|(_, is_misplaced, _)| *is_misplaced) {
+        let detail = format!("the entry `{name}` has `{field}` without {needed}");
+        return Err(ApiError::invalid(detail, format!("add {needed}, or remove `{field}`")));
+    }
+    let took_ms = took_ms.unwrap_or(0);
+    let content = match (value, error, child, signal, sleep_ms) {
+        (Some(value), None, None, false, None) => EntryContent::Step { result: Ok(value), took_ms },
+        (None, Some(error), None, false, None) => {
+            EntryContent::Step { result: Err(clipped(error, REASON_BYTES_MAX)), took_ms }
+        }
+        (None, None, Some(task), false, None) => {
+            EntryContent::Child { submission: Box::new(child_submission(task, parent)?), detached }
+        }
+        (None, None, None, true, None) => EntryContent::Signal { timeout_ms },
+        (None, None, None, false, Some(sleep_ms)) => EntryContent::Sleep { sleep_ms },
+        _ => {
+            let next = "give exactly one of `value`, `error`, `child`, `signal` and `sleep_ms`";
+            return Err(ApiError::invalid(format!("the entry `{name}` has no single kind"), next));
+        }
+    };
+    Ok(NewEntry { name, content })
+}
+
+fn child_submission(task: TaskInput, parent: &TaskSpec) -> Result<Submission, RequestError> {
+    let (counts_lost, delay_ms) = (task.sets_attempts_max(), task.delay_ms());
+    // A child is identified by its parent and its name, so it needs no nonce.
+    Ok(Submission { spec: task.into_child_spec(parent)?, nonce: (0, 0, 0), counts_lost, delay_ms })
+}
