@@ -42,7 +42,7 @@ export async function startCluster(nodes) {
     const headers = {
       ...admin,
       "quorate-deadline-ms": `${WAIT_MS / 2}`,
-      ...(method !== "GET" && { "idempotency-key": randomUUID() }),
+      ...(method !== "GET" && { "idempotency-key": body?.idempotency_key ?? randomUUID() }),
     };
     const options = { method, headers, body: body && JSON.stringify(body) };
     const response = await until(`${method} ${path}`, async () => {

@@ -8,6 +8,7 @@ import { delimiter, join } from "node:path";
 import test from "node:test";
 
 import { WAIT_MS, startCluster, until } from "./cluster.mjs";
+import { workflows } from "./workflows.mjs";
 
 // tests/browser/run installs Playwright under target/.
 const { chromium } = createRequire(new URL("../../target/browser/", import.meta.url))(
@@ -216,6 +217,8 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
       ["cancelled", "queued", "dead-letter"],
     );
   });
+
+  await workflows(t, { cluster, page, open, see, button, confirm });
 
   await t.test("agents are found by name and by status", async () => {
     await open("agents?name=MAIL");

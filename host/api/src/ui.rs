@@ -46,10 +46,12 @@ const FILES: &[(&str, &str, &str)] = &[
     embed!("widgets.js", SCRIPT),
     embed!("pages/agents.js", SCRIPT),
     embed!("pages/council.js", SCRIPT),
+    embed!("pages/journal.js", SCRIPT),
     embed!("pages/nodes.js", SCRIPT),
     embed!("pages/overview.js", SCRIPT),
     embed!("pages/policies.js", SCRIPT),
     embed!("pages/swarms.js", SCRIPT),
+    embed!("pages/task-actions.js", SCRIPT),
     embed!("pages/task.js", SCRIPT),
     embed!("pages/tasks.js", SCRIPT),
 ];

@@ -79,6 +79,12 @@ export async function post(path, params) {
   return text ? parse(text) : null;
 }
 
+/** Like `post`, for a write with a JSON body and no answer. */
+export async function put(path, body) {
+  const headers = { "content-type": "application/json" };
+  await send(path, {}, { method: "PUT", headers, body: JSON.stringify(body) });
+}
+
 /** Yields the data of each server-sent event. `EventSource` cannot send a bearer token. */
 export async function* events(path, signal) {
   const response = await send(path, {}, { signal });

@@ -15,6 +15,8 @@ export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "
 export const date = (time) => calendar.format(time / 1000);
 export const sum = (values) => values.reduce((total, value) => total + value, 0);
 export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+/** The summary of a failure. A worker's stack trace follows on further lines. */
+export const firstLine = (reason) => reason.split("\n", 1)[0];
 
 const UNITS = [
   [86_400e6, "d"],

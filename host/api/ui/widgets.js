@@ -22,12 +22,15 @@ const TONES = {
     "partition-healed",
     "breaker-closed",
   ],
-  info: ["leased", "leader", "canary", "shadow", "soaking", "on-trial", "agent-promoted"],
+  info: ["leased", "pending", "leader", "canary", "shadow", "soaking", "on-trial", "agent-promoted"],
   warn: [
     "suspect",
     "retrying",
     "ejected",
     "paused",
+    "cancelling",
+    "requested",
+    "timed-out",
     "withdrawn",
     "node-suspect",
     "breaker-opened",
@@ -37,6 +40,7 @@ const TONES = {
   bad: [
     "down",
     "dead-letter",
+    "failed",
     "rolled-back",
     "byzantine",
     "no leader",
@@ -50,6 +54,11 @@ export const tone = (status) =>
   Object.keys(TONES).find((name) => TONES[name].includes(status)) ?? "plain";
 export const badge = (status, text = status.replaceAll("-", " ")) =>
   h(`span.badge.${tone(status)}`, null, text);
+/** A task's state, or what a workflow makes of it. */
+export function taskBadge({ state, finished, workflow, waiting }) {
+  if (workflow?.cancelling && !finished) return badge("cancelling");
+  return badge(waiting ? "waiting" : state);
+}
 export const mono = (text) => h("code", null, text);
 export const muted = (...children) => h("span.muted", null, children);
 export const digest = (hex) => h("code", { title: hex }, hex.slice(0, 12));
@@ -195,24 +204,33 @@ function toast(kind, text) {
   toastTimer = setTimeout(() => update(region), kind === "bad" ? 3 * TOAST_MS : TOAST_MS);
 }
 
-function confirmed(label, question) {
-  const buttons = [
-    h("button", { value: "" }, "Go back"),
-    h("button.primary", { value: "yes" }, label),
-  ];
+/** Resolves to the values of `fields` by name, or to null if the user goes back. */
+function ask(label, question, fields) {
+  const form = h(
+    "form",
+    { method: "dialog" },
+    fields,
+    h(
+      "div.actions",
+      null,
+      // Enter in a field presses the first submit button, which must not be this one.
+      h("button", { type: "button", onclick: () => dialog.close() }, "Go back"),
+      h("button.primary", { value: "yes" }, label),
+    ),
+  );
   const dialog = h(
     "dialog",
     { "aria-label": label },
     h("h2", null, label),
     h("p", null, question),
-    h("form.actions", { method: "dialog" }, buttons),
+    form,
   );
   document.body.append(dialog);
   dialog.showModal();
   return new Promise((resolve) => {
     dialog.addEventListener("close", () => {
       dialog.remove();
-      resolve(dialog.returnValue === "yes");
+      resolve(dialog.returnValue === "yes" ? Object.fromEntries(new FormData(form)) : null);
     });
   });
 }
@@ -221,15 +239,18 @@ function confirmed(label, question) {
 const busy = new WeakSet();
 
 /**
- * A button for operators. It asks `question` if there is one, awaits `run`, and shows `done` or the
- * error. `done` may be a function of the result.
+ * A button that needs `role`. It asks `question` if there is one, with the inputs that `fields`
+ * returns, and passes their values to `run`. It then shows `done` or the error. `done` may be a
+ * function of the result.
  */
-export function action(label, { question, run, done, style }) {
+export function action(label, { question, fields, run, done, style, role = "operator" }) {
   const onclick = async ({ currentTarget: button }) => {
-    if (busy.has(button) || (question && !(await confirmed(label, question)))) return;
+    if (busy.has(button)) return;
+    const answers = question ? await ask(label, question, fields?.()) : {};
+    if (!answers) return;
     busy.add(button);
     try {
-      const result = await run();
+      const result = await run(answers);
       toast("good", typeof done === "function" ? done(result) : done);
     } catch (error) {
       toast("bad", describe(error));
@@ -237,7 +258,7 @@ export function action(label, { question, run, done, style }) {
     busy.delete(button);
     dispatchEvent(new Event("refresh"));
   };
-  const disabled = !hasRole("operator");
-  const title = disabled && "This action needs the operator role";
+  const disabled = !hasRole(role);
+  const title = disabled && `This action needs the ${role} role`;
   return h("button", { onclick, disabled, title, class: style, "data-key": label }, label);
 }

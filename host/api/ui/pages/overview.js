@@ -120,7 +120,11 @@ function queueTable({ queues, cursor }, route) {
         [
           "Queue",
           (queue) =>
-            link(["tasks"], { namespace: params.namespace, queue: queue.name }, queue.name),
+            link(
+              ["tasks"],
+              { namespace: params.namespace, queue: queue.name, children: true },
+              queue.name,
+            ),
         ],
         ["Status", (queue) => badge(queue.paused ? "paused" : "active")],
         ["Depth", (queue) => count(queue.depth), "number"],
@@ -154,9 +158,14 @@ export async function overview(route) {
   const alive = members.filter((member) => member.status === "alive").length;
   const isWorkerNode = samples.at(-1)?.isWorkerNode;
   const agents = samples.at(-1)?.agents;
-  const to = (name, state) => href([name], { namespace: params.namespace, state });
+  const to = (name, more) => href([name], { namespace: params.namespace, ...more });
   const tasks = (label, state, note) =>
-    tile(label, count(page.counts && (page.counts[state] ?? 0)), note, to("tasks", state));
+    tile(
+      label,
+      count(page.counts && (page.counts[state] ?? 0)),
+      note,
+      to("tasks", { state, children: true }),
+    );
   const found = findings(route.state);
   const problems = found.filter((finding) => finding.severity === "problem").length;
   const health = [

@@ -1,11 +1,9 @@
-// One task: its timeline, the reasons for each step, and its input and result.
+// One task: its journal, its timeline, the reasons for each step, and its input and result.
 
-import { get, post } from "../api.js";
+import { get } from "../api.js";
 import { h } from "../dom.js";
-import { date, duration, payload, percent, plural, sentence } from "../format.js";
+import { date, duration, firstLine, payload, percent, plural, sentence } from "../format.js";
 import {
-  action,
-  badge,
   card,
   facts,
   heading,
@@ -15,33 +13,20 @@ import {
   muted,
   notice,
   tags,
+  taskBadge,
   tone,
 } from "../widgets.js";
+import { journalCard, readJournal } from "./journal.js";
+import { cancelButton, retryButton, signalButton } from "./task-actions.js";
 
 const SUBMITTED = "Submitted";
+/** The outcome of an attempt that ended in a wait. */
+const SUSPENDED = "suspended";
 const ENDINGS = {
   completed: "Completed",
   "dead-letter": "Became a dead letter",
   cancelled: "Cancelled",
 };
-
-export function retryButton({ id }, style) {
-  return action("Retry", {
-    run: () => post(`/v1/tasks/${id}/retry`),
-    done: `Task ${id} is queued again.`,
-    style,
-  });
-}
-
-function cancelButton({ id }) {
-  const question = `Cancel task ${id}? A running attempt loses its lease.`;
-  return action("Cancel task", {
-    question,
-    run: () => post(`/v1/tasks/${id}/cancel`),
-    done: `Task ${id} is cancelled.`,
-    style: "danger",
-  });
-}
 
 /** The names of the agents that ran attempts, by id. A removed agent has none. */
 async function agentNames({ state }, decisions) {
@@ -62,9 +47,6 @@ const policyName = (name, epoch, fallback) => [
   mono(name),
   ` (epoch ${epoch}${fallback ? ", native fallback" : ""})`,
 ];
-
-/** The summary of a failure. A worker's stack trace follows on further lines. */
-export const firstLine = (reason) => reason.split("\n", 1)[0];
 
 function stackTrace(reason) {
   const trace = reason.slice(firstLine(reason).length + 1);
@@ -96,7 +78,8 @@ function timeline(task, why, names, params) {
     const recovery = why.recoveries?.find(({ token }) => token === decision.token);
     const name = names.get(agent);
     const isLast = decision === why.decisions.at(-1);
-    const kind = isLast && task.state === "completed" ? "good" : ended ? "warn" : "info";
+    const hasFailed = ended && ended !== SUSPENDED;
+    const kind = isLast && task.state === "completed" ? "good" : hasFailed ? "warn" : "info";
     return step(
       kind,
       decision.at,
@@ -139,16 +122,26 @@ function timeline(task, why, names, params) {
 export async function task(route) {
   const path = `/v1/tasks/${encodeURIComponent(route.path[1])}`;
   const [task, why] = await Promise.all([get(path), get(`${path}/why`)]);
-  const { spec, state } = task;
-  const [names, { progress }] = await Promise.all([
+  const { spec, state, workflow } = task;
+  const [entries, names, { progress }] = await Promise.all([
+    readJournal(task),
     agentNames(route, why.decisions),
     state === "leased" ? get(`${path}/progress`).catch(() => ({})) : {},
   ]);
+  const { namespace } = route.params;
   const text = (value) => h("pre", { tabindex: 0 }, payload(value));
   return [
     heading(
-      [mono(task.id), " ", badge(state)],
-      [link(["tasks"], { namespace: route.params.namespace }, "Tasks"), ` / ${spec.queue}`],
+      [mono(task.id), " ", taskBadge(task)],
+      [
+        link(["tasks"], { namespace }, "Tasks"),
+        " / ",
+        workflow?.parent
+          ? [link(["tasks", workflow.parent], { namespace }, mono(workflow.parent)), " / "]
+          : null,
+        workflow?.name ?? spec.queue,
+      ],
+      !task.finished && workflow && signalButton(task, entries),
       ["dead-letter", "cancelled", "retrying"].includes(state) && retryButton(task, "primary"),
       !task.finished && cancelButton(task),
     ),
@@ -161,6 +154,8 @@ export async function task(route) {
         h("progress", { max: 1e6, value: progress.done_ppm, "aria-label": "Progress" }),
         ` ${percent(progress.done_ppm / 1e6)} ${progress.note}`,
       ),
+    state === "dead-letter" && workflow && task.error && notice("bad", firstLine(task.error)),
+    entries.length > 0 && (await journalCard(route, task, entries)),
     h(
       "div.columns",
       null,

@@ -1,26 +1,31 @@
-// The list of tasks.
+// The list of runs, which are the tasks without a parent, or of all tasks.
 
 import { get, post } from "../api.js";
 import { h } from "../dom.js";
-import { NONE, count, duration, plural, sum } from "../format.js";
+import { NONE, count, duration, firstLine, plural, sum } from "../format.js";
 import {
   PAGE_SIZE,
   action,
-  badge,
   card,
   empty,
   filters,
   heading,
+  href,
+  labels,
   link,
   mono,
   pager,
   table,
   tabs,
   tags,
+  taskBadge,
   time,
   values,
 } from "../widgets.js";
-import { firstLine, retryButton } from "./task.js";
+import { retryButton } from "./task-actions.js";
+
+/** The most requests for one page. Each examines 10,000 tasks, which may all be children. */
+const SEARCHES_MAX = 6;
 
 const STATES = [
   ["", "All"],
@@ -41,7 +46,7 @@ function stateTabs(route, counts) {
 function retryAllButton(namespace, queue) {
   const scope = queue ? `the queue ${queue}` : `namespace ${namespace}`;
   return action("Retry all", {
-    question: `Queue every dead letter in ${scope} again?`,
+    question: `Queue every dead letter in ${scope} again, including child tasks?`,
     run: () => post("/v1/tasks:retry", { namespace, queue, state: "dead-letter" }),
     done: ({ count, skipped }) =>
       `Queued ${plural(count, "task")} again.${skipped ? ` Skipped ${skipped} past their deadline.` : ""}`,
@@ -49,11 +54,47 @@ function retryAllButton(namespace, queue) {
   });
 }
 
+/** Continues a search until it has filled a page. */
+async function search(query) {
+  const page = { tasks: [], cursor: query.cursor };
+  for (let searches = query.roots ? SEARCHES_MAX : 1; searches > 0; searches--) {
+    const limit = PAGE_SIZE - page.tasks.length;
+    const { tasks, cursor, counts } = await get("/v1/tasks", {
+      ...query,
+      cursor: page.cursor,
+      limit,
+    });
+    Object.assign(page, { tasks: [...page.tasks, ...tasks], cursor, counts });
+    if (!cursor || tasks.length === limit) break;
+  }
+  return page;
+}
+
+function childrenToggle({ path, params }) {
+  const target = href(path, { ...params, children: params.children ? null : true, cursor: null });
+  return h("a.button", { href: target }, params.children ? "Hide children" : "Show children");
+}
+
+/** A task's id, above its idempotency key or its name in its parent's journal. */
+function identity({ id, spec, workflow }, { namespace }) {
+  const name = spec.idempotency_key ?? workflow?.name;
+  return [link(["tasks", id], { namespace }, mono(id)), name && h("div", null, name)];
+}
+
+function progress({ workflow }) {
+  if (!workflow?.entries) return NONE;
+  const { settled, entries } = workflow;
+  return [
+    h("progress", { max: entries, value: settled, "aria-label": "Settled entries" }),
+    ` ${count(settled)} of ${count(entries)}`,
+  ];
+}
+
 export async function tasks(route) {
   const { namespace, params } = route;
   const { state, queue, cursor } = params;
   const [capability, label] = [values(params.capability), values(params.label)];
-  const page = await get("/v1/tasks", {
+  const page = await search({
     namespace,
     state,
     queue,
@@ -61,8 +102,9 @@ export async function tasks(route) {
     label,
     cursor,
     order: "newest",
-    limit: PAGE_SIZE,
+    roots: params.children ? null : true,
   });
+  const any = (has) => page.tasks.some(has);
   const isDeadLetters = state === "dead-letter";
   // The button selects by queue only, so it would retry tasks that the other filters hide.
   const canRetryAll = isDeadLetters && page.tasks.length > 0 && !params.capability && !params.label;
@@ -75,7 +117,10 @@ export async function tasks(route) {
   return [
     heading(
       "Tasks",
-      `Durable work in namespace ${namespace}, newest first.`,
+      params.children
+        ? `All tasks in namespace ${namespace}, newest first.`
+        : `Runs in namespace ${namespace}, newest first. The counts include their children.`,
+      childrenToggle(route),
       canRetryAll && retryAllButton(namespace, queue),
     ),
     stateTabs(route, page.counts),
@@ -91,13 +136,12 @@ export async function tasks(route) {
         page.tasks,
         (task) => task.id,
         [
-          [
-            "Task",
-            (task) => link(["tasks", task.id], { namespace: params.namespace }, mono(task.id)),
-          ],
-          ["State", (task) => badge(task.state)],
+          ["Task", (task) => identity(task, params)],
+          ["State", taskBadge],
+          any((task) => task.workflow?.entries) && ["Progress", progress, "tight"],
           ["Queue", (task) => task.spec.queue],
           ["Capabilities", (task) => tags(task.spec.capabilities)],
+          any((task) => task.spec.labels) && ["Labels", (task) => labels(task.spec.labels)],
           isDeadLetters && ["Error", (task) => h("span.clamp", null, firstLine(task.error ?? ""))],
           ["Attempts", (task) => count(task.attempts), "number"],
           ["Submitted", (task) => time(task.created), "number"],
