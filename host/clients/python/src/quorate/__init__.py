@@ -3,10 +3,13 @@
 from ._blocking import Client
 from ._client import AsyncClient
 from ._errors import (
+    Cancelled,
+    ChildFailed,
     ConflictError,
     NotFoundError,
     PermanentError,
     QuorateError,
+    StepFailed,
     SubmitManyError,
     TaskFailedError,
     TimedOutError,
@@ -21,21 +24,39 @@ from ._streams import AsyncStream, Stream
 from ._swarms import Swarm, SwarmLeader, SwarmMember
 from ._tasks import Explanation, OutputChunk, Progress, Retried
 from ._trace import use_traceparent
-from ._values import Broadcast, Change, Entry, Listing, Payload, Reply, Task
+from ._values import (
+    Broadcast,
+    Change,
+    Entry,
+    Listing,
+    Payload,
+    Reply,
+    Task,
+    Waiting,
+    WorkflowSummary,
+)
 from ._worker import Worker
+from ._workflow.run import Child, ChildResult
+from ._workflows import GraphTask, JournalEntry, TaskTree, TreeTask
 
 __all__ = [
     "AsyncClient",
     "AsyncStream",
     "Broadcast",
+    "Cancelled",
     "Change",
+    "Child",
+    "ChildFailed",
+    "ChildResult",
     "Client",
     "ConflictError",
     "Entry",
     "Explanation",
     "GossipEntry",
     "GossipWritten",
+    "GraphTask",
     "Job",
+    "JournalEntry",
     "Lease",
     "Listing",
     "Lock",
@@ -50,6 +71,7 @@ __all__ = [
     "Retried",
     "RetryLater",
     "Schedule",
+    "StepFailed",
     "Stream",
     "SubmitManyError",
     "Swarm",
@@ -57,8 +79,12 @@ __all__ = [
     "SwarmMember",
     "Task",
     "TaskFailedError",
+    "TaskTree",
     "TimedOutError",
+    "TreeTask",
     "UnavailableError",
+    "Waiting",
     "Worker",
+    "WorkflowSummary",
     "use_traceparent",
 ]

@@ -5,7 +5,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing, suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, TypeVar
 
 from . import _trace
@@ -15,9 +15,13 @@ from ._execution import Executor, Outcome
 from ._failure import Failure
 from ._job import Job
 from ._output import REPLY_BYTES_MAX, Output, ProgressSender
+from ._retry import persist, within_size_limit
 from ._slots import NoSlot, Slots
 from ._stalls import Stalls
 from ._values import shaped, to_inline
+from ._workflow.journal import Journal
+from ._workflow.link import Link
+from ._workflow.run import Run
 
 T = TypeVar("T")
 Json = dict[str, Any]
@@ -26,7 +30,6 @@ log = logging.getLogger("quorate")
 
 # The most seconds between renewals, which also reveal a cancellation.
 _RENEW_INTERVAL_MAX = 1.0
-_RETRY_PAUSE = 0.25
 # Seconds for which a failure's report waits for the output that preceded the failure.
 _FLUSH_WAIT = 2.0
 
@@ -41,16 +44,12 @@ class Attempts:
 
     async def persist(self, action: str, request: Callable[[], Awaitable[T]]) -> T:
         """Repeats a request until a node gives a final answer."""
-        while True:
-            started = time.monotonic()
-            try:
-                return await request()
-            except QuorateError as error:
-                if not error.transient:
-                    raise
-                if not self._stalls.since(started):
-                    log.warning("cannot %s yet: %s", action, error)
-                await asyncio.sleep(_RETRY_PAUSE)
+        return await persist(action, request, self._stalls.since)
+
+    @cached_property
+    def link(self) -> Link:
+        """The first use has to be on the runner's loop."""
+        return Link(self._client, asyncio.get_running_loop())
 
     async def _post(self, path: str, body: Json, **query: Any) -> None:
         send = partial(self._http.command, "POST", path, body, query=query, timeout=10)
@@ -71,9 +70,11 @@ class Attempts:
 
         progress = ProgressSender(send_progress)
         output = Output(lambda offset, chunk: post("output", offset=offset, chunk=to_inline(chunk)))
+        link = self.link
+        run = Run(Journal(id, token, lambda: link, lost), lease["attempt"])
         renewing = asyncio.create_task(self._renew(id, token, term, lost))
         try:
-            with self._stalls.watching(id, term), closing(progress), closing(output):
+            with self._stalls.watching(id, term), closing(progress), closing(output), closing(run):
                 outcome = await self._execute(
                     spec,
                     self.task_slots,
@@ -84,6 +85,7 @@ class Attempts:
                     token=token,
                     labels=spec.get("labels", {}),
                     _report=progress.report,
+                    _run=run,
                 )
             if not isinstance(outcome, Failure):
                 store = partial(self._store, outcome or output.since(0))
@@ -109,12 +111,7 @@ class Attempts:
             renewing.cancel()
 
     async def _store(self, result: bytes) -> Json:
-        try:
-            return await self._client._store(result)
-        except QuorateError as error:
-            if error.status == 413:  # a proxy's limit, which would hold the task for ever
-                raise QuorateError(str(error), "too-large", 413) from None
-            raise
+        return await within_size_limit(self._client._store(result))
 
     async def _renew(self, id: str, token: int, term: float, lost: Callable[[], None]) -> None:
         path, parse = f"/v1/tasks/{id}/renew", partial(shaped, term_ms=int)
@@ -220,7 +217,13 @@ class Attempts:
                 execution = self._executors[capability](job, output.write)
             except Exception as error:  # noqa: BLE001 - any error fails only the attempt
                 return Failure.of(error)
-            outcome = await slots.outcome(job.id, execution, abandon=output.close)
+
+            def abandon() -> None:
+                output.close()
+                if job._run:
+                    job._run.close()
+
+            outcome = await slots.outcome(job.id, execution, abandon)
         if isinstance(outcome, Failure):
             with suppress(TimeoutError):
                 async with asyncio.timeout(_FLUSH_WAIT):

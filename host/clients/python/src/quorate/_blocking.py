@@ -137,9 +137,15 @@ class Client:
     why = _blocking(AsyncClient.why)
     tasks = _iterating(AsyncClient.tasks)
     cancel = _blocking(AsyncClient.cancel)
+    cancel_all = _blocking(AsyncClient.cancel_all)
     retry = _blocking(AsyncClient.retry)
     retry_all = _blocking(AsyncClient.retry_all)
     remove = _blocking(AsyncClient.remove)
+
+    signal = _blocking(AsyncClient.signal)
+    journal = _blocking(AsyncClient.journal)
+    tree = _blocking(AsyncClient.tree)
+    submit_graph = _blocking(AsyncClient.submit_graph)
 
     queues = _blocking(AsyncClient.queues)
     queue = _blocking(AsyncClient.queue)

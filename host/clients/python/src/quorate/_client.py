@@ -8,9 +8,10 @@ from ._schedules import Schedules
 from ._submissions import Submissions
 from ._swarms import Swarms
 from ._tasks import Tasks
+from ._workflows import Workflows
 
 
-class AsyncClient(Submissions, Tasks, Queues, Schedules, Calls, Swarms, Keys, Gossip):
+class AsyncClient(Submissions, Tasks, Workflows, Queues, Schedules, Calls, Swarms, Keys, Gossip):
     """A connection to a cluster that fails over between its nodes.
 
     A duration is a number of seconds or a `timedelta`, and a time is a `datetime`. An input or

@@ -71,6 +71,48 @@ class PermanentError(Exception):
     """Raise this in a handler to fail the task or call without another attempt."""
 
 
+class StepFailed(Exception):
+    """The step `name` has failed, after its own retries. `message` describes the error.
+
+    If the handler catches this and goes on, the failure is recorded, and later attempts raise it
+    again, without a `__cause__`. Otherwise the attempt fails as it would have for the cause, and
+    the next attempt runs the step again.
+    """
+
+    def __init__(self, name: str, message: str) -> None:
+        super().__init__(name, message)
+        self.name = name
+        self.message = message
+        self._original: Exception | None = None
+
+    @classmethod
+    def _of(cls, name: str, message: str, original: Exception) -> Self:
+        error = cls(name, message)
+        error.__cause__ = error._original = original
+        return error
+
+    def __str__(self) -> str:
+        return f"the step {self.name!r} failed: {self.message}"
+
+
+class ChildFailed(PermanentError):
+    """The child task `id`, which was spawned as `name`, is a dead letter or was cancelled."""
+
+    def __init__(self, name: str, id: str, error: str) -> None:
+        super().__init__(name, id, error)
+        self.name = name
+        self.id = id
+        self.error = error
+
+    def __str__(self) -> str:
+        summary = self.error.partition("\n")[0]
+        return f"the child {self.name!r} (task {self.id}) failed: {summary}"
+
+
+class Cancelled(PermanentError):
+    """The task was cancelled with a grace period. Catch this to compensate, and raise it again."""
+
+
 _CLASSES = {
     "not-found": NotFoundError,
     "conflict": ConflictError,

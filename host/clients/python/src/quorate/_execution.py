@@ -11,6 +11,7 @@ from . import _loops, _trace
 from ._failure import Failure
 from ._job import Handler, Job
 from ._values import encode, encode_part
+from ._workflow.dual import perform
 
 # The result, a failure, or `None` after a generator, whose result is what it has written.
 Outcome = bytes | Failure | None
@@ -37,12 +38,15 @@ _WRITTEN = object()
 def run_blocking(handler: Handler, job: Job, write: Write, wait_for: Await) -> Outcome:
     try:
         with _span(job):
+            _enter(job)
             value = handler(job)
             if inspect.isawaitable(value) or inspect.isasyncgen(value):
                 value = wait_for(_resolve(value, job, write))
-            return _finish(value, job, write)
+            outcome: Outcome = _finish(value, job, write)
     except BaseException as error:  # noqa: BLE001 - any ending fails only the attempt
-        return Failure.of(error)
+        outcome = Failure.of(error)
+    final: Outcome = perform(_leave(job, outcome))
+    return final
 
 
 async def _run_async(handler: Handler, job: Job, write: Write) -> Outcome:
@@ -50,10 +54,27 @@ async def _run_async(handler: Handler, job: Job, write: Write) -> Outcome:
         with _span(job):
             value = await _resolve(handler(job), job, write)
             if inspect.isgenerator(value):
-                return await asyncio.to_thread(_finish, value, job, write)
-            return _finish(value, job, write)
+                outcome: Outcome = await asyncio.to_thread(_finish, value, job, write)
+            else:
+                outcome = _finish(value, job, write)
+    except BaseException as error:  # noqa: BLE001 - any ending fails only the attempt
+        outcome = Failure.of(error)
+    return await _leave(job, outcome)
+
+
+def _enter(job: Job) -> None:
+    if job._run:
+        job._run.enter()
+
+
+async def _leave(job: Job, outcome: Outcome) -> Outcome:
+    """Completes a workflow's journal, which has to precede the report of the outcome."""
+    try:
+        if job._run and not job.cancelled:
+            await job._run.finish(succeeded=not isinstance(outcome, Failure))
     except BaseException as error:  # noqa: BLE001 - any ending fails only the attempt
         return Failure.of(error)
+    return outcome
 
 
 def _span(job: Job) -> AbstractContextManager[None]:
@@ -61,6 +82,7 @@ def _span(job: Job) -> AbstractContextManager[None]:
 
 
 async def _resolve(value: object, job: Job, write: Write) -> object:
+    _enter(job)
     if inspect.isawaitable(value):
         value = await value
     if inspect.isasyncgen(value):

@@ -5,7 +5,7 @@ import traceback
 from dataclasses import dataclass
 from typing import Self
 
-from ._errors import PermanentError
+from ._errors import PermanentError, StepFailed
 from ._job import RetryLater
 from ._values import clip
 
@@ -33,19 +33,27 @@ class Failure:
 
     @classmethod
     def of(cls, error: BaseException) -> Self:
-        # A task group wraps the exception of its only failed task.
-        sole = error
-        while isinstance(sole, BaseExceptionGroup) and len(sole.exceptions) == 1:
-            sole = sole.exceptions[0]
+        sole = _unwrapped(error)
         deferral = None
         if isinstance(sole, RetryLater) and hasattr(sole, "delay"):
             deferral = max(sole.delay, _DELAY_MIN), clip(sole.reason, _REASON_BYTES_MAX)
-        summary = _summary(error)
+        summary = summarize(error)
         reason = _with_trace(summary, _entries(error))
-        return cls(summary, reason, not isinstance(sole, PermanentError), deferral, error)
+        # A step's failure that has no original is in the journal, so every attempt would raise it.
+        retry = not isinstance(sole, PermanentError | StepFailed)
+        return cls(summary, reason, retry, deferral, error)
 
 
-def _summary(error: BaseException) -> str:
+def _unwrapped(error: BaseException) -> BaseException:
+    """Looks through a task group with only one failed task, and through a failed step."""
+    if isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        return _unwrapped(error.exceptions[0])
+    if isinstance(error, StepFailed) and error._original is not None:
+        return _unwrapped(error._original)
+    return error
+
+
+def summarize(error: BaseException) -> str:
     try:
         message = " ".join(str(error).splitlines())
     except BaseException:  # noqa: BLE001 - `__str__` is the handler's code

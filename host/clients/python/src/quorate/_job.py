@@ -1,11 +1,18 @@
 """A handler's argument, and the exception with which it postpones its job."""
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Unpack
 
 from ._durations import Duration, invalid, number, seconds
+from ._errors import PermanentError
+from ._task_fields import SubmitOptions
 from ._values import Payload, clip
+from ._workflow.dual import perform
+
+if TYPE_CHECKING:
+    from ._workflow.run import Child, Run
 
 _NOTE_BYTES_MAX = 256
 _DELAY_MAX = 30 * 24 * 3600
@@ -16,6 +23,11 @@ class Job(Payload):
     """A handler's argument: the input of a task, call or broadcast, and facts about the attempt.
 
     `token` is a task's fencing token, and `None` for a call. `swarm` is set for a broadcast.
+
+    `step`, `spawn`, `all`, `first`, `signal`, `sleep` and `result` make a task a workflow. Await them
+    in an `async` handler, except `spawn`; in any other handler they block. A task that has to wait
+    is suspended: its handler is cancelled, and later starts again from the top, where the methods
+    return what the journal has under their `name`. Each name may be used once in an attempt.
     """
 
     id: str
@@ -29,6 +41,7 @@ class Job(Payload):
     _cancelled: threading.Event = field(default_factory=threading.Event, repr=False)
     # Takes parts per million and a note.
     _report: Callable[[int, str], None] | None = field(default=None, repr=False, compare=False)
+    _run: "Run | None" = field(default=None, repr=False, compare=False)
 
     @property
     def cancelled(self) -> bool:
@@ -53,6 +66,77 @@ class Job(Payload):
             raise invalid("note", "a string", note)
         if self._report:
             self._report(round(number(done) * 1_000_000), clip(note, _NOTE_BYTES_MAX))
+
+    def step(
+        self,
+        name: str,
+        function: Callable[..., object],
+        /,
+        *args: object,
+        retries: int = 0,
+        backoff: Duration = 1,
+    ) -> Any:
+        """Calls `function(*args)` and records its result, unless the journal already has it.
+
+        Returns the result as decoded from JSON. After an exception, the function is called up to
+        `retries` more times, with a pause that doubles from `backoff`; then `StepFailed` is raised.
+        The function may be `async`. An `async` handler runs any other function on a thread.
+        """
+        return perform(self._workflow("step").step(name, function, args, retries, backoff))
+
+    def key(self, name: str) -> str:
+        """Returns an idempotency key for the step `name`, which is the same in every attempt."""
+        self._workflow("key")
+        # The trace id tells this task from one with the same id in another cluster.
+        trace = self.traceparent.split("-")[1] if self.traceparent else "0"
+        return f"{trace}-{self.id}/{name}"
+
+    def spawn(
+        self,
+        name: str,
+        capability: str | Sequence[str],
+        input: object = None,
+        *,
+        detached: bool = False,
+        **options: Unpack[SubmitOptions],
+    ) -> "Child":
+        """Adds a child task, with the options of `submit` except `key`, and returns at once.
+
+        The child is created before the next step, at the next wait, or when the handler ends. It
+        is cancelled when this task ends, unless it is `detached`.
+        """
+        return self._workflow("spawn").spawn(name, capability, input, detached, options)
+
+    def all(self, children: Iterable["Child"], *, return_exceptions: bool = False) -> Any:
+        """Waits until all children have ended, and returns a `ChildResult` for each, in order.
+
+        Raises the first `ChildFailed` in that order. With `return_exceptions`, the list has each
+        failure in place of a result.
+        """
+        return perform(self._workflow("all").all(children, return_exceptions))
+
+    def first(self, children: Iterable["Child"]) -> Any:
+        """Returns the `ChildResult` of the child that ends first, or raises its `ChildFailed`."""
+        return perform(self._workflow("first").first(children))
+
+    def signal(self, name: str, timeout: Duration | None = None) -> Any:
+        """Waits for a signal, and returns its `Payload`, or `None` if `timeout` passes first."""
+        return perform(self._workflow("signal").signal(name, timeout))
+
+    def sleep(self, name: str, duration: Duration) -> Any:
+        """Waits until `duration` has passed since an attempt first got here."""
+        return perform(self._workflow("sleep").sleep(name, duration))
+
+    def result(self, name: str) -> Any:
+        """Returns the `Payload` of a task that this one was submitted `after`, in a graph."""
+        return perform(self._workflow("result").result(name))
+
+    def _workflow(self, method: str) -> "Run":
+        if self._run is None:
+            raise PermanentError(
+                f"`job.{method}` needs a task's journal, and a call has none; use `submit`"
+            )
+        return self._run
 
 
 class RetryLater(Exception):

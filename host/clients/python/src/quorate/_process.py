@@ -4,17 +4,22 @@ import os
 import signal
 import socket
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import fields, replace
+from functools import cache
 from multiprocessing.connection import Connection, wait
 
-from . import _loops, _trace
+from . import _blocking, _loops, _trace
+from ._client import AsyncClient
 from ._execution import Outcome, Write, run_blocking
 from ._failure import Failure
 from ._fork_server import ForkServer, flush_streams, kill_group
 from ._job import Handler, Job
+from ._workflow.journal import Journal
+from ._workflow.link import Link
+from ._workflow.run import Run
 
 
 class InChild:
@@ -64,6 +69,8 @@ class InChild:
                 case "output", part:
                     if caught_up := self._write(part):
                         caught_up.result()
+                case "released", _ if job._run:
+                    job._run.release()
                 case "outcome", (bytes() | Failure() | None) as outcome:
                     return outcome
         raise EOFError
@@ -90,7 +97,9 @@ def _crash(code: int | None) -> Failure:
     return Failure.of(ChildProcessError(f"the handler's process {how}"))
 
 
-def run_child(handlers: Mapping[str, Handler], connection: socket.socket) -> None:
+def run_child(
+    handlers: Mapping[str, Handler], connect: Callable[[], AsyncClient], connection: socket.socket
+) -> None:
     """The child's end: reads one job, and runs its handler on the main thread."""
     connection.setblocking(True)
     channel, sending, child = Connection(connection.detach()), threading.Lock(), os.getpid()
@@ -104,10 +113,24 @@ def run_child(handlers: Mapping[str, Handler], connection: socket.socket) -> Non
         with suppress(OSError):
             send("progress", (done_ppm, note))
 
+    @cache
+    def link() -> Link:
+        # The child uses its journal directly. Only a workflow pays for the connection.
+        return Link(connect(), _blocking._loop())
+
+    def release() -> None:
+        """The worker answers by killing this process."""
+        flush_streams()
+        _trace.flush()
+        send("released", None)
+
     with suppress(EOFError, ConnectionError):  # the worker has gone
         channel.send(child)
         facts = channel.recv()
-        job = Job(**facts, _report=None if facts["token"] is None else report)
+        if facts["token"] is not None:
+            run = Run(Journal(facts["id"], facts["token"], link, release), facts["attempt"])
+            facts |= {"_report": report, "_run": run}
+        job = Job(**facts)
         handler = handlers[job.capability]
         outcome = run_blocking(handler, job, lambda part: send("output", part), _loops.run)
         flush_streams()

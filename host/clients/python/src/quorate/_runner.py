@@ -94,6 +94,7 @@ class Runner:
             await asyncio.wait([*chores, *self._jobs], timeout=_BEAT)
             for job in self._jobs:  # handlers that ignore the cancellation
                 job.cancel()
+            await self._attempts.link.close()
             async with self._client:
                 await self._deregister()
 

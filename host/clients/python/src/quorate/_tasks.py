@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Self
 
 from ._connection import Connection
-from ._durations import Duration, invalid, limit
+from ._durations import Duration, invalid, limit, milliseconds
 from ._errors import QuorateError, TaskFailedError, TimedOutError
 from ._task_fields import names
 from ._transport import segment
@@ -144,25 +144,55 @@ class Tasks(Connection):
         queue: str | None = None,
         labels: Mapping[str, str | None] | None = None,
         capability: str | Sequence[str] | None = None,
+        roots: bool = False,
         newest: bool = False,
         limit: int | None = None,
     ) -> AsyncGenerator[Task, None]:
         """Iterates over the tasks that match all filters, by id or the `newest` first.
 
-        A label whose value is `None` matches any value. `limit` bounds the total; pages are
-        fetched as they are needed.
+        A label whose value is `None` matches any value. `roots` leaves out child tasks. `limit`
+        bounds the total; pages are fetched as they are needed.
         """
         if limit is not None and (not isinstance(limit, int) or limit < 0):
             raise invalid("limit", "an integer of at least 0", limit)
         query = _filters(state, queue, labels, capability) | {"order": "newest" if newest else None}
+        query["roots"] = True if roots else None
         return self._pages("/v1/tasks", "tasks", Task.parse, limit, **query)
 
-    async def cancel(self, id: str) -> None:
-        """Cancels a task."""
-        await self._http.command("POST", f"/v1/tasks/{segment(id)}/cancel", once=True)
+    async def cancel(self, id: str, *, grace: Duration | None = None) -> None:
+        """Cancels a task, and its children unless they are detached.
+
+        With `grace`, a workflow's handler gets `Cancelled`, and has that long to compensate.
+        """
+        path, query = f"/v1/tasks/{segment(id)}/cancel", {"grace_ms": milliseconds("grace", grace)}
+        await self._http.command("POST", path, query=query, once=True)
+
+    async def cancel_all(
+        self,
+        *,
+        state: str | None = None,
+        queue: str | None = None,
+        labels: Mapping[str, str | None] | None = None,
+        capability: str | Sequence[str] | None = None,
+        grace: Duration | None = None,
+    ) -> int:
+        """Cancels the tasks that match the filters, of which it needs one. Returns their number."""
+        filters = _filters(state, queue, labels, capability)
+        if not any(filters.values()):
+            advice = "pass `state`, `queue`, `labels` or `capability`"
+            raise QuorateError(f"`cancel_all` needs a filter; {advice}", "invalid")
+        query = self._scope(**filters, grace_ms=milliseconds("grace", grace))
+        return await self._http.json(
+            "POST",
+            "/v1/tasks:cancel",
+            lambda counts: int(shaped(counts, count=int)["count"]),
+            query=query,
+            once=True,
+            wait=_BULK_WAIT,
+        )
 
     async def retry(self, id: str) -> None:
-        """Queues a dead-lettered, cancelled or retrying task again."""
+        """Queues a dead-lettered, cancelled or retrying task again. A workflow keeps its journal."""
         await self._http.command("POST", f"/v1/tasks/{segment(id)}/retry", once=True)
 
     async def retry_all(

@@ -97,6 +97,35 @@ def without_none(**fields: Any) -> dict[str, Any]:
 
 
 @dataclass(frozen=True)
+class Waiting:
+    """A suspended task's wait: `need` more entries must settle. `on` has the first few names."""
+
+    need: int
+    on: list[str]
+
+    @classmethod
+    def _of(cls, task: dict[str, Any]) -> Self | None:
+        return cls(it["need"], it["on"]) if (it := task.get("waiting")) else None
+
+
+@dataclass(frozen=True)
+class WorkflowSummary:
+    """The counts of a task's journal entries. A child has its `parent`'s id, and its `name`."""
+
+    entries: int
+    settled: int
+    cancelling: bool
+    parent: str | None
+    name: str | None
+
+    @classmethod
+    def _of(cls, task: dict[str, Any]) -> Self | None:
+        if not (it := task.get("workflow")):
+            return None
+        return cls(it["entries"], it["settled"], it["cancelling"], it.get("parent"), it.get("name"))
+
+
+@dataclass(frozen=True)
 class Task:
     """A task's state. `record` is the API's whole JSON record."""
 
@@ -114,6 +143,16 @@ class Task:
     @property
     def finished(self) -> bool:
         return self.state in ("completed", "dead-letter", "cancelled")
+
+    @property
+    def waiting(self) -> Waiting | None:
+        """Set while the task is suspended. Its `state` is then `queued`."""
+        return Waiting._of(self.record)
+
+    @property
+    def workflow(self) -> WorkflowSummary | None:
+        """Set if the task has a journal or a parent."""
+        return WorkflowSummary._of(self.record)
 
 
 @dataclass(frozen=True)

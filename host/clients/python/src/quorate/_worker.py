@@ -116,7 +116,8 @@ class Worker:
             }
             if self._isolated:
                 # Forks before the worker has threads or connections of its own.
-                server = stack.enter_context(ForkServer(partial(run_child, self._handlers)))
+                main = partial(run_child, self._handlers, self._connect)
+                server = stack.enter_context(ForkServer(main))
                 executors |= dict.fromkeys(self._isolated, partial(InChild, server))
             if handle_signals and is_main:
                 await stack.enter_async_context(_signals.handled_by(self.stop))

@@ -1,0 +1,132 @@
+"""The requests of a worker's journals, with concurrent writes merged into one request."""
+
+import asyncio
+import contextvars
+from collections import deque
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from .._client import AsyncClient
+from .._errors import ConflictError, NotFoundError, QuorateError, from_problem
+from .._retry import persist, within_size_limit
+from .._values import shaped
+from .._workflows import journal_page
+
+Json = dict[str, Any]
+
+# With one more entry, a request stays below the 1 MiB to which proxies commonly limit a body.
+REQUEST_BYTES = 768 << 10
+# A quarter of the API's limit, because the answer to each write may hold a page of entries.
+_WRITES_MAX = 256
+# Seconds for which a request holds back the next, whose writes may be for a healthier shard.
+_HOLD_BACK = 0.1
+
+
+@dataclass(frozen=True)
+class _Write:
+    body: Json
+    size: int
+    answer: asyncio.Future[Json]
+
+
+class Link:
+    """Every method runs on `loop`, and repeats its request until the answer is final."""
+
+    def __init__(self, client: AsyncClient, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self._client, self._http = client, client._http
+        # Each running task has at most one write here.
+        self._queue: deque[_Write] = deque()
+        self._sender: asyncio.Task[None] | None = None
+        self._requests: set[asyncio.Task[None]] = set()
+
+    async def read(self, task: str, after: int) -> Json:
+        return await persist("read a journal", partial(self._client._journal_page, task, after))
+
+    async def store(self, data: bytes) -> Json:
+        return await persist("store a value", lambda: within_size_limit(self._client._store(data)))
+
+    async def load(self, payload: Json) -> bytes:
+        return await persist("fetch a value", partial(self._client._load, payload))
+
+    async def holds_lease(self, task: str, token: int) -> bool:
+        path, parse = f"/v1/tasks/{task}/renew", partial(shaped, term_ms=int)
+        try:
+            await persist(
+                "renew a lease", partial(self._http.json, "POST", path, parse, {"token": token})
+            )
+        except (NotFoundError, ConflictError):
+            return False
+        return True
+
+    async def write(self, body: Json, size: int) -> Json:
+        """`size` is about that of the encoded `body`."""
+
+        def enqueue() -> asyncio.Future[Json]:
+            write = _Write(body, size, self.loop.create_future())
+            self._queue.append(write)
+            if not self._sender:
+                # A merged request belongs to no single task's trace.
+                self._sender = self.loop.create_task(self._drain(), context=contextvars.Context())
+            return write.answer
+
+        return await persist("write to a journal", enqueue)
+
+    async def close(self) -> None:
+        tasks = [*self._requests, *filter(None, [self._sender])]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _drain(self) -> None:
+        while self._queue:
+            batch = [self._queue.popleft()]
+            size = batch[0].size
+            while self._queue and len(batch) < _WRITES_MAX:
+                if (size := size + self._queue[0].size) > REQUEST_BYTES:
+                    break
+                batch.append(self._queue.popleft())
+            request = self.loop.create_task(self._send(batch))
+            self._requests.add(request)
+            request.add_done_callback(self._requests.discard)
+            await asyncio.wait([request], timeout=_HOLD_BACK)
+        self._sender = None
+
+    async def _send(self, batch: list[_Write]) -> None:
+        outcomes: list[Json | Exception]
+        try:
+            outcomes = await within_size_limit(self._post([write.body for write in batch]))
+        except Exception as error:  # noqa: BLE001 - the writers raise it
+            if len(batch) > 1 and not (isinstance(error, QuorateError) and error.transient):
+                # One malformed write must not fail the others.
+                await asyncio.gather(*(self._send([write]) for write in batch))
+                return
+            outcomes = [error] * len(batch)
+        for write, outcome in zip(batch, outcomes, strict=True):
+            if write.answer.cancelled():
+                continue
+            if isinstance(outcome, Exception):
+                write.answer.set_exception(outcome)
+            else:
+                write.answer.set_result(outcome)
+
+    async def _post(self, writes: list[Json]) -> list[Json | Exception]:
+        if len(writes) == 1:
+            path = f"/v1/tasks/{writes[0]['task']}/journal"
+            return [await self._http.json("POST", path, _written, writes[0], timeout=10)]
+        parse, body = partial(_outcomes, len(writes)), {"writes": writes}
+        return await self._http.json("POST", "/v1/tasks:journal", parse, body, timeout=10)
+
+
+def _written(answer: Any) -> Json:
+    return shaped(journal_page(answer), suspended=bool)
+
+
+def _outcomes(count: int, answer: Any) -> list[Json | Exception]:
+    if len(answer["results"]) != count:
+        raise ValueError("each write has one outcome")
+    return [
+        from_problem(one["problem"]) if "problem" in one else _written(one["written"])
+        for one in answer["results"]
+    ]
