@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from . import _trace
 from ._client import AsyncClient
-from ._errors import ConflictError, NotFoundError, QuorateError
+from ._errors import Cancelled, ConflictError, NotFoundError, QuorateError
 from ._execution import Executor, Outcome
 from ._failure import Failure
 from ._job import Job
@@ -242,7 +242,9 @@ async def _defer(post: Callable[..., Awaitable[None]], delay: float, reason: str
 
 
 def _log_failure(id: str, failure: Failure) -> None:
-    if failure.error is None:
+    if isinstance(failure.error, Cancelled):
+        log.info("job %s ended: %s", id, failure.error)
+    elif failure.error is None:
         log.warning("job %s failed: %s", id, failure.reason)
     else:
         log.warning("job %s failed", id, exc_info=failure.error)
