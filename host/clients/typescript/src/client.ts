@@ -20,6 +20,7 @@ import { encode, fromInline, Payload, toInline } from "./values.js";
 import type { Broadcast, Change, Entry, Inline, Listing, Stored, Task } from "./values.js";
 import type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
 import { TASK, taskFailed, Waiter } from "./waiting.js";
+import * as workflows from "./workflow/requests.js";
 
 const INLINE_BYTES_MAX = 64 * 1024;
 // The time for which one node may transfer a blob.
@@ -143,9 +144,39 @@ export class Client {
     return progress ? { done: progress.done_ppm / 1_000_000, note: progress.note } : undefined;
   }
 
-  /** Cancels a task. */
-  async cancel(id: string): Promise<void> {
-    await this.#command("POST", `/v1/tasks/${segment(id)}/cancel`);
+  /** Cancels a task and its attached children. */
+  async cancel(id: string, settings: options.CancelOptions = {}): Promise<void> {
+    await this.#command("POST", `/v1/tasks/${segment(id)}/cancel`, search.graceOf(settings));
+  }
+
+  /** Cancels the unfinished tasks that match all filters, or `all`, and returns their number. */
+  cancelAll(
+    settings: options.TaskFilters & options.CancelOptions & { all?: boolean },
+  ): Promise<number> {
+    return search.cancelAll(this.http, settings);
+  }
+
+  /** Submits tasks that run `after` each other, all or none, and returns their ids by name. */
+  submitGraph<Name extends string>(
+    tasks: Record<Name, options.GraphTask>,
+    settings: { key?: string } = {},
+  ): Promise<Record<Name, string>> {
+    return workflows.submitGraph(this, tasks, settings);
+  }
+
+  /** Sends a signal, also before the task waits for it. Another value throws `ConflictError`. */
+  signal(id: string, name: string, value?: unknown): Promise<void> {
+    return workflows.signal(this, id, name, value);
+  }
+
+  /** Reads a task's steps, children, signals and sleeps, in the order of their latest change. */
+  journal(id: string): Promise<records.JournalEntry[]> {
+    return workflows.journal(this.http, id);
+  }
+
+  /** Reads a task and its descendants. */
+  tree(id: string, { limit }: { limit?: number } = {}): Promise<records.TaskTree> {
+    return workflows.tree(this.http, id, limit);
   }
 
   /** Queues a dead letter, a cancelled task or a retrying one again, with all its attempts. */

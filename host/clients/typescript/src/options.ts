@@ -52,6 +52,32 @@ export interface SubmitOptions {
   fields?: Record<string, unknown>;
 }
 
+export interface StepOptions {
+  /** Further runs within this attempt if the step throws. The default is 0. */
+  retries?: number;
+  /** The pause before the first retry, which then doubles. The default is 1 second. */
+  backoffMs?: number;
+}
+
+/** A child has its parent's queue and priority by default. Its name takes the place of a key. */
+export interface SpawnOptions extends Omit<SubmitOptions, "key"> {
+  /** Lets the child outlive its parent. */
+  detached?: boolean;
+}
+
+export interface GraphTask extends Omit<SubmitOptions, "key"> {
+  capability: string | readonly string[];
+  /** A task with no input and exactly one dependency gets that task's result. */
+  input?: unknown;
+  /** The names of the tasks that must complete first. */
+  after?: string | readonly string[];
+}
+
+export interface CancelOptions {
+  /** The time that a workflow gets to compensate. Without it, tasks end at once. */
+  graceMs?: number;
+}
+
 export interface WaitOptions {
   timeoutMs?: number;
   signal?: AbortSignal;
@@ -106,6 +132,8 @@ export interface TaskFilters {
 }
 
 export interface TaskListOptions extends TaskFilters {
+  /** Leaves out the children of other tasks. */
+  roots?: boolean;
   /** Starts with the latest submission. The default order is by id. */
   newest?: boolean;
   /** The number of tasks in all. The default is no limit. */

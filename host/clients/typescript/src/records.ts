@@ -1,6 +1,6 @@
 /** The API's records, with its field names. Times are microseconds since 1970. */
 
-import type { TaskState } from "./values.js";
+import type { Stored, TaskState, Waiting, WorkflowSummary } from "./values.js";
 
 /** Why a task waits, and where and why its attempts ran. */
 export interface Explanation {
@@ -21,6 +21,42 @@ export interface Retried {
   count: number;
   /** The matching tasks that were not retried, because their deadline has passed. */
   skipped: number;
+}
+
+export type EntryKind = "step" | "child" | "signal" | "sleep" | "dependency" | "cancel";
+
+/** An entry of a task's journal. Once it has `settled`, it may have a `value` or an `error`. */
+export interface JournalEntry {
+  name: string;
+  kind: EntryKind;
+  /** The position of the entry's latest change. */
+  seq: number;
+  created: number;
+  settled?: number;
+  value?: Stored;
+  error?: string;
+  timed_out?: boolean;
+  /** The child or the dependency. */
+  task?: string;
+  /** The end of the sleep, the timeout or the grace period. */
+  due?: number;
+}
+
+/** A task and its descendants, depth first. */
+export interface TaskTree {
+  tasks: {
+    id: string;
+    depth: number;
+    state: TaskState;
+    capabilities: string[];
+    created: number;
+    finished?: number;
+    error?: string;
+    workflow?: WorkflowSummary;
+    waiting?: Waiting;
+  }[];
+  /** Whether the limit left tasks out. */
+  truncated: boolean;
 }
 
 /** A queue's backlog. */

@@ -1,7 +1,7 @@
-/** Lists and retries the tasks that match filters. */
+/** Lists, retries and cancels the tasks that match filters. */
 
-import { invalid, noOtherOptions } from "./checks.js";
-import type { TaskFilters, TaskListOptions } from "./options.js";
+import { duration, invalid, noOtherOptions } from "./checks.js";
+import type { CancelOptions, TaskFilters, TaskListOptions } from "./options.js";
 import type { Retried } from "./records.js";
 import type { Query, Transport } from "./transport.js";
 import type { Task } from "./values.js";
@@ -27,18 +27,33 @@ function queryOf(method: string, filters: TaskFilters): Query {
 }
 
 export async function* list(http: Transport, options: TaskListOptions): AsyncGenerator<Task, void> {
-  const { newest, limit = Infinity, ...filters } = options;
+  const { newest, roots, limit = Infinity, ...filters } = options;
   if (!(limit === Infinity || (Number.isInteger(limit) && limit >= 0))) {
     throw invalid("limit", "a whole number", limit);
   }
   const order = newest ? "newest" : undefined;
-  const query = { ...queryOf("tasks", filters), order, limit: Math.min(limit, PAGE_TASKS) };
+  const paging = { order, limit: Math.min(limit, PAGE_TASKS) };
+  const query = { ...queryOf("tasks", filters), ...paging, roots: roots || undefined };
   let left = limit;
   if (left === 0) return;
   for await (const task of http.pages<Task>("/v1/tasks", query, "tasks", TASK)) {
     yield task;
     if (--left === 0) return;
   }
+}
+
+export function graceOf({ graceMs }: CancelOptions): Query {
+  return { grace_ms: duration("graceMs", graceMs) };
+}
+
+export async function cancelAll(
+  http: Transport,
+  { graceMs, all, ...filters }: TaskFilters & CancelOptions & { all?: boolean },
+): Promise<number> {
+  const selection = { ...queryOf("cancelAll", filters), all: all || undefined };
+  const query = http.scope({ ...selection, ...graceOf({ graceMs }) });
+  const request = { method: "POST", path: "/v1/tasks:cancel", query, once: true, waitMs: 10_000 };
+  return (await http.json<{ count: number }>({ ...request, shape: { count: "number" } })).count;
 }
 
 export async function retryAll(http: Transport, filters: TaskFilters): Promise<Retried> {

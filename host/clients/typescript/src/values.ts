@@ -59,6 +59,27 @@ export interface Task {
   spec: Record<string, unknown>;
   created: number;
   finished?: number;
+  /** Present if the task has a journal or a parent. */
+  workflow?: WorkflowSummary;
+  /** Present while the task is suspended. Its state is then `queued`. */
+  waiting?: Waiting;
+}
+
+/** A task's place in a workflow, and the size of its journal. */
+export interface WorkflowSummary {
+  /** The task that spawned this one, and this one's name there. */
+  parent?: string;
+  name?: string;
+  entries: number;
+  settled: number;
+  /** Whether a graceful cancel is in progress. */
+  cancelling: boolean;
+}
+
+/** A suspended task waits until `need` more entries have settled. `on` has the first few. */
+export interface Waiting {
+  need: number;
+  on: string[];
 }
 
 export interface KeyRecord {

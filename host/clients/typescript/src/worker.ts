@@ -6,16 +6,16 @@ import { hostname } from "node:os";
 import { invalid, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
 import { QuorateError } from "./errors.js";
-import type { RunningJob } from "./job.js";
 import type { WorkerOptions } from "./options.js";
 import { Runner } from "./worker/runner.js";
 import { StopSignals } from "./worker/signals.js";
+import type { WorkflowJob } from "./workflow/api.js";
 
 /** An agent that serves tasks, calls and broadcasts with the functions given to `task`. */
 export class Worker {
   readonly name: string;
   readonly #options: WorkerOptions;
-  readonly #handlers = new Map<string, (job: RunningJob) => unknown>();
+  readonly #handlers = new Map<string, (job: WorkflowJob) => unknown>();
   #runner?: Runner;
 
   constructor(options: WorkerOptions = {}) {
@@ -30,7 +30,7 @@ export class Worker {
   }
 
   /** Makes a function the handler of a capability. The type `Handler` says what it may return. */
-  task(capability: string, handler: (job: RunningJob) => unknown): this {
+  task(capability: string, handler: (job: WorkflowJob) => unknown): this {
     if (typeof handler !== "function") throw invalid("handler", "a function", handler);
     if (this.#handlers.has(capability)) {
       throw new QuorateError(`the capability "${capability}" already has a handler`, "invalid");

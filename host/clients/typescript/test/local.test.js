@@ -3,4 +3,6 @@ import "./local/values.js";
 import "./local/tasks.js";
 import "./local/coordination.js";
 import "./local/handlers.js";
+import "./local/workflows.js";
+import "./local/workflow-failures.js";
 import "./local/testing.js";

@@ -25,6 +25,19 @@ worker.task("annotated", annotated).task("inferred", async function* (job) {
   throw new RetryLater(1_000, "rate limited");
 });
 
+worker.task("workflow", async (job) => {
+  const { total } = await job.step("charge", async () => ({ total: 1 }), { retries: 2 });
+  const { name } = await job.spawn("ship", "ship", total.toFixed(), { detached: true });
+  // @ts-expect-error A signal with a timeout may not arrive.
+  (await job.waitForSignal("approval", { timeoutMs: 1 })).json();
+  return (await job.waitForSignal(name)).text;
+});
+const graph = await client.submitGraph({
+  a: { capability: "a" },
+  b: { capability: "b", after: "a" },
+});
+await client.signal(graph.b, "approval");
+
 export const texts: string[] = await client.submitMany("a", new Set([1]), { key: "k" });
 for await (const text of client.stream("a").text()) texts.push(text);
 for await (const { text } of client.follow("t1")) texts.push(text);

@@ -1,10 +1,11 @@
 /** One attempt of a task or call, from its wait for a slot to the report of its outcome. */
 
-import { QuorateError, TimedOutError } from "../errors.js";
+import { TimedOutError } from "../errors.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import { sleep } from "../time.js";
 import { ofTask, ofUnrecordedCall } from "../trace.js";
 import { toInline } from "../values.js";
+import { Suspended } from "../workflow/scope.js";
 import { type Failure, failureOf } from "./failure.js";
 import type { Handlers, Outcome } from "./handlers.js";
 import type { Link } from "./link.js";
@@ -49,10 +50,11 @@ export class Attempts {
       let verb = "complete";
       let body: object;
       try {
-        const { data } = await this.#executeTask(grant, signal, ended.signal);
-        const store = () => this.link.client.store(data).catch(endIfTooLarge);
+        const { data } = await this.#executeTask(grant, job, ended.signal);
+        const store = () => this.link.store(data);
         body = { token, result: await this.link.persist("store a result", signal, store) };
       } catch (thrown) {
+        if (thrown instanceof Suspended) return true;
         signal.throwIfAborted();
         const failure = failureOf(thrown);
         if (failure.later && (await defer(failure.later))) return true;
@@ -67,7 +69,8 @@ export class Attempts {
     }
   }
 
-  async #executeTask(grant: Grant, signal: AbortSignal, ended: AbortSignal): Promise<Outcome> {
+  async #executeTask(grant: Grant, job: AbortController, ended: AbortSignal): Promise<Outcome> {
+    const { signal } = job;
     const { task: id, token, attempt } = grant.lease;
     const tell = (verb: string, body: object) =>
       this.link.tell(`/v1/tasks/${id}/${verb}`, { token, ...body }, { ...BACKGROUND, signal });
@@ -81,7 +84,9 @@ export class Attempts {
       const traceparent = ofTask(grant.spec.trace, id, token);
       const labels = grant.spec.labels ?? {};
       const facts = { id, token, attempt, traceparent, signal, labels, progress };
-      return await this.handlers.run(grant.spec, facts, output);
+      const lose = (reason: unknown) => job.abort(reason);
+      const lease = { task: id, token, attempt, trace: grant.spec.trace, lose };
+      return await this.handlers.run(grant.spec, facts, output, lease);
     } finally {
       this.taskSlots.release(signal);
     }
@@ -180,10 +185,4 @@ export class Attempts {
   #log(id: string, { reason }: Failure): void {
     this.link.warn(`job ${id} failed: ${reason}`);
   }
-}
-
-/** Makes a proxy's size limit final, because it would otherwise hold the task for ever. */
-function endIfTooLarge(error: unknown): never {
-  const isTooLarge = error instanceof QuorateError && error.status === 413;
-  throw isTooLarge ? new QuorateError(error.message, "too-large", 413) : error;
 }

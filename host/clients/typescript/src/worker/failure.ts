@@ -5,6 +5,7 @@ import { inspect, types } from "node:util";
 import { PermanentError } from "../errors.js";
 import { RetryLater } from "../job.js";
 import { describe } from "../problems.js";
+import { StepFailedError } from "../workflow/api.js";
 
 /** The API's limit on the reason of a failure. */
 export const REASON_BYTES_MAX = 4_096;
@@ -25,11 +26,15 @@ export function failureOf(thrown: unknown): Failure {
   const summary = clip(summarize(thrown), REASON_BYTES_MAX);
   const failure: Failure = { summary, reason: summary, retry: true };
   try {
-    failure.retry = !(thrown instanceof PermanentError);
-    if (thrown instanceof RetryLater) {
+    const isStep = thrown instanceof StepFailedError;
+    const original = isStep ? thrown.cause : thrown;
+    // Every further attempt would read a recorded failure again.
+    const isRecorded = isStep && !("cause" in thrown);
+    failure.retry = !(isRecorded || original instanceof PermanentError);
+    if (original instanceof RetryLater) {
       // To a node, a delay of 0 means that the worker could not start the job.
-      const delay_ms = Math.max(thrown.delayMs, 1);
-      failure.later = { delay_ms, reason: clip(thrown.reason, REASON_BYTES_MAX) };
+      const delay_ms = Math.max(original.delayMs, 1);
+      failure.later = { delay_ms, reason: clip(original.reason, REASON_BYTES_MAX) };
     }
     failure.reason = fit(summary, traceOf(thrown, CAUSES_MAX));
   } catch {

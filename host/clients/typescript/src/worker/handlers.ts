@@ -2,10 +2,13 @@
 
 import { setImmediate } from "node:timers/promises";
 
-import { Job, type RunningJob } from "../job.js";
+import { Job } from "../job.js";
 import { waitAtMost } from "../time.js";
 import { inHandlerSpan } from "../trace.js";
 import { encode, type Payload } from "../values.js";
+import type { WorkflowJob } from "../workflow/api.js";
+import type { HeldLease } from "../workflow/journal.js";
+import { Scope, Suspended } from "../workflow/scope.js";
 import { failureOf } from "./failure.js";
 import { drain, isStreamed } from "./generator.js";
 import type { Link } from "./link.js";
@@ -29,11 +32,14 @@ export interface Outcome {
 export class Handlers {
   constructor(
     private readonly link: Link,
-    private readonly byCapability: ReadonlyMap<string, (job: RunningJob) => unknown>,
+    private readonly byCapability: ReadonlyMap<string, (job: WorkflowJob) => unknown>,
   ) {}
 
-  /** Fetches the input and runs the handler. Settles when the handler has stopped. */
-  async run(work: Input, facts: Facts, output: Output): Promise<Outcome> {
+  /**
+   * Fetches the input and runs the handler. Settles when the handler has stopped, or throws
+   * `Suspended`. A call has no `lease`.
+   */
+  async run(work: Input, facts: Facts, output: Output, lease?: HeldLease): Promise<Outcome> {
     // Any agent may get a task that names no capability.
     const wanted = work.capabilities?.length ? work.capabilities : [...this.byCapability.keys()];
     const capability = wanted.find((name) => this.byCapability.has(name)) ?? "";
@@ -49,16 +55,21 @@ export class Handlers {
           capability,
           contentType: work.content_type,
         });
-        return (await inHandlerSpan(job, async () => {
-          const value = await handler(job as RunningJob);
+        const scope = new Scope(this.link, lease, signal);
+        const toOutcome = async (): Promise<Outcome> => {
+          const value = await handler(Object.assign(job, scope.methods()) as WorkflowJob);
           if (isStreamed(value)) return drain(value, output, signal).then(() => output.remainder());
           const { data } = encode(value);
           checkSize(data.byteLength);
           return { offset: 0, data };
-        })) as Outcome;
+        };
+        const outcome = await inHandlerSpan(job, () => scope.run(toOutcome));
+        if (outcome instanceof Suspended) throw outcome;
+        return outcome as Outcome;
       });
     } catch (error) {
-      if (output.isStreamed) await waitAtMost(LAST_OUTPUT_MS, output.flush());
+      const hasLease = !(error instanceof Suspended);
+      if (hasLease && output.isStreamed) await waitAtMost(LAST_OUTPUT_MS, output.flush());
       throw error;
     } finally {
       output.close();
@@ -106,6 +117,12 @@ export class Handlers {
         const settle = (value: T) => setImmediate(value).then(resolve);
         owningStrays(onStray, () => body(own.signal)).then(settle, reject);
       });
+    } catch (error) {
+      if (error instanceof Suspended) {
+        fail = undefined;
+        owningStrays(onStray, () => own.abort(error));
+      }
+      throw error;
     } finally {
       fail = undefined;
       clearTimeout(stuck);

@@ -3,6 +3,7 @@ import { QuorateError } from "../errors.js";
 import { describe } from "../problems.js";
 import { sleep } from "../time.js";
 import type { Request } from "../transport.js";
+import type { Stored } from "../values.js";
 import type { Stalls } from "./stalls.js";
 
 const RETRY_PAUSE_MS = 250;
@@ -23,6 +24,14 @@ export class Link {
   /** Posts a request whose response is empty. */
   tell(path: string, body: object, more: Partial<Request>): Promise<void> {
     return this.client.http.command({ method: "POST", path, ...more }, body);
+  }
+
+  /** Makes a proxy's size limit final, because it would otherwise hold the task for ever. */
+  store(data: Uint8Array): Promise<Stored> {
+    return this.client.store(data).catch((error: unknown) => {
+      const isTooLarge = error instanceof QuorateError && error.status === 413;
+      throw isTooLarge ? new QuorateError(error.message, "too-large", 413) : error;
+    });
   }
 
   /** Repeats a request until it succeeds or is finally rejected. */

@@ -1,10 +1,10 @@
 /** The worker loop: register, poll, start jobs and drain. */
 
 import type { Client } from "../client.js";
-import type { RunningJob } from "../job.js";
 import type { WorkerOptions } from "../options.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import { sleep } from "../time.js";
+import type { WorkflowJob } from "../workflow/api.js";
 import { Attempts } from "./attempts.js";
 import { Handlers } from "./handlers.js";
 import { Link } from "./link.js";
@@ -48,7 +48,7 @@ export class Runner {
   constructor(
     client: Client,
     private readonly name: string,
-    private readonly handlers: ReadonlyMap<string, (job: RunningJob) => unknown>,
+    private readonly handlers: ReadonlyMap<string, (job: WorkflowJob) => unknown>,
     private readonly options: WorkerOptions,
   ) {
     this.#slots = options.concurrency ?? 1;

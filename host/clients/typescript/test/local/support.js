@@ -28,6 +28,10 @@ export async function until(condition) {
   assert.fail("the condition did not become true");
 }
 
+/** Waits until a task is suspended on the entry `name`. */
+export const waiting = (client, id, name) =>
+  until(async () => (await client.task(id)).waiting?.on.includes(name));
+
 export const cluster = await LocalCluster.start(patient);
 after(() => cluster.stop());
 

@@ -1,0 +1,91 @@
+/** A client's requests about workflows. */
+
+import { randomUUID } from "node:crypto";
+
+import { invalid, noOtherOptions } from "../checks.js";
+import type { Client } from "../client.js";
+import type { GraphTask } from "../options.js";
+import type { JournalEntry, TaskTree } from "../records.js";
+import type { Shape } from "../shape.js";
+import { checkSubmitOptions, taskFields } from "../submit.js";
+import { segment, type Transport } from "../transport.js";
+import { encode } from "../values.js";
+
+export interface JournalPage {
+  entries: JournalEntry[];
+  more: boolean;
+}
+
+export const JOURNAL_PAGE: Shape = {
+  entries: [{ name: "string", kind: "string", seq: "number" }],
+  more: "boolean",
+};
+
+/** Reads a page of the entries that changed after the `seq` `after`. */
+export function readJournal(
+  http: Transport,
+  id: string,
+  after: number,
+  signal?: AbortSignal,
+): Promise<JournalPage> {
+  const path = `/v1/tasks/${segment(id)}/journal`;
+  return http.json({ method: "GET", path, query: { after }, shape: JOURNAL_PAGE, signal });
+}
+
+export async function journal(http: Transport, id: string): Promise<JournalEntry[]> {
+  const byName = new Map<string, JournalEntry>();
+  for (let after = 0, more = true; more; ) {
+    const page = await readJournal(http, id, after);
+    for (const entry of page.entries) {
+      // An entry that changes between two pages appears in both.
+      byName.delete(entry.name);
+      byName.set(entry.name, entry);
+      after = entry.seq;
+    }
+    more = page.more;
+  }
+  return [...byName.values()];
+}
+
+export async function tree(http: Transport, id: string, limit?: number): Promise<TaskTree> {
+  const shape: Shape = { tasks: [{ id: "string" }], truncated: "boolean" };
+  const path = `/v1/tasks/${segment(id)}/tree`;
+  return http.json({ method: "GET", path, query: { limit }, shape });
+}
+
+export async function signal(client: Client, id: string, name: string, value: unknown) {
+  const path = `/v1/tasks/${segment(id)}/signals/${segment(name)}`;
+  const body = { value: await client.store(encode(value).data) };
+  await client.http.command({ method: "PUT", path, once: true }, body);
+}
+
+export async function submitGraph(
+  client: Client,
+  graph: Record<string, GraphTask>,
+  { key = randomUUID(), ...others }: { key?: string },
+): Promise<Record<string, string>> {
+  noOtherOptions("submitGraph", others);
+  if (Object.prototype.toString.call(graph) !== "[object Object]") {
+    throw invalid("tasks", "an object with a task for each name", graph);
+  }
+  const tasks = [];
+  for (const [name, { capability, input, after = [], ...settings }] of Object.entries(graph)) {
+    checkSubmitOptions("submitGraph", settings);
+    if ("key" in settings) throw invalid(`${name}.key`, "given for the whole graph", settings.key);
+    const { data, contentType } = encode(input);
+    // A task without an input may get that of its dependency.
+    const given = input !== undefined && {
+      input: await client.store(data),
+      content_type: contentType,
+    };
+    const task = { ...given, ...taskFields(capability, settings) };
+    tasks.push({ name, after: [after].flat(), task });
+  }
+  const { http } = client;
+  // Quotes keep the key's own quotes and spaces. A header takes one character per byte.
+  const quoted = `"${key.replace(/["\\]/g, "\\$&")}"`;
+  const headers = { "idempotency-key": Buffer.from(quoted).toString("latin1") };
+  const request = { method: "POST", path: "/v1/tasks:graph", query: http.scope(), headers };
+  type Submitted = { tasks: Record<string, string> };
+  return (await http.json<Submitted>({ ...request, shape: { tasks: {} } }, { tasks })).tasks;
+}
