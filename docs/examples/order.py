@@ -1,0 +1,59 @@
+"""An order that refunds its payment if shipping fails or the customer cancels.
+
+With `quorate dev` running, this starts a worker and places three orders.
+"""
+
+import asyncio
+
+from quorate import AsyncClient, Cancelled, ChildFailed, Job, PermanentError, Worker
+
+worker = Worker()
+
+
+@worker.task("order")
+async def order(job: Job) -> str:
+    item = job.text
+    await job.step("charge", pay, job.key("charge"), f"charged for the {item}")
+    try:
+        await job.signal("packed")
+        await job.spawn("ship", "ship", item)
+    except (ChildFailed, Cancelled):
+        await job.step("refund", pay, job.key("refund"), f"refunded the {item}")
+        raise
+    return f"shipped the {item}"
+
+
+@worker.task("ship")
+def ship(job: Job) -> None:
+    if job.text == "piano":
+        raise PermanentError("too heavy")
+
+
+payments: set[str] = set()
+
+
+def pay(key: str, message: str) -> None:
+    """Stands in for a payment service, which ignores a request whose key it has seen."""
+    if key not in payments:
+        payments.add(key)
+        print(message)
+
+
+async def main() -> None:
+    serving = asyncio.create_task(worker.serve(handle_signals=False))
+    async with AsyncClient() as client:
+        for item in ["book", "piano"]:
+            task = await client.submit("order", item)
+            await client.signal(task, "packed")
+            print(f"{item}: {(await client.wait(task)).state}")
+
+        task = await client.submit("order", "lamp")
+        while not (await client.task(task)).waiting:
+            await asyncio.sleep(0.1)
+        await client.cancel(task, grace=60)
+        print(f"lamp: {(await client.wait(task)).state}")
+    worker.stop()
+    await serving
+
+
+asyncio.run(main())
