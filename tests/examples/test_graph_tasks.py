@@ -1,0 +1,260 @@
+"""Tests `run_graph`: graphs that run inside tasks."""
+
+import asyncio
+import operator
+import os
+import signal
+import subprocess
+import sys
+import time
+import unittest
+import uuid
+from typing import Annotated, Any, TypedDict
+
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.graph import START, StateGraph
+from langgraph.types import interrupt
+from programs import TIMEOUT, code_blocks
+
+from quorate import ConflictError, Job, QuorateError, TaskFailedError, TimedOutError
+from quorate.langgraph import QuorateSaver, run_graph
+from quorate.testing import LocalCluster
+
+# Prints each place that it passes, and dies at the one that its argument names.
+DYING_WORKER = """
+import operator, os, signal, sys
+from typing import Annotated, TypedDict
+from langgraph.graph import START, StateGraph
+from langgraph.types import interrupt
+from quorate import Worker
+from quorate.langgraph import QuorateSaver, run_graph
+
+class State(TypedDict):
+    log: Annotated[list[str], operator.add]
+
+def reach(place):
+    print(place, flush=True)
+    if place == sys.argv[1]:
+        os.kill(os.getpid(), signal.SIGKILL)
+    return {"log": [place]}
+
+def ask(state):
+    first = interrupt("first?")
+    reach("between")
+    second = interrupt("second?")
+    reach("answered")
+    return {"log": [first, second]}
+
+class Saver(QuorateSaver):
+    async def aput_writes(self, config, writes, *arguments):
+        await super().aput_writes(config, writes, *arguments)
+        if "second?" in repr(writes):
+            reach("asked")
+
+nodes = [("a", lambda _: reach("a")), ("b", lambda _: reach("b")), ask, ("c", lambda _: reach("c"))]
+graph = StateGraph(State).add_sequence(nodes).add_edge(START, "a").compile(Saver())
+worker = Worker("dying")
+
+@worker.task("graph")
+async def handle(job):
+    state = await run_graph(job, graph, {"log": ["input"]})
+    reach("end")
+    return state
+
+worker.run()
+"""
+
+
+class State(TypedDict):
+    log: Annotated[list[Any], operator.add]
+
+
+def asking(question: object) -> Any:
+    return lambda _: {"log": [interrupt(question)]}
+
+
+class GraphTasks(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.cluster = cls.enterClassContext(LocalCluster())
+
+    def setUp(self) -> None:
+        self.namespace = uuid.uuid4().hex
+        self.client = self.cluster.client(namespace=self.namespace)
+        self.saver = QuorateSaver(self.client)
+
+    def chain(self, *nodes: Any, **options: Any) -> Any:
+        named = [(f"node{index}", node) for index, node in enumerate(nodes)]
+        builder = StateGraph(State).add_sequence(named).add_edge(START, "node0")
+        return builder.compile(**{"checkpointer": self.saver} | options)
+
+    def serve(self, handler: Any) -> None:
+        worker = self.cluster.worker(namespace=self.namespace)
+        worker.task("graph")(handler)
+        self.cluster.start(worker)
+        self.addCleanup(worker.stop)
+
+    def serve_graph(self, graph: Any, config: Any = None) -> None:
+        async def handle(job: Job) -> Any:
+            return await run_graph(job, graph, {"log": [job.text]}, config)
+
+        self.serve(handle)
+
+    def spawn(self, program: str, *arguments: str) -> subprocess.Popen[str]:
+        env = os.environ | {"QUORATE_URL": self.cluster.url, "QUORATE_TOKEN": self.cluster.token}
+        env["QUORATE_NAMESPACE"] = self.namespace
+        line = [sys.executable, "-c", program, *arguments]
+        process = subprocess.Popen(line, env=env, stdout=subprocess.PIPE, text=True)
+        self.enterContext(process)
+        self.addCleanup(process.kill)
+        return process
+
+    def await_suspension(self, task: str, name: str) -> None:
+        deadline = time.monotonic() + TIMEOUT
+        while (record := self.client.task(task).record).get("waiting", {}).get("on") != [name]:
+            self.assertLess(time.monotonic(), deadline, record)
+            self.assertNotEqual(record["state"], "dead-letter", record)
+            time.sleep(0.05)
+
+    def log(self, task: str) -> list[Any]:
+        return self.client.result(task, timeout=TIMEOUT).json()["log"]
+
+    def test_interrupt_waits_on_a_signal_and_holds_no_slot(self) -> None:
+        self.serve_graph(self.chain(asking({"question": "send?"})))
+        first = self.client.submit("graph", "first")
+        self.await_suspension(first, "graph/resume/1")
+        [question] = self.client.journal(first)[0].value.json()["interrupts"]
+        self.assertEqual(question["signal"], "graph/resume/1")
+        self.assertEqual(question["value"], {"question": "send?"})
+
+        second = self.client.submit("graph", "second")
+        self.client.signal(second, "graph/resume/1", "plain text")
+        self.assertEqual(self.log(second), ["second", "plain text"])
+        self.client.signal(first, "graph/resume/1", {"by": "finance"})
+        self.assertEqual(self.log(first), ["first", {"by": "finance"}])
+
+    def test_graph_task_survives_kill_9_at_each_place(self) -> None:
+        task = self.client.submit("graph")
+        self.client.signal(task, "graph/resume/1", "one")
+        self.client.signal(task, "graph/resume/2", "two")
+        passed = []
+        for place in ["b", "between", "asked", "answered", "c", "end"]:
+            worker = self.spawn(DYING_WORKER, place)
+            passed += worker.communicate(timeout=TIMEOUT)[0].split()
+            self.assertEqual(worker.returncode, -signal.SIGKILL)
+        self.spawn(DYING_WORKER, "nowhere")
+        self.assertEqual(self.log(task), ["input", "a", "b", "one", "two", "c"])
+        self.assertEqual([it for it in passed if it in ["a", "b", "c"]], ["a", "b", "b", "c", "c"])
+
+    def test_parallel_interrupts_and_those_of_subgraphs_each_get_a_signal(self) -> None:
+        def answering(question: str) -> Any:
+            return lambda _: {"log": [[question, interrupt(question)]]}
+
+        builder = StateGraph(State).add_node("outer", answering("outer"))
+        builder.add_node("inner", self.chain(answering("inner"), checkpointer=None))
+        self.serve_graph(
+            builder.add_edge(START, "outer").add_edge(START, "inner").compile(self.saver)
+        )
+        task = self.client.submit("graph")
+        self.await_suspension(task, "graph/resume/1")
+        for it in self.client.journal(task)[0].value.json()["interrupts"]:
+            self.client.signal(task, it["signal"], it["value"].upper())
+        self.assertEqual(
+            [it for it in self.log(task) if it], [["inner", "INNER"], ["outer", "OUTER"]]
+        )
+
+    def test_failed_node_is_retried_without_the_earlier_ones(self) -> None:
+        runs = []
+
+        def node(name: str) -> Any:
+            def run(_: State) -> State:
+                runs.append(name)
+                if runs == ["steady", "flaky"]:
+                    raise OSError("the model is overloaded")
+                return {"log": [name]}
+
+            return run
+
+        self.serve_graph(self.chain(node("steady"), node("flaky")))
+        self.assertEqual(self.log(self.client.submit("graph", "in")), ["in", "steady", "flaky"])
+        self.assertEqual(runs, ["steady", "flaky", "flaky"])
+
+    def test_tasks_continue_a_named_thread(self) -> None:
+        graph = self.chain(lambda _: {"log": ["reply"]})
+        self.serve_graph(graph, {"configurable": {"thread_id": "chat"}})
+        self.log(self.client.submit("graph", "a"))
+        self.assertEqual(self.log(self.client.submit("graph", "b")), ["a", "reply", "b", "reply"])
+
+    def test_timeout_can_be_caught(self) -> None:
+        async def handle(job: Job) -> Any:
+            try:
+                return await run_graph(job, self.chain(asking("?")), {"log": []}, timeout=0.1)
+            except TimedOutError as error:
+                return {"log": [str(error)]}
+
+        self.serve(handle)
+        expected = ["the signal graph/resume/1 has timed out"]
+        self.assertEqual(self.log(self.client.submit("graph")), expected)
+
+    def test_superseded_attempt_writes_no_checkpoint(self) -> None:
+        class Attempt:
+            """The part of a job that a graph without interrupts uses."""
+
+            def __init__(self, token: int) -> None:
+                self.id, self.token = "task", token
+
+            async def step(self, name: str, function: Any, *arguments: Any) -> Any:
+                return await function(*arguments)
+
+        async def overtake() -> None:
+            stalled, woken = asyncio.Event(), asyncio.Event()
+
+            async def node(_: State) -> State:
+                if stalled.is_set():
+                    return {"log": ["new"]}
+                stalled.set()
+                await woken.wait()
+                return {"log": ["stale"]}
+
+            graph = self.chain(node)
+            stale = asyncio.create_task(run_graph(Attempt(1), graph, {"log": []}))
+            await stalled.wait()
+            self.assertEqual(await run_graph(Attempt(2), graph, {"log": []}), {"log": ["new"]})
+            stored = self.client.keys().entries
+            woken.set()
+            for attempt in [stale, run_graph(Attempt(1), graph, {"log": []})]:
+                with self.assertRaisesRegex(ConflictError, "a later attempt"):
+                    await attempt
+            self.assertEqual(self.client.keys().entries, stored)
+
+        asyncio.run(overtake())
+
+    def test_misuse_is_a_permanent_error(self) -> None:
+        stopping = self.chain(asking("?"), checkpointer=None, interrupt_before=["node0"])
+        graphs = {
+            "QuorateSaver": self.chain(asking("?"), checkpointer=InMemorySaver()),
+            "interrupt_before": self.chain(stopping),
+            "needs a task": self.chain(asking("?")),
+        }
+
+        async def handle(job: Job) -> Any:
+            return await run_graph(job, graphs[job.text], {"log": []})
+
+        self.serve(handle)
+        for advice in ["QuorateSaver", "interrupt_before"]:
+            task = self.client.submit("graph", advice)
+            with self.assertRaisesRegex(TaskFailedError, advice):
+                self.log(task)
+            self.assertEqual(self.client.task(task).attempts, 1)
+        with self.assertRaisesRegex(QuorateError, "needs a task"):
+            self.client.call("graph", "needs a task")
+
+    def test_programs_of_the_guide_run(self) -> None:
+        graph, alone, worker, client = code_blocks("guides/langgraph.md", "python")
+        self.spawn(graph + worker)
+        for program in [graph + alone, client]:
+            output, _ = self.spawn(program).communicate(timeout=TIMEOUT)
+            expected = [
+                line.split("# prints ")[1] for line in program.splitlines() if "# prints " in line
+            ]
+            self.assertEqual(output.splitlines(), expected)
