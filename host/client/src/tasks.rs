@@ -4,6 +4,7 @@ pub(crate) mod output;
 pub(crate) mod queues;
 mod schedules;
 pub(crate) mod watch;
+pub(crate) mod workflows;
 
 use std::time::{Duration, Instant};
 
@@ -73,10 +74,7 @@ impl Client {
         delay: Duration,
     ) -> Result<Submitted, ClientError> {
         let spec = self.with_ids(spec);
-        let mut body = task_body(&spec, counts_lost);
-        if !delay.is_zero() {
-            body["delay_ms"] = quorate_types::time::micros(delay).div_ceil(1000).into();
-        }
+        let body = delayed_task_body(&spec, counts_lost, delay);
         self.send(HttpRequest::post(&["v1", "tasks"]).trace(spec.trace).json(&body)?).await
     }
 
@@ -235,28 +233,25 @@ impl Client {
 
     /// Like [`Self::retry_tasks`], for the tasks that match a query. Its page and order are ignored.
     pub async fn retry_matching(&self, query: &TaskQuery) -> Result<TaskCounts, ClientError> {
-        self.change_tasks("tasks:retry", query).await
+        self.send(self.bulk_change("tasks:retry", query)).await
     }
 
     /// Like [`Self::remove_tasks`], for the tasks that match a query. Its page and order are ignored.
     pub async fn remove_matching(&self, query: &TaskQuery) -> Result<TaskCounts, ClientError> {
-        self.change_tasks("tasks:remove", query).await
+        self.send(self.bulk_change("tasks:remove", query)).await
     }
 
-    async fn change_tasks(
-        &self,
-        route: &str,
-        query: &TaskQuery,
-    ) -> Result<TaskCounts, ClientError> {
+    fn bulk_change(&self, route: &str, query: &TaskQuery) -> HttpRequest {
         let TaskQuery { filter, labels, capabilities, .. } = query;
         let request = HttpRequest::post(&["v1", route]).query("namespace", &filter.namespace);
-        let is_all = route == "tasks:remove"
+        // A retry without a filter selects the dead letters, and takes no `all`.
+        let is_all = route != "tasks:retry"
             && filter.state.is_none()
             && filter.queue.is_none()
             && labels.is_empty()
             && capabilities.is_empty();
         let request = with_conditions(request, query).query_if("all", is_all.then_some(true));
-        self.send(self.once(request.timeout(self.0.timeout.max(BULK_TIMEOUT)))).await
+        self.once(request.timeout(self.0.timeout.max(BULK_TIMEOUT)))
     }
 }
 
@@ -279,6 +274,19 @@ pub(crate) fn task_body(spec: &TaskSpec, counts_lost: bool) -> serde_json::Value
         retry.retain(|name, value| *value != defaults[name] || is_named(name));
     }
     body
+}
+
+fn delayed_task_body(spec: &TaskSpec, counts_lost: bool, delay: Duration) -> serde_json::Value {
+    let mut body = task_body(spec, counts_lost);
+    if !delay.is_zero() {
+        body["delay_ms"] = millis(delay).into();
+    }
+    body
+}
+
+/// Rounds up, so that nothing happens early.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
 /// A time in RFC 3339, if it is so far ahead that a node would read it as nanoseconds. Other times

@@ -8,6 +8,7 @@ mod persist;
 mod poll;
 mod slots;
 mod threads;
+mod workflow;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,9 +24,10 @@ use futures::{FutureExt as _, Stream, StreamExt as _, stream};
 use quorate_types::http::Registration;
 
 use self::attempt::Attempts;
-pub use self::failure::JobError;
+pub use self::failure::{JobError, WorkflowFailure};
 pub use self::job::Job;
 use self::poll::Poller;
+pub use self::workflow::{Child, EntryValue};
 use crate::client::Client;
 use crate::error::ClientError;
 

@@ -1,6 +1,7 @@
-//! External workers: the protocol, the Rust worker loop, moves between nodes, and output.
+//! External workers: the protocol, the Rust worker loop, moves between nodes, output and workflows.
 
 mod moves;
 mod output;
 mod protocol;
 mod worker_loop;
+mod workflows;

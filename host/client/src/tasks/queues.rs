@@ -9,6 +9,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
 use crate::tasks::consistency_name;
+use crate::tasks::workflows::WorkflowPage;
 
 /// A request for the queue or schedule `id`.
 pub(crate) fn named(
@@ -55,18 +56,31 @@ impl Client {
         query: &TaskQuery,
         consistency: Consistency,
     ) -> Result<TaskPage, ClientError> {
+        let WorkflowPage { tasks, cursor, counts, stale } =
+            self.fill_page(query, false, consistency).await?;
+        let tasks = tasks.into_iter().map(|listed| listed.task).collect();
+        Ok(TaskPage { tasks, cursor, counts, stale })
+    }
+
+    pub(super) async fn fill_page(
+        &self,
+        query: &TaskQuery,
+        only_roots: bool,
+        consistency: Consistency,
+    ) -> Result<WorkflowPage, ClientError> {
         let (filter, mut tasks) = (&query.filter, Vec::new());
         let (namespace, cursor) = (filter.namespace.clone(), filter.cursor.clone());
         let mut rest = Listing { namespace, cursor, limit: filter.limit };
         loop {
             let request = with_conditions(list("tasks", &rest, consistency), query)
+                .query_if("roots", only_roots.then_some(true))
                 .query_if("order", query.newest_first.then_some("newest"));
-            let mut page: TaskPage = self.send(request).await?;
+            let mut page: WorkflowPage = self.send(request).await?;
             let found = u32::try_from(page.tasks.len()).unwrap_or(u32::MAX);
             rest.limit = rest.limit.saturating_sub(found);
             tasks.append(&mut page.tasks);
             if rest.limit == 0 || page.cursor.is_none() {
-                return Ok(TaskPage { tasks, ..page });
+                return Ok(WorkflowPage { tasks, ..page });
             }
             rest.cursor = page.cursor;
         }

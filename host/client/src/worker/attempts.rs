@@ -15,6 +15,7 @@ use quorate_types::{Payload, TaskId, Token};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
+use crate::tasks::millis;
 
 impl Client {
     /// Reports the progress of a leased task.
@@ -94,8 +95,4 @@ fn about_task(task: TaskId, verb: &str) -> HttpRequest {
 
 fn about_call(call: WorkerCallId, verb: &str) -> HttpRequest {
     HttpRequest::post(&["v1", "calls", &call.to_string(), verb])
-}
-
-fn millis(delay: Duration) -> u64 {
-    u64::try_from(delay.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_types::attestation::AttemptFailure;
 use quorate_types::http::{Registered, Renew, Renewed, TraceParent};
-use quorate_types::limits::{CALL_BYTES_MAX, INLINE_BYTES_MAX};
+use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::progress::Progress;
 use quorate_types::text::error_chain;
 use quorate_types::view::{LeaseGrant, LeaseView};
@@ -24,6 +24,7 @@ use super::feed::{CHUNK_BYTES_MAX, Feed};
 use super::job::Job;
 use super::persist::{has_ended, is_transient, persist, persist_upload};
 use super::slots::{Slot, Slots};
+use super::workflow::{OpenRun, Run};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
@@ -93,12 +94,18 @@ impl Attempts {
         let report = |progress: Progress| async move {
             client.report_progress(task, token, &progress).await
         };
+        let run = Run::open(client.clone(), grant);
         let outcome = tokio::select! {
             biased;
-            outcome = self.run_task(slot, grant, &feed.0) => outcome,
+            outcome = self.run_task(slot, grant, &feed.0, &run) => outcome,
+            suspended = run.0.write_until_suspended() => match suspended {
+                Ok(()) => return Ok(()),
+                Err(refused) => Err(refused),
+            },
             never = feed.0.send_output(write) => match never {},
             never = feed.0.send_progress(report) => match never {},
         };
+        drop(run);
         let stored = match outcome {
             Ok(data) => self.store(data).await,
             Err(error) => Err(error),
@@ -127,6 +134,7 @@ impl Attempts {
         slot: Slot,
         grant: &LeaseGrant,
         feed: &Arc<Feed>,
+        OpenRun(run): &OpenRun,
     ) -> Result<Bytes, JobError> {
         let spec = &grant.spec;
         let job = Job {
@@ -137,9 +145,11 @@ impl Attempts {
             labels: spec.labels.clone(),
             traceparent: grant.traceparent(),
             feed: Some(Arc::clone(feed)),
+            run: Some(Arc::clone(run)),
             ..Job::default()
         };
         let outcome = self.run(slot, &spec.capabilities, &spec.input, job).await;
+        run.finish(outcome.is_ok()).await?;
         if outcome.is_err() {
             timeout(FLUSH_WAIT, feed.flush(0)).await.ok();
         }
@@ -320,12 +330,8 @@ impl Attempts {
     }
 
     async fn store(&self, data: Bytes) -> Result<Payload, JobError> {
-        if data.len() <= INLINE_BYTES_MAX {
-            return Ok(Payload::Inline(data));
-        }
-        let stored = persist_upload("store a result", || self.client.put_blob(data.clone())).await;
-        let stored = stored.map_err(|error| JobError::retryable(error_chain(&error)))?;
-        Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
+        let stored = persist_upload("store a result", || self.client.payload(data.clone())).await;
+        stored.map_err(|error| JobError::retryable(error_chain(&error)))
     }
 }
 

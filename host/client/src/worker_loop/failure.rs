@@ -1,9 +1,11 @@
 //! The error of a worker's function, and the failure reason that is made of it.
 
 use std::error::Error;
+use std::fmt;
 use std::panic::Location;
 use std::time::Duration;
 
+use quorate_types::TaskId;
 use quorate_types::limits::{DEFER_MS_MAX, REASON_BYTES_MAX};
 use quorate_types::text::{clipped, error_chain};
 
@@ -25,13 +27,46 @@ pub struct JobError {
     pub(super) retry: bool,
     /// The delay of [`Self::retry_later`].
     pub(super) delay: Option<Duration>,
+    workflow: Option<Box<WorkflowFailure>>,
+}
+
+/// A failure of a workflow method that a function can deal with, before it goes on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WorkflowFailure {
+    /// A step's function failed. The error is as retryable as the function's own, until the failure
+    /// has been recorded. Then it is permanent.
+    Step {
+        /// The step.
+        name: String,
+        /// The function's error, on one line.
+        message: String,
+    },
+    /// A child became a dead letter, or was cancelled. The error is permanent.
+    Child {
+        /// The name under which the child was spawned.
+        name: String,
+        /// The child.
+        id: TaskId,
+        /// The reason why the child ended.
+        error: String,
+    },
+    /// The task was cancelled with a grace period. The function gets this once, at the same place in
+    /// every attempt. Returning the error ends the task as cancelled.
+    Cancelled,
+}
+
+impl fmt::Display for JobError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.summary)
+    }
 }
 
 impl JobError {
     /// A failure after which another attempt may succeed.
     pub fn retryable(reason: impl Into<String>) -> Self {
         let reason = clipped(reason.into(), REASON_BYTES_MAX);
-        Self { summary: one_line(&reason), reason, retry: true, delay: None }
+        Self { summary: one_line(&reason), reason, retry: true, delay: None, workflow: None }
     }
 
     /// A failure that ends the task or call without another attempt.
@@ -46,6 +81,34 @@ impl JobError {
         // To a node, a delay of zero means that the worker has no free slot.
         let delay = delay.clamp(Duration::from_millis(1), DELAY_MAX);
         Self { delay: Some(delay), ..Self::retryable(format!("RetryLater: retry in {delay:?}")) }
+    }
+
+    /// The failed step or child, or the graceful cancel, that this error reports.
+    pub fn workflow_failure(&self) -> Option<&WorkflowFailure> {
+        self.workflow.as_deref()
+    }
+
+    /// Whether this error reports a graceful cancel.
+    pub fn is_cancelled(&self) -> bool {
+        self.workflow_failure() == Some(&WorkflowFailure::Cancelled)
+    }
+
+    /// Turns the error of a step's function into that of the step.
+    pub(super) fn of_step(self, name: String) -> Self {
+        let named = |text| clipped(format!("the step `{name}` failed: {text}"), REASON_BYTES_MAX);
+        let (reason, summary) = (named(&self.reason), named(&self.summary));
+        let workflow = Some(Box::new(WorkflowFailure::Step { name, message: self.summary }));
+        Self { reason, summary, retry: self.retry, delay: self.delay, workflow }
+    }
+
+    pub(super) fn child_failed(name: String, id: TaskId, error: String) -> Self {
+        let failed = Self::permanent(format!("the child `{name}` ({id}) failed: {error}"));
+        Self { workflow: Some(Box::new(WorkflowFailure::Child { name, id, error })), ..failed }
+    }
+
+    pub(super) fn cancelled(place: &str) -> Self {
+        let cancelled = Self::permanent(format!("the task was cancelled at `{place}`"));
+        Self { workflow: Some(Box::new(WorkflowFailure::Cancelled)), ..cancelled }
     }
 
     pub(super) fn panicked(message: &str, location: Option<String>) -> Self {

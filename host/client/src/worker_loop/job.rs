@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::failure::JobError;
 use super::feed::Feed;
+use super::workflow::Run;
 
 /// The input of a task, call or broadcast, and facts about the attempt.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +38,12 @@ pub struct Job {
     pub traceparent: Option<String>,
     /// Absent from a job that no worker has made, as in a test.
     pub(super) feed: Option<Arc<Feed>>,
+    /// Present only in a task.
+    pub(super) run: Option<Arc<Run>>,
+}
+
+pub(super) fn parse_json<T: DeserializeOwned>(data: &[u8]) -> Result<T, serde_json::Error> {
+    serde_json::from_slice(data.strip_prefix(b"\xef\xbb\xbf").unwrap_or(data))
 }
 
 impl Job {
@@ -47,7 +54,7 @@ impl Job {
 
     /// The input, parsed as JSON. A leading byte order mark is ignored.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
-        serde_json::from_slice(self.data.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&self.data[..]))
+        parse_json(&self.data)
     }
 
     /// Reports a task's progress, and fails only if `done` is not from 0 to 1. The worker sends the

@@ -72,7 +72,12 @@ impl Slot {
         let (cancel, cancelled) = oneshot::channel::<()>();
         let (id, capability) = (job.id.clone(), job.capability.clone());
         let traceparent = job.traceparent.clone().unwrap_or_default();
-        let call = with_traceparent(&traceparent, async move { function(job).await });
+        let call = with_traceparent(&traceparent, async move {
+            match job.run.clone() {
+                Some(run) => run.observe(function(job)).await,
+                None => function(job).await,
+            }
+        });
         let task = async move {
             let ended = select(cancelled, threads::catch_panic(call).boxed()).await;
             // The function's future is dropped before `finished`, whose end frees the slot.

@@ -13,6 +13,7 @@ mod client;
 mod methods;
 mod shapes;
 mod types;
+mod workflows;
 
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{council, kv, plugin, replay, rollout, word};

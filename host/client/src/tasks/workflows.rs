@@ -1,0 +1,232 @@
+//! Client methods for workflows: signals, journals, trees, graphs and graceful cancels.
+//!
+//! Reading a task's workflow fields works on any cluster. The rest needs feature level 20.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_types::http::{SendSignal, TaskCounts, TaskResponse};
+use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::query::Consistency;
+use quorate_types::queue::TaskQuery;
+use quorate_types::view::TaskView;
+use quorate_types::workflow::{
+    GraphSubmitted, JournalEntry, JournalPage, TaskTree, Waiting, WorkflowSummary,
+};
+use quorate_types::{Payload, TaskId, TaskSpec, TaskState, TraceId};
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::http::retry::HttpRequest;
+use crate::tasks::{consistency_name, delayed_task_body, millis};
+
+/// A task, with the fields that workflows add to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WithWorkflow<T> {
+    /// The task.
+    #[serde(flatten)]
+    pub task: T,
+    /// Present if the task has a journal or a parent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<WorkflowSummary>,
+    /// Present while the task is suspended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<Waiting>,
+}
+
+/// A page of tasks with their workflow fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WorkflowPage {
+    /// The tasks.
+    pub tasks: Vec<WithWorkflow<TaskView>>,
+    /// The cursor for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// Tasks by state, over all tasks of the namespace.
+    pub counts: BTreeMap<TaskState, u64>,
+    /// Whether the read skipped the leader and may be stale.
+    pub stale: bool,
+}
+
+/// One task of a graph, for [`Client::submit_graph`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GraphTask {
+    /// The name by which other tasks refer to this one.
+    pub name: String,
+    /// The task.
+    pub spec: TaskSpec,
+    /// The tasks that must complete first.
+    pub after: Vec<String>,
+    /// Whether attempts lost with a worker count against the default `retry.attempts_max`.
+    pub counts_lost: bool,
+    /// The time from the graph's submission to the task's earliest start.
+    pub delay: Duration,
+}
+
+impl GraphTask {
+    /// Creates a task without dependencies.
+    pub fn new(name: impl Into<String>, spec: TaskSpec) -> Self {
+        let name = name.into();
+        Self { name, spec, after: Vec::new(), counts_lost: false, delay: Duration::ZERO }
+    }
+
+    /// Adds a task that must complete first.
+    #[must_use]
+    pub fn after(mut self, name: impl Into<String>) -> Self {
+        self.after.push(name.into());
+        self
+    }
+}
+
+impl Client {
+    /// Sends a signal to a task, which need not wait for it yet. A large value becomes a blob.
+    ///
+    /// Repeating a signal changes nothing. Another value, a signal that has timed out and a signal to
+    /// a finished task are conflicts.
+    pub async fn signal(&self, id: TaskId, name: &str, value: Bytes) -> Result<(), ClientError> {
+        let body = SendSignal { value: self.payload(value).await? };
+        let path = ["v1", "tasks", &id.to_string(), "signals", name];
+        let request = HttpRequest::new(Method::PUT, &path).json(&body)?;
+        self.send_discarding(request).await
+    }
+
+    /// Returns small data as it is, and stores large data as a blob.
+    pub(crate) async fn payload(&self, data: Bytes) -> Result<Payload, ClientError> {
+        if data.len() <= INLINE_BYTES_MAX {
+            return Ok(Payload::Inline(data));
+        }
+        let stored = self.put_blob(data).await?;
+        Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
+    }
+
+    /// Reads a task's whole journal, in the order of `seq`.
+    pub async fn journal(
+        &self,
+        id: TaskId,
+        consistency: Consistency,
+    ) -> Result<Vec<JournalEntry>, ClientError> {
+        // An entry that changes between two pages is on both.
+        let (mut by_name, mut after, mut more) = (BTreeMap::new(), 0, true);
+        while more {
+            let page = self.journal_page(id, after, consistency).await?;
+            (after, more) = (page.entries.last().map_or(after, |last| last.seq), page.more);
+            by_name.extend(page.entries.into_iter().map(|entry| (entry.name.clone(), entry)));
+        }
+        let mut entries: Vec<JournalEntry> = by_name.into_values().collect();
+        entries.sort_by_key(|entry| entry.seq);
+        Ok(entries)
+    }
+
+    /// Reads a page of the entries whose `seq` is above `after`.
+    pub async fn journal_page(
+        &self,
+        id: TaskId,
+        after: u64,
+        consistency: Consistency,
+    ) -> Result<JournalPage, ClientError> {
+        let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "journal"]);
+        let request = request.query("after", after);
+        self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
+    /// Reads a task and its descendants: at most `limit` tasks, which may be up to 1,000.
+    pub async fn tree(
+        &self,
+        id: TaskId,
+        limit: u32,
+        consistency: Consistency,
+    ) -> Result<TaskTree, ClientError> {
+        let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "tree"]);
+        let request = request.query("limit", limit);
+        self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
+    /// Like [`Self::task`], with the task's place in a workflow and the entries that it waits for.
+    pub async fn task_with_workflow(
+        &self,
+        id: TaskId,
+        consistency: Consistency,
+    ) -> Result<WithWorkflow<TaskResponse>, ClientError> {
+        let request = HttpRequest::get(&["v1", "tasks", &id.to_string()]);
+        self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
+    /// Like [`Self::find_tasks`], with each task's workflow fields.
+    pub async fn find_with_workflows(
+        &self,
+        query: &TaskQuery,
+        consistency: Consistency,
+    ) -> Result<WorkflowPage, ClientError> {
+        self.fill_page(query, false, consistency).await
+    }
+
+    /// Like [`Self::find_with_workflows`], for tasks without a parent.
+    pub async fn find_roots(
+        &self,
+        query: &TaskQuery,
+        consistency: Consistency,
+    ) -> Result<WorkflowPage, ClientError> {
+        self.fill_page(query, true, consistency).await
+    }
+
+    /// Submits tasks that run after each other, all or none. The first task's idempotency key covers
+    /// the graph, and the others must have none.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_client::GraphTask;
+    /// use quorate_types::TaskSpec;
+    /// let spec = |name: &str| TaskSpec { capabilities: vec![name.into()], ..TaskSpec::default() };
+    /// let fetch = GraphTask::new("fetch", spec("fetch"));
+    /// let index = GraphTask::new("index", spec("index")).after("fetch");
+    /// let submitted = client.submit_graph(vec![fetch, index]).await?;
+    /// println!("{:?}", client.wait(submitted.tasks["index"]).await?.result);
+    /// # Ok(()) }
+    /// ```
+    pub async fn submit_graph(
+        &self,
+        mut tasks: Vec<GraphTask>,
+    ) -> Result<GraphSubmitted, ClientError> {
+        if let Some(first) = tasks.first_mut() {
+            first.spec.idempotency_key.get_or_insert_with(|| self.new_idempotency_key());
+        }
+        let (trace, mut bodies) = (self.request_trace(), Vec::new());
+        for GraphTask { name, mut spec, after, counts_lost, delay } in tasks {
+            if spec.trace == TraceId::default() {
+                spec.trace = trace;
+            }
+            let task = delayed_task_body(&spec, counts_lost, delay);
+            bodies.push(json!({ "name": name, "after": after, "task": task }));
+        }
+        let request = HttpRequest::post(&["v1", "tasks:graph"]).trace(trace);
+        self.send(request.json(&json!({ "tasks": bodies }))?).await
+    }
+
+    /// Cancels a task and its attached children. Each handler that has started gets `grace` to
+    /// compensate. Returns before that time has passed.
+    pub async fn cancel_within(&self, id: TaskId, grace: Duration) -> Result<(), ClientError> {
+        if grace.is_zero() {
+            return self.cancel(id).await;
+        }
+        let request = HttpRequest::post(&["v1", "tasks", &id.to_string(), "cancel"]);
+        self.send_discarding(self.once(request.query("grace_ms", millis(grace)))).await
+    }
+
+    /// Like [`Self::cancel_within`], for the unfinished tasks that match a query. Its page and order
+    /// are ignored.
+    pub async fn cancel_matching(
+        &self,
+        query: &TaskQuery,
+        grace: Duration,
+    ) -> Result<TaskCounts, ClientError> {
+        let request = self.bulk_change("tasks:cancel", query);
+        self.send(request.query("grace_ms", millis(grace))).await
+    }
+}

@@ -1,0 +1,120 @@
+//! The items for workflows.
+
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+use std::future::Ready;
+use std::str::Utf8Error;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_client::{
+    Child, Client, ClientError, EntryValue, GraphTask, Job, JobError, WithWorkflow,
+    WorkflowFailure, WorkflowPage,
+};
+use quorate_types::http::{TaskCounts, TaskResponse};
+use quorate_types::query::Consistency;
+use quorate_types::queue::TaskQuery;
+use quorate_types::view::TaskView;
+use quorate_types::workflow::{
+    EntryKind, GraphSubmitted, JournalEntry, JournalPage, TaskTree, TreeTask, Waiting,
+    WorkflowSummary,
+};
+use quorate_types::{Payload, TaskId, TaskSpec, TaskState, Time};
+
+use crate::Serde;
+
+type StepFunction = fn() -> Ready<Result<u8, JobError>>;
+
+traits! {
+    [Clone + Debug + IntoFuture<Output = Result<EntryValue, JobError>> + Send + Sync] Child;
+    [Display] JobError;
+    [Clone + Debug + Eq + Send + Sync] EntryValue, GraphTask, WorkflowFailure;
+    [Clone + Debug + Eq + Serde + Send + Sync]
+        EntryKind, GraphSubmitted, JournalEntry, JournalPage, TaskTree, TreeTask, Waiting,
+        WithWorkflow<TaskView>, WorkflowPage, WorkflowSummary;
+}
+
+fields! {
+    EntryValue { name: String, task: Option<TaskId>, data: Bytes }
+    GraphSubmitted { tasks: BTreeMap<String, TaskId>, existed: bool }
+    GraphTask {
+        name: String, spec: TaskSpec, after: Vec<String>, counts_lost: bool, delay: Duration
+    }
+    JournalEntry {
+        name: String, kind: EntryKind, seq: u64, created: Time, settled: Option<Time>,
+        value: Option<Payload>, error: Option<String>, timed_out: bool, task: Option<TaskId>,
+        due: Option<Time>
+    }
+    JournalPage { entries: Vec<JournalEntry>, more: bool }
+    TaskTree { tasks: Vec<TreeTask>, truncated: bool }
+    TreeTask {
+        id: TaskId, depth: u32, state: TaskState, capabilities: Vec<String>, created: Time,
+        finished: Option<Time>, error: Option<String>, workflow: Option<WorkflowSummary>,
+        waiting: Option<Waiting>
+    }
+    Waiting { need: u32, on: Vec<String> }
+    WithWorkflow<TaskView> {
+        task: TaskView, workflow: Option<WorkflowSummary>, waiting: Option<Waiting>
+    }
+    WorkflowPage {
+        tasks: Vec<WithWorkflow<TaskView>>, cursor: Option<String>,
+        counts: BTreeMap<TaskState, u64>, stale: bool
+    }
+    WorkflowSummary {
+        parent: Option<TaskId>, name: Option<String>, entries: u32, settled: u32, cancelling: bool
+    }
+}
+
+variants! {
+    EntryKind { Step {}, Child {}, Signal {}, Sleep {}, Dependency {}, Cancel {} }
+    WorkflowFailure {
+        Step { name: String, message: String }, Child { name: String, id: TaskId, error: String },
+        Cancelled {}
+    }
+}
+
+functions! {
+    fn Child::name(&Child) -> &str;
+    fn EntryValue::text(&EntryValue) -> Result<&str, Utf8Error>;
+    fn GraphTask::after(GraphTask, &str) -> GraphTask;
+    fn GraphTask::new(&str, TaskSpec) -> GraphTask;
+    fn Job::child_spec(&Job, &str, Bytes) -> Result<TaskSpec, JobError>;
+    fn Job::key(&Job, &str) -> Result<String, JobError>;
+    fn Job::spawn(&Job, &str, &str, Bytes) -> Result<Child, JobError>;
+    fn Job::spawn_detached(&Job, &str, TaskSpec) -> Result<Child, JobError>;
+    fn Job::spawn_spec(&Job, &str, TaskSpec) -> Result<Child, JobError>;
+    fn JobError::is_cancelled(&JobError) -> bool;
+    fn JobError::workflow_failure(&JobError) -> Option<&WorkflowFailure>;
+}
+
+functions! {
+    async fn Client::cancel_matching(&Client, &TaskQuery, Duration)
+        -> Result<TaskCounts, ClientError>;
+    async fn Client::cancel_within(&Client, TaskId, Duration) -> Result<(), ClientError>;
+    async fn Client::find_roots(&Client, &TaskQuery, Consistency)
+        -> Result<WorkflowPage, ClientError>;
+    async fn Client::find_with_workflows(&Client, &TaskQuery, Consistency)
+        -> Result<WorkflowPage, ClientError>;
+    async fn Client::journal(&Client, TaskId, Consistency)
+        -> Result<Vec<JournalEntry>, ClientError>;
+    async fn Client::journal_page(&Client, TaskId, u64, Consistency)
+        -> Result<JournalPage, ClientError>;
+    async fn Client::signal(&Client, TaskId, &str, Bytes) -> Result<(), ClientError>;
+    async fn Client::submit_graph(&Client, Vec<GraphTask>) -> Result<GraphSubmitted, ClientError>;
+    async fn Client::task_with_workflow(&Client, TaskId, Consistency)
+        -> Result<WithWorkflow<TaskResponse>, ClientError>;
+    async fn Client::tree(&Client, TaskId, u32, Consistency) -> Result<TaskTree, ClientError>;
+    async fn Job::all(&Job, &[Child]) -> Result<Vec<EntryValue>, JobError>;
+    async fn Job::all_settled(&Job, &[Child])
+        -> Result<Vec<Result<EntryValue, JobError>>, JobError>;
+    async fn Job::first(&Job, &[Child]) -> Result<EntryValue, JobError>;
+    async fn Job::result(&Job, &str) -> Result<EntryValue, JobError>;
+    async fn Job::signal(&Job, &str) -> Result<EntryValue, JobError>;
+    async fn Job::signal_within(&Job, &str, Duration) -> Result<Option<EntryValue>, JobError>;
+    async fn Job::sleep(&Job, &str, Duration) -> Result<(), JobError>;
+    async fn Job::step(&Job, &str, StepFunction) -> Result<u8, JobError>;
+    async fn Job::step_with_retries(&Job, &str, u32, Duration, StepFunction)
+        -> Result<u8, JobError>;
+}
+
+const _: fn(&EntryValue) -> Result<Vec<u8>, serde_json::Error> = |value| value.json();
