@@ -13,3 +13,4 @@ mod shared;
 mod sim;
 mod sim_policy;
 mod terminal;
+mod workflows;

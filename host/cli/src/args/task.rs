@@ -21,6 +21,7 @@ Examples:
   quorate task submit -c mail --delay 10m --attempts 5 --backoff 2s --run-timeout 1m
   quorate task submit -c report --at 2030-01-02T06:00:00+01:00
   quorate task submit --spec task.json
+  quorate task submit --graph pipeline.json --key nightly-7
   producer | quorate task submit --capability echo --file -")]
     Submit(Box<SubmitArgs>),
     /// List tasks, ordered by id.
@@ -28,10 +29,11 @@ Examples:
     #[command(after_help = "\
 Examples:
   quorate task ls --state queued
+  quorate task ls --roots --newest
   quorate task ls --label customer=42 --capability mail --newest
   quorate task ls --queue default --limit 500 -o jsonl")]
     Ls(TaskLsArgs),
-    /// Show a task and its result.
+    /// Show a task and its result, or the entries that it waits for.
     #[command(after_help = "Example:\n  quorate task get t0000000000000001 -o json")]
     Get {
         /// Task id.
@@ -67,11 +69,61 @@ Examples:
         /// Task id.
         id: TaskId,
     },
-    /// Cancel a task. A result that arrives later is rejected.
-    #[command(after_help = "Example:\n  quorate task cancel t0000000000000001")]
-    Cancel {
+    /// Send a signal to a task, which need not wait for it yet. Repeating a signal changes nothing.
+    #[command(after_help = "\
+Examples:
+  quorate task signal t0000000000000001 approval --input yes
+  quorate task signal t0000000000000001 review --file review.json")]
+    Signal {
         /// Task id.
         id: TaskId,
+        /// Signal name.
+        name: String,
+        /// Signal value, as text.
+        #[arg(short, long, group = "content")]
+        input: Option<String>,
+        /// Read the value from a file (`-` for stdin). A value over 64 KiB is stored as a blob.
+        #[arg(short, long, group = "content", value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
+    /// Show a task and its descendants.
+    #[command(after_help = "Example:\n  quorate task tree t0000000000000001")]
+    Tree {
+        /// Task id.
+        id: TaskId,
+        /// Maximum number of tasks to show.
+        #[arg(
+            short, long, default_value_t = 1000,
+            value_parser = clap::value_parser!(u32).range(1..=1000)
+        )]
+        limit: u32,
+        /// Read the node's local state without contacting the leader. May be out of date.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// List a task's steps, children, signals and sleeps, with their values.
+    #[command(after_help = "Example:\n  quorate task journal t0000000000000001")]
+    Journal {
+        /// Task id.
+        id: TaskId,
+        /// Read the node's local state without contacting the leader. May be out of date.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Cancel tasks and their attached children. A result that arrives later is rejected.
+    ///
+    /// A filter without --state, or --all, selects unfinished tasks.
+    #[command(after_help = "\
+Examples:
+  quorate task cancel t0000000000000001
+  quorate task cancel t0000000000000001 --grace 30s
+  quorate task cancel --label customer=42 --capability mail")]
+    Cancel {
+        #[command(flatten)]
+        selection: TaskSelection,
+        /// Give each handler that has started this long to compensate, before its task ends.
+        #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, ..))]
+        grace: Option<Duration>,
     },
     /// Queue dead-lettered, cancelled or retrying tasks again, with their attempt counts reset.
     ///
@@ -120,10 +172,41 @@ pub(crate) struct TaskSelection {
     all: bool,
 }
 
+/// The flags of [`TaskArgs`] that a file replaces.
+const TASK_FLAGS: [&str; 16] = [
+    "capabilities",
+    "content",
+    "queue",
+    "priority",
+    "labels",
+    "content_type",
+    "deterministic",
+    "byzantine",
+    "attempts",
+    "backoff",
+    "backoff_max",
+    "queue_timeout",
+    "start_timeout",
+    "heartbeat_timeout",
+    "run_timeout",
+    "retention",
+];
+
 #[derive(Debug, Args)]
+#[command(mut_args(|arg| match arg.get_id().as_str() {
+    "capabilities" => arg.required_unless_present("graph"),
+    _ => arg,
+}))]
 pub(crate) struct SubmitArgs {
     #[command(flatten)]
     pub(crate) task: TaskArgs,
+    /// Submit tasks that run after each other, from a JSON file (`-` for stdin) in the format of
+    /// POST /v1/tasks:graph. --key and --wait cover all of them.
+    #[arg(
+        long, value_name = "FILE", conflicts_with_all = TASK_FLAGS,
+        conflicts_with_all = ["spec", "delay", "at", "finish_by"]
+    )]
+    pub(crate) graph: Option<PathBuf>,
     /// Idempotency key. Resubmitting the same task with the same key returns the existing task.
     #[arg(short, long, conflicts_with = "spec")]
     pub(crate) key: Option<String>,
@@ -160,14 +243,7 @@ pub(crate) struct TaskArgs {
     #[arg(short, long, group = "content", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     /// Read the whole task from a JSON file (`-` for stdin), in the format of POST /v1/tasks.
-    #[arg(
-        long, value_name = "FILE",
-        conflicts_with_all = [
-            "capabilities", "content", "queue", "priority", "labels", "content_type",
-            "deterministic", "byzantine", "attempts", "backoff", "backoff_max", "queue_timeout",
-            "start_timeout", "heartbeat_timeout", "run_timeout", "retention"
-        ]
-    )]
+    #[arg(long, value_name = "FILE", conflicts_with_all = TASK_FLAGS)]
     pub(crate) spec: Option<PathBuf>,
     /// Queue name.
     #[arg(short, long, default_value = "default")]
@@ -258,6 +334,9 @@ pub(crate) struct TaskLsArgs {
     /// List only tasks that require this capability. Repeatable.
     #[arg(short, long = "capability")]
     pub(crate) capabilities: Vec<String>,
+    /// List only tasks without a parent.
+    #[arg(long)]
+    pub(crate) roots: bool,
     /// List the latest submissions first.
     #[arg(long)]
     pub(crate) newest: bool,

@@ -1,25 +1,22 @@
-//! `quorate task cancel`, and `task retry` and `task rm` by id or by filter.
+//! `quorate task cancel`, `task retry` and `task rm`, by id or by filter.
+
+use std::time::Duration;
 
 use quorate_types::http::label_warning;
 use quorate_types::queue::TaskQuery;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{TaskId, TaskState};
-use serde::Serialize;
 use serde_json::json;
 
+use super::duration_text;
 use crate::args::task::TaskSelection;
 use crate::commands::{Session, prior_state, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
 use crate::output::{notice, warn};
 
-#[derive(Serialize)]
-struct Cancelled {
-    id: TaskId,
-    cancelled: bool,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
+    Cancel { grace: Duration },
     Retry,
     Remove,
 }
@@ -27,6 +24,7 @@ pub(super) enum Change {
 impl Change {
     const fn done(self) -> &'static str {
         match self {
+            Self::Cancel { .. } => "cancelled",
             Self::Retry => "retried",
             Self::Remove => "removed",
         }
@@ -43,24 +41,30 @@ pub(super) fn warn_of_query(query: &TaskQuery) {
 }
 
 impl Session<'_> {
-    pub(super) async fn cancel(&self, id: TaskId) -> anyhow::Result<()> {
-        self.check_task_namespace(id, false).await?;
-        let before = prior_state(self.client.task(id, Consistency::Linearizable).await)?;
-        self.client.cancel(id).await?;
-        if before.is_ok_and(|before| before.task.state == TaskState::Cancelled) {
-            warn(format!("{id} was already cancelled"));
-        }
-        self.output.emit(&Cancelled { id, cancelled: true }, |_| format!("{id} cancelled"))
-    }
-
     pub(super) async fn change_tasks(
         &self,
         change: Change,
         selection: &TaskSelection,
     ) -> anyhow::Result<()> {
-        if !selection.ids.is_empty() {
-            return self.change_each(change, &selection.ids).await;
+        if selection.ids.is_empty() {
+            self.change_matching(change, selection).await?;
+        } else {
+            self.change_each(change, &selection.ids).await?;
         }
+        if let Change::Cancel { grace } = change
+            && !grace.is_zero()
+        {
+            let grace = duration_text(grace);
+            notice(&format!("note: a handler that has started has {grace} to compensate"));
+        }
+        Ok(())
+    }
+
+    async fn change_matching(
+        &self,
+        change: Change,
+        selection: &TaskSelection,
+    ) -> anyhow::Result<()> {
         let filter = TaskFilter {
             namespace: self.global.namespace().to_owned(),
             state: selection.state.map(TaskState::from),
@@ -71,6 +75,7 @@ impl Session<'_> {
         let query = TaskQuery { labels, capabilities, ..filter.into() };
         warn_of_query(&query);
         let counts = match change {
+            Change::Cancel { grace } => self.client.cancel_matching(&query, grace).await?,
             Change::Retry => self.client.retry_matching(&query).await?,
             Change::Remove => self.client.remove_matching(&query).await?,
         };
@@ -105,10 +110,20 @@ impl Session<'_> {
     async fn change_one(&self, change: Change, id: TaskId) -> anyhow::Result<()> {
         self.check_task_namespace(id, false).await?;
         match change {
+            Change::Cancel { grace } => self.cancel(id, grace).await?,
             Change::Retry => self.client.retry_task(id).await?,
             Change::Remove => self.client.remove_task(id).await?,
         }
         let done = change.done();
         self.output.emit(&json!({ "id": id, done: true }), |_| format!("{id} {done}"))
+    }
+
+    async fn cancel(&self, id: TaskId, grace: Duration) -> anyhow::Result<()> {
+        let before = prior_state(self.client.task(id, Consistency::Linearizable).await)?;
+        self.client.cancel_within(id, grace).await?;
+        if before.is_ok_and(|before| before.task.state == TaskState::Cancelled) {
+            warn(format!("{id} was already cancelled"));
+        }
+        Ok(())
     }
 }

@@ -1,12 +1,15 @@
-//! `quorate task`: submits, lists, inspects, watches, cancels, retries and removes tasks.
+//! `quorate task`: submits, lists, inspects, watches, signals, cancels, retries and removes tasks.
 
 mod change;
 mod follow;
 mod submit;
 mod why;
+mod workflow;
 
 use std::time::Duration;
 
+use quorate_client::WithWorkflow;
+use quorate_types::http::TaskResponse;
 use quorate_types::progress::Progress;
 use quorate_types::queue::TaskQuery;
 use quorate_types::service::{Consistency, TaskFilter};
@@ -28,12 +31,12 @@ impl Session<'_> {
             TaskCommand::Submit(args) => self.submit(args).await,
             TaskCommand::Ls(args) => self.list(args).await,
             TaskCommand::Get { id, stale } => {
-                let response = self.client.task(*id, consistency(*stale)).await?;
-                self.check_namespace(id, &response.task.spec.namespace)?;
-                if response.stale {
+                let response = self.client.task_with_workflow(*id, consistency(*stale)).await?;
+                self.check_namespace(id, &response.task.task.spec.namespace)?;
+                if response.task.stale {
                     notice("note: stale read; the leader may have newer state");
                 }
-                self.output.item(&response, |response| fields(&response.task))
+                self.output.item(&response, fields)
             }
             TaskCommand::Why { id, stale } => {
                 self.check_task_namespace(*id, *stale).await?;
@@ -66,7 +69,15 @@ impl Session<'_> {
             }
             TaskCommand::Retry(selection) => self.change_tasks(Change::Retry, selection).await,
             TaskCommand::Rm(selection) => self.change_tasks(Change::Remove, selection).await,
-            TaskCommand::Cancel { id } => self.cancel(*id).await,
+            TaskCommand::Cancel { selection, grace } => {
+                let grace = grace.unwrap_or_default();
+                self.change_tasks(Change::Cancel { grace }, selection).await
+            }
+            TaskCommand::Signal { id, name, input, file } => {
+                self.signal(*id, name, input.as_deref(), file.as_deref()).await
+            }
+            TaskCommand::Tree { id, limit, stale } => self.tree(*id, *limit, *stale).await,
+            TaskCommand::Journal { id, stale } => self.journal(*id, *stale).await,
         }
     }
 
@@ -89,7 +100,11 @@ impl Session<'_> {
         let (labels, capabilities) = (args.labels.clone(), args.capabilities.clone());
         let query = TaskQuery { filter, labels, capabilities, newest_first: args.newest };
         warn_of_query(&query);
-        let page = self.client.find_tasks(&query, consistency(args.stale)).await?;
+        let page = if args.roots {
+            self.client.find_roots(&query, consistency(args.stale)).await?
+        } else {
+            self.client.find_with_workflows(&query, consistency(args.stale)).await?
+        };
         self.output.list(&page, &page.tasks, rows)?;
         if !self.output.is_json() && !page.counts.is_empty() {
             let counts = page.counts.iter().map(|(state, count)| format!("{count} {state}"));
@@ -100,7 +115,7 @@ impl Session<'_> {
     }
 }
 
-fn rows(tasks: &[TaskView]) -> Table {
+fn rows(tasks: &[WithWorkflow<TaskView>]) -> Table {
     let mut table = Table::new(&[
         "ID",
         "STATE",
@@ -111,7 +126,7 @@ fn rows(tasks: &[TaskView]) -> Table {
         "CREATED",
         "ELAPSED",
     ]);
-    for task in tasks {
+    for WithWorkflow { task, .. } in tasks {
         table.row([
             task.id.to_string(),
             task.state.to_string(),
@@ -126,10 +141,12 @@ fn rows(tasks: &[TaskView]) -> Table {
     table
 }
 
-fn fields(task: &TaskView) -> Table {
+fn fields(response: &WithWorkflow<TaskResponse>) -> Table {
+    let task = &response.task.task;
     let mut table = Table::fields();
     table.field("id", task.id);
     table.field("state", task.state);
+    workflow::add_fields(&mut table, response.workflow.as_ref(), response.waiting.as_ref());
     table.field("namespace", &task.spec.namespace);
     table.field("queue", &task.spec.queue);
     table.field("capabilities", task.spec.capabilities.join(", "));

@@ -1,4 +1,4 @@
-//! `quorate task submit`, and the task that its flags or a file describe.
+//! `quorate task submit`, and the task or graph that its flags or a file describe.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use quorate_types::http::TaskInput;
+use quorate_client::GraphTask;
+use quorate_types::http::{GraphInput, GraphTaskInput, TaskInput};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{Payload, Retry, TaskSpec, Timeouts};
 
@@ -17,7 +18,7 @@ use crate::commands::{
 };
 use crate::exit::{Exit, fatal};
 use crate::input;
-use crate::output::{notice, warn};
+use crate::output::{Table, notice, warn};
 
 /// A task, with the settings that are not part of its spec.
 pub(in crate::commands) struct DescribedTask {
@@ -29,6 +30,9 @@ pub(in crate::commands) struct DescribedTask {
 
 impl Session<'_> {
     pub(super) async fn submit(&self, args: &SubmitArgs) -> anyhow::Result<()> {
+        if let Some(path) = &args.graph {
+            return self.submit_graph(path, args).await;
+        }
         let DescribedTask { mut spec, counts_lost, delay } = self.describe_task(&args.task).await?;
         let delay = args.delay.unwrap_or(delay);
         spec.idempotency_key = args.key.clone().or(spec.idempotency_key);
@@ -55,12 +59,47 @@ impl Session<'_> {
         self.watch(submitted.id).await
     }
 
+    async fn submit_graph(&self, path: &Path, args: &SubmitArgs) -> anyhow::Result<()> {
+        let graph: GraphInput = input::json(path, "task graph")?.map_err(invalid)?;
+        let mut tasks = Vec::new();
+        for GraphTaskInput { name, after, task } in graph.tasks {
+            let DescribedTask { spec, counts_lost, delay } = self.written_task(path, task)?;
+            warn_of_capabilities(&spec.capabilities);
+            let mut task = GraphTask::new(name, spec);
+            (task.after, task.counts_lost, task.delay) = (after, counts_lost, delay);
+            tasks.push(task);
+        }
+        let mut has_key = false;
+        if let Some(GraphTask { spec, .. }) = tasks.first_mut() {
+            spec.idempotency_key = args.key.clone().or(spec.idempotency_key.take());
+            has_key = spec.idempotency_key.is_some();
+        }
+        let submitted = self.client.submit_graph(tasks).await?;
+        if has_key && submitted.existed {
+            notice("note: a graph already has this key, so no new task was added");
+        }
+        // Ids follow the order of the file.
+        let by_id: BTreeMap<_, _> = submitted.tasks.iter().map(|(name, id)| (*id, name)).collect();
+        if !args.wait {
+            let mut table = Table::new(&["ID", "NAME"]);
+            by_id.iter().for_each(|(id, name)| table.row([id.to_string(), (*name).clone()]));
+            return self.output.item(&submitted, |_submitted| table);
+        }
+        by_id.iter().for_each(|(id, name)| notice(&format!("{id} submitted as `{name}`")));
+        for id in by_id.into_keys() {
+            self.watch(id).await?;
+        }
+        Ok(())
+    }
+
     pub(in crate::commands) async fn describe_task(
         &self,
         args: &TaskArgs,
     ) -> anyhow::Result<DescribedTask> {
         let task = match &args.spec {
-            Some(path) => self.task_from_file(path)?,
+            Some(path) => {
+                self.written_task(path, input::json(path, "task spec")?.map_err(invalid)?)?
+            }
             None => DescribedTask {
                 spec: self.spec_from_flags(args).await?,
                 counts_lost: args.attempts.is_some(),
@@ -71,9 +110,7 @@ impl Session<'_> {
         Ok(task)
     }
 
-    fn task_from_file(&self, path: &Path) -> anyhow::Result<DescribedTask> {
-        let invalid = |message| fatal(Exit::Usage, message, "quorate task submit --help");
-        let written: TaskInput = input::json(path, "task spec")?.map_err(invalid)?;
+    fn written_task(&self, path: &Path, written: TaskInput) -> anyhow::Result<DescribedTask> {
         let mut namespace = self.global.given_namespace();
         if let Some((given, own)) = namespace.zip(written.namespace()).filter(|(a, b)| a != b) {
             let file = format!("{} names namespace `{own}`", path.display());
@@ -129,6 +166,10 @@ impl Session<'_> {
         let stored = upload(&self.client, content).await.context("cannot store the input")?;
         Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
     }
+}
+
+fn invalid(message: String) -> anyhow::Error {
+    fatal(Exit::Usage, message, "quorate task submit --help")
 }
 
 /// The retry policy of the flags. A default never contradicts a back-off that the user gave.
