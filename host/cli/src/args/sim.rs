@@ -120,6 +120,9 @@ pub(crate) struct SimPlanArgs {
     /// faster and focus on the log.
     #[arg(long)]
     pub(crate) store_only: bool,
+    /// Also run random workflows, with steps, children, signals and timers.
+    #[arg(long)]
+    pub(crate) workflows: bool,
     /// Inject only the seed's faults with these numbers, or `none`.
     #[arg(long, value_parser = fault_numbers, value_name = "N,N,…")]
     pub(crate) only: Option<FaultNumbers>,

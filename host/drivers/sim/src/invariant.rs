@@ -29,7 +29,8 @@ pub enum Invariant {
     /// An idempotency key identifies one task or one request, which takes effect once.
     Idempotency,
     /// A lease ends once, under its own token, and tokens only increase. A node stops the work of a
-    /// lost lease within the TTL, and the result of that work is never accepted.
+    /// lost lease within the TTL, and the result of that work is never accepted. A stale token
+    /// writes no journal entry.
     Fencing,
     /// No task is assigned under a policy older than the adopted one.
     PolicyEpoch,
@@ -64,6 +65,18 @@ pub enum Invariant {
     /// A schedule submits each firing once. Unless the clock is set, it does so in order, and skips
     /// one only after a long outage. No task of a paused queue is leased.
     Schedule,
+    /// A journal entry settles once, and every attempt sees the same values in the same order. A
+    /// signal and its timeout never both win.
+    Journal,
+    /// A parent has one child per name. An attached child ends with its parent, or after its grace
+    /// period, and a detached one does not.
+    Child,
+    /// A task stays suspended exactly until its wait is met, or it is cancelled.
+    Wakeup,
+    /// No sleep or timeout of a workflow ends early.
+    Timer,
+    /// A workflow has the result that a sequential interpreter computes for its program.
+    WorkflowResult,
     /// After every healed fault, the nodes hold the same gossip keys. No concurrent write is lost,
     /// and no replaced value returns.
     Gossip,
@@ -122,6 +135,11 @@ impl fmt::Display for Invariant {
             Self::Deployment => "deployment",
             Self::Swarm => "swarm",
             Self::Schedule => "schedule",
+            Self::Journal => "journal",
+            Self::Child => "child task",
+            Self::Wakeup => "wakeup",
+            Self::Timer => "timer",
+            Self::WorkflowResult => "workflow result",
             Self::Gossip => "gossip convergence",
             Self::LeaseTime => "lease time",
             Self::ReadYourWrites => "read your writes",

@@ -19,6 +19,16 @@ pub const WORKER_COUNTERS: [&str; 9] = [
     "tasks run behind a cut link",
 ];
 
+/// The names of the counters that only seeds with workflows raise.
+pub const WORKFLOW_COUNTERS: [&str; 6] = [
+    "workflow results",
+    "suspensions",
+    "timers fired",
+    "signals accepted",
+    "children cancelled",
+    "stale writes refused",
+];
+
 /// Declares a struct of counters from `field: key` pairs.
 macro_rules! counters {
     ($(#[$meta:meta])* pub struct $ty:ident { $($(#[$doc:meta])* $field:ident: $key:expr,)* }) => {
@@ -118,6 +128,18 @@ counters! {
         firings: WORKER_COUNTERS[7],
         /// Tasks that one end of a cut link accepted and ran in time.
         relayed_tasks: WORKER_COUNTERS[8],
+        /// Results of workflow tasks that were compared with the interpreter's.
+        workflow_results: WORKFLOW_COUNTERS[0],
+        /// Attempts that ended by suspending their task.
+        suspensions: WORKFLOW_COUNTERS[1],
+        /// Sleeps that ended, and signals that timed out.
+        timers: WORKFLOW_COUNTERS[2],
+        /// Signals acknowledged.
+        signals: WORKFLOW_COUNTERS[3],
+        /// Children that were cancelled with their parent.
+        children_cancelled: WORKFLOW_COUNTERS[4],
+        /// Journal writes that deliberately had an earlier token, and were refused.
+        stale_writes: WORKFLOW_COUNTERS[5],
         /// Nodes whose corrupt log or snapshot was fetched from peers.
         repaired: RARE_COUNTERS[0],
         /// Nodes that were rejected because they had lost data.

@@ -264,13 +264,19 @@ impl World {
                 checkers.schedules.observe((group, view.civil_time()), event, &mut journal.stats);
             journal.record(verdict);
             checkers.primaries.observe(event);
+            let verdict = checkers.workflows.observe(event, view, &mut journal.stats);
+            journal.record(verdict);
+        }
+        if view.index() <= index {
+            let verdict = checkers.workflows.follow(view, &mut journal.stats);
+            journal.record_in(group, verdict);
         }
         let verdict = checkers.primaries.check(view, &mut journal.stats);
         journal.record_in(group, verdict);
     }
 
     pub(crate) fn is_settled(&self) -> bool {
-        self.0.lock().checkers.tasks.is_settled()
+        self.inspect(|checkers| checkers.tasks.is_settled() && checkers.workflows.is_settled())
     }
 
     /// Runs the final checks on a node's state.
@@ -284,6 +290,7 @@ impl World {
         }
         let verdict = state.checkers.tasks.end(|task| views.task(task), counted);
         state.journal.record(verdict);
+        state.journal.record(state.checkers.workflows.end(views));
     }
 
     pub(crate) fn has_violations(&self) -> bool {

@@ -15,9 +15,9 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
-    PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, WORKER_COUNTERS, idle_elections,
-    run_backlog, run_batch, run_failover, run_full_disk, run_growth, run_hung_disk, run_partition,
-    run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
+    PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, WORKER_COUNTERS, WORKFLOW_COUNTERS,
+    idle_elections, run_backlog, run_batch, run_failover, run_full_disk, run_growth, run_hung_disk,
+    run_partition, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
 };
 
 /// The allocator of the `quorate` binary.
@@ -68,6 +68,7 @@ sweeps! {
     no_seed_breaks_an_invariant,
     five_nodes_break_no_invariant,
     workers_and_deployments_break_no_invariant,
+    workflows_break_no_invariant,
     no_partition_leaves_a_connected_quorum_without_a_leader,
     killed_leader_is_replaced_without_an_election_timeout,
     graceful_leader_exit_barely_interrupts_writes,
@@ -109,6 +110,10 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     // Every range holds a multiple of 20, a seed that runs twice to check determinism.
     let mixed = run(tier.pick(17..21, 1..221), &Plan::default());
     for (name, count) in mixed.stats.counts() {
+        if WORKFLOW_COUNTERS.contains(&name) {
+            assert_eq!(count, 0, "{name} without workflows");
+            continue;
+        }
         let rare = RARE_COUNTERS.contains(&name) || WORKER_COUNTERS.contains(&name);
         let enough = tier.pick(rare || count > 0, count > mixed.seeds / if rare { 50 } else { 4 });
         assert!(enough, "too few {name} to mean anything: {mixed}");
@@ -330,6 +335,17 @@ fn workers_and_deployments_break_no_invariant(tier: Tier) {
     let summary = run(tier.pick(20..24, 1..121), &plan);
     for (name, count) in summary.stats.counts() {
         assert!(count > 0 || !WORKER_COUNTERS.contains(&name), "no {name}: {summary}");
+    }
+}
+
+fn workflows_break_no_invariant(tier: Tier) {
+    let _serial = serialize();
+    let full = Plan { workflows: true, ..Plan::default() };
+    let sample = Plan { rate: Some(1), seconds: 30, workers: Some(0), ..full.clone() };
+    let summary = run(tier.pick(19..21, 1..121), &tier.pick(sample, full));
+    for (name, count) in summary.stats.counts() {
+        let is_enough = count >= summary.seeds || !WORKFLOW_COUNTERS.contains(&name);
+        assert!(is_enough, "too few {name} to mean anything: {summary}");
     }
 }
 

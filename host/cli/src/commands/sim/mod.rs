@@ -128,6 +128,7 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
         shards: args.shards,
         profile: args.profile,
         store_only: args.store_only,
+        workflows: args.workflows,
         only: args.only.as_ref().map(|numbers| numbers.0.clone()),
     })
 }

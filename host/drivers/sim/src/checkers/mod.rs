@@ -5,7 +5,7 @@
 //! |---|---|
 //! | a file is written, truncated, synced, renamed or removed, or a directory is synced | `entries`, on the node's log |
 //! | a frame is sent or delivered, or a peer connects or disconnects | `entries`, on the sender's or receiver's log |
-//! | entries are applied | `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks`, `primaries`, `priority`, `schedules` |
+//! | entries are applied | `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks`, `primaries`, `priority`, `schedules`, `workflows` |
 //! | a snapshot is installed | `states`, `committed` |
 //! | the leader or term changes | `leaders`, `terms`; `committed`, on a new leader's log |
 //! | a node restarts | `committed`, on all logs before any message arrives; `terms` and `committed` once the node is up |
@@ -16,8 +16,9 @@
 //! | a swarm's leader is read or answers a call | `swarms` |
 //! | a KV client gets a reply or gives up | `keys`, which checks the history at the end |
 //! | a contender gets a lease or a lock, or writes a guarded key | `locks` |
+//! | a worker writes or reads a journal, or a signal is accepted | `workflows` |
 //! | a watch receives changes or a compaction error | `watches` |
-//! | the run ends with all faults healed | `states` (recomputed digest), `tasks`, `keys`, `watches`, `blobs`, `workers`, `deployments`, `swarms` |
+//! | the run ends with all faults healed | `states` (recomputed digest), `tasks`, `keys`, `watches`, `blobs`, `workers`, `deployments`, `swarms`, `workflows` |
 //!
 //! An acknowledgement sent before its fsync is detected at the next power loss, when the recovered
 //! log lacks a committed entry.
@@ -45,6 +46,7 @@ mod terms;
 mod voters;
 mod watches;
 mod workers;
+mod workflows;
 
 pub(crate) use calls::{AGAIN, ONCE};
 pub(crate) use group::GroupChecker;
@@ -54,6 +56,7 @@ pub(crate) use primaries::PAIR;
 pub(crate) use swarms::{BROADCAST, Swarms};
 pub(crate) use tasks::{DEPLOYED, result_under};
 pub(crate) use workers::Workers;
+pub(crate) use workflows::program;
 
 /// The checkers that span all groups, nodes and restarts.
 #[derive(Default)]
@@ -72,4 +75,5 @@ pub(crate) struct Checkers {
     pub(crate) tasks: tasks::Tasks,
     pub(crate) watches: watches::Watches,
     pub(crate) workers: workers::Workers,
+    pub(crate) workflows: workflows::Workflows,
 }

@@ -10,6 +10,8 @@ use std::time::Duration;
 use quorate_types::view::TaskView;
 use quorate_types::{EventKind, Index, Payload, TaskId, TaskState, Token};
 
+use super::program::Program;
+use super::workflows::SUSPENDED;
 use crate::invariant::{Invariant, Verdict};
 use crate::stats::Stats;
 
@@ -58,7 +60,9 @@ const fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
 impl Tasks {
     /// Checks one event. Called once per event, in log order.
     pub(crate) fn observe(&mut self, at: Index, event: &EventKind, stats: &mut Stats) -> Verdict {
-        let EventKind::Task { task, state, token, reason, .. } = event else { return Ok(()) };
+        let EventKind::Task { task, state, token, reason, labels, .. } = event else {
+            return Ok(());
+        };
         let (task, state) = (*task, *state);
         let Some(before) = self.entries.get(&task).copied() else {
             self.entries.insert(task, TaskEntry { state, token: Token(0) });
@@ -72,6 +76,10 @@ impl Tasks {
                     .violated(format!("{task} first appears at {at} as {state}")),
             };
         };
+        // A suspended task is queued, and so is one that has woken. `workflows` tells them apart.
+        if [before.state, state] == [TaskState::Queued; 2] && Program::of(labels).is_some() {
+            return Ok(());
+        }
         if !is_valid_transition(before.state, state) {
             let was = before.state;
             return Invariant::Conservation
@@ -102,6 +110,7 @@ impl Tasks {
         match state {
             TaskState::Completed => stats.completed += 1,
             TaskState::DeadLetter => stats.dead_letters += 1,
+            TaskState::Queued if reason.as_deref() == Some(SUSPENDED) => {}
             TaskState::Queued | TaskState::Retrying => stats.requeued += 1,
             TaskState::Leased | TaskState::Cancelled => {}
         }

@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 44] = [
+pub(crate) const FLAGS: [(&str, Flag); 51] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -57,6 +57,13 @@ pub(crate) const FLAGS: [(&str, Flag); 44] = [
     ("skipped-gossip-repair", |faults| &mut faults.inject().gossip_repair_skipped),
     ("unreplaced-replica", |faults| &mut faults.inject().replica_not_replaced),
     ("unrelayed-link", |faults| &mut faults.inject().link_not_relayed),
+    ("unfenced-journal", |faults| &mut faults.inject().journal_unfenced),
+    ("overwritten-step", |faults| &mut faults.inject().step_overwritten),
+    ("doubled-child", |faults| &mut faults.inject().child_doubled),
+    ("lost-wakeup", |faults| &mut faults.inject().wake_lost),
+    ("early-timer", |faults| &mut faults.inject().timer_early),
+    ("ignored-timeout", |faults| &mut faults.inject().timeout_ignored),
+    ("orphaned-children", |faults| &mut faults.inject().children_orphaned),
 ];
 
 type Count = fn(&mut Faults) -> &mut Option<u64>;

@@ -36,6 +36,8 @@ pub struct Plan {
     /// swaps each take several log entries, so without them a seed costs a quarter or less, and
     /// more seeds exercise the log itself.
     pub store_only: bool,
+    /// Whether to run random workflows as well.
+    pub workflows: bool,
     /// The schedule indexes of the faults to inject. By default all are injected.
     pub only: Option<BTreeSet<usize>>,
 }
@@ -67,6 +69,7 @@ impl Default for Plan {
             shards: None,
             profile: None,
             store_only: false,
+            workflows: false,
             only: None,
         }
     }
@@ -75,8 +78,18 @@ impl Default for Plan {
 impl Plan {
     /// The command that replays `seed` under this plan.
     pub fn command(&self, seed: u64) -> String {
-        let Self { faults, rate, seconds, nodes, workers, shards, profile, store_only, only } =
-            self;
+        let Self {
+            faults,
+            rate,
+            seconds,
+            nodes,
+            workers,
+            shards,
+            profile,
+            store_only,
+            workflows,
+            only,
+        } = self;
         let mut command = format!("quorate sim replay {seed}");
         let mut flag = |name: &str, value: String| command.push_str(&format!(" --{name} {value}"));
         if let Some(rate) = rate {
@@ -106,6 +119,9 @@ impl Plan {
         }
         if *store_only {
             command.push_str(" --store-only");
+        }
+        if *workflows {
+            command.push_str(" --workflows");
         }
         command
     }
@@ -274,12 +290,22 @@ mod tests {
         let faults = Faults::none().with(|bugs| bugs.vote_acked_early = true);
         let only = Some(BTreeSet::from([12, 3]));
         let shards = Some(3);
-        let (profile, store_only) = (Some(Profile::Lan), true);
+        let (profile, store_only, workflows) = (Some(Profile::Lan), true, true);
         let (rate, seconds, nodes, workers) = (Some(100), 9, Some(5), Some(2));
-        let plan =
-            Plan { faults, rate, seconds, nodes, workers, shards, profile, store_only, only };
+        let plan = Plan {
+            faults,
+            rate,
+            seconds,
+            nodes,
+            workers,
+            shards,
+            profile,
+            store_only,
+            workflows,
+            only,
+        };
         let command = "quorate sim replay 7 --rate 100 --seconds 9 --nodes 5 --workers 2 --shards 3 \
-                       --profile lan --only 3,12 --fault early-vote --store-only";
+                       --profile lan --only 3,12 --fault early-vote --store-only --workflows";
         assert_eq!(plan.command(7), command);
     }
 }

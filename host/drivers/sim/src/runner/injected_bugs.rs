@@ -5,10 +5,10 @@ use quorate_types::Faults;
 use crate::config::Plan;
 use crate::config::bug_names::inject_bug;
 use crate::invariant::Invariant::{
-    self, Adoption, Blob, Conservation, Deployment, Durability, DurableVote, ElectionSafety,
-    Fencing, Idempotency, LeaderCompleteness, Linearizable, Liveness, Lock, LogMatching,
+    self, Adoption, Blob, Child, Conservation, Deployment, Durability, DurableVote, ElectionSafety,
+    Fencing, Idempotency, Journal, LeaderCompleteness, Linearizable, Liveness, Lock, LogMatching,
     Membership, OnePrimary, Panic, PolicyEpoch, Priority, ReadYourWrites, Recovery, StateDigest,
-    StateMachineSafety, Stopped, Watch,
+    StateMachineSafety, Stopped, Timer, Wakeup, Watch,
 };
 use crate::runner::batch::{Budget, Failure, run_batch};
 use crate::runner::run_seed;
@@ -32,6 +32,8 @@ pub struct Bug {
     pub seconds: u64,
     /// The number of worker nodes. Seeds are cheaper without them.
     pub workers: u64,
+    /// Whether the bug needs the workflow workload.
+    pub workflows: bool,
 }
 
 impl Bug {
@@ -49,7 +51,7 @@ impl Bug {
         let known = inject_bug(&mut faults, self.name);
         assert!(known.is_ok(), "{known:?}");
         let (rate, seconds, workers) = (self.rate, self.seconds, Some(self.workers));
-        Plan { faults, rate, seconds, workers, ..Plan::default() }
+        Plan { faults, rate, seconds, workers, workflows: self.workflows, ..Plan::default() }
     }
 }
 
@@ -105,15 +107,19 @@ impl Bug {
 }
 
 const fn bug(name: &'static str, invariants: &'static [Invariant]) -> Bug {
-    Bug { name, invariants, rate: None, seconds: 72, workers: 0 }
+    Bug { name, invariants, rate: None, seconds: 72, workers: 0, workflows: false }
 }
 
 const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
-    Bug { name, invariants, rate: Some(100), seconds: 30, workers: 0 }
+    Bug { name, invariants, rate: Some(100), seconds: 30, workers: 0, workflows: false }
+}
+
+const fn in_workflows(name: &'static str, invariants: &'static [Invariant]) -> Bug {
+    Bug { name, invariants, rate: Some(1), seconds: 30, workers: 0, workflows: true }
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 46] = [
+pub const BUGS: [Bug; 53] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -158,6 +164,13 @@ pub const BUGS: [Bug; 46] = [
     Bug { seconds: 30, ..bug("skipped-gossip-repair", &[Invariant::Gossip]) },
     Bug { workers: 2, seconds: 30, ..bug("unreplaced-replica", &[Deployment]) },
     Bug { workers: 1, seconds: 30, ..bug("unrelayed-link", &[Liveness]) },
+    in_workflows("unfenced-journal", &[Fencing]),
+    in_workflows("overwritten-step", &[Journal]),
+    in_workflows("doubled-child", &[Child]),
+    in_workflows("lost-wakeup", &[Wakeup]),
+    in_workflows("early-timer", &[Timer]),
+    in_workflows("ignored-timeout", &[Journal]),
+    in_workflows("orphaned-children", &[Child]),
     bug("drop-completion=20", &[Conservation, Fencing]),
     bug("double-completion=20", &[Conservation]),
 ];

@@ -213,6 +213,9 @@ async fn run(seed: u64, plan: Plan, world: World) {
         let probe = pinned_tasks::run(api.clone(), env.clone(), cluster.clone(), rng.fork());
         drop(SimRuntime::spawn(probe));
     }
+    if plan.workflows {
+        workload::workflows::start(&api, &mut rng);
+    }
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());
     let upgrade = knobs.older.map(|_| {

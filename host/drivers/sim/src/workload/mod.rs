@@ -21,6 +21,7 @@ mod tasks;
 pub(crate) mod watchers;
 pub(crate) mod worker_nodes;
 pub(crate) mod workers;
+pub(crate) mod workflows;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
