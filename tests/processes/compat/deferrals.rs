@@ -1,22 +1,8 @@
 //! The data directories of a cluster at feature level 18, whose snapshots and log hold deferred
 //! tasks, and schedules with an interval, full names and wrapping ranges.
 
-use serde_json::Value;
-
-use super::fixture::Fixture;
+use super::fixture::{Fixture, remove_fields};
 use crate::harness::http;
-
-/// The nodes wrote the fixture in 2112. They now step civil time back, and timestamps move with it.
-fn remove_times(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|name, _value| name != "created" && name != "at");
-            fields.values_mut().for_each(remove_times);
-        }
-        Value::Array(items) => items.iter_mut().for_each(remove_times),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deferred_tasks_and_schedules_open_as_recorded() {
@@ -26,7 +12,7 @@ async fn deferred_tasks_and_schedules_open_as_recorded() {
     assert_eq!(responses.len(), 16, "the record and the history of 8 tasks");
     let http = http();
     for (route, mut recorded) in responses {
-        remove_times(&mut recorded);
+        remove_fields(&mut recorded, &["created", "at"]);
         fixture.assert_served(&http, &route, &recorded).await;
     }
     let schedules = fixture.run("schedule ls").to_string();

@@ -126,6 +126,19 @@ impl Fixture {
     }
 }
 
+/// Removes timestamps at any depth. The fixtures were written in 2112, and timestamps move when the
+/// nodes step civil time back.
+pub(super) fn remove_fields(value: &mut Value, names: &[&str]) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|name, _value| !names.contains(&name.as_str()));
+            fields.values_mut().for_each(|field| remove_fields(field, names));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| remove_fields(item, names)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
 /// The plugin of each world, by its signed name.
 pub(super) const PLUGINS: [(&str, &str); 3] =
     [("q-learning", "balancer"), ("dev-echo", "agent"), ("adaptive-retry", "failure")];

@@ -18,3 +18,4 @@ mod recovery;
 mod rolling_upgrade;
 mod secrets;
 mod stream;
+mod workflows;
