@@ -171,7 +171,7 @@ class Clients(Case):
 
 class Workers(Case):
     def test_readme_worker(self):
-        readme = (HERE.parents[3] / "README.md").read_text()
+        readme = (HERE.parents[3] / "README.md").read_text().split("## Five-minute tour")[1]
         blocks = re.search(r"```python\n(.*?)```" + r".*?```sh\n(.*?)```" * 2, readme, re.DOTALL)
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         (folder / "worker.py").write_text(blocks[1])
