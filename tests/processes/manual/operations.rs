@@ -129,6 +129,8 @@ fn nodes_are_drained_upgraded_and_watched() {
     assert!(!admin.run("quorate member ls").contains("drained"));
 
     nodes[2].stop();
+    // A node that returns before its absence is noticed causes no event.
+    streams.iter_mut().for_each(|stream| stream.await_output("node-down"));
     nodes[2] = cluster.spawn(3);
     cluster.await_ready(3);
     streams.iter_mut().for_each(|stream| stream.await_output("node-up"));
