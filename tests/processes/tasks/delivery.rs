@@ -119,14 +119,10 @@ async fn priority_holds_across_shards_with_different_leaders() {
         if checks_timing() {
             assert_eq!(tasks(&leases), expected, "{max} per poll");
         }
-        // A shard's fencing tokens increase in the order in which it grants leases. A task whose
-        // first lease expired before a poll took it has a later token.
-        leases.retain(|lease| lease.attempt == 1);
-        assert!(leases.len() > expected.len() / 2, "{leases:?}");
-        expected.retain(|task| leases.iter().any(|lease| lease.task == *task));
+        // A shard's fencing tokens increase in the order in which it grants leases.
         leases.sort_by_key(|lease| (lease.task.shard(), lease.token));
         expected.sort_by_key(|task| task.shard());
-        assert_eq!(tasks(&leases), expected, "{max} per poll, shard by shard");
+        assert_eq!(tasks(&leases), expected, "{max} per poll, shard by shard: {leases:?}");
     }
 
     let assignments = async || metric(&env.at(0), "quorate_assignments_total").await;

@@ -123,7 +123,7 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
             (_, "GET /v1/agents" | "GET /v1/events" | "GET /v1/deployments" | "GET /v1/swarms") => {
                 &["namespace=team"]
             }
-            // Each write of the batch gets its own 403, which the tests of real nodes check.
+            // Each write of the batch gets its own 403, which is checked below.
             (_, "POST /v1/tasks:journal") => &["namespace=team"],
             ("namespace", _) => &["", "namespace=team"],
             _id => &["", "namespace=team", "namespace=other"],
@@ -136,6 +136,14 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
             let asked = seen(&server);
             assert!(asked.is_empty() || asked.ends_with("Stale)]"), "{line}: {asked}");
         }
+    }
+    let batch = routes.iter().find(|route| route.path == "/v1/tasks:journal").expect("a route");
+    for query in ["", "namespace=other"] {
+        let (line, body) = batch.sample(query);
+        let answer = body_of(server.send_as(&outsider, &line, &[], &body).await, 200).await;
+        assert_eq!(answer["results"][0]["problem"]["status"], 403, "{answer}");
+        assert!(!answer.to_string().contains("team"), "{answer}");
+        assert!(seen(&server).ends_with("Stale)]"), "{line}");
     }
     for route in routes.iter().filter(|route| route.shared || route.scope != "cluster") {
         let (line, body) = route.sample(if route.shared { "" } else { "namespace=team" });
