@@ -3,31 +3,23 @@
 import asyncio
 import socket
 import threading
-import time
 import unittest
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from urllib.parse import urlsplit
 from zoneinfo import ZoneInfo
 
+from waiting import WAIT, until
+
 import quorate
 from quorate import NotFoundError, PermanentError, QuorateError, SubmitManyError
 from quorate.testing import LocalCluster
 
-WAIT = 120
 cluster = LocalCluster(timeout=WAIT)
 
 
 def setUpModule():
     unittest.enterModuleContext(cluster)
-
-
-def until(condition):
-    deadline = time.monotonic() + WAIT
-    while not (value := condition()):
-        assert time.monotonic() < deadline, "the condition did not become true"
-        time.sleep(0.05)
-    return value
 
 
 def ids(tasks):

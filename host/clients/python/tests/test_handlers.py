@@ -3,30 +3,22 @@
 import os
 import subprocess
 import sys
-import time
 import unittest
 from contextlib import suppress
 from pathlib import Path
 from signal import SIGINT, SIGKILL, SIGTERM
 
+from waiting import WAIT, until
+
 import quorate
 from quorate import TaskFailedError
 from quorate.testing import LocalCluster
 
-WAIT = 120
 cluster = LocalCluster(timeout=WAIT)
 
 
 def setUpModule():
     unittest.enterModuleContext(cluster)
-
-
-def until(condition):
-    deadline = time.monotonic() + WAIT
-    while not (value := condition()):
-        assert time.monotonic() < deadline, "the condition did not become true"
-        time.sleep(0.05)
-    return value
 
 
 def is_running(pid):

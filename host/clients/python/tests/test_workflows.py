@@ -7,11 +7,12 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest import mock
+
+from waiting import WAIT, until
 
 from quorate import (
     ConflictError,
@@ -23,20 +24,11 @@ from quorate import (
 from quorate._transport import Transport
 from quorate.testing import LocalCluster
 
-WAIT = 120
 cluster = LocalCluster(timeout=WAIT)
 
 
 def setUpModule():
     unittest.enterModuleContext(cluster)
-
-
-def until(condition):
-    deadline = time.monotonic() + WAIT
-    while not (value := condition()):
-        assert time.monotonic() < deadline, "the condition did not become true"
-        time.sleep(0.02)
-    return value
 
 
 def shout(job):
