@@ -65,7 +65,7 @@ pub(super) struct Journal {
     claimed: BTreeSet<String>,
     /// Failures that the function has got, and may yet return.
     raised: Vec<Addition>,
-    /// It grows by one item per workflow call, and the node refuses a journal past its limit.
+    /// Each workflow call adds one item, so the limit on a journal's entries bounds the length.
     buffer: VecDeque<Addition>,
     /// The number of additions so far.
     added: usize,

@@ -26,7 +26,7 @@ const SLOTS: u32 = 8;
 const WAIT_MS: u64 = 1_000;
 /// No attempt renews its lease, so an abandoned one ends soon.
 const LEASE_TTL_MS: u64 = 3_000;
-/// Signals and cancels follow a submission within this time, which is about a workflow's life.
+/// Signals and cancels follow a submission within this time, which is about one workflow's duration.
 const FOLLOW_UP_MS_MAX: u64 = 3_000;
 
 pub(crate) fn start(api: &Api, rng: &mut Rng) {
