@@ -93,7 +93,12 @@ async fn drain_mixed_backlog(
     assert!(expected.iter().map(|task| task.shard()).collect::<BTreeSet<_>>().len() > 1);
     let (client, mut order) = (env.at(0), Vec::new());
     until_async("all tasks run", async || {
-        for lease in take(&client, agent, max, Duration::ZERO).await {
+        let mut leases = take(&client, agent, max, Duration::ZERO).await;
+        if leases.is_empty() {
+            // A lease that was granted between two polls is redelivered only to a poll that waits.
+            leases = take(&client, agent, max, Duration::from_secs(2)).await;
+        }
+        for lease in leases {
             complete(&client, &lease).await;
             order.push(lease);
         }
