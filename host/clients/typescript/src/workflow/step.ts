@@ -12,6 +12,8 @@ import { checkSize } from "../worker/output.js";
 const BACKOFF_DEFAULT_MS = 1_000;
 // The pause stops doubling here, because the step holds its slot meanwhile.
 const BACKOFF_MAX_MS = 30_000;
+// JSON has no `undefined`. Other readers see `null`, and a replay recognises the newline.
+const UNDEFINED = Buffer.from("null\n");
 
 /** Checks a step's arguments, and fills in the defaults. */
 export function retryPlan(body: unknown, options: StepOptions): Required<StepOptions> {
@@ -42,10 +44,9 @@ export async function runWithRetries(
   }
 }
 
-/** JSON has no `undefined`, so that result is stored as no bytes. */
 export function encodeResult(step: string, result: unknown): Uint8Array {
   try {
-    const data = Buffer.from(result === undefined ? "" : stringify(result));
+    const data = result === undefined ? UNDEFINED : Buffer.from(stringify(result));
     checkSize(data.byteLength);
     return data;
   } catch (error) {
@@ -56,7 +57,7 @@ export function encodeResult(step: string, result: unknown): Uint8Array {
 
 export function decodeResult(step: string, data: Uint8Array): unknown {
   try {
-    return data.byteLength === 0 ? undefined : parse(data);
+    return UNDEFINED.equals(data) ? undefined : parse(data);
   } catch (cause) {
     throw new PermanentError(`the recorded result of the step "${step}" is not JSON`, { cause });
   }

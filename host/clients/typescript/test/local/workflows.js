@@ -212,6 +212,23 @@ scenario("a misused workflow method fails its task for good", async ({ client, s
   await assert.rejects(client.call("misuse", 0, patient), /a call has no journal/);
 });
 
+scenario("a step without a result is recorded as JSON", async ({ client, serve }) => {
+  const results = [];
+  serve({
+    async empty(job) {
+      results.push([await job.step("undefined", () => {}), await job.step("null", () => null)]);
+      await job.waitForSignal("go");
+    },
+  });
+  const id = await client.submit("empty");
+  await waiting(client, id, "go");
+  const steps = (await client.journal(id)).filter(({ kind }) => kind === "step");
+  assert.deepEqual(steps.map(({ value }) => JSON.parse(value.text)), [null, null]);
+  await client.signal(id, "go");
+  await client.result(id, patient);
+  assert.deepEqual(results, [[undefined, null], [undefined, null]]);
+});
+
 scenario("a name cannot change its kind", async ({ client, serve }) => {
   serve({
     async changed(job) {
