@@ -36,8 +36,10 @@ export class Run {
   // Abort when the lease has ended, and when the lease or the handler has ended.
   readonly #lost = new AbortController();
   readonly #ended = new AbortController();
-  // Failures that were thrown to the handler, which may not have caught them.
-  #thrown: Addition[] = [];
+  // Failures that were thrown to the handler, which may not have caught them. The first `#kept` are
+  // in the journal or its buffer.
+  readonly #thrown: Addition[] = [];
+  #kept = 0;
   #wasInterrupted = false;
   #isOver = false;
 
@@ -225,21 +227,19 @@ export class Run {
   async #begin(name?: string): Promise<void> {
     this.#claim(name);
     const thrown = this.#thrown.length;
-    if (thrown > 0) {
+    if (thrown > this.#kept) {
       // The failure of another branch may still be on its way out of the handler.
-      const earlier = this.#thrown;
       await this.#waits.during(setImmediate());
       this.#check();
-      if (this.#thrown === earlier) this.#keepFailures(thrown);
+      this.#keepFailures(thrown);
     }
     if (this.lease.attempt > 1) await this.#waits.during(this.#journal.load());
   }
 
   /** A handler that goes on has caught its failures, so later attempts must get them too. */
   #keepFailures(count = this.#thrown.length): void {
-    if (count === 0) return;
-    for (const failure of this.#thrown.slice(0, count)) this.#journal.add(failure);
-    this.#thrown = this.#thrown.slice(count);
+    for (const failure of this.#thrown.slice(this.#kept, count)) this.#journal.add(failure);
+    this.#kept = Math.max(this.#kept, count);
   }
 
   async #join(children: Iterable<Child>, needsAll: boolean): Promise<JournalEntry[]> {

@@ -33,6 +33,25 @@ scenario("a caught step failure is recorded", async ({ client, serve }) => {
   ]);
 });
 
+scenario("failures that two branches catch together are recorded", async ({ client, serve }) => {
+  const ran = [];
+  async function branch(job, name, delay) {
+    const body = async () => {
+      ran.push(name);
+      for (let turn = 0; turn < delay; turn++) await undefined;
+      throw new Error("declined");
+    };
+    await job.step(name, body).catch(() => job.waitForSignal(`instead/${name}`));
+  }
+  // The second step fails after the first branch has gone on, in the same turn of the event loop.
+  serve({ both: (job) => Promise.all([branch(job, "a", 0), branch(job, "b", 50)]) });
+  const id = await client.submit("both");
+  await waiting(client, id, "instead/b");
+  for (const name of ["instead/a", "instead/b"]) await client.signal(id, name);
+  await client.result(id, patient);
+  assert.deepEqual(ran, ["a", "b"]);
+});
+
 scenario("an uncaught step failure acts as its cause would", async ({ client, serve }) => {
   const errors = [new RetryLater(1), new Error("transient"), new PermanentError("broken")];
   const ran = [];
