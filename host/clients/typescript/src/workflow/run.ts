@@ -94,17 +94,16 @@ export class Run {
     this.#interrupt([name]);
     const started = performance.now();
     const took = () => ({ took_ms: Math.round(performance.now() - started) });
-    let result;
+    let data;
     try {
       const run = () => runWithRetries(body, plan, this.#ended.signal);
-      result = await currentStep.run({ run: this, name }, run);
+      data = encodeResult(name, await currentStep.run({ run: this, name }, run));
     } catch (cause) {
       this.#check();
       const error = failureOf(cause).summary;
       this.#thrown.push({ name, kind: "step", fields: { error, ...took() } });
       throw new StepFailedError(name, error, { cause });
     }
-    const data = encodeResult(name, result);
     await this.#journal.record({ name, kind: "step", fields: took(), data });
     return decodeResult(name, data);
   }

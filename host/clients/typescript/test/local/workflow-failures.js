@@ -52,6 +52,21 @@ scenario("failures that two branches catch together are recorded", async ({ clie
   assert.deepEqual(ran, ["a", "b"]);
 });
 
+scenario("a result that is not JSON is a step failure", async ({ client, serve }) => {
+  const caught = [];
+  let runs = 0;
+  serve({
+    async careful(job) {
+      await job
+        .step("map", () => (runs++, new Map()), { retries: 2, backoffMs: 1 })
+        .catch((error) => caught.push(error instanceof StepFailedError));
+      await job.sleep("pause", 1);
+    },
+  });
+  await client.result(await client.submit("careful"), patient);
+  assert.deepEqual([runs, caught], [1, [true, true]]);
+});
+
 scenario("an uncaught step failure acts as its cause would", async ({ client, serve }) => {
   const errors = [new RetryLater(1), new Error("transient"), new PermanentError("broken")];
   const ran = [];
