@@ -3,6 +3,7 @@
 import asyncio
 import threading
 import unittest
+from unittest import mock
 
 from test_workflows import WAIT, Case, cluster
 
@@ -15,6 +16,7 @@ from quorate import (
     RetryLater,
     StepFailed,
 )
+from quorate._transport import Transport
 
 
 def setUpModule():
@@ -71,6 +73,20 @@ class Failures(Case):
             return await asyncio.gather(item("a"), item("b"))
 
         self.assertEqual(self.result(self.start(pooled)).json(), [1, 1])
+
+    def test_full_shard_fails_only_the_attempt(self):
+        refusals, send = [QuorateError("the shard is full", "full", 507)], Transport.json
+
+        async def full(transport, method, path, *args, **options):
+            if method == "POST" and path.endswith("/journal") and refusals:
+                raise refusals.pop()
+            return await send(transport, method, path, *args, **options)
+
+        def storing(job):
+            return job.step("a", lambda: job.attempt)
+
+        self.enterContext(mock.patch.object(Transport, "json", full))
+        self.assertEqual(self.result(self.start(storing)).json(), 2)
 
     def test_retry_repeats_only_the_uncaught_child(self):
         broken = {"caught", "listed", "uncaught"}

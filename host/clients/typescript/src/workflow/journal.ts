@@ -1,6 +1,6 @@
 /** One attempt's copy of its task's journal, and the entries that it has yet to write. */
 
-import { PermanentError } from "../errors.js";
+import { PermanentError, QuorateError } from "../errors.js";
 import { describe, hasEnded } from "../problems.js";
 import type { EntryKind, JournalEntry } from "../records.js";
 import type { Stored } from "../values.js";
@@ -136,8 +136,11 @@ export class Journal {
 
   async #fail(error: unknown): Promise<never> {
     const isPermanent = error instanceof PermanentError;
+    // The next attempt may get past a fault of the cluster, such as a full shard.
+    const mayPass = error instanceof QuorateError && (error.status ?? 0) >= 500;
+    const Failure = mayPass ? Error : PermanentError;
     const message = `cannot write the journal: ${describe(error)}`;
-    this.#failure = { error: isPermanent ? error : new PermanentError(message, { cause: error }) };
+    this.#failure = { error: isPermanent ? error : new Failure(message, { cause: error }) };
     if (hasEnded(error) && !this.signal.aborted) {
       // A name of another kind is a conflict too. A renewal tells that from a stale token.
       const [body, { signal }] = [{ token: this.lease.token }, this];

@@ -86,7 +86,7 @@ export function scenario(title, body) {
       t.after(() => (server.close(), server.closeAllConnections()));
       const url = `http://127.0.0.1:${server.address().port}`;
       const client = cluster.client({ ...settings, url, ...options });
-      return { client, cut: () => server.closeAllConnections() };
+      return { client, url, cut: () => server.closeAllConnections() };
     }
 
     await body({ client: cluster.client(settings), serve, start, proxy, warnings });

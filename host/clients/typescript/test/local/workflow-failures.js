@@ -7,6 +7,8 @@ import { RetryLater, StepFailedError } from "quorate";
 
 import { patient, scenario, until, waiting } from "./support.js";
 
+const FULL = { type: "urn:quorate:problem:full", status: 507, detail: "the shard is full" };
+
 function fail(error) {
   throw error;
 }
@@ -65,6 +67,22 @@ scenario("a result that is not JSON is a step failure", async ({ client, serve }
   });
   await client.result(await client.submit("careful"), patient);
   assert.deepEqual([runs, caught], [1, [true, true]]);
+});
+
+scenario("a full shard fails only the attempt", async ({ client, serve, proxy }) => {
+  let isFull = true;
+  const { url } = await proxy((request, response) => {
+    if (!isFull || request.method !== "POST" || !request.url.endsWith("/journal")) return false;
+    response.writeHead(507, { "content-type": "application/problem+json" });
+    return response.end(JSON.stringify(FULL));
+  });
+  function store(job) {
+    isFull = job.attempt === 1;
+    return job.step("a", () => job.attempt);
+  }
+  serve({ store }, { url });
+  const id = await client.submit("store", "", { backoffMs: 1 });
+  assert.equal((await client.result(id, patient)).json(), 2);
 });
 
 scenario("an uncaught step failure acts as its cause would", async ({ client, serve }) => {

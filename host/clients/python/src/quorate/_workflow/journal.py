@@ -69,8 +69,12 @@ class Journal:
         self._requests: dict[Future[Any], asyncio.Task[None] | None] = {}
 
     def check(self) -> None:
-        if self._error:
-            raise PermanentError(f"cannot use the journal: {self._error}") from self._error
+        if error := self._error:
+            message = f"cannot use the journal: {error}"
+            # The next attempt may get past a fault of the cluster, such as a full shard.
+            if isinstance(error, QuorateError) and (error.status or 0) >= 500:
+                raise QuorateError(message, error.kind, error.status) from error
+            raise PermanentError(message) from error
         if self.stopped.done():
             raise AttemptEnded
 

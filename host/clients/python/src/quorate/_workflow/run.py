@@ -76,7 +76,8 @@ class Run:
         if not self._is_used:
             return
         await self._waits.drain()
-        with suppress(*[] if succeeded else [PermanentError]):  # the handler's error says more
+        # The handler's error says more than a failure to write.
+        with suppress(*[] if succeeded else [PermanentError, QuorateError]):
             await self._waits.confirm_lease()
             if succeeded:
                 self._keep_failures(list(self._raised))
