@@ -3,6 +3,7 @@
 import asyncio
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 from test_workflows import WAIT, Case, cluster
@@ -87,6 +88,31 @@ class Failures(Case):
 
         self.enterContext(mock.patch.object(Transport, "json", full))
         self.assertEqual(self.result(self.start(storing)).json(), 2)
+
+    def test_pool_thread_does_not_record_an_escaping_failure(self):
+        def pooled(job):
+            with ThreadPoolExecutor(1) as pool:
+                items = [pool.submit(job.step, n, lambda: 1 / (job.attempt - 1)) for n in "ab"]
+            return [item.result() for item in items]
+
+        self.assertEqual(self.result(self.start(pooled)).json(), [1, 1])
+
+    def test_pool_thread_records_a_failure_that_it_has_caught(self):
+        def careful(job):
+            try:
+                job.step("pay", self.fails, ValueError("declined"))
+            except StepFailed:
+                job.signal("go")
+
+        def pooled(job):
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(careful, job).result()
+
+        id = self.start(pooled)
+        self.suspended(id, "go")
+        self.client.signal(id, "go")
+        self.result(id)
+        self.assertEqual(self.ran, ["declined"])
 
     def test_retry_repeats_only_the_uncaught_child(self):
         broken = {"caught", "listed", "uncaught"}

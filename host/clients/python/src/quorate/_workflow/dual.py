@@ -28,7 +28,13 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
 
 def branch() -> object:
     """Identifies the caller among the concurrent parts of a handler."""
-    return asyncio.current_task() if running_loop() else threading.current_thread()
+    if running_loop():
+        return asyncio.current_task()
+    # A pool's thread runs unrelated work items. The frame that runs an item stands for it.
+    frame = inspect.currentframe()
+    while frame and frame.f_globals.get("__name__") != futures.ThreadPoolExecutor.__module__:
+        frame = frame.f_back
+    return frame or threading.current_thread()
 
 
 def perform(operation: Coroutine[Any, Any, object]) -> Any:
