@@ -114,6 +114,17 @@ class Failures(Case):
         self.result(id)
         self.assertEqual(self.ran, ["declined"])
 
+    def test_recorded_result_that_is_not_json_is_a_permanent_error(self):
+        def foreign(job):
+            write = {"token": job.token, "entries": [{"name": "a", "value": "receipt-1"}]}
+            self.client.request("POST", f"/v1/tasks/{job.id}/journal", write)
+            job.step("first", int)
+            job.step("a", int)
+
+        task = self.ended(self.start(foreign))
+        self.assertEqual((task.state, task.attempts), ("dead-letter", 1))
+        self.assertRegex(task.error, "recorded result of the step 'a' is not JSON")
+
     def test_retry_repeats_only_the_uncaught_child(self):
         broken = {"caught", "listed", "uncaught"}
 

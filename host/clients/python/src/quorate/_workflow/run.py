@@ -99,7 +99,7 @@ class Run:
             if entry := self._journal.entry(name, "step"):
                 if "error" in entry:
                     raise StepFailed(name, entry["error"])
-                return json.loads((await self._journal.values([entry]))[0])
+                return steps.decode(name, (await self._journal.values([entry]))[0])
             if self._journal.holds_up_steps:
                 await self._journal.request(self._journal.flush)
             self._interrupt([name])

@@ -1,5 +1,6 @@
 """Runs a step's function, with the step's own retries."""
 
+import json
 import logging
 from collections.abc import Callable, Iterator, Sequence
 
@@ -44,6 +45,14 @@ async def run(
             log.info("retrying step %r of task %s: %s", name, journal.task, summarize(error))
         await dual.pause(pause, journal.stopped)
         journal.check()
+
+
+def decode(name: str, recorded: bytes) -> object:
+    """A worker that uses the HTTP protocol may have recorded any bytes."""
+    try:
+        return json.loads(recorded)
+    except ValueError as error:
+        raise PermanentError(f"the recorded result of the step {name!r} is not JSON") from error
 
 
 def _encode(value: object) -> bytes:
