@@ -19,6 +19,7 @@ from langgraph.checkpoint.base import (
     writes_sort_key,
 )
 from langgraph.checkpoint.serde.base import SerializerProtocol
+from langgraph.checkpoint.serde.types import ERROR, RESUME
 
 from .._blocking import Client, _loop, _next, _run
 from .._durations import invalid
@@ -157,9 +158,14 @@ class QuorateSaver(BaseCheckpointSaver[str]):
     def _put_writes(
         self, config: RunnableConfig, writes: Sequence[tuple[str, Any]], task: str, path: str
     ) -> Coroutine[Any, Any, None]:
+        fence = config["configurable"].get(FENCE)
+        if fence and any(channel == ERROR for channel, _ in writes):
+            # A failed node's interrupt stays pending, so `run_graph` answers it again. With the
+            # answer stored, LangGraph would give the repeated one to the node's next interrupt.
+            writes = [write for write in writes if write[0] != RESUME]
         fields = {"task": task, "path": path, "channels": [channel for channel, _ in writes]}
         record = Record(fields, [self.serde.dumps_typed(value) for _, value in writes])
-        return self._store.put_writes(_address(config), record, config["configurable"].get(FENCE))
+        return self._store.put_writes(_address(config), record, fence)
 
     async def _get(self, config: RunnableConfig) -> CheckpointTuple | None:
         record = await self._store.checkpoint(_address(config))
