@@ -179,6 +179,21 @@ class GraphTasks(unittest.TestCase):
         self.assertEqual(self.log(self.client.submit("graph", "in")), ["in", "steady", "flaky"])
         self.assertEqual(runs, ["steady", "flaky", "flaky"])
 
+    def test_retried_node_does_not_reuse_an_answer(self) -> None:
+        errors = [OSError("the model is overloaded")]
+
+        def node(_: State) -> State:
+            first = interrupt("draft?")
+            if errors:
+                raise errors.pop()
+            return {"log": [first, interrupt("send?")]}
+
+        self.serve_graph(self.chain(node))
+        task = self.client.submit("graph", "in")
+        self.client.signal(task, "graph/resume/1", "yes")
+        self.client.signal(task, "graph/resume/2", "no")
+        self.assertEqual(self.log(task), ["in", "yes", "no"])
+
     def test_tasks_continue_a_named_thread(self) -> None:
         graph = self.chain(lambda _: {"log": ["reply"]})
         self.serve_graph(graph, {"configurable": {"thread_id": "chat"}})
