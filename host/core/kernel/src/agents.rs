@@ -163,12 +163,12 @@ impl Agents {
     }
 
     /// Adds this node's identity or signature to an external worker's request.
-    pub(crate) fn complete_request(&mut self, cx: &Ctx<'_>, request: Request) -> Request {
-        self.external.complete_request(
-            cx,
-            self.hosted.node_incarnation().unwrap_or_default(),
-            request,
-        )
+    pub(crate) fn complete_request(
+        &mut self,
+        cx: &Ctx<'_>,
+        request: Request,
+    ) -> Result<Request, RequestError> {
+        self.external.complete_request(cx, self.hosted.node_incarnation(), request)
     }
 
     pub(crate) fn on_work_update(&mut self, cx: &mut Ctx<'_>, work: WorkId, update: AgentUpdate) {

@@ -129,8 +129,10 @@ impl Kernel {
             }
             Input::Request { id, request, timeout } => self.run(now, |s, cx| {
                 s.swarms.observe_request(cx, id, &request);
-                let request = s.agents.complete_request(cx, request);
-                s.requests.on_client_request(cx, id, request, timeout);
+                match s.agents.complete_request(cx, request) {
+                    Ok(request) => s.requests.on_client_request(cx, id, request, timeout),
+                    Err(error) => cx.emit(Effect::Respond(id, Err(error))),
+                }
             }),
             Input::CancelRequest(id) => self.run(now, |s, cx| {
                 s.swarms.cancel(cx, id);

@@ -14,7 +14,7 @@ use quorate_types::rng::Rng;
 use quorate_types::service::WorkflowRequest;
 use quorate_types::worker::{AttemptEnd, Deferral, Work, WorkerCallId, WorkerRequest};
 use quorate_types::workflow::JournalWrite;
-use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Request, Time};
+use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Request, RequestError, Time};
 
 use self::call_polls::CallPolls;
 use self::calls::WorkerCalls;
@@ -142,54 +142,60 @@ impl ExternalWorkers {
     pub(super) fn complete_request(
         &mut self,
         cx: &Ctx<'_>,
-        own: Incarnation,
+        own: Option<Incarnation>,
         request: Request,
-    ) -> Request {
+    ) -> Result<Request, RequestError> {
         if let Some((agent, incarnation)) = sender_of(cx, &request) {
             self.liveness.on_contact(cx, agent, incarnation);
         }
         let node = cx.config.node;
-        let external = |spec| AgentSpec { node, node_incarnation: own, hosted: false, ..spec };
+        let external = |spec| {
+            // The log would answer with a conflict, which a worker takes as final.
+            let reason = "this node's registration is not committed yet; try again";
+            let own = own.ok_or_else(|| RequestError::Unavailable(reason.to_owned()))?;
+            Ok::<_, RequestError>(AgentSpec { node, node_incarnation: own, hosted: false, ..spec })
+        };
         let (task, token, result) = match request {
             Request::Keyed(key, inner) => {
-                return Request::Keyed(key, Box::new(self.complete_request(cx, own, *inner)));
+                return Ok(Request::Keyed(key, Box::new(self.complete_request(cx, own, *inner)?)));
             }
             Request::As(actor, inner) => {
-                return Request::As(actor, Box::new(self.complete_request(cx, own, *inner)));
+                return Ok(Request::As(actor, Box::new(self.complete_request(cx, own, *inner)?)));
             }
             Request::Worker(WorkerRequest::Finish { namespace, mut attempts }) => {
-                self.sign_attempts(cx, own, &mut attempts);
-                return Request::Worker(WorkerRequest::Finish { namespace, attempts });
+                self.sign_attempts(cx, &mut attempts);
+                return Ok(Request::Worker(WorkerRequest::Finish { namespace, attempts }));
             }
             Request::Complete(task, token, output) => (task, token, Ok(output)),
             Request::Fail(task, token, error, retry) => {
                 (task, token, Err(AttemptFailure { error, retry }))
             }
-            Request::Register(spec) => return Request::Register(external(spec)),
+            Request::Register(spec) => return Ok(Request::Register(external(spec)?)),
             Request::RegisterAgent(Registration { spec, standby_for, options, .. }) => {
                 let options = AgentOptions { deployment: None, ..options };
-                let (spec, plugin) = (external(spec), None);
-                return Request::RegisterAgent(Registration { spec, standby_for, plugin, options });
+                let (spec, plugin) = (external(spec)?, None);
+                let registration = Registration { spec, standby_for, plugin, options };
+                return Ok(Request::RegisterAgent(registration));
             }
-            other => return other,
+            other => return Ok(other),
         };
         // Never sign a client's claim about a task that a hosted agent holds.
         let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
         if agent.is_some_and(|agent| agent.spec.hosted) {
-            unsigned(task, token, result)
+            Ok(unsigned(task, token, result))
         } else {
-            attested(cx, task, token, result)
+            Ok(attested(cx, task, token, result))
         }
     }
 
     /// Treats each attempt like a report of its own: as a contact, and as a result to sign.
-    fn sign_attempts(&mut self, cx: &Ctx<'_>, own: Incarnation, attempts: &mut [AttemptEnd]) {
+    fn sign_attempts(&mut self, cx: &Ctx<'_>, attempts: &mut [AttemptEnd]) {
         for end in attempts {
             let report = match end.result.clone() {
                 Ok(result) => Request::Complete(end.task, end.token, result),
                 Err(failure) => Request::Fail(end.task, end.token, failure.error, failure.retry),
             };
-            if let Request::Attest(.., signature) = self.complete_request(cx, own, report) {
+            if let Ok(Request::Attest(.., signature)) = self.complete_request(cx, None, report) {
                 end.signature = Some(signature);
             }
         }

@@ -272,6 +272,8 @@ impl ExternalWorkers {
         }
         if let Some(holding) = &poll.holding {
             worker.find_missing(cx.now.mono, holding);
+            // A worker whose polls never wait has none open when the offers are repeated.
+            worker.requeue_missing(cx.now.mono);
         }
         if matches!(poll.catch_up, CatchUp::At(_)) && !worker.undelivered.is_empty() {
             // Another node may have delivered these leases, and they may have ended since.

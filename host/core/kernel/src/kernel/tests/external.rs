@@ -22,6 +22,17 @@ fn beat(env: &mut Harness, worker: Worker) {
 }
 
 #[test]
+fn registration_is_unavailable_until_the_node_is_registered() {
+    let mut env = Harness::with_agents(&[]);
+    env.held = Some(Vec::new());
+    env.apply(node_down());
+    let error = env.error(Request::Register(worker_spec("early", &["echo"])));
+    assert!(matches!(error, RequestError::Unavailable(_)), "{error}");
+    env.release();
+    env.register("echo");
+}
+
+#[test]
 fn lease_missing_from_poll_is_redelivered() {
     let mut env = Harness::with_agents(&[]);
     let worker = env.register("echo");
@@ -39,6 +50,23 @@ fn lease_missing_from_poll_is_redelivered() {
     let poll = poll_holding(&mut env, worker, &[again.lease.token]);
     env.advance(Duration::from_secs(3));
     assert!(env.response(poll).is_none(), "a listed lease is not redelivered");
+}
+
+#[test]
+fn missing_lease_is_redelivered_to_polls_that_never_wait() {
+    let mut env = Harness::with_agents(&[]);
+    let (agent, incarnation) = env.register("echo");
+    let poll = poll_holding(&mut env, (agent, incarnation), &[]);
+    env.submit("echo");
+    let lost = env.leases(poll).remove(0).lease.token;
+    let tokens = |env: &mut Harness| {
+        let holding = Some(Vec::new());
+        let poll = env.request(Request::Take { agent, incarnation, max: 1, wait_ms: 0, holding });
+        env.advance(Duration::from_secs(2));
+        env.leases(poll).iter().map(|grant| grant.lease.token).collect::<Vec<_>>()
+    };
+    assert_eq!(tokens(&mut env), [], "the response may be in flight");
+    assert_eq!(tokens(&mut env), [lost]);
 }
 
 #[test]
