@@ -11,8 +11,17 @@ use std::path::{Path, PathBuf};
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
 /// In dependency order.
-const PACKAGES: [&str; 8] =
-    ["common", "host", "balancer", "agent", "cluster", "actions", "failure-0.0.1", "failure"];
+const PACKAGES: [&str; 9] = [
+    "common",
+    "host",
+    "balancer",
+    "agent",
+    "cluster",
+    "actions",
+    "workflow",
+    "failure-0.0.1",
+    "failure",
+];
 
 /// The definitions of types and functions as text, by name.
 type Items = BTreeMap<String, String>;
