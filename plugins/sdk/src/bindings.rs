@@ -18,9 +18,9 @@ pub mod agent {
     wit_bindgen::generate!({
         path: [
             "../../wit/common", "../../wit/host", "../../wit/agent", "../../wit/cluster",
-            "../../wit/actions",
+            "../../wit/actions", "../../wit/workflow",
         ],
-        world: "quorate:actions/agent",
+        world: "quorate:workflow/agent",
         generate_all,
         with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
         pub_export_macro: true,

@@ -21,6 +21,7 @@ pub mod leadership;
 pub mod reward;
 pub mod splitmix;
 pub mod tournament;
+pub mod workflow;
 
 pub use bindings::policy::quorate::common::types::{Fault, Outcome, Slot, Snapshot};
 pub use choices::Choices;

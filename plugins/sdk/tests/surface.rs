@@ -19,6 +19,7 @@ use quorate_sdk::agent::{council, locks, membership, messages, tasks};
 use quorate_sdk::balancer::{self, Balancer, Columns};
 use quorate_sdk::failure::{self, Action, Failure, FailurePolicy, Heard};
 use quorate_sdk::leadership;
+use quorate_sdk::workflow::{self, journal};
 use quorate_sdk::{
     Choices, Config, Fault, Outcome, Slot, Snapshot, SplitMix64, Tournament, choices, config,
     failure_handling, reward, splitmix, tournament,
@@ -111,6 +112,38 @@ functions! {
     fn tasks::get(&str) -> Result<tasks::Task, Fault>;
     fn tasks::submit(&tasks::Spec) -> Result<String, Fault>;
     fn tasks::wait(&str, u32) -> Result<tasks::Task, Fault>;
+}
+
+structs! {
+    journal::ChildOptions {
+        content_type: Option<String>, queue: Option<String>, priority: Option<u8>,
+        delay_ms: Option<u64>, attempts_max: Option<u32>, run_timeout_ms: Option<u64>,
+        labels: Vec<(String, String)>, detached: bool
+    }
+    journal::Ended { name: String, outcome: journal::Outcome }
+}
+
+enums! {
+    journal::Outcome { Succeeded { 0: Vec<u8> }, Failed { 0: String } }
+}
+
+type StepFunction = fn() -> Result<Vec<u8>, Fault>;
+
+functions! {
+    fn journal::ChildOptions::default() -> journal::ChildOptions;
+    fn journal::Outcome::into_result(journal::Outcome) -> Result<Vec<u8>, Fault>;
+    fn journal::all(&[String]) -> Result<Vec<journal::Outcome>, Fault>;
+    fn journal::begin_step(&str) -> Result<Option<journal::Outcome>, Fault>;
+    fn journal::end_step(&str, &journal::Outcome) -> Result<(), Fault>;
+    fn journal::first(&[String]) -> Result<journal::Ended, Fault>;
+    fn journal::is_cancelling() -> bool;
+    fn journal::key(&str) -> Result<String, Fault>;
+    fn journal::send_signal(&str, &str, &[u8]) -> Result<(), Fault>;
+    fn journal::signal(&str, Option<u64>) -> Result<Option<Vec<u8>>, Fault>;
+    fn journal::sleep(&str, u64) -> Result<(), Fault>;
+    fn journal::spawn(&str, &str, &[u8], Option<&journal::ChildOptions>) -> Result<(), Fault>;
+    fn journal::task_id(&str) -> Result<String, Fault>;
+    fn workflow::step(&str, StepFunction) -> Result<Vec<u8>, Fault>;
 }
 
 const _: [&str; 2] = [leadership::STARTED, leadership::STOPPED];
