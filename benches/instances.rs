@@ -53,6 +53,7 @@ fn work() -> Work {
         kind: WorkKind::Call,
         id: "1".to_owned(),
         attempt: 1,
+        lease: None,
         capability: "search".to_owned(),
         content_type: "text/plain".to_owned(),
         input: Payload::Inline(Bytes::new()),

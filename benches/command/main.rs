@@ -63,6 +63,7 @@ fn hosted(module: &[u8]) -> impl FnMut() -> Payload {
         kind: WorkKind::Call,
         id: "1".to_owned(),
         attempt: 1,
+        lease: None,
         capability: "upper".to_owned(),
         content_type: "text/plain".to_owned(),
         input: Payload::Inline(INPUT),

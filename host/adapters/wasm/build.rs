@@ -18,7 +18,7 @@ use std::process::{Command, ExitCode};
 const GUEST_TARGET: &str = "wasm32-unknown-unknown";
 
 /// Folders in `plugins/`, each named after its package. Each becomes `OUT_DIR/<package>.wasm`.
-const PLUGINS: [&str; 21] = [
+const PLUGINS: [&str; 22] = [
     "round-robin",
     "least-used",
     "load-aware",
@@ -40,6 +40,7 @@ const PLUGINS: [&str; 21] = [
     "testing/always-fails",
     "testing/cluster-probe",
     "testing/misbehaving",
+    "testing/workflow-probe",
 ];
 
 fn packages() -> impl Iterator<Item = &'static str> {

@@ -8,3 +8,4 @@ pub(crate) mod programs;
 mod registry;
 pub(crate) mod secrets;
 mod swarms;
+mod workflows;

@@ -21,6 +21,7 @@ mod rate;
 mod redact;
 mod shape;
 mod wasi;
+pub mod workflow;
 
 pub use console::LogLimit;
 pub(crate) use env::NoEnv;

@@ -72,6 +72,9 @@ pub mod testing {
     /// The agent `actions-probe`, which calls the function of `quorate:actions` that its input names.
     pub const ACTIONS_PROBE: &[u8] =
         include_bytes!(concat!(env!("OUT_DIR"), "/actions-probe.wasm"));
+    /// The agent `workflow-probe`, which runs the workflow that its input describes.
+    pub const WORKFLOW_PROBE: &[u8] =
+        include_bytes!(concat!(env!("OUT_DIR"), "/workflow-probe.wasm"));
     /// The agent `cluster-probe`, which calls the function of `quorate:cluster` that its input names.
     pub const CLUSTER_PROBE: &[u8] =
         include_bytes!(concat!(env!("OUT_DIR"), "/cluster-probe.wasm"));

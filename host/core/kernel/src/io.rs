@@ -215,6 +215,8 @@ pub struct WorkOrder {
     pub incarnation: Incarnation,
     /// The task, or `None` for a call.
     pub task: Option<TaskId>,
+    /// The fencing token of the task's lease.
+    pub token: Option<quorate_types::Token>,
     /// An id that is the same for every delivery of one attempt.
     pub id: String,
     /// The attempt number, from 1.

@@ -33,7 +33,7 @@ fn permanent(error: RequestError) -> RequestError {
     if let RequestError::Conflict(reason) = error { RequestError::Invalid(reason) } else { error }
 }
 
-fn fault(error: RequestError) -> Fault {
+pub(super) fn fault(error: RequestError) -> Fault {
     host_calls::fault(permanent(error))
 }
 
@@ -57,7 +57,7 @@ impl AgentState {
     }
 }
 
-fn submission(given: tasks::Spec, trace: TraceId) -> Result<Submission, Fault> {
+pub(super) fn submission(given: tasks::Spec, trace: TraceId) -> Result<Submission, Fault> {
     let input = match given.input {
         tasks::Content::Inline(bytes) => {
             check_size("the input", bytes.len(), INLINE_BYTES_MAX).map_err(fault)?;

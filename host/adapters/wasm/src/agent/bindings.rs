@@ -1,11 +1,11 @@
-//! Bindings for `quorate:actions/agent`, which also serve components of the smaller agent worlds.
+//! Bindings for `quorate:workflow/agent`, which also serve components of the smaller agent worlds.
 //! Async imports suspend the fiber; any import may trap.
 
 wasmtime::component::bindgen!({
-    world: "quorate:actions/agent",
+    world: "quorate:workflow/agent",
     path: [
         "../../../wit/common", "../../../wit/host", "../../../wit/agent", "../../../wit/cluster",
-        "../../../wit/actions",
+        "../../../wit/actions", "../../../wit/workflow",
     ],
     imports: {
         "quorate:host/clock.sleep-ms": async | trappable,
@@ -22,6 +22,9 @@ wasmtime::component::bindgen!({
         "quorate:actions/locks.[method]lock.release": async | trappable,
         "quorate:actions/membership": async | trappable,
         "quorate:actions/council": async | trappable,
+        "quorate:workflow/journal.key": trappable,
+        "quorate:workflow/journal.is-cancelling": trappable,
+        "quorate:workflow/journal": async | trappable,
         default: trappable,
     },
     exports: { default: async },

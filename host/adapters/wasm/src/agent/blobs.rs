@@ -33,7 +33,8 @@ impl AgentState {
         let limit = self.limits.held_bytes_max;
         if held > limit {
             return Err(Fault::Invalid(format!(
-                "open blobs would hold {held} bytes and the limit is {limit}; drop a reader first"
+                "open blobs and journal values would hold {held} bytes and the limit is {limit}; \
+                 drop a reader first"
             )));
         }
         let more = usize::try_from(more).unwrap_or(usize::MAX);
@@ -45,7 +46,7 @@ impl AgentState {
     }
 
     /// Reads a blob, reserving its memory before fetching it.
-    async fn read_held(&mut self, digest: Digest) -> Result<Reader, Fault> {
+    pub(super) async fn read_held(&mut self, digest: Digest) -> Result<Bytes, Fault> {
         let reported = self.env.blob_bytes(digest).await.map_err(fault_of_blob)?;
         self.hold_bytes(reported)?;
         let read = self.env.read_blob(digest).await;
@@ -57,7 +58,7 @@ impl AgentState {
             self.release_bytes(reported);
             self.hold_bytes(size)?;
         }
-        Ok(Reader { size, rest: content })
+        Ok(content)
     }
 
     pub(super) fn release_bytes(&mut self, fewer: u64) {
@@ -76,7 +77,7 @@ impl blobs::HostReader for AgentState {
             return Ok(Err(Fault::Invalid("a digest is 64 hexadecimal digits".to_owned())));
         };
         Ok(match self.read_held(digest).await {
-            Ok(reader) => Ok(self.table.push(reader)?),
+            Ok(rest) => Ok(self.table.push(Reader { size: length(rest.len()), rest })?),
             Err(fault) => Err(fault),
         })
     }

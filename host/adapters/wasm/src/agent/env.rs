@@ -10,6 +10,7 @@ use quorate_types::swarm::{Recipients, SwarmLeader, SwarmMember, SwarmReply};
 use quorate_types::{AgentId, Digest, Incarnation, RequestError, TraceId};
 
 use super::actions::ActionsEnv;
+use super::workflow::JournalEnv;
 
 /// Severity of an agent's log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,6 +197,11 @@ pub trait AgentEnv: Send + Sync + 'static {
 
     /// Returns the services behind the interfaces of `quorate:cluster`, if there are any.
     fn cluster(&self) -> Option<&dyn ClusterEnv> {
+        None
+    }
+
+    /// Returns the services behind `quorate:workflow`, if there are any.
+    fn journals(&self) -> Option<&dyn JournalEnv> {
         None
     }
 }

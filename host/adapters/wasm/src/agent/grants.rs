@@ -5,14 +5,14 @@ use std::str::FromStr;
 use wasmtime::component::{HasSelf, Linker};
 
 use super::host::AgentState;
-use crate::agent::bindings::quorate::{actions, cluster, host};
+use crate::agent::bindings::quorate::{actions, cluster, host, workflow};
 use crate::contract::{InterfaceName, same_contract};
 use crate::error::AdmitError;
 
 pub(crate) const WORLD: &str = "quorate:agent/agent@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
 
-/// An interface of `quorate:host`, `quorate:cluster` or `quorate:actions`.
+/// An interface of `quorate:host`, `quorate:cluster`, `quorate:actions` or `quorate:workflow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grant {
     /// Write to the node's log.
@@ -47,11 +47,13 @@ pub enum Grant {
     Messages,
     /// Propose and read council decisions.
     Council,
+    /// Record steps, start child tasks, and wait for signals and timers.
+    Journal,
 }
 
 impl Grant {
     /// Every grant.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Log,
         Self::Clock,
         Self::Random,
@@ -68,6 +70,7 @@ impl Grant {
         Self::Membership,
         Self::Messages,
         Self::Council,
+        Self::Journal,
     ];
 
     /// Returns the grant that allows an import such as `quorate:host/log@0.1.0`.
@@ -94,6 +97,7 @@ impl Grant {
             Self::Membership => "membership",
             Self::Messages => "messages",
             Self::Council => "council",
+            Self::Journal => "journal",
         }
     }
 
@@ -115,6 +119,7 @@ impl Grant {
             Self::Membership => "quorate:actions/membership@0.1.0",
             Self::Messages => "quorate:actions/messages@0.1.0",
             Self::Council => "quorate:actions/council@0.1.0",
+            Self::Journal => "quorate:workflow/journal@0.1.0",
         }
     }
 
@@ -204,6 +209,7 @@ impl Grants {
             }
             Grant::Messages => actions::messages::add_to_linker::<_, Own>(linker, |state| state),
             Grant::Council => actions::council::add_to_linker::<_, Own>(linker, |state| state),
+            Grant::Journal => workflow::journal::add_to_linker::<_, Own>(linker, |state| state),
         })
     }
 }

@@ -16,6 +16,7 @@ use super::instance::{AgentInstance, Work, WorkKind};
 use super::rate::RateLimiter;
 use super::shape::{Entry, Linked, Shape};
 use super::wasi::Wasi;
+use super::workflow::Run;
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::agent::bindings::quorate::host::{clock, log, random};
 use crate::compile::cache::CompileCache;
@@ -86,7 +87,7 @@ pub(crate) struct AgentState {
     pub(crate) limits: AgentLimits,
     pub(crate) table: ResourceTable,
     pub(super) locks: ResourceTable,
-    /// Bytes in open readers and writers.
+    /// Bytes in open readers and writers, and in the copy of a journal.
     pub(crate) held_bytes: u64,
     pub(crate) limiter: MemoryLimiter,
     rng: Rng,
@@ -95,6 +96,8 @@ pub(crate) struct AgentState {
     pub(super) wasi: Option<Box<Wasi>>,
     /// Holds HTTP bodies and the input and output of a program.
     pub(super) buffers: Buffers,
+    /// Present while the instance handles a leased task.
+    pub(super) workflow: Option<Box<Run>>,
     pub(crate) listener: Option<Listener>,
     pub(crate) is_call: bool,
     pub(crate) trace: TraceId,
@@ -304,6 +307,7 @@ impl AgentState {
             rng: Rng::new(seed),
             grants,
             wasi: None,
+            workflow: None,
             listener: None,
             is_call: false,
             trace: TraceId::default(),
@@ -334,6 +338,7 @@ impl AgentState {
         self.console.lock().start_work(agent, work);
         (self.is_call, self.trace, self.listener, self.streamed_bytes) =
             (work.kind == WorkKind::Call, work.trace, listener, 0);
+        self.workflow = work.lease.map(|(task, token)| Box::new(Run::new(task, token)));
         self.has_worked = true;
         self.limiter.reached_limit = false;
         if let Some(reservation) = &mut self.limiter.reservation {

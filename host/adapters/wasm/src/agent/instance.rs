@@ -8,7 +8,7 @@ use futures::future::{Either, select};
 use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
-use quorate_types::{Digest, Payload, TraceId};
+use quorate_types::{Digest, Payload, TaskId, Token, TraceId};
 use wasmtime::{PoolConcurrencyLimitError, Store};
 
 use super::console::{Console, LogLimit, WorkLabel};
@@ -37,6 +37,8 @@ pub struct Work {
     pub id: String,
     /// Attempt number, starting at 1.
     pub attempt: u32,
+    /// The lease under which a task runs on a cluster.
+    pub lease: Option<(TaskId, Token)>,
     /// The requested capability.
     pub capability: String,
     /// Media type of the input.
@@ -224,6 +226,10 @@ impl AgentInstance {
         let working = match instance.entry {
             Entry::Working(ref agent) => agent.quorate_agent_working(),
             Entry::Program(program) => {
+                if let Some(run) = &mut instance.store.data_mut().workflow {
+                    // The program's end drops the store, with any children that are left in it.
+                    run.batches_children = false;
+                }
                 return Box::pin(program.run(instance.store, name, work)).await;
             }
         };
@@ -231,6 +237,8 @@ impl AgentInstance {
         let state = instance.store.data_mut();
         match ended {
             Ok(answer) => {
+                let written = state.finish_workflow(answer.is_ok()).await;
+                let answer = answer.and_then(|result| written.map(|()| result));
                 // Drop the listener so that its receiver sees the end of the stream.
                 state.listener = None;
                 state.console.lock().flush();

@@ -50,6 +50,7 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
         kind: WorkKind::Task,
         id: "t0000000000000001".to_owned(),
         attempt: 1,
+        lease: None,
         capability: capability.clone(),
         content_type: "text/plain".to_owned(),
         input: Payload::Inline(input),

@@ -191,6 +191,7 @@ pub async fn benchmark_agent(component: &[u8], input: Bytes) -> Result<AgentTimi
         kind: WorkKind::Call,
         id: "1".to_owned(),
         attempt: 1,
+        lease: None,
         capability: capability.ok_or("the agent declares no capability")?,
         content_type: "text/plain".to_owned(),
         input: Payload::Inline(input),

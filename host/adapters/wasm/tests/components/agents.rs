@@ -97,6 +97,7 @@ pub(crate) fn work(input: impl Into<Bytes>) -> Work {
         kind: WorkKind::Call,
         id: "w1".to_owned(),
         attempt: 1,
+        lease: None,
         capability: "dig".to_owned(),
         content_type: "text/plain".to_owned(),
         input: Payload::Inline(input.into()),

@@ -22,6 +22,7 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
         kind: if args.task { WorkKind::Task } else { WorkKind::Call },
         id: "local".to_owned(),
         attempt: 1,
+        lease: None,
         capability: args.capability.clone().unwrap_or_default(),
         content_type: args.content_type.clone(),
         input: Payload::Inline(content(args.input.as_deref(), args.file.as_deref())?),

@@ -2,6 +2,7 @@
 
 mod actions;
 mod cluster;
+mod journals;
 mod locks;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -20,6 +21,7 @@ use quorate_types::service::op::{self, unexpected_reply};
 use quorate_types::service::{Consistency, ReplyFuture};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, Digest, Incarnation, NodeService, RequestError};
+use quorate_wasm::agent::workflow::JournalEnv;
 use quorate_wasm::{AgentCall, AgentEnv, ClusterEnv};
 
 use crate::plugins::variables::Variables;
@@ -178,6 +180,10 @@ impl AgentEnv for AgentEnvironment {
     fn now_ms(&self) -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn journals(&self) -> Option<&dyn JournalEnv> {
+        Some(self)
     }
 
     fn cluster(&self) -> Option<&dyn ClusterEnv> {

@@ -379,6 +379,7 @@ fn work_of(order: WorkOrder) -> Work {
         kind: if order.task.is_some() { WorkKind::Task } else { WorkKind::Call },
         id: order.id,
         attempt: order.attempt,
+        lease: order.task.zip(order.token),
         capability: order.capability,
         content_type: order.content_type,
         input: order.input,

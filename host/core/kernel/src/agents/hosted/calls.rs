@@ -103,6 +103,7 @@ impl HostedAgents {
             version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
             incarnation,
             task: None,
+            token: None,
             // Call ids restart with each incarnation of the calling node.
             id: format!("{from}-{caller}-{call}"),
             attempt,

@@ -80,6 +80,7 @@ impl HostedAgents {
             version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
             incarnation: lease.incarnation,
             task: Some(lease.task),
+            token: Some(lease.token),
             id: lease.task.to_string(),
             attempt: lease.attempt,
             capability: spec.capabilities.first().cloned().unwrap_or_default(),

@@ -24,7 +24,7 @@ use super::{AgentEnvironment, locks};
 use crate::secrets::entropy;
 
 /// Timeout of one request, which outlasts an election.
-const REQUEST_TIMEOUT_MS: u64 = 10_000;
+pub(super) const REQUEST_TIMEOUT_MS: u64 = 10_000;
 /// The pause before a wait subscribes again to the events that it has lost.
 const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(250);
 /// Unfinished messages of one agent: a quarter of a mailbox. Further ones get `Busy`.
@@ -62,7 +62,7 @@ fn scoped_topic(namespace: &str, topic: &str) -> String {
 
 impl AgentEnvironment {
     /// Reads a task. One of another namespace gives the same error as one that does not exist.
-    async fn own_task(&self, id: TaskId) -> Result<TaskView, RequestError> {
+    pub(super) async fn own_task(&self, id: TaskId) -> Result<TaskView, RequestError> {
         let request = op::task(id, Consistency::Linearizable);
         match self.shared_env.service()?.send(request, REQUEST_TIMEOUT_MS).await {
             Ok((task, _stale)) if task.spec.namespace == self.namespace => Ok(task),
@@ -97,7 +97,7 @@ impl AgentEnvironment {
         }
     }
 
-    async fn commit(&self, request: Request) -> Result<(), RequestError> {
+    pub(super) async fn commit(&self, request: Request) -> Result<(), RequestError> {
         self.shared_env.service()?.send(request.into(), REQUEST_TIMEOUT_MS).await
     }
 

@@ -45,6 +45,7 @@ fn order() -> WorkOrder {
         version: Digest::default(),
         incarnation: Incarnation(1),
         task: None,
+        token: None,
         id: "1".to_owned(),
         attempt: 1,
         capability: "code-index".to_owned(),

@@ -1,0 +1,26 @@
+//! Workflows in agents: the services behind `quorate:workflow`.
+
+mod calls;
+mod run;
+
+use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
+use quorate_types::{TaskId, TaskSpec};
+
+use super::actions::Action;
+pub(super) use run::Run;
+
+/// The journals of an agent's tasks. Requests about the agent's own task are repeated for as long
+/// as the cluster is unavailable, which ends with the lease.
+pub trait JournalEnv: Send + Sync {
+    /// Returns the spec of the agent's task.
+    fn spec(&self, task: TaskId) -> Action<'_, TaskSpec>;
+
+    /// Reads a page of the journal of the agent's task.
+    fn read(&self, task: TaskId, after: u64) -> Action<'_, JournalPage>;
+
+    /// Commits a write to the journal of the agent's task.
+    fn write(&self, write: JournalWrite) -> Action<'_, JournalWritten>;
+
+    /// Signals a task, if it is in the agent's namespace.
+    fn signal(&self, signal: Signal) -> Action<'_, ()>;
+}

@@ -1,0 +1,323 @@
+//! The host interface `quorate:workflow/journal`: moves a [`Run`]'s entries and values between the
+//! guest and the agent's [`JournalEnv`].
+
+use std::sync::Arc;
+
+use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
+use quorate_types::text::clipped;
+use quorate_types::workflow::{EntryContent, EntryKind, JournalEntry, JournalPage, Signal, Wait};
+use quorate_types::{Payload, Submission, cbor};
+
+use super::JournalEnv;
+use super::run::{Need, Run};
+use crate::agent::action_calls::{fault, submission};
+use crate::agent::bindings::quorate::actions::tasks;
+use crate::agent::bindings::quorate::common::types::Fault;
+use crate::agent::bindings::quorate::workflow::journal::{self, ChildOptions, Ended, Outcome};
+use crate::agent::cluster_calls::{or_fault, parse};
+use crate::agent::env::AgentEnv;
+use crate::agent::host::AgentState;
+use crate::agent::host_calls::HostResult;
+
+fn journals(env: &dyn AgentEnv) -> Result<&dyn JournalEnv, Fault> {
+    let reason = "a workflow needs a cluster; deploy the agent, for example to `quorate dev`";
+    env.journals().ok_or_else(|| Fault::Invalid(reason.to_owned()))
+}
+
+impl AgentState {
+    fn run(&mut self) -> Result<&mut Run, Fault> {
+        journals(&*self.env)?;
+        let reason = "a call has no journal; submit a task instead";
+        self.workflow.as_deref_mut().ok_or_else(|| Fault::Invalid(reason.to_owned()))
+    }
+
+    /// Even a first attempt reads the journal, because one attempt can be delivered twice.
+    async fn loaded_run(&mut self) -> Result<&mut Run, Fault> {
+        if !self.run()?.is_loaded {
+            self.merge_pages(JournalPage { entries: Vec::new(), more: true }).await?;
+            self.run()?.is_loaded = true;
+        }
+        self.run()
+    }
+
+    /// Adds a page to the run's copy of the journal, and then the pages that follow it.
+    async fn merge_pages(&mut self, mut page: JournalPage) -> Result<(), Fault> {
+        let env = Arc::clone(&self.env);
+        loop {
+            let bytes = cbor::length(&page.entries) as u64;
+            self.hold_bytes(bytes)?;
+            let run = self.run()?;
+            run.held_bytes += bytes;
+            run.merge(page.entries);
+            if !page.more {
+                return Ok(());
+            }
+            page = journals(&*env)?.read(run.task, run.seq()).await.map_err(fault)?;
+        }
+    }
+
+    /// Commits the run's changes. Never returns if `wait` suspends the task.
+    async fn write_changes(&mut self, wait: Option<Wait>) -> Result<(), Fault> {
+        let (env, mut wait) = (Arc::clone(&self.env), wait);
+        while wait.is_some() || self.run()?.has_changes() {
+            let write = self.run()?.next_write(wait.as_ref());
+            wait = wait.filter(|_wait| write.suspend.is_none());
+            let written = journals(&*env)?.write(write).await.map_err(fault)?;
+            if written.suspended {
+                // The node drops this work once it sees that the lease has ended.
+                self.console.lock().flush();
+                return std::future::pending().await;
+            }
+            self.run()?.on_written();
+            self.merge_pages(JournalPage { entries: written.entries, more: written.more }).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the run after `handle` has returned, and commits the changes that are left.
+    pub(in crate::agent) async fn finish_workflow(
+        &mut self,
+        has_succeeded: bool,
+    ) -> Result<(), Fault> {
+        let Some(run) = &mut self.workflow else { return Ok(()) };
+        if has_succeeded {
+            run.go_on();
+        }
+        let written =
+            if run.has_changes() { Box::pin(self.write_changes(None)).await } else { Ok(()) };
+        let held = self.workflow.take().map_or(0, |run| run.held_bytes);
+        self.release_bytes(held);
+        written
+    }
+
+    /// Takes a name, and makes space for its entry. Returns whether the journal already has it.
+    async fn claim(&mut self, name: &str, kind: EntryKind) -> Result<bool, Fault> {
+        if self.loaded_run().await?.has_full_write() {
+            self.write_changes(None).await?;
+        }
+        self.run()?.claim(name, kind)
+    }
+
+    async fn wait(&mut self, names: &[String], need: Need) -> Result<(), Fault> {
+        while let Some(wait) = self.run()?.unmet(names, need)? {
+            self.write_changes(Some(wait)).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds a signal or a sleep, and waits for it.
+    async fn wait_for_new(&mut self, name: &str, content: EntryContent) -> Result<(), Fault> {
+        if !self.claim(name, content.kind()).await? {
+            let run = self.run()?;
+            run.interrupt(&[name])?;
+            run.add(name.to_owned(), content);
+        }
+        self.wait(&[name.to_owned()], Need::All).await
+    }
+
+    async fn join_tasks(&mut self, names: &[String], need: Need) -> Result<(), Fault> {
+        let run = self.loaded_run().await?;
+        names.iter().try_for_each(|name| run.check_is_task(name))?;
+        run.go_on();
+        self.wait(names, need).await
+    }
+
+    async fn store_value(&mut self, value: Vec<u8>) -> Result<Payload, Fault> {
+        let size = value.len();
+        if size <= INLINE_BYTES_MAX {
+            return Ok(Payload::Inline(value.into()));
+        }
+        let digest = self.held(size, self.env.write_blob(value.into())).await?;
+        Ok(Payload::Blob { digest, size: size as u64 })
+    }
+
+    fn stored(&mut self, name: &str) -> Result<&JournalEntry, Fault> {
+        let missing = || Fault::Internal(format!("the journal lacks the entry `{name}`"));
+        self.run()?.entry(name).ok_or_else(missing)
+    }
+
+    /// Returns the outcomes of settled entries, within the limit on the bytes that an agent holds.
+    async fn outcomes(&mut self, names: &[String]) -> Result<Vec<Outcome>, Fault> {
+        let (held_before, mut outcomes) = (self.held_bytes, Vec::new());
+        let fetched = async {
+            for name in names {
+                outcomes.push(self.held_outcome(name).await?);
+            }
+            Ok(())
+        };
+        let fetched: Result<(), Fault> = fetched.await;
+        self.release_bytes(self.held_bytes - held_before);
+        fetched.map(|()| outcomes)
+    }
+
+    async fn held_outcome(&mut self, name: &str) -> Result<Outcome, Fault> {
+        let JournalEntry { kind, value, error, .. } = self.stored(name)?.clone();
+        if let Some(error) = error {
+            self.hold_bytes(error.len() as u64)?;
+            if kind == EntryKind::Child {
+                self.run()?.saw_failure(name);
+            }
+            return Ok(Outcome::Failed(error));
+        }
+        let value = match value.unwrap_or_default() {
+            Payload::Inline(value) => self.hold_bytes(value.len() as u64).map(|()| value),
+            Payload::Blob { digest, .. } => self.read_held(digest).await,
+        };
+        Ok(Outcome::Succeeded(value?.into()))
+    }
+
+    async fn outcome(&mut self, name: String) -> Result<Outcome, Fault> {
+        Ok(self.outcomes(&[name]).await?.swap_remove(0))
+    }
+
+    async fn inherited(&mut self) -> Result<(String, u8), Fault> {
+        let env = Arc::clone(&self.env);
+        let run = self.run()?;
+        if let Some(inherited) = &run.inherited {
+            return Ok(inherited.clone());
+        }
+        let spec = journals(&*env)?.spec(run.task).await.map_err(fault)?;
+        Ok(run.inherited.insert((spec.queue, spec.priority)).clone())
+    }
+
+    async fn child(
+        &mut self,
+        capability: String,
+        input: Vec<u8>,
+        options: ChildOptions,
+    ) -> Result<Submission, Fault> {
+        let (queue, priority) = self.inherited().await?;
+        let spec = tasks::Spec {
+            capabilities: vec![capability],
+            input: tasks::Content::Inline(Vec::new()),
+            content_type: options.content_type,
+            queue: options.queue.or(Some(queue)),
+            priority: options.priority.or(Some(priority)),
+            delay_ms: options.delay_ms,
+            attempts_max: options.attempts_max,
+            run_timeout_ms: options.run_timeout_ms,
+            heartbeat_timeout_ms: None,
+            idempotency_key: None,
+            labels: options.labels,
+        };
+        let mut child = submission(spec, self.trace)?;
+        child.spec.input = self.store_value(input).await?;
+        Ok(child)
+    }
+}
+
+const DEFAULT_OPTIONS: ChildOptions = ChildOptions {
+    content_type: None,
+    queue: None,
+    priority: None,
+    delay_ms: None,
+    attempts_max: None,
+    run_timeout_ms: None,
+    labels: Vec::new(),
+    detached: false,
+};
+
+impl journal::Host for AgentState {
+    async fn begin_step(&mut self, name: String) -> HostResult<Option<Outcome>> {
+        if or_fault!(self.claim(&name, EntryKind::Step).await) {
+            return Ok(self.outcome(name).await.map(Some));
+        }
+        // The step's side effect may depend on the children and decisions before it.
+        or_fault!(self.write_changes(None).await);
+        let now_ms = self.env.now_ms();
+        let run = or_fault!(self.run());
+        or_fault!(run.interrupt(&[&name]));
+        run.start_step(name, now_ms);
+        Ok(Ok(None))
+    }
+
+    async fn end_step(&mut self, name: String, outcome: Outcome) -> HostResult<()> {
+        let now_ms = self.env.now_ms();
+        let took_ms = or_fault!(or_fault!(self.run()).stop_step(&name, now_ms));
+        let result = match outcome {
+            Outcome::Succeeded(value) => Ok(or_fault!(self.store_value(value).await)),
+            Outcome::Failed(reason) => {
+                Err(clipped(self.console.lock().redact(&reason), REASON_BYTES_MAX))
+            }
+        };
+        or_fault!(self.write_changes(None).await);
+        or_fault!(self.run()).add(name, EntryContent::Step { result, took_ms });
+        Ok(self.write_changes(None).await)
+    }
+
+    fn key(&mut self, name: String) -> HostResult<String> {
+        // The trace id tells this task from one with the same id in another cluster.
+        let trace = self.trace;
+        Ok(self.run().map(|run| format!("{trace}-{}/{name}", run.task)))
+    }
+
+    async fn spawn(
+        &mut self,
+        name: String,
+        capability: String,
+        input: Vec<u8>,
+        options: Option<ChildOptions>,
+    ) -> HostResult<()> {
+        if or_fault!(self.claim(&name, EntryKind::Child).await) {
+            return Ok(Ok(()));
+        }
+        let options = options.unwrap_or(DEFAULT_OPTIONS);
+        let detached = options.detached;
+        let submission = Box::new(or_fault!(self.child(capability, input, options).await));
+        let run = or_fault!(self.run());
+        run.add(name, EntryContent::Child { submission, detached });
+        Ok(if run.batches_children { Ok(()) } else { self.write_changes(None).await })
+    }
+
+    async fn task_id(&mut self, name: String) -> HostResult<String> {
+        or_fault!(or_fault!(self.loaded_run().await).check_is_task(&name));
+        or_fault!(self.write_changes(None).await);
+        Ok(self.stored(&name).map(|entry| entry.task.unwrap_or_default().to_string()))
+    }
+
+    async fn all(&mut self, names: Vec<String>) -> HostResult<Vec<Outcome>> {
+        or_fault!(self.join_tasks(&names, Need::All).await);
+        Ok(self.outcomes(&names).await)
+    }
+
+    async fn first(&mut self, names: Vec<String>) -> HostResult<Ended> {
+        or_fault!(self.join_tasks(&names, Need::One).await);
+        let run = or_fault!(self.run());
+        let entries = names.iter().filter_map(|name| run.entry(name));
+        let first = entries.filter(|entry| entry.settled.is_some()).min_by_key(|entry| entry.seq);
+        let Some(name) = first.map(|entry| entry.name.clone()) else {
+            return Ok(Err(Fault::Invalid("`first` needs at least one child".to_owned())));
+        };
+        Ok(self.outcome(name.clone()).await.map(|outcome| Ended { name, outcome }))
+    }
+
+    async fn signal(
+        &mut self,
+        name: String,
+        timeout_ms: Option<u64>,
+    ) -> HostResult<Option<Vec<u8>>> {
+        or_fault!(self.wait_for_new(&name, EntryContent::Signal { timeout_ms }).await);
+        if or_fault!(self.stored(&name)).timed_out {
+            return Ok(Ok(None));
+        }
+        Ok(self.outcome(name).await.and_then(|outcome| match outcome {
+            Outcome::Succeeded(value) => Ok(Some(value)),
+            Outcome::Failed(reason) => Err(Fault::Internal(reason)),
+        }))
+    }
+
+    async fn sleep(&mut self, name: String, duration_ms: u64) -> HostResult<()> {
+        Ok(self.wait_for_new(&name, EntryContent::Sleep { sleep_ms: duration_ms }).await)
+    }
+
+    async fn send_signal(&mut self, task: String, name: String, value: Vec<u8>) -> HostResult<()> {
+        let (env, task) = (Arc::clone(&self.env), or_fault!(parse(&task)));
+        let journals = or_fault!(journals(&*env));
+        let value = or_fault!(self.store_value(value).await);
+        Ok(journals.signal(Signal { task, name, value }).await.map_err(fault))
+    }
+
+    fn is_cancelling(&mut self) -> wasmtime::Result<bool> {
+        Ok(self.workflow.as_ref().is_some_and(|run| run.was_interrupted()))
+    }
+}

@@ -1,0 +1,57 @@
+//! The journal of the task that an agent is running, and signals to other tasks of its namespace.
+
+use std::time::Duration;
+
+use quorate_types::service::{Consistency, WorkflowRequest, op};
+use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
+use quorate_types::{Request, RequestError, TaskId, TaskSpec};
+use quorate_wasm::agent::actions::Action;
+use quorate_wasm::agent::workflow::JournalEnv;
+
+use super::AgentEnvironment;
+use super::actions::REQUEST_TIMEOUT_MS;
+
+/// The shortest pause before a request is repeated.
+const RETRY_PAUSE_MS: u64 = 100;
+
+/// Repeats a request until the cluster answers it. The end of the lease drops the future.
+async fn persist<T, F>(request: impl Fn() -> F) -> Result<T, RequestError>
+where
+    F: Future<Output = Result<T, RequestError>>,
+{
+    loop {
+        let pause_ms = match request().await {
+            Err(RequestError::Busy { retry_after_ms, .. }) => retry_after_ms.max(RETRY_PAUSE_MS),
+            Err(RequestError::Unavailable(_) | RequestError::Timeout(_)) => RETRY_PAUSE_MS,
+            answer => return answer,
+        };
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+    }
+}
+
+impl JournalEnv for AgentEnvironment {
+    fn spec(&self, task: TaskId) -> Action<'_, TaskSpec> {
+        Box::pin(async move { Ok(persist(|| self.own_task(task)).await?.spec) })
+    }
+
+    fn read(&self, task: TaskId, after: u64) -> Action<'_, JournalPage> {
+        Box::pin(persist(move || async move {
+            let read = op::journal(task, after, Consistency::Linearizable);
+            self.shared_env.service()?.send(read, REQUEST_TIMEOUT_MS).await
+        }))
+    }
+
+    fn write(&self, write: JournalWrite) -> Action<'_, JournalWritten> {
+        Box::pin(persist(move || {
+            let write = op::write_journal(write.clone());
+            async move { self.shared_env.service()?.send(write, REQUEST_TIMEOUT_MS).await }
+        }))
+    }
+
+    fn signal(&self, signal: Signal) -> Action<'_, ()> {
+        Box::pin(async move {
+            self.own_task(signal.task).await?;
+            self.commit(Request::Workflow(WorkflowRequest::Signal(signal))).await
+        })
+    }
+}

@@ -1,0 +1,108 @@
+//! An agent for tests, which runs the workflow that its input describes.
+
+use core::str::FromStr;
+
+use quorate_sdk::agent::{Agent, Payload, Work, load, log, reply};
+use quorate_sdk::workflow::journal::{self, ChildOptions, Outcome};
+use quorate_sdk::workflow::step;
+use quorate_sdk::{Fault, invalid};
+
+const CAPABILITY: &str = "flow";
+
+struct WorkflowProbe;
+
+impl Agent for WorkflowProbe {
+    const NAME: &'static str = "workflow-probe";
+    const CAPABILITIES: &'static [&'static str] = &[CAPABILITY];
+
+    fn start() -> Self {
+        Self
+    }
+
+    /// Each line is one command. The reply has their answers, and `$` stands for the previous one.
+    /// The lines after `on-cancel` run only as compensation.
+    fn handle(&mut self, work: Work) -> Result<Payload, Fault> {
+        let input = text(&load(work.input, 1 << 20)?);
+        let (script, compensation) = input.split_once("\non-cancel\n").unwrap_or((&input, ""));
+        let answers = run_all(script, work.attempt);
+        if journal::is_cancelling() {
+            run_all(compensation, work.attempt)?;
+        }
+        reply(answers?.into_bytes())
+    }
+}
+
+fn run_all(script: &str, attempt: u32) -> Result<String, Fault> {
+    let mut answers: Vec<String> = Vec::new();
+    for line in script.lines() {
+        let line = line.replace('$', answers.last().map_or("", String::as_str));
+        answers.extend(run(&line, attempt)?);
+    }
+    Ok(answers.join("\n"))
+}
+
+fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
+    let words: Vec<&str> = line.split(' ').collect();
+    let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+    Ok(Some(match words[..] {
+        // The value tells which attempt ran the step.
+        ["step", name] => text(&step(name, || {
+            log::write(log::Level::Info, &format!("ran {name}"));
+            Ok(format!("{name}@{attempt}").into_bytes())
+        })?),
+        ["big", name, bytes] => step(name, || Ok(vec![b'x'; number(bytes)?]))?.len().to_string(),
+        ["end", name] => {
+            return journal::end_step(name, &Outcome::Failed("no".into())).map(|()| None);
+        }
+        ["key", name] => journal::key(name)?,
+        ["spawn", name, ref script @ ..] => {
+            let script = script.join(" ");
+            return journal::spawn(name, CAPABILITY, script.as_bytes(), None).map(|()| None);
+        }
+        ["detach", name, capability] => {
+            let options = ChildOptions { detached: true, ..ChildOptions::default() };
+            return journal::spawn(name, capability, b"", Some(&options)).map(|()| None);
+        }
+        ["fan", count] => fan(number(count)?)?.to_string(),
+        ["id", name] => journal::task_id(name)?,
+        ["all", ref names @ ..] => {
+            journal::all(&owned(names))?.into_iter().map(show).collect::<Vec<_>>().join(",")
+        }
+        ["need", name] => text(&journal::first(&owned(&[name]))?.outcome.into_result()?),
+        ["first", ref names @ ..] => journal::first(&owned(names))?.name,
+        ["signal", name, ref timeout @ ..] => {
+            let timeout = timeout.first().map(|ms| number(ms)).transpose()?;
+            journal::signal(name, timeout)?.map_or("timed out".to_owned(), |value| text(&value))
+        }
+        ["sleep", name, ms] => return journal::sleep(name, number(ms)?).map(|()| None),
+        ["send", task, name, value] => {
+            return journal::send_signal(task, name, value.as_bytes()).map(|()| None);
+        }
+        ["fail-until", last] if attempt < number(last)? => return Err(invalid("not yet")),
+        ["fail-until", _] => return Ok(None),
+        _ => line.to_owned(),
+    }))
+}
+
+/// Spawns children that return their numbers, and adds up the results.
+fn fan(count: u32) -> Result<u64, Fault> {
+    let names: Vec<String> = (1..=count).map(|n| n.to_string()).collect();
+    for name in &names {
+        journal::spawn(name, CAPABILITY, name.as_bytes(), None)?;
+    }
+    journal::all(&names)?.into_iter().map(|it| number::<u64>(&text(&it.into_result()?))).sum()
+}
+
+fn show(outcome: Outcome) -> String {
+    outcome.into_result().map_or("failed".to_owned(), |value| text(&value))
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn number<T: FromStr>(text: &str) -> Result<T, Fault> {
+    text.parse().map_err(|_error| invalid("expected a number"))
+}
+
+quorate_sdk::export_agent!(WorkflowProbe);
