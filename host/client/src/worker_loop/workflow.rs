@@ -102,6 +102,7 @@ impl Job {
     ///
     /// An error is recorded only if the job goes on to a further step, spawn or wait, in any of its
     /// branches. If the job returns the error instead, the next attempt runs the step again.
+    /// A step that is dropped while it runs, as by `try_join!` or `select!`, is not recorded either.
     pub async fn step<T, F>(
         &self,
         name: impl Into<String>,
