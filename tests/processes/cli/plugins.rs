@@ -3,6 +3,7 @@
 mod ordinary_code;
 mod policy_errors;
 mod programs;
+mod workflows;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

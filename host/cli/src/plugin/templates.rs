@@ -103,7 +103,8 @@ pub(super) fn wit(world: World) -> &'static [TemplateFile] {
             "deps/common/types.wit" from "common/types.wit"
         ),
         World::Agent => contract!(
-            "actions.wit" from "actions/actions.wit",
+            "workflow.wit" from "workflow/workflow.wit",
+            "deps/actions/actions.wit" from "actions/actions.wit",
             "deps/cluster/cluster.wit" from "cluster/cluster.wit",
             "deps/agent/working.wit" from "agent/working.wit",
             "deps/host/grants.wit" from "host/grants.wit",
