@@ -14,7 +14,12 @@ export default [
     files: ["host/clients/**/*.ts"],
   })),
   {
-    files: ["plugins/runtime/js/*", "plugins/templates/js/agent/*", "tests/processes/**/*.js"],
+    files: [
+      "plugins/examples/order/js/*",
+      "plugins/runtime/js/*",
+      "plugins/templates/js/agent/*",
+      "tests/processes/**/*.js",
+    ],
     languageOptions: { globals: require("globals").nodeBuiltin },
   },
   { files: ["host/api/ui/**"], languageOptions: { globals: require("globals").browser } },
