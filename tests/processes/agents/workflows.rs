@@ -71,6 +71,19 @@ async fn steps_children_and_timers_replay_in_one_slot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn results_are_read_again_from_a_journal_too_large_to_copy() {
+    let cluster = one_slot().await;
+    assert_eq!(run(&cluster, "fan 100 60000; step a; sleep nap 1").await, "5050; a@2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_argument_leaves_its_name_and_the_attempt_usable() {
+    let cluster = one_slot().await;
+    let script = "try sleep a 999999999999999; try detach b ; step a; step b; sleep nap 1";
+    assert_eq!(run(&cluster, script).await, "refused; refused; a@1; b@1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn children_inherit_get_signals_and_may_be_detached() {
     let cluster = one_slot().await;
     let script = "spawn x signal go; id x; send $ go now; need x; key k; detach left nobody";
@@ -124,7 +137,7 @@ async fn misuse_fails_the_task_with_its_reason() {
         ("end a", "`a` is no running step"),
         ("step a; all a", "neither a child nor a dependency"),
         ("first", "at least one child"),
-        ("sleep long 999999999999999", "sleep_ms"),
+        ("sleep long 999999999999999", "exceeds"),
         ("detach x ", "capabilit"),
         (&format!("send {foreign} go now"), "in namespace `default`"),
     ] {

@@ -63,7 +63,11 @@ fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
             let options = ChildOptions { detached: true, ..ChildOptions::default() };
             return journal::spawn(name, capability, b"", Some(&options)).map(|()| None);
         }
-        ["fan", count] => fan(number(count)?)?.to_string(),
+        ["fan", count] => fan(number(count)?, 0)?.to_string(),
+        ["fan", count, width] => fan(number(count)?, number(width)?)?.to_string(),
+        ["try", ref rest @ ..] => {
+            return Ok(run(&rest.join(" "), attempt).unwrap_or(Some("refused".into())));
+        }
         ["id", name] => journal::task_id(name)?,
         ["all", ref names @ ..] => {
             journal::all(&owned(names))?.into_iter().map(show).collect::<Vec<_>>().join(",")
@@ -84,11 +88,11 @@ fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
     }))
 }
 
-/// Spawns children that return their numbers, and adds up the results.
-fn fan(count: u32) -> Result<u64, Fault> {
+/// Spawns children that return their numbers in `width` digits, and adds up the results.
+fn fan(count: u32, width: usize) -> Result<u64, Fault> {
     let names: Vec<String> = (1..=count).map(|n| n.to_string()).collect();
     for name in &names {
-        journal::spawn(name, CAPABILITY, name.as_bytes(), None)?;
+        journal::spawn(name, CAPABILITY, format!("{name:0>width$}").as_bytes(), None)?;
     }
     journal::all(&names)?.into_iter().map(|it| number::<u64>(&text(&it.into_result()?))).sum()
 }

@@ -4,16 +4,19 @@ mod calls;
 mod run;
 
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
-use quorate_types::{TaskId, TaskSpec};
+use quorate_types::{RequestError, TaskId, TaskSpec};
 
 use super::actions::Action;
 pub(super) use run::Run;
 
-/// The journals of an agent's tasks. Requests about the agent's own task are repeated for as long
-/// as the cluster is unavailable, which ends with the lease.
+/// The journals of an agent's tasks. Requests are repeated for as long as the cluster is
+/// unavailable, until the work is dropped.
 pub trait JournalEnv: Send + Sync {
     /// Returns the spec of the agent's task.
     fn spec(&self, task: TaskId) -> Action<'_, TaskSpec>;
+
+    /// Checks a child as the log will, so that a bad one fails alone and not with its whole write.
+    fn check_child(&self, spec: &TaskSpec) -> Result<(), RequestError>;
 
     /// Reads a page of the journal of the agent's task.
     fn read(&self, task: TaskId, after: u64) -> Action<'_, JournalPage>;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::text::clipped;
-use quorate_types::workflow::{EntryContent, EntryKind, JournalEntry, JournalPage, Signal, Wait};
-use quorate_types::{Payload, Submission, cbor};
+use quorate_types::workflow::{
+    EntryContent, EntryKind, JournalEntry, JournalPage, Signal, TIMER_MS_MAX, Wait,
+};
+use quorate_types::{Payload, Submission};
 
 use super::JournalEnv;
 use super::run::{Need, Run};
@@ -17,11 +19,15 @@ use crate::agent::bindings::quorate::workflow::journal::{self, ChildOptions, End
 use crate::agent::cluster_calls::{or_fault, parse};
 use crate::agent::env::AgentEnv;
 use crate::agent::host::AgentState;
-use crate::agent::host_calls::HostResult;
+use crate::agent::host_calls::{self, HostResult};
 
 fn journals(env: &dyn AgentEnv) -> Result<&dyn JournalEnv, Fault> {
     let reason = "a workflow needs a cluster; deploy the agent, for example to `quorate dev`";
     env.journals().ok_or_else(|| Fault::Invalid(reason.to_owned()))
+}
+
+fn missing(name: &str) -> Fault {
+    Fault::Internal(format!("the journal lacks the entry `{name}`"))
 }
 
 impl AgentState {
@@ -44,11 +50,11 @@ impl AgentState {
     async fn merge_pages(&mut self, mut page: JournalPage) -> Result<(), Fault> {
         let env = Arc::clone(&self.env);
         loop {
-            let bytes = cbor::length(&page.entries) as u64;
-            self.hold_bytes(bytes)?;
             let run = self.run()?;
-            run.held_bytes += bytes;
-            run.merge(page.entries);
+            let more = run.merge(page.entries).saturating_sub(run.held_bytes);
+            self.hold_bytes(more)?;
+            let run = self.run()?;
+            run.held_bytes += more;
             if !page.more {
                 return Ok(());
             }
@@ -62,7 +68,8 @@ impl AgentState {
         while wait.is_some() || self.run()?.has_changes() {
             let write = self.run()?.next_write(wait.as_ref());
             wait = wait.filter(|_wait| write.suspend.is_none());
-            let written = journals(&*env)?.write(write).await.map_err(fault)?;
+            // A conflict is a lost lease, or a signal that the next attempt will find.
+            let written = journals(&*env)?.write(write).await.map_err(host_calls::fault)?;
             if written.suspended {
                 // The node drops this work once it sees that the lease has ended.
                 self.console.lock().flush();
@@ -107,6 +114,12 @@ impl AgentState {
 
     /// Adds a signal or a sleep, and waits for it.
     async fn wait_for_new(&mut self, name: &str, content: EntryContent) -> Result<(), Fault> {
+        if let EntryContent::Sleep { sleep_ms: ms } | EntryContent::Signal { timeout_ms: Some(ms) } =
+            content
+            && ms > TIMER_MS_MAX
+        {
+            return Err(Fault::Invalid(format!("a wait of {ms} ms exceeds {TIMER_MS_MAX} ms")));
+        }
         if !self.claim(name, content.kind()).await? {
             let run = self.run()?;
             run.interrupt(&[name])?;
@@ -132,8 +145,7 @@ impl AgentState {
     }
 
     fn stored(&mut self, name: &str) -> Result<&JournalEntry, Fault> {
-        let missing = || Fault::Internal(format!("the journal lacks the entry `{name}`"));
-        self.run()?.entry(name).ok_or_else(missing)
+        self.run()?.entry(name).ok_or_else(|| missing(name))
     }
 
     /// Returns the outcomes of settled entries, within the limit on the bytes that an agent holds.
@@ -150,8 +162,17 @@ impl AgentState {
         fetched.map(|()| outcomes)
     }
 
+    async fn whole_entry(&mut self, name: &str) -> Result<JournalEntry, Fault> {
+        let (env, seq) = (Arc::clone(&self.env), self.stored(name)?.seq);
+        let run = self.run()?;
+        if run.whole_entry(name).is_none() {
+            run.reread = journals(&*env)?.read(run.task, seq - 1).await.map_err(fault)?.entries;
+        }
+        run.whole_entry(name).cloned().ok_or_else(|| missing(name))
+    }
+
     async fn held_outcome(&mut self, name: &str) -> Result<Outcome, Fault> {
-        let JournalEntry { kind, value, error, .. } = self.stored(name)?.clone();
+        let JournalEntry { kind, value, error, .. } = self.whole_entry(name).await?;
         if let Some(error) = error {
             self.hold_bytes(error.len() as u64)?;
             if kind == EntryKind::Child {
@@ -201,6 +222,7 @@ impl AgentState {
             labels: options.labels,
         };
         let mut child = submission(spec, self.trace)?;
+        journals(&*self.env)?.check_child(&child.spec).map_err(fault)?;
         child.spec.input = self.store_value(input).await?;
         Ok(child)
     }
@@ -233,7 +255,7 @@ impl journal::Host for AgentState {
 
     async fn end_step(&mut self, name: String, outcome: Outcome) -> HostResult<()> {
         let now_ms = self.env.now_ms();
-        let took_ms = or_fault!(or_fault!(self.run()).stop_step(&name, now_ms));
+        let took_ms = or_fault!(or_fault!(self.run()).step_time(&name, now_ms));
         let result = match outcome {
             Outcome::Succeeded(value) => Ok(or_fault!(self.store_value(value).await)),
             Outcome::Failed(reason) => {
@@ -258,12 +280,14 @@ impl journal::Host for AgentState {
         input: Vec<u8>,
         options: Option<ChildOptions>,
     ) -> HostResult<()> {
-        if or_fault!(self.claim(&name, EntryKind::Child).await) {
-            return Ok(Ok(()));
+        if or_fault!(self.loaded_run().await).entry(&name).is_some() {
+            return Ok(self.claim(&name, EntryKind::Child).await.map(drop));
         }
         let options = options.unwrap_or(DEFAULT_OPTIONS);
         let detached = options.detached;
         let submission = Box::new(or_fault!(self.child(capability, input, options).await));
+        // A child that is refused leaves its name free.
+        or_fault!(self.claim(&name, EntryKind::Child).await);
         let run = or_fault!(self.run());
         run.add(name, EntryContent::Child { submission, detached });
         Ok(if run.batches_children { Ok(()) } else { self.write_changes(None).await })

@@ -16,6 +16,10 @@ use crate::agent::bindings::quorate::common::types::Fault;
 /// entry may exceed its part, and the handled names never fill theirs.
 const PART_BYTES: usize = WRITE_BYTES_MAX / 3;
 
+/// Beyond this size, the copy leaves out values and errors, which are read again when needed.
+/// Children's results can make a journal far larger than an instance's memory.
+const COPY_BYTES_MAX: usize = 4 << 20;
+
 /// The number of a wait's entries that must settle.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
@@ -36,6 +40,11 @@ pub(crate) struct Run {
     /// The memory that is reserved for `entries`.
     pub(super) held_bytes: u64,
     entries: BTreeMap<String, JournalEntry>,
+    entries_bytes: usize,
+    /// The entries whose value or error the copy leaves out.
+    abridged: BTreeSet<String>,
+    /// The page that was last read for an abridged entry.
+    pub(super) reread: Vec<JournalEntry>,
     /// The highest `seq` read. The copy has no gap below it.
     seq: u64,
     /// The names that this attempt has used.
@@ -48,7 +57,7 @@ pub(crate) struct Run {
     /// Failed children that the agent has seen, and has not yet gone on after.
     seen_failures: BTreeSet<String>,
     /// Failed children that it has gone on after, which the journal does not know yet.
-    handled: Vec<String>,
+    handled: BTreeSet<String>,
     was_interrupted: bool,
 }
 
@@ -67,13 +76,16 @@ impl Run {
             inherited: None,
             held_bytes: 0,
             entries: BTreeMap::new(),
+            entries_bytes: 0,
+            abridged: BTreeSet::new(),
+            reread: Vec::new(),
             seq: 0,
             claimed: BTreeMap::new(),
             running: BTreeMap::new(),
             unwritten: Vec::new(),
             unwritten_bytes: 0,
             seen_failures: BTreeSet::new(),
-            handled: Vec::new(),
+            handled: BTreeSet::new(),
             was_interrupted: false,
         }
     }
@@ -90,11 +102,29 @@ impl Run {
         self.entries.get(name)
     }
 
-    pub(super) fn merge(&mut self, changed: Vec<JournalEntry>) {
-        for entry in changed {
-            self.seq = self.seq.max(entry.seq);
-            self.entries.insert(entry.name.clone(), entry);
+    /// Returns an entry with its value or error, unless that has to be read again.
+    pub(super) fn whole_entry(&self, name: &str) -> Option<&JournalEntry> {
+        if self.abridged.contains(name) {
+            return self.reread.iter().find(|entry| entry.name == name);
         }
+        self.entry(name)
+    }
+
+    /// Returns the size of the copy afterwards, in bytes.
+    pub(super) fn merge(&mut self, changed: Vec<JournalEntry>) -> u64 {
+        for mut entry in changed {
+            self.seq = self.seq.max(entry.seq);
+            let has_content = entry.value.is_some() || entry.error.is_some();
+            if has_content && self.entries_bytes > COPY_BYTES_MAX && entry.name != ENTRY_INTERRUPTED
+            {
+                (entry.value, entry.error) = (None, None);
+                self.abridged.insert(entry.name.clone());
+            }
+            self.entries_bytes += cbor::length(&entry);
+            let replaced = self.entries.insert(entry.name.clone(), entry);
+            self.entries_bytes -= replaced.map_or(0, |old| cbor::length(&old));
+        }
+        self.entries_bytes as u64
     }
 
     /// Takes a name for a step, a child or a wait. Returns whether the journal has its entry.
@@ -129,15 +159,16 @@ impl Run {
         self.running.insert(name, now_ms);
     }
 
-    /// Returns the time that the step took, milliseconds.
-    pub(super) fn stop_step(&mut self, name: &str, now_ms: u64) -> Result<u64, Fault> {
-        match self.running.remove(name) {
-            Some(started) => Ok(now_ms.saturating_sub(started)),
+    /// Returns the time that a running step has taken, milliseconds.
+    pub(super) fn step_time(&self, name: &str, now_ms: u64) -> Result<u64, Fault> {
+        match self.running.get(name) {
+            Some(started) => Ok(now_ms.saturating_sub(*started)),
             None => invalid(name, "is no running step; `begin-step` must return none first"),
         }
     }
 
     pub(super) fn add(&mut self, name: String, content: EntryContent) {
+        self.running.remove(&name);
         let entry = NewEntry { name, content };
         self.unwritten_bytes += cbor::length(&entry);
         self.unwritten.push(entry);
@@ -167,7 +198,8 @@ impl Run {
     /// Forgets the changes of the last [`Self::next_write`], which is committed.
     pub(super) fn on_written(&mut self) {
         (self.unwritten, self.unwritten_bytes) = (Vec::new(), 0);
-        self.handled.drain(..self.handled.len().min(WRITE_ENTRIES_MAX));
+        self.handled =
+            std::mem::take(&mut self.handled).into_iter().skip(WRITE_ENTRIES_MAX).collect();
     }
 
     pub(super) fn check_is_task(&self, name: &str) -> Result<(), Fault> {

@@ -14,7 +14,7 @@ use super::actions::REQUEST_TIMEOUT_MS;
 /// The shortest pause before a request is repeated.
 const RETRY_PAUSE_MS: u64 = 100;
 
-/// Repeats a request until the cluster answers it. The end of the lease drops the future.
+/// Repeats a request until the cluster answers it. The end of the work drops the future.
 async fn persist<T, F>(request: impl Fn() -> F) -> Result<T, RequestError>
 where
     F: Future<Output = Result<T, RequestError>>,
@@ -34,6 +34,10 @@ impl JournalEnv for AgentEnvironment {
         Box::pin(async move { Ok(persist(|| self.own_task(task)).await?.spec) })
     }
 
+    fn check_child(&self, spec: &TaskSpec) -> Result<(), RequestError> {
+        quorate_ledger::check_task(spec)
+    }
+
     fn read(&self, task: TaskId, after: u64) -> Action<'_, JournalPage> {
         Box::pin(persist(move || async move {
             let read = op::journal(task, after, Consistency::Linearizable);
@@ -50,8 +54,9 @@ impl JournalEnv for AgentEnvironment {
 
     fn signal(&self, signal: Signal) -> Action<'_, ()> {
         Box::pin(async move {
-            self.own_task(signal.task).await?;
-            self.commit(Request::Workflow(WorkflowRequest::Signal(signal))).await
+            persist(|| self.own_task(signal.task)).await?;
+            let request = Request::Workflow(WorkflowRequest::Signal(signal));
+            persist(|| self.commit(request.clone())).await
         })
     }
 }
