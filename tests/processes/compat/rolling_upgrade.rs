@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use quorate_client::{CallRequest, Client};
+use quorate_client::{CallRequest, Client, GraphTask};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::http::Register;
 use quorate_types::service::Consistency::Linearizable;
@@ -250,8 +250,14 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     until_async("all replicas are equal and at the newest feature level", converged).await;
 
     assert_eq!(run(&released, &format!("kv get {}", keys[0])).trim(), keys[0]);
+    let unserved = || TaskSpec { capabilities: vec!["nobody".into()], ..TaskSpec::default() };
+    let graph = vec![GraphTask::new("a", unserved()), GraphTask::new("b", unserved()).after("a")];
+    let suspended = client.submit_graph(graph).await.expect("a graph").tasks["b"].to_string();
     for (command, expected) in [
         (format!("task get {}", tasks[0]).as_str(), "completed"),
+        (&format!("task get {suspended}"), "queued"),
+        (&format!("task why {suspended}"), "dependency `a`"),
+        ("task ls --state queued", &suspended),
         ("call echo --input hello", "hello"),
         ("policy ls", "load-aware"),
         ("agent ls", "echo-3"),
