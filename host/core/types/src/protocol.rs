@@ -6,6 +6,7 @@ pub mod doctor;
 pub mod http;
 pub mod problem;
 pub mod queue;
+pub mod quota;
 pub mod schedule;
 pub mod secret;
 pub mod stream_protocol;

@@ -27,7 +27,8 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 18 | progress, streamed output and deferral for external workers |
 /// | 19 | secrets, and environment variables of deployments |
 /// | 20 | workflows: journals, children, signals, dependencies, and cancelling by filter or with a grace period |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 20;
+/// | 21 | fairness keys, quotas, and the overlap rule of schedules |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 21;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -91,3 +92,6 @@ pub const FEATURE_LEVEL_SECRETS: u32 = 19;
 
 /// The level that adds workflows.
 pub const FEATURE_LEVEL_WORKFLOWS: u32 = 20;
+
+/// The level that adds fairness keys, quotas, and the overlap rule of schedules.
+pub const FEATURE_LEVEL_QUOTAS: u32 = 21;

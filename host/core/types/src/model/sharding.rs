@@ -8,7 +8,7 @@ use std::num::NonZeroU16;
 
 use crate::id::{GroupId, TaskId};
 use crate::rng::Rng;
-use crate::task::Submission;
+use crate::task::{LABEL_FAIRNESS_KEY, Submission};
 
 /// Maximum shards. Beyond a few dozen, batches shrink and idle groups cost more than they gain.
 pub const SHARDS_MAX: u16 = 64;
@@ -84,7 +84,10 @@ impl ShardLayout {
     /// The group for a submission. A retry maps to the same group, which can then deduplicate it.
     pub fn group_of_submission(self, submission: &Submission) -> GroupId {
         let (node, incarnation, count) = submission.nonce;
-        match &submission.spec.idempotency_key {
+        // A key's quotas are exact only if one shard has all of its tasks.
+        let fairness_key =
+            submission.spec.labels.get(LABEL_FAIRNESS_KEY).filter(|key| !key.is_empty());
+        match fairness_key.or(submission.spec.idempotency_key.as_ref()) {
             Some(key) => self.group_of_key(&[submission.spec.namespace.as_bytes(), key.as_bytes()]),
             None => self.group_of_key(&[
                 &node.to_be_bytes(),

@@ -270,6 +270,10 @@ impl Default for TaskSpec {
     }
 }
 
+/// The label that holds a task's fairness key. Released clients reject a new field of a task, but
+/// accept any label.
+pub const LABEL_FAIRNESS_KEY: &str = "quorate.fairness-key";
+
 /// A task submission, as proposed to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {

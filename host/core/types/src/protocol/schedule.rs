@@ -19,6 +19,49 @@ pub const LABEL_SCHEDULE: &str = "schedule";
 /// The label with the time for which a task was scheduled, in RFC 3339.
 pub const LABEL_SCHEDULED_FOR: &str = "scheduled-for";
 
+/// The label of a schedule's task that holds its [`Overlap`], unless that is the default.
+pub const LABEL_OVERLAP: &str = "quorate.overlap";
+
+/// The treatment of a firing while the task of the previous one is unfinished.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Overlap {
+    /// Submit the task anyway.
+    #[default]
+    Allow,
+    /// Drop the firing.
+    Skip,
+    /// Submit the task once the previous one has finished.
+    Queue,
+    /// Cancel the previous task, and submit the new one.
+    Cancel,
+}
+
+impl Overlap {
+    /// Every rule.
+    pub const ALL: [Self; 4] = [Self::Allow, Self::Skip, Self::Queue, Self::Cancel];
+
+    /// The name in JSON and on the command line.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Allow => "allow",
+            Self::Skip => "skip",
+            Self::Queue => "queue",
+            Self::Cancel => "cancel",
+        }
+    }
+
+    /// The rule with this name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|rule| rule.name() == name)
+    }
+
+    fn of(task: &TaskSpec) -> Self {
+        task.labels.get(LABEL_OVERLAP).and_then(|name| Self::from_name(name)).unwrap_or_default()
+    }
+}
+
 /// The time zone of a schedule that names none.
 pub const TIME_ZONE_DEFAULT: &str = "UTC";
 
@@ -46,6 +89,26 @@ impl ScheduleSpec {
     pub fn new(name: impl Into<String>, cron: impl Into<String>, task: TaskSpec) -> Self {
         let (name, cron, time_zone) = (name.into(), cron.into(), TIME_ZONE_DEFAULT.to_owned());
         Self { name, cron, time_zone, paused: false, task, counts_lost: false }
+    }
+
+    /// The treatment of a firing while the previous task is unfinished.
+    pub fn overlap(&self) -> Overlap {
+        Overlap::of(&self.task)
+    }
+
+    /// Sets the overlap rule. Any but the default requires feature level 21.
+    #[must_use]
+    pub fn with_overlap(mut self, overlap: Overlap) -> Self {
+        self.task.labels.remove(LABEL_OVERLAP);
+        if overlap != Overlap::Allow {
+            self.task.labels.insert(LABEL_OVERLAP.to_owned(), overlap.name().to_owned());
+        }
+        self
+    }
+
+    /// Whether the schedule has a fairness key or an overlap rule, which need feature level 21.
+    pub fn uses_quota_level(&self) -> bool {
+        self.task.fairness_key().is_some() || self.overlap() != Overlap::Allow
     }
 
     /// The schedule's name with its namespace.
@@ -82,6 +145,10 @@ pub struct NewSchedule {
     /// Whether the schedule starts paused.
     #[serde(default)]
     pub paused: bool,
+    /// The treatment of a firing while the previous task is unfinished; `allow` if omitted. Stored
+    /// as the task's label `quorate.overlap`.
+    #[serde(default)]
+    pub overlap: Option<Overlap>,
     /// The task to submit. It may have no start time, delay, deadline or idempotency key.
     pub task: TaskInput,
 }
@@ -89,14 +156,16 @@ pub struct NewSchedule {
 impl NewSchedule {
     /// Fills in the defaults, like [`TaskInput::into_spec`].
     pub fn into_spec(self, namespace: Option<&str>) -> Result<ScheduleSpec, RequestError> {
-        let Self { name, cron, time_zone, paused, task } = self;
+        let Self { name, cron, time_zone, paused, overlap, task } = self;
         if task.delay_ms() > 0 {
             let reason = "the field `task.delay_ms` is not allowed in a schedule; remove it";
             return Err(RequestError::Invalid(reason.to_owned()));
         }
         let time_zone = time_zone.unwrap_or_else(|| TIME_ZONE_DEFAULT.to_owned());
         let (counts_lost, task) = (task.sets_attempts_max(), task.into_spec(namespace)?);
-        Ok(ScheduleSpec { name, cron, time_zone, paused, task, counts_lost })
+        let spec = ScheduleSpec { name, cron, time_zone, paused, task, counts_lost };
+        let overlap = overlap.unwrap_or_else(|| spec.overlap());
+        Ok(spec.with_overlap(overlap))
     }
 }
 
@@ -127,6 +196,13 @@ pub struct ScheduleView {
     pub last_task: Option<TaskId>,
     /// The latest firing that was skipped because the cluster could not submit it in time.
     pub last_missed: Option<Time>,
+}
+
+impl ScheduleView {
+    /// The treatment of a firing while the previous task is unfinished.
+    pub fn overlap(&self) -> Overlap {
+        Overlap::of(&self.task)
+    }
 }
 
 /// One page of schedules, ordered by name.

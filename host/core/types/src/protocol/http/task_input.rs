@@ -12,7 +12,7 @@ use crate::error::RequestError;
 use crate::id::TraceId;
 use crate::limits::{ATTEMPTS_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, LABELS_MAX, RETENTION_MS_MAX};
 use crate::parse;
-use crate::task::{Payload, Retry, TaskSpec, Timeouts};
+use crate::task::{LABEL_FAIRNESS_KEY, Payload, Retry, TaskSpec, Timeouts};
 use crate::time::Time;
 
 /// The fields of a [`TaskSpec`], each optional. Times are RFC 3339, or Unix times in any unit.
@@ -57,6 +57,9 @@ pub struct TaskInput {
     #[serde(deserialize_with = "distinct_labels")]
     #[schemars(extend("maxProperties" = LABELS_MAX, "propertyNames" = { "minLength": 1 }))]
     labels: BTreeMap<String, String>,
+    /// Within a priority, keys share the slots. Stored as the label `quorate.fairness-key`.
+    #[schemars(length(min = 1))]
+    fairness_key: Option<String>,
     /// The trace id; that of the request if omitted.
     trace: TraceId,
     /// The time for which the finished task is stored, milliseconds; a day if omitted.
@@ -145,10 +148,24 @@ impl TaskInput {
 
     /// Fills in the defaults. `namespace` is the one that the request or command line names. Fails
     /// with `Invalid` if the input names another.
-    pub fn into_spec(self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {
+    pub fn into_spec(mut self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {
         if self.delay_ms > 0 && self.not_before.is_some() {
             let reason = "the fields `delay_ms` and `not_before` exclude each other; remove one";
             return Err(RequestError::Invalid(reason.to_owned()));
+        }
+        if self.fairness_key.as_deref() == Some("") {
+            let reason = "the field `fairness_key` is empty; omit it for a task without a key";
+            return Err(RequestError::Invalid(reason.to_owned()));
+        }
+        if let Some(key) = self.fairness_key
+            && self
+                .labels
+                .insert(LABEL_FAIRNESS_KEY.to_owned(), key.clone())
+                .is_some_and(|label| label != key)
+        {
+            return Err(RequestError::Invalid(format!(
+                "the field `fairness_key` differs from the label `{LABEL_FAIRNESS_KEY}`; remove one"
+            )));
         }
         let (default, retry) = (TaskSpec::default(), self.retry);
         Ok(TaskSpec {
