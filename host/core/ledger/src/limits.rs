@@ -114,6 +114,19 @@ pub(crate) fn check_name(what: &str, value: &str) -> Result<(), RequestError> {
     name(what, value)
 }
 
+/// Validates the name of a schedule or a quota, which appears in paths.
+pub(crate) fn check_plain_name(what: &str, name: &str) -> Result<(), RequestError> {
+    check_name(what, name)?;
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_plain) {
+        return Ok(());
+    }
+    invalid(format!(
+        "{what} is invalid: `{name}` must start with a letter or digit, and contain only letters, \
+         digits, `.`, `_` and `-`"
+    ))
+}
+
 /// Validates a task specification.
 ///
 /// # Errors

@@ -114,6 +114,9 @@ pub enum AssignError {
     /// The task's queue is paused.
     #[error("the task's queue is paused")]
     Paused,
+    /// A quota holds the task back.
+    #[error("a quota holds the task back")]
+    Quota,
 }
 
 /// The result of applying an entry.

@@ -65,6 +65,8 @@ struct Header {
     clock: CivilClock,
     #[serde(default, skip_serializing_if = "is_zero")]
     workflow_records: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    quota_records: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -164,6 +166,7 @@ impl Ledger {
             schedules: count(self.shard.schedules.records.len()),
             clock: self.shard.clock.clone(),
             workflow_records: count(self.shard.workflows.record_count()),
+            quota_records: count(self.shard.quotas.record_count()),
         };
         bytes.extend_from_slice(&KIND.to_be_bytes());
         bytes.extend_from_slice(&VERSION.to_be_bytes());
@@ -176,6 +179,7 @@ impl Ledger {
         self.system.tables.items().for_each(|item| cbor::append(bytes, &item));
         self.shard.indexes.by_queue.paused.iter().for_each(|queue| cbor::append(bytes, queue));
         self.shard.schedules.records.values().for_each(|record| cbor::append(bytes, record));
+        self.shard.quotas.records().for_each(|record| cbor::append(bytes, &record));
     }
 
     fn write_after_tasks(&self, bytes: &mut BytesMut) {
@@ -245,6 +249,9 @@ impl Ledger {
         }
         for _schedule in 0..head.schedules {
             ledger.shard.store_schedule(read(rest)?);
+        }
+        for _record in 0..head.quota_records {
+            ledger.shard.quotas.insert(read(rest)?);
         }
         for _task in 0..head.tasks {
             let task = read::<StoredTask<'_, TaskSpec>>(rest)?.into_task(&mut ledger.shard.specs);

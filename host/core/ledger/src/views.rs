@@ -4,6 +4,7 @@
 mod agents;
 mod explain;
 mod queues;
+mod quotas;
 mod search;
 mod stuck;
 

@@ -11,6 +11,7 @@ use quorate_types::feature_level::*;
 use quorate_types::kv::{KvRequest, LeaseId};
 use quorate_types::plugin::RegistryChange;
 use quorate_types::queue::ScopedName;
+use quorate_types::quota::QuotaChange;
 use quorate_types::recovery::{RecoveryPlan, TaskSelector};
 use quorate_types::secret::EncryptedSecret;
 use quorate_types::swarm::SwarmChange;
@@ -279,6 +280,8 @@ commands! {
         SubmitGraph(tasks: Vec<GraphTask>) = 126 in Shared, FEATURE_LEVEL_WORKFLOWS;
         /// Cancels tasks, with a grace period in milliseconds. Returns `Outcome::TasksChanged`.
         CancelTasks(selector: TaskSelector, grace_ms: u64) = 127 in Alone, FEATURE_LEVEL_WORKFLOWS;
+        /// Sets or removes a quota in one of this many shards.
+        ChangeQuota(change: Box<QuotaChange>, shards: u16) = 128 in Alone, FEATURE_LEVEL_QUOTAS;
     }
 
     // The other variants of `Command`, with their decoders.
@@ -327,6 +330,7 @@ fn deployment_level(command: &DeploymentCommand) -> u32 {
 fn schedule_level(command: &ScheduleCommand) -> u32 {
     use ScheduleCommand::{Add, Advance, Remove, SetPaused};
     match command {
+        Add(spec) if spec.uses_quota_level() => FEATURE_LEVEL_QUOTAS,
         Advance(steps) if steps.iter().any(|step| step.closes_period) => FEATURE_LEVEL_CLOCK,
         Add(_) | SetPaused(..) | Remove(_) | Advance(_) => FEATURE_LEVEL_QUEUES,
     }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use quorate_types::schedule::Overlap;
 use quorate_types::view::LeaseView;
-use quorate_types::{AgentId, Requirements, TaskId, Time};
+use quorate_types::{AgentId, Requirements, TaskId, TaskState, Time};
 
 use crate::command::{AgentAdoption, LostAttempt};
 use crate::ledger::Ledger;
+use crate::shard::fairness::{Claims, FairOrder, Turn, Unkeyed};
 use crate::shard::schedules::Schedule;
 use crate::system::Agent;
 use crate::system::agent_index::Kind;
@@ -27,11 +29,18 @@ pub struct ReadyTask {
     pub alone: bool,
     /// The agent that should get the task only if no other can.
     pub avoid: Option<AgentId>,
+    /// The claim of the task's fairness key. Equal for all tasks of a namespace without keys.
+    pub turn: Turn,
 }
 
 impl ReadyTask {
     /// The key of the dispatch order, across queues and shards. The smallest goes first.
-    pub const fn order(&self) -> (Reverse<u8>, Time, TaskId) {
+    pub const fn order(&self) -> (Reverse<u8>, Turn, Time, TaskId) {
+        (Reverse(self.priority), self.turn, self.created, self.id)
+    }
+
+    /// Like [`Self::order`], as if no task had a fairness key.
+    pub const fn arrival_order(&self) -> (Reverse<u8>, Time, TaskId) {
         (Reverse(self.priority), self.created, self.id)
     }
 }
@@ -63,24 +72,34 @@ fn common_names<'a, A, B>(
 }
 
 impl Ledger {
-    /// The requirements of each queue that has a task ready at `now`.
+    /// The requirements of each queue that has a task ready at `now`, or any with a fairness key.
+    /// Quotas may hold back all of its tasks.
     pub fn ready_queues(&self, now: Time) -> impl Iterator<Item = &Arc<Requirements>> {
-        let queues = self.shard.indexes.queues.iter();
-        queues.filter(move |(_wanted, queue)| queue.is_ready(now)).map(|(wanted, _queue)| wanted)
+        let queues = &self.shard.indexes.queues;
+        let ready = queues.iter().filter(move |(_wanted, queue)| queue.is_ready(now));
+        let is_new =
+            move |it: &&Arc<Requirements>| queues.get(*it).is_none_or(|it| !it.is_ready(now));
+        ready.map(|(wanted, _queue)| wanted).chain(self.shard.keys.wanted().filter(is_new))
     }
 
     /// The queues that have waiting tasks with these requirements, and that an agent of `system`
     /// names. The cost depends on the smaller of the two numbers of names.
     pub fn named_queues<'a>(&'a self, wanted: &Requirements, system: &'a Self) -> Vec<&'a str> {
         let served = system.system.index.names(Kind::Queue);
-        match self.shard.indexes.named.get(wanted) {
+        let unkeyed = self.shard.indexes.named.get(wanted);
+        let mut names = match unkeyed {
             Some(waiting) if waiting.len() < served.len() => common_names(waiting, served),
             Some(waiting) => common_names(served, waiting),
             None => Vec::new(),
-        }
+        };
+        let is_new = |name: &&str| {
+            served.contains_key(*name) && unkeyed.is_none_or(|it| !it.contains_key(*name))
+        };
+        names.extend(self.shard.keys.queues(wanted).filter(is_new));
+        names
     }
 
-    /// The tasks with exactly these requirements that are ready at `now`, in dispatch order. If
+    /// The tasks with exactly these requirements that may start at `now`, in dispatch order. If
     /// `queue` names one, only the tasks of that queue.
     pub fn ready_in(
         &self,
@@ -88,20 +107,80 @@ impl Ledger {
         queue: Option<&str>,
         now: Time,
     ) -> impl Iterator<Item = ReadyTask> + use<'_> {
-        let indexes = &self.shard.indexes;
-        let queue = match queue {
-            Some(name) => indexes.named.get(wanted).and_then(|named| named.get(name)),
-            None => indexes.queues.get(wanted),
+        let unkeyed = self.unkeyed(&wanted.namespace, [self]);
+        self.ready_beside((wanted, queue), (unkeyed, &Claims::default()), now)
+    }
+
+    /// The tasks without a key in these shards, unless no task of the namespace has a key.
+    pub(crate) fn unkeyed<'a>(
+        &self,
+        namespace: &str,
+        shards: impl IntoIterator<Item = &'a Self>,
+    ) -> Option<Unkeyed> {
+        let (mut unkeyed, mut has_keys) = (Unkeyed::default(), false);
+        for ledger in shards {
+            has_keys |= ledger.shard.keys.has_keys_in(namespace);
+            let Some(tasks) = ledger.shard.indexes.by_state.get(namespace) else { continue };
+            let keyed = ledger.shard.keys.running_in(namespace);
+            unkeyed.running += tasks.of(TaskState::Leased).len().saturating_sub(keyed);
+            let served =
+                self.clock_offset().undo(ledger.clock_offset().apply(tasks.unkeyed_served.0));
+            unkeyed.served = unkeyed.served.max(served);
+        }
+        has_keys.then_some(unkeyed)
+    }
+
+    pub(crate) fn ready_beside(
+        &self,
+        (wanted, queue): (&Requirements, Option<&str>),
+        (unkeyed, claims): (Option<Unkeyed>, &Claims),
+        now: Time,
+    ) -> impl Iterator<Item = ReadyTask> + use<'_> {
+        let (shard, offset) = (&self.shard, self.clock_offset());
+        let is_fair = unkeyed.is_some() || shard.quotas.of(&wanted.namespace).is_some();
+        let fair =
+            is_fair.then(|| FairOrder::new(shard, (wanted, queue), (unkeyed, claims.clone()), now));
+        let plain = match queue {
+            _ if is_fair => None,
+            Some(name) => shard.indexes.named.get(wanted).and_then(|named| named.get(name)),
+            None => shard.indexes.queues.get(wanted),
         };
-        let ids = queue.into_iter().flat_map(move |queue| queue.ready(now));
-        let is_ignored = self.shard.kv.faults.injected().priority_ignored;
-        ids.filter_map(|id| self.shard.task(id)).map(move |task| ReadyTask {
-            id: task.id,
-            priority: if is_ignored { 0 } else { task.spec.priority },
-            created: self.clock_offset().apply(task.created),
-            alone: task.isolated_until().is_some_and(|until| now < until),
-            avoid: task.avoid(),
+        let plain = plain.into_iter().flat_map(move |queue| queue.ready(now));
+        let plain = plain.filter_map(move |id| Some((shard.task(id)?.as_ref(), Turn::default())));
+        let is_ignored = shard.kv.faults.injected().priority_ignored;
+        plain.chain(fair.into_iter().flatten()).map(move |(task, mut turn)| {
+            if unkeyed.is_some() {
+                turn.served = offset.apply(turn.served);
+            }
+            ReadyTask {
+                id: task.id,
+                priority: if is_ignored { 0 } else { task.spec.priority },
+                created: offset.apply(task.created),
+                alone: task.isolated_until().is_some_and(|until| now < until),
+                avoid: task.avoid(),
+                turn,
+            }
         })
+    }
+
+    /// The claims of those of these tasks that still wait in this shard.
+    pub fn claims(&self, tasks: impl Iterator<Item = TaskId>) -> Claims {
+        let mut claims = Claims::default();
+        let waiting = tasks.filter_map(|id| self.shard.task(id));
+        waiting
+            .filter(|it| it.ready_from(self.clock_offset()).is_some())
+            .for_each(|it| claims.add(it));
+        claims
+    }
+
+    /// Whether the quotas allow a task to start at `now`, beside the claimed ones.
+    pub fn may_start(&self, task: TaskId, claims: &Claims, now: Time) -> bool {
+        self.shard.task(task).is_some_and(|task| self.shard.hold(task, claims, now).is_none())
+    }
+
+    /// Adds a task to the claims.
+    pub fn claim(&self, task: TaskId, claims: &mut Claims) {
+        self.shard.task(task).into_iter().for_each(|task| claims.add(task));
     }
 
     /// The first task of each queue that is ready at `now` and that the agent could take.
@@ -149,9 +228,11 @@ impl Ledger {
         lost.collect()
     }
 
-    /// The earliest time after `now` at which a delayed task becomes ready.
+    /// The earliest time after `now` at which a delayed task becomes ready, or a rate allows a start.
     pub fn next_ready(&self, now: Time) -> Option<Time> {
-        self.shard.indexes.wakes.keys().map(|(from, ..)| *from).find(|from| *from > now)
+        let wake = self.shard.indexes.wakes.keys().map(|(from, ..)| *from).find(|from| *from > now);
+        let quotas = Some(&self.shard.quotas).filter(|quotas| !quotas.is_empty());
+        wake.into_iter().chain(quotas.and_then(|quotas| quotas.next_allowance(now))).min()
     }
 
     /// The namespace, name, depth and oldest age in milliseconds of this shard's part of each queue,
@@ -165,10 +246,15 @@ impl Ledger {
         })
     }
 
-    /// The schedules that will be due, earliest first, each with that civil time.
+    /// The schedules that will be due, earliest first, each with that civil time. Leaves out those
+    /// whose next firing waits for the previous task to finish.
     pub fn upcoming_schedules(&self) -> impl Iterator<Item = (Time, &Schedule)> {
         let schedules = &self.shard.schedules;
-        schedules.due.iter().filter_map(|(due, id)| Some((*due, schedules.records.get(id)?)))
+        let all =
+            schedules.due.iter().filter_map(|(due, id)| Some((*due, schedules.records.get(id)?)));
+        all.filter(|(_due, it)| {
+            it.spec.overlap() != Overlap::Queue || self.shard.unfinished_firing(it).is_none()
+        })
     }
 
     /// The earliest time at which `Sweep` has work to do.

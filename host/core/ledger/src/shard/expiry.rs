@@ -13,6 +13,7 @@ use crate::outcome::{Events, Outcome};
 impl Shard {
     pub(super) fn sweep(&mut self, at: ApplyAt, events: &mut Events) -> Outcome {
         let (mut dead, mut purged, mut records) = (0, 0, 0);
+        self.keys.advance(&self.quotas, at.now);
         while records < SWEEP_MAX {
             if let Some(id) = self.overdue(at.now) {
                 self.time_out(at, id, events);
@@ -23,6 +24,8 @@ impl Shard {
             } else if let Some(id) = self.purgeable(at.now) {
                 records += self.discard(at, id, events);
                 purged += 1;
+            } else if self.quotas.drop_paid_debt(at.now) {
+                records += 1;
             } else {
                 break;
             }
@@ -37,7 +40,8 @@ impl Shard {
         let due = self.indexes.due.get_min().map(|(due, _id)| *due);
         let expires = self.indexes.expires.get_min().map(|(expires, _id)| *expires);
         let over_limit = (self.is_over_limit() || self.excess_journal().is_some()).then_some(now);
-        [due, expires, over_limit, self.workflows.next_due(now)].into_iter().flatten().min()
+        let others = [self.workflows.next_due(now), self.quotas.next_due(), self.keys.next_due()];
+        [due, expires, over_limit].into_iter().chain(others).flatten().min()
     }
 
     fn overdue(&self, now: Time) -> Option<TaskId> {

@@ -10,6 +10,7 @@ use imbl::{OrdMap, OrdSet};
 use quorate_types::queue::ScopedName;
 use quorate_types::{AgentId, Digest, Payload, Requirements, TaskId, TaskState, Time};
 
+use super::fairness::Hint;
 use super::identities::Identities;
 use super::queues::{QueueTable, count_down, slot};
 use super::task::Task;
@@ -112,11 +113,15 @@ fn drop_part(from: &mut NamedQueues, wanted: &Arc<Requirements>, name: &str) {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TasksByState([TaskSet; TaskState::ALL.len()]);
+pub(crate) struct TasksByState {
+    sets: [TaskSet; TaskState::ALL.len()],
+    /// The time at which a task without a fairness key last got or gave up a slot.
+    pub(crate) unkeyed_served: Hint<Time>,
+}
 
 impl TasksByState {
     pub(crate) fn of(&self, state: TaskState) -> &TaskSet {
-        let [queued, leased, retrying, completed, dead, cancelled] = &self.0;
+        let [queued, leased, retrying, completed, dead, cancelled] = &self.sets;
         match state {
             TaskState::Queued => queued,
             TaskState::Leased => leased,
@@ -128,7 +133,7 @@ impl TasksByState {
     }
 
     fn of_mut(&mut self, state: TaskState) -> &mut TaskSet {
-        let [queued, leased, retrying, completed, dead, cancelled] = &mut self.0;
+        let [queued, leased, retrying, completed, dead, cancelled] = &mut self.sets;
         match state {
             TaskState::Queued => queued,
             TaskState::Leased => leased,
@@ -143,11 +148,12 @@ impl TasksByState {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TaskIndex {
     /// Tasks that are ready at this time or earlier are in `ready`, and others in `waiting`.
-    now: Time,
+    pub(super) now: Time,
     /// Turns appointments into the ledger times by which they are indexed.
     pub(super) offset: ClockOffset,
     /// One queue per set of requirements, ordered by namespace first. Tasks that need different
-    /// agents never share a queue. Empty queues are removed.
+    /// agents never share a queue. Empty queues are removed. Tasks with a fairness key wait in the
+    /// shard's `keys` instead.
     pub(crate) queues: OrdMap<Arc<Requirements>, Queue>,
     /// The same tasks, divided further by the name of their queue, for agents that serve only some.
     pub(crate) named: NamedQueues,
@@ -231,6 +237,9 @@ impl TaskIndex {
     }
 
     fn enqueue(&mut self, task: &Task, from: Time, now: Time) {
+        if task.spec.fairness_key().is_some() {
+            return;
+        }
         let by_name = if self.by_queue.is_paused(&task.spec) {
             &mut self.held
         } else {
@@ -246,6 +255,9 @@ impl TaskIndex {
     }
 
     fn dequeue(&mut self, task: &Task, from: Time, now: Time) {
+        if task.spec.fairness_key().is_some() {
+            return;
+        }
         let by_name = if self.by_queue.is_paused(&task.spec) {
             &mut self.held
         } else {

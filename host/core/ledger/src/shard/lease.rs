@@ -9,6 +9,7 @@ use quorate_types::rng::Rng;
 use quorate_types::view::Decision;
 use quorate_types::{Payload, PolicyEpoch, RequestError, Retry, TaskId, TaskState, Token};
 
+use super::fairness::Claims;
 use super::task::{Phase, Task, TaskLease};
 use super::{EpochCount, Shard};
 use crate::command::{Assignment, SLOT_BALANCER};
@@ -42,6 +43,9 @@ impl Shard {
         if self.indexes.by_queue.is_paused(&task.spec) {
             return Err(AssignError::Paused);
         }
+        if self.hold(task, &Claims::default(), at.now).is_some() {
+            return Err(AssignError::Quota);
+        }
         let recorded = self.assignable(assignment.agent);
         if recorded != Some(assignment.incarnation) {
             return Err(AssignError::Agent { recorded });
@@ -65,6 +69,7 @@ impl Shard {
         self.counters.token = token;
         self.count_decision(assignment.policy_epoch);
         self.count_grant(assignment.agent);
+        self.charge_rates(&task, at.now);
         let Assignment { agent, incarnation, policy_epoch, term_ms, .. } = assignment;
         let lease = TaskLease { agent, incarnation, token, policy_epoch, term_ms, attester };
         task.progress_mut().attempts = task.progress().attempts.saturating_add(1);

@@ -13,6 +13,7 @@ mod adopt;
 mod attestation;
 mod deferral;
 mod expiry;
+pub(crate) mod fairness;
 mod finish;
 mod identities;
 mod index;
@@ -40,6 +41,7 @@ use quorate_types::{
     AgentId, Faults, GroupId, Incarnation, Index, PolicyEpoch, RequestError, TaskId, Time, Token,
 };
 
+use self::fairness::{KeyIndex, QuotaTable};
 use self::index::TaskIndex;
 use self::schedules::Schedules;
 use self::spec::SpecCache;
@@ -150,10 +152,13 @@ pub(crate) struct Shard {
     pub(crate) kv: Kv,
     pub(crate) schedules: Schedules,
     pub(crate) workflows: WorkflowTable,
+    pub(crate) quotas: QuotaTable,
     /// The whole group's clock. It is here because the order of the indexes depends on it.
     pub(crate) clock: CivilClock,
     /// Derived from `tasks`, except for the list of paused queues.
     pub(crate) indexes: TaskIndex,
+    /// Derived from `tasks` and `quotas`.
+    pub(crate) keys: KeyIndex,
     /// Derived from all records.
     sum: SetHash,
     limits: Limits,
@@ -176,6 +181,8 @@ impl Shard {
             kv: Kv::of(number, faults),
             schedules: Schedules::default(),
             workflows: WorkflowTable::default(),
+            quotas: QuotaTable::default(),
+            keys: KeyIndex::default(),
             clock: CivilClock::default(),
             indexes: TaskIndex::default(),
             sum: SetHash::default(),
@@ -186,6 +193,7 @@ impl Shard {
 
     pub(crate) fn advance(&mut self, now: Time) {
         self.indexes.advance(now);
+        self.keys.advance(&self.quotas, now);
     }
 
     pub(crate) fn apply(
@@ -236,6 +244,7 @@ impl Shard {
             }
             ShardCommand::AdoptPolicy(adoption) => Ok(self.adopt_policy(at, adoption, events)),
             ShardCommand::PauseQueue(queue, paused) => self.pause_queue(queue, paused),
+            ShardCommand::ChangeQuota(change, shards) => self.change_quota(at, *change, shards),
             ShardCommand::Schedule(command) => self.change_schedules(at, command, events),
             ShardCommand::SetLimits(limits) => {
                 self.counters.limits = Some(limits);
@@ -281,13 +290,26 @@ impl Shard {
     fn store(&mut self, task: Task) {
         self.sum.add(task.hash());
         let after = Arc::new(task);
-        if let Some(before) = self.tasks.insert(after.id, Arc::clone(&after)) {
+        let before = self.tasks.insert(after.id, Arc::clone(&after));
+        if let Some(before) = &before {
             if !self.faults.injected().digest_stale {
                 self.sum.remove(before.hash());
             }
-            self.indexes.update(&before, &after);
+            self.indexes.update(before, &after);
         } else {
             self.indexes.insert(&after);
+        }
+        self.update_keys([before.as_deref(), Some(&after)]);
+    }
+
+    fn update_keys(&mut self, records: [Option<&Task>; 2]) {
+        let now = self.indexes.now;
+        self.keys.update(records, &self.quotas, (now, self.indexes.offset));
+        let is_served = |task: &&Task| task.lease().is_some() && task.spec.fairness_key().is_none();
+        if let Some(task) = records.into_iter().flatten().find(is_served)
+            && let Some(tasks) = self.indexes.by_state.get_mut(task.spec.namespace.as_str())
+        {
+            tasks.unkeyed_served.0 = self.keys.tick(now);
         }
     }
 
@@ -301,6 +323,7 @@ impl Shard {
         if let Some(task) = self.tasks.remove(&id) {
             self.sum.remove(task.hash());
             self.indexes.remove(&task);
+            self.update_keys([Some(&task), None]);
         }
     }
 
@@ -330,6 +353,7 @@ impl Shard {
         sum.add(RecordHash::of("shard", &self.counters));
         sum.merge(self.kv.sum());
         sum.merge(self.workflows.sum());
+        sum.merge(self.quotas.sum());
         sum
     }
 
@@ -338,6 +362,7 @@ impl Shard {
         sum.add(RecordHash::of("shard", &self.counters));
         sum.merge(self.kv.recompute_sum());
         sum.merge(self.workflows.recompute_sum());
+        sum.merge(self.quotas.recompute_sum());
         self.tasks.values().for_each(|task| sum.add(task.hash()));
         self.agents.values().for_each(|adopted| sum.add(RecordHash::of("adopted-agent", adopted)));
         self.policies

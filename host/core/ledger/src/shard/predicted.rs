@@ -23,6 +23,7 @@ impl Shard {
     fn task_digest(&self) -> Digest {
         let mut sum = self.sum;
         sum.add(RecordHash::of("shard", &self.counters));
+        sum.merge(self.quotas.sum());
         sum.digest()
     }
 

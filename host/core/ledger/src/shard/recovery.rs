@@ -23,7 +23,7 @@ use crate::command::LostAttempt;
 use crate::entry::ApplyAt;
 use crate::limits::{DECISIONS_MAX, LOST_MAX, clip};
 use crate::outcome::{Events, Outcome};
-use crate::set_hash::canonical;
+use crate::set_hash::{Canonical, HashWriter};
 
 /// A policy returns at most this many actions. Each is described in a few words.
 const ACTIONS_MAX: usize = 8;
@@ -54,9 +54,24 @@ pub(crate) struct RecoveryState {
     pub(crate) retried: Option<Time>,
     /// The failure policy's latest decisions, oldest first.
     pub(crate) decisions: Vec<Recovery>,
+    /// Whether the task has its parent's fairness key, and so runs within its parent's turn.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) inherits_key: bool,
 }
 
-canonical!(RecoveryState { counts_lost, losses, suspected, shared, retried, decisions });
+impl Canonical for RecoveryState {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { counts_lost, losses, suspected, shared, retried, decisions, inherits_key } =
+            self;
+        (*counts_lost, *losses, *suspected).write(out);
+        (*shared, *retried).write(out);
+        decisions.write(out);
+        // Other tasks add nothing, so the digest matches that of older feature levels.
+        if *inherits_key {
+            inherits_key.write(out);
+        }
+    }
+}
 
 static NO_RECOVERY: RecoveryState = RecoveryState {
     counts_lost: false,
@@ -65,6 +80,7 @@ static NO_RECOVERY: RecoveryState = RecoveryState {
     shared: false,
     retried: None,
     decisions: Vec::new(),
+    inherits_key: false,
 };
 
 impl Task {

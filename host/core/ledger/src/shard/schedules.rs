@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::queue::ScopedName;
 use quorate_types::schedule::{
-    LABEL_SCHEDULE, LABEL_SCHEDULED_FOR, ScheduleSpec, ScheduleView, schedule_not_found,
+    LABEL_SCHEDULE, LABEL_SCHEDULED_FOR, Overlap, ScheduleSpec, ScheduleView, schedule_not_found,
 };
 use quorate_types::view::Submitted;
 use quorate_types::{Index, RequestError, Submission, TaskId, TaskSpec, Time, TraceId};
 
 use super::Shard;
 use crate::entry::ApplyAt;
-use crate::limits::{SCHEDULES_MAX, check_name, check_task};
+use crate::limits::{SCHEDULES_MAX, check_plain_name, check_task};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, digest_of};
 
@@ -181,14 +181,7 @@ fn labelled_task(spec: &ScheduleSpec, time: String) -> TaskSpec {
 /// Validates everything but the cron expression and the time zone, which the proposer checks.
 fn check_schedule(spec: &ScheduleSpec) -> Result<(), RequestError> {
     let (name, task) = (&spec.name, &spec.task);
-    check_name("the field `name`", name)?;
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !name.chars().all(is_plain) {
-        return Err(RequestError::Invalid(format!(
-            "the field `name` is invalid: `{name}` must start with a letter or digit, and contain \
-             only letters, digits, `.`, `_` and `-`"
-        )));
-    }
+    check_plain_name("the field `name`", name)?;
     let per_firing = [
         ("not_before", task.not_before.is_some()),
         ("deadline", task.deadline.is_some()),
@@ -286,11 +279,19 @@ impl Shard {
     ) -> Option<Result<Submitted, RequestError>> {
         let record = self.schedules.records.get(&schedule);
         let mut record = record.filter(|record| record.revision == revision)?.clone();
+        let (overlap, previous) = (record.spec.overlap(), self.unfinished_firing(&record));
+        if firing.is_some() && previous.is_some() && overlap == Overlap::Queue {
+            return None;
+        }
         if closes_period {
             record.close_period(record.after);
         }
         let mut submitted = None;
-        if let Some((time, text)) = firing {
+        if let Some((time, _text)) =
+            firing.as_ref().filter(|_| previous.is_some() && overlap == Overlap::Skip)
+        {
+            record.after = *time;
+        } else if let Some((time, text)) = firing {
             // No node has this id, and the sequence number makes the nonce unique in the shard.
             let nonce = (u64::MAX, u64::MAX, self.counters.tasks);
             let digest = digest_of("firing", &(schedule, time, at.index));
@@ -303,6 +304,15 @@ impl Shard {
                 Ok(task) => task,
                 Err(error) => return Some(Err(error)),
             };
+            if let Some(previous) = previous.filter(|_task| overlap == Overlap::Cancel) {
+                self.cancel_by(
+                    at,
+                    previous,
+                    at.now,
+                    "cancelled by its schedule's next firing",
+                    events,
+                );
+            }
             (record.after, record.last) = (time, Some((time, task.id)));
             record.fired += 1;
             submitted = Some(Ok(task));
@@ -311,6 +321,12 @@ impl Shard {
         record.last_missed = missed.or(record.last_missed);
         self.store_schedule(record);
         submitted
+    }
+
+    /// The task of a schedule's latest firing, unless it has finished.
+    pub(crate) fn unfinished_firing(&self, schedule: &Schedule) -> Option<TaskId> {
+        let (_time, id) = schedule.last?;
+        self.task(id).filter(|task| task.finished().is_none()).map(|task| task.id)
     }
 
     /// Rewinds the schedules that are ahead of the clock, which was set to `now`. All get a new

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Serialize, Serializer};
 
+use quorate_types::task::LABEL_FAIRNESS_KEY;
 use quorate_types::{Payload, Requirements, Retry, TaskSpec, Time, Timeouts, TraceId};
 
 /// Distinct shared parts that a shard remembers. At the limit it forgets all of them, which costs
@@ -118,6 +119,13 @@ impl Spec {
     pub(crate) fn labels<'a, T: From<&'a str> + Ord>(&'a self) -> BTreeMap<T, T> {
         let labels = self.extras.iter().flat_map(|extras| extras.labels.iter());
         labels.map(|(name, value)| (T::from(&**name), T::from(&**value))).collect()
+    }
+
+    /// An empty key counts as none.
+    pub(crate) fn fairness_key(&self) -> Option<&str> {
+        let labels = &self.extras.as_ref()?.labels;
+        let (_name, key) = labels.iter().find(|(name, _value)| &**name == LABEL_FAIRNESS_KEY)?;
+        Some(&**key).filter(|key| !key.is_empty())
     }
 
     /// The specification as it was submitted.

@@ -7,7 +7,7 @@ use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, Time};
 
 use super::Shard;
 use super::spec::SubmitNonce;
-use super::task::{Phase, Task};
+use super::task::Task;
 use crate::entry::ApplyAt;
 use crate::limits::{BUSY_RETRY_MS, TaskLimits, check_task};
 use crate::outcome::{Events, Outcome};
@@ -69,7 +69,7 @@ impl Shard {
         at: ApplyAt,
         Submission { mut spec, nonce: _, counts_lost, delay_ms }: Submission,
         nonce: Option<SubmitNonce>,
-        stage: Phase,
+        prepare: impl FnOnce(&mut Task),
         events: &mut Events,
     ) -> TaskId {
         if delay_ms > 0 {
@@ -77,9 +77,7 @@ impl Shard {
         }
         let body = body_digest(&spec);
         let mut task = Task::new(self.next_id(), at.now, self.specs.compact(spec, nonce), body);
-        if stage != Phase::Queued {
-            task.progress_mut().stage = stage;
-        }
+        prepare(&mut task);
         self.insert_new(task, counts_lost, events)
     }
 
@@ -121,13 +119,14 @@ impl Shard {
         Ok(Some(Duplicate { id: task.id, by_key: true }))
     }
 
-    /// Checks that the deadline has not passed and that the queue has capacity.
+    /// Checks that the deadline has not passed and that the quotas and the queue have capacity.
     pub(super) fn admit(&self, spec: &TaskSpec, now: Time) -> Result<(), RequestError> {
         if spec.deadline.is_some_and(|deadline| deadline <= now) {
             return Err(RequestError::Invalid(format!(
                 "the deadline has passed; the time is now {now}"
             )));
         }
+        self.check_waiting(spec)?;
         self.check_capacity()
     }
 

@@ -60,6 +60,9 @@ impl Views {
                 format!("it may not start for another {until} ms")
             });
         }
+        if let Some(reason) = super::quotas::hold_reason(shard, task, now(shard)) {
+            return Some(reason);
+        }
         let mut eligible: Vec<&Agent> = self.agents_for(task.wanted()).collect();
         if eligible.is_empty() {
             return Some(self.no_agent_reason(task.wanted()));

@@ -39,11 +39,15 @@ impl Views {
         for shard in self.shards() {
             let indexes = &shard.shard.indexes;
             let now = shard.clock_offset().undo(now).max(shard.time());
-            let parts = indexes.named.iter().flat_map(|(wanted, named)| {
-                named.iter().map(move |(name, part)| (wanted, &**name, part))
-            });
-            for (wanted, name, part) in parts.take(SCANNED_MAX) {
-                let Some(task) = part.ready(now).next() else { continue };
+            let keys = &shard.shard.keys;
+            let unkeyed = indexes
+                .named
+                .iter()
+                .flat_map(|(wanted, named)| named.keys().map(move |name| (wanted, &**name)));
+            let keyed = keys.wanted().flat_map(|it| keys.queues(it).map(move |name| (it, name)));
+            for (wanted, name) in unkeyed.chain(keyed).take(SCANNED_MAX) {
+                let first = shard.ready_in(wanted, Some(name), now).next();
+                let Some(task) = first.map(|task| task.id) else { continue };
                 let totals = indexes.by_queue.get(&wanted.namespace, name);
                 let waited_ms = totals.and_then(|totals| totals.oldest_age_ms(now)).unwrap_or(0);
                 let list = match self.agents_for(wanted).any(|agent| agent.serves(name)) {

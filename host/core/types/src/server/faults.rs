@@ -95,6 +95,14 @@ pub struct Bugs {
     pub timeout_ignored: bool,
     /// ledger: attached children outlive their parent.
     pub children_orphaned: bool,
+    /// ledger: a quota on a queue or a namespace does not limit its running tasks.
+    pub running_unlimited: bool,
+    /// ledger: starts do not use up a quota's rate.
+    pub rate_uncharged: bool,
+    /// ledger: the later tasks of an ordered key may overtake its first.
+    pub order_ignored: bool,
+    /// ledger: tasks are offered in order of arrival, whatever their keys' shares.
+    pub fairness_ignored: bool,
     /// ledger: the state digest is not updated when a task changes.
     pub digest_stale: bool,
     /// ledger: restoring a snapshot loses the tasks' idempotency keys.

@@ -234,7 +234,7 @@ impl ExternalWorkers {
         if cx.config.layout != ShardLayout::ONE
             && leases.len() < max
             && now < until
-            && next_tasks(cx, agent).any(|task| !task.alone && task.order() < last)
+            && next_tasks(cx, agent).any(|task| !task.alone && task.arrival_order() < last)
         {
             self.lingering.insert(agent, until);
             return None;

@@ -101,7 +101,14 @@ impl Shard {
         self.cancel_by(at, id, end, "cancelled by its owner", events);
     }
 
-    fn cancel_by(&mut self, at: ApplyAt, id: TaskId, end: Time, reason: &str, events: &mut Events) {
+    pub(in crate::shard) fn cancel_by(
+        &mut self,
+        at: ApplyAt,
+        id: TaskId,
+        end: Time,
+        reason: &str,
+        events: &mut Events,
+    ) {
         let Some(task) = self.task(id).filter(|task| task.finished().is_none()) else { return };
         let has_run = task.progress().attempts > 0 && self.workflows.size(id).entries > 0;
         let may_compensate = (has_run || task.lease().is_some()) && task.spec.liars_max == 0;

@@ -18,7 +18,7 @@ use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::digest_of;
 use crate::shard::Shard;
 use crate::shard::submit::body_digest;
-use crate::shard::task::Phase;
+use crate::shard::task::{Phase, Task};
 
 /// Validates a graph, and returns its first task.
 fn check_graph(tasks: &[GraphTask]) -> Result<&GraphTask, RequestError> {
@@ -60,8 +60,25 @@ fn check_graph(tasks: &[GraphTask]) -> Result<&GraphTask, RequestError> {
     }
     match find_cycle(&by_name) {
         Some(cycle) => invalid(format!("`after` has a cycle: {}", cycle.join(" after "))),
-        None => Ok(first),
+        None => check_order(tasks).map(|()| first),
     }
+}
+
+/// An ordered key runs its tasks by id, so one that waits for a later task could wait for ever.
+fn check_order(tasks: &[GraphTask]) -> Result<(), RequestError> {
+    if tasks.iter().all(|task| task.submission.spec.fairness_key().is_none()) {
+        return Ok(());
+    }
+    let mut earlier = BTreeSet::new();
+    for GraphTask { name, after, .. } in tasks {
+        if let Some(later) = after.iter().find(|other| !earlier.contains(other)) {
+            return Err(RequestError::Invalid(clip(format!(
+                "`{name}` runs after `{later}`, so a graph with fairness keys must list it later"
+            ))));
+        }
+        earlier.insert(name);
+    }
+    Ok(())
 }
 
 /// Searches depth first, and returns a cycle with its first name repeated at the end.
@@ -127,8 +144,12 @@ impl Shard {
         let first = TaskId::new(self.number, self.counters.tasks);
         let (tasks, mut nonce) = (ids(&graph, first), Some(identity.nonce));
         for GraphTask { name: _, after, submission } in graph {
-            let stage = if after.is_empty() { Phase::Queued } else { Phase::Suspended };
-            let id = self.create(at, submission, nonce.take(), stage, events);
+            let suspend = |task: &mut Task| {
+                if !after.is_empty() {
+                    task.progress_mut().stage = Phase::Suspended;
+                }
+            };
+            let id = self.create(at, submission, nonce.take(), suspend, events);
             let after: BTreeSet<String> = after.into_iter().collect();
             for name in &after {
                 let mut entry = Entry::new(id, name.clone(), EntryKind::Dependency, at.now);

@@ -84,6 +84,19 @@ fn check_entry(NewEntry { name, content }: &NewEntry) -> Result<usize, RequestEr
     Ok(0)
 }
 
+/// Two workflows with ordered keys would deadlock if each waited for a child with the other's key.
+fn check_child_key(parent: &Task, new: &NewEntry) -> Result<(), RequestError> {
+    let EntryContent::Child { submission, .. } = &new.content else { return Ok(()) };
+    match parent.spec.fairness_key().zip(submission.spec.fairness_key()) {
+        Some((key, other)) if key != other => invalid(format!(
+            "the child `{}` must have its parent's fairness key `{key}`, not `{other}`; remove it, \
+             or submit an independent task",
+            new.name
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
 fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
     let (task, name, kind) = (entry.owner, &entry.content.name, entry.content.kind);
     RequestError::Conflict(format!(
@@ -131,6 +144,7 @@ impl Shard {
         let (mut names, mut added, mut children, mut bytes) = (BTreeSet::new(), 0, 0, 0);
         for new in &write.entries {
             let (size, kind) = (check_entry(new)?, new.content.kind());
+            check_child_key(task, new)?;
             if !names.insert(new.name.as_str()) {
                 return invalid(format!("the name `{}` is used twice in one write", new.name));
             }
@@ -276,7 +290,16 @@ impl Shard {
     ) -> TaskId {
         submission.spec.namespace.clone_from(&task.spec.namespace);
         submission.spec.trace = task.spec.trace;
-        let child = self.create(at, submission, None, Phase::Queued, events);
+        let key = task.spec.fairness_key();
+        if let Some(key) = key {
+            submission.spec = submission.spec.with_fairness_key(key);
+        }
+        let inherit = |child: &mut Task| {
+            if key.is_some() {
+                child.recovery_mut().inherits_key = true;
+            }
+        };
+        let child = self.create(at, submission, None, inherit, events);
         self.workflows.update(child, |workflow| workflow.parent = Some(parent));
         child
     }

@@ -1,0 +1,404 @@
+//! The index of unfinished tasks that have a fairness key. It is derived from the tasks and the
+//! quotas, and a key is in it only while it has such a task.
+//!
+//! A key is *listed* wherever it has a task that its own quotas allow to start. A key that they hold
+//! back is not, so its backlog costs nothing to skip.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::{OrdMap, OrdSet};
+
+use quorate_types::queue::ScopedName;
+use quorate_types::quota::QuotaUsage;
+use quorate_types::{Requirements, TaskId, Time};
+
+use super::order::Turn;
+use super::quotas::{QuotaTable, Rule};
+use crate::clock::ClockOffset;
+use crate::limits::SWEEP_MAX;
+use crate::shard::queues::count_down;
+use crate::shard::task::Task;
+
+/// A sweep follows a wake time by this much, if no assignment has advanced ledger time by then.
+const WAKE_SWEEP_DELAY: Duration = Duration::from_millis(100);
+
+/// A value that only breaks ties for the leader. It may differ between replicas, so it compares equal.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Hint<T>(pub(crate) T);
+
+impl<T> PartialEq for Hint<T> {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
+impl<T> Eq for Hint<T> {}
+
+/// A fairness key with its namespace.
+pub(super) type Key = Arc<ScopedName>;
+
+/// The tasks that the same agents can take: their requirements, and the name of their queue.
+pub(super) type Part = (Arc<Requirements>, Arc<str>);
+
+/// A key's place among the keys of a part. The smallest goes first.
+pub(super) type Rank = (Reverse<u8>, Turn);
+
+/// A task's place among the tasks of its key in one part.
+pub(super) type Place = (Reverse<u8>, TaskId);
+
+/// The part and the priority with which a task waits.
+type Entry = (Part, Reverse<u8>);
+
+/// A waiting task. The order of the fields is that of the index.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Waiting {
+    key: Key,
+    part: Part,
+    /// False for a child that has its parent's key, and so is a part of its parent's turn.
+    in_line: bool,
+    place: Place,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct KeyState {
+    pub(super) usage: QuotaUsage,
+    /// The leased tasks among those in the key's line.
+    pub(super) line_running: u64,
+    /// The time at which the key last got or gave up a slot, or else its first task.
+    pub(super) served: Hint<Time>,
+    listed: Hint<Vec<(Part, Rank)>>,
+    /// The time until which a rate holds the key back.
+    asleep: Option<Time>,
+}
+
+/// The keys that have waiting tasks in one part.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PartKeys {
+    /// The number of tasks, whether ready or delayed.
+    tasks: u64,
+    pub(super) listed: Hint<OrdSet<(Rank, Key)>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyIndex {
+    pub(super) keys: OrdMap<Key, KeyState>,
+    pub(super) parts: OrdMap<Arc<Requirements>, OrdMap<Arc<str>, PartKeys>>,
+    ready: OrdSet<Waiting>,
+    delayed: OrdSet<(Time, Waiting)>,
+    /// Each key's unfinished tasks in the order of submission, with the entry of those that wait.
+    lines: OrdMap<(Key, TaskId), Option<Entry>>,
+    asleep: OrdSet<(Time, Key)>,
+    /// The leased tasks that have a key, by namespace.
+    running: OrdMap<String, u64>,
+    /// The tasks of all keys that match a quota.
+    totals: OrdMap<Arc<ScopedName>, QuotaUsage>,
+    /// The latest `served`.
+    latest: Hint<Time>,
+}
+
+fn count(usage: &mut QuotaUsage, is_running: bool, is_added: bool) {
+    let count = if is_running { &mut usage.running } else { &mut usage.waiting };
+    *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
+}
+
+impl KeyIndex {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub(crate) fn has_keys_in(&self, namespace: &str) -> bool {
+        let first = || self.keys.get_next(&ScopedName::new(namespace, ""));
+        !self.is_empty() && first().is_some_and(|(key, _state)| key.namespace == namespace)
+    }
+
+    pub(crate) fn running_in(&self, namespace: &str) -> u64 {
+        self.running.get(namespace).copied().unwrap_or(0)
+    }
+
+    pub(super) fn total(&self, quota: &ScopedName) -> QuotaUsage {
+        self.totals.get(quota).copied().unwrap_or_default()
+    }
+
+    /// The requirements of the tasks that wait, whether or not any of them may start.
+    pub(crate) fn wanted(&self) -> impl Iterator<Item = &Arc<Requirements>> {
+        self.parts.keys()
+    }
+
+    /// The queues in which tasks with these requirements wait.
+    pub(crate) fn queues(&self, wanted: &Requirements) -> impl Iterator<Item = &str> + use<'_> {
+        self.parts.get(wanted).into_iter().flat_map(|queues| queues.keys().map(|name| &**name))
+    }
+
+    /// Returns a time that is later than any before, so that keys are served in rotation.
+    pub(crate) fn tick(&mut self, now: Time) -> Time {
+        self.latest.0 = now.max(Time(self.latest.0.0 + 1));
+        self.latest.0
+    }
+
+    /// The oldest unfinished task of a key's line.
+    pub(super) fn head(&self, key: &Key) -> Option<TaskId> {
+        let ((of, id), _waiting) = self.lines.get_next(&(Arc::clone(key), TaskId(0)))?;
+        (of == key).then_some(*id)
+    }
+
+    /// Replaces a task's entries. Either record is absent if the task is new or is purged.
+    pub(crate) fn update(
+        &mut self,
+        [before, after]: [Option<&Task>; 2],
+        quotas: &QuotaTable,
+        (now, offset): (Time, ClockOffset),
+    ) {
+        let [before, after] = [before, after].map(|it| it.filter(|it| it.finished().is_none()));
+        let Some(task) = before.or(after) else { return };
+        let Some(name) = task.spec.fairness_key() else { return };
+        let key = ScopedName::new(&task.spec.namespace, name);
+        let known = self.keys.get_key_value(&key).map(|(key, _state)| Arc::clone(key));
+        let is_served =
+            known.is_none() || before.iter().chain(&after).any(|it| it.lease().is_some());
+        let key = known.unwrap_or_else(|| Arc::new(key));
+        let mut state = self.keys.get(&key).cloned().unwrap_or_default();
+        if is_served {
+            state.served.0 = self.tick(now);
+        }
+        for (task, is_added) in [(before, false), (after, true)] {
+            let Some(task) = task else { continue };
+            let is_running = task.lease().is_some();
+            count(&mut state.usage, is_running, is_added);
+            if is_running && !task.recovery().inherits_key {
+                state.line_running =
+                    if is_added { state.line_running + 1 } else { state.line_running - 1 };
+            }
+            self.count_totals(&key, quotas, is_running, is_added);
+            let waits = task.ready_from(offset);
+            if is_added { self.add(&key, task, waits, now) } else { self.remove(&key, task, waits) }
+        }
+        self.relist(&key, state, quotas, now);
+    }
+
+    fn count_totals(&mut self, key: &Key, quotas: &QuotaTable, is_running: bool, is_added: bool) {
+        match (is_running, is_added) {
+            (true, true) => *self.running.entry(key.namespace.clone()).or_default() += 1,
+            (true, false) => count_down(&mut self.running, &key.namespace),
+            (false, _) => {}
+        }
+        for rule in quotas.of_key(key) {
+            let mut total = self.total(&rule.id);
+            count(&mut total, is_running, is_added);
+            self.store_total(rule, total);
+        }
+    }
+
+    fn store_total(&mut self, rule: &Rule, total: QuotaUsage) {
+        if total == QuotaUsage::default() {
+            self.totals.remove(&rule.id);
+        } else {
+            self.totals.insert(Arc::clone(&rule.id), total);
+        }
+    }
+
+    /// Shares the part's name with its other tasks.
+    fn waiting(&self, key: &Key, task: &Task) -> Waiting {
+        let name = task.spec.queue.as_str();
+        let known = self.parts.get(task.wanted()).and_then(|queues| queues.get_key_value(name));
+        let queue = known.map_or_else(|| name.into(), |(name, _keys)| Arc::clone(name));
+        Waiting {
+            key: Arc::clone(key),
+            part: (Arc::clone(task.wanted()), queue),
+            in_line: !task.recovery().inherits_key,
+            place: (Reverse(task.spec.priority), task.id),
+        }
+    }
+
+    fn add(&mut self, key: &Key, task: &Task, waits: Option<Time>, now: Time) {
+        let waiting = waits.map(|from| (from, self.waiting(key, task)));
+        if !task.recovery().inherits_key {
+            let entry = waiting.as_ref().map(|(_from, it)| (it.part.clone(), it.place.0));
+            self.lines.insert((Arc::clone(key), task.id), entry);
+        }
+        let Some((from, waiting)) = waiting else { return };
+        let (wanted, queue) = waiting.part.clone();
+        self.parts.entry(wanted).or_default().entry(queue).or_default().tasks += 1;
+        if from <= now {
+            self.ready.insert(waiting);
+        } else {
+            self.delayed.insert((from, waiting));
+        }
+    }
+
+    fn remove(&mut self, key: &Key, task: &Task, waits: Option<Time>) {
+        self.lines.remove(&(Arc::clone(key), task.id));
+        let Some(from) = waits else { return };
+        let waiting = self.waiting(key, task);
+        if let Some(part) = self.part_mut(&waiting.part) {
+            part.tasks -= 1;
+        }
+        let part = waiting.part.clone();
+        if self.ready.remove(&waiting).is_none() {
+            self.delayed.remove(&(from, waiting));
+        }
+        self.drop_if_empty(&part);
+    }
+
+    fn part_mut(&mut self, (wanted, queue): &Part) -> Option<&mut PartKeys> {
+        self.parts.get_mut(wanted)?.get_mut(queue)
+    }
+
+    fn drop_if_empty(&mut self, (wanted, queue): &Part) {
+        let Some(queues) = self.parts.get_mut(wanted) else { return };
+        if queues.get(queue).is_some_and(|part| part.tasks == 0) {
+            queues.remove(queue);
+            if queues.is_empty() {
+                self.parts.remove(wanted);
+            }
+        }
+    }
+
+    /// The first ready task of a key in a part that comes after `after`. Of an ordered key's line,
+    /// only the head counts, and only while no task of the line runs.
+    pub(super) fn next_task(
+        &self,
+        key: &Key,
+        part: &Part,
+        after: Option<Place>,
+        is_ordered: bool,
+    ) -> Option<Place> {
+        let first =
+            after.map_or((Reverse(u8::MAX), TaskId(0)), |(rank, id)| (rank, TaskId(id.0 + 1)));
+        let at =
+            |in_line, place| Waiting { key: Arc::clone(key), part: part.clone(), in_line, place };
+        let next = |in_line| {
+            let next = self.ready.get_next(&at(in_line, first))?;
+            (next.key == *key && next.part == *part && next.in_line == in_line)
+                .then_some(next.place)
+        };
+        let head = || {
+            self.keys.get(key).filter(|state| state.line_running == 0)?;
+            let ((of, id), waiting) = self.lines.get_next(&(Arc::clone(key), TaskId(0)))?;
+            let place = (waiting.as_ref().filter(|_waiting| of == key)?.1, *id);
+            (place >= first && self.ready.contains(&at(true, place))).then_some(place)
+        };
+        next(false).into_iter().chain(if is_ordered { head() } else { next(true) }).min()
+    }
+
+    /// The parts in which a key has ready tasks.
+    fn ready_parts(&self, key: &Key) -> Vec<Part> {
+        let from = |part, in_line, place| Waiting { key: Arc::clone(key), part, in_line, place };
+        let lowest = (Arc::new(Requirements::default()), "".into());
+        let (mut parts, mut start) =
+            (Vec::new(), from(lowest, false, (Reverse(u8::MAX), TaskId(0))));
+        while let Some(next) = self.ready.get_next(&start).filter(|next| next.key == *key) {
+            parts.push(next.part.clone());
+            start = from(next.part.clone(), true, (Reverse(0), TaskId(u64::MAX)));
+        }
+        parts
+    }
+
+    /// Stores a key's state, and lists the key where it may start a task now.
+    fn relist(&mut self, key: &Key, mut state: KeyState, quotas: &QuotaTable, now: Time) {
+        for (part, rank) in std::mem::take(&mut state.listed.0) {
+            if let Some(part) = self.part_mut(&part) {
+                part.listed.0.remove(&(rank, Arc::clone(key)));
+            }
+        }
+        if let Some(until) = state.asleep.take() {
+            self.asleep.remove(&(until, Arc::clone(key)));
+        }
+        if state.usage == QuotaUsage::default() {
+            self.keys.remove(key);
+            return;
+        }
+        let (mut is_full, mut is_ordered, mut allowed_at) = (false, false, Time::ZERO);
+        for rule in quotas.of_key(key) {
+            is_full |= rule.running().is_some_and(|limit| state.usage.running >= limit);
+            is_ordered |= rule.quota.ordered;
+            allowed_at = allowed_at.max(quotas.allows_at(rule, &key.name, 0, now));
+        }
+        if allowed_at > now {
+            state.asleep = Some(allowed_at);
+            self.asleep.insert((allowed_at, Arc::clone(key)));
+        }
+        let may_start = !is_full && allowed_at <= now && state.usage.waiting > 0;
+        let turn = Turn::new(state.usage.running, quotas.weight(key), state.served.0);
+        self.keys.insert(Arc::clone(key), state);
+        let mut listed = Vec::new();
+        for part in if may_start { self.ready_parts(key) } else { Vec::new() } {
+            let Some((priority, _id)) = self.next_task(key, &part, None, is_ordered) else {
+                continue;
+            };
+            if let Some(keys) = self.part_mut(&part) {
+                keys.listed.0.insert(((priority, turn), Arc::clone(key)));
+            }
+            listed.push((part, (priority, turn)));
+        }
+        if let Some(state) = self.keys.get_mut(key) {
+            state.listed.0 = listed;
+        }
+    }
+
+    fn refresh(&mut self, key: &Key, quotas: &QuotaTable, now: Time) {
+        if let Some(state) = self.keys.get(key).cloned() {
+            self.relist(key, state, quotas, now);
+        }
+    }
+
+    /// Lists the keys that either definition matches again, and counts the tasks of the new one.
+    pub(super) fn on_quota_changed(
+        &mut self,
+        old: Option<&Rule>,
+        new: Option<&Rule>,
+        quotas: &QuotaTable,
+        now: Time,
+    ) {
+        for (rule, is_new) in [(old, false), (new, true)] {
+            let Some((rule, pattern)) = rule.and_then(|it| Some((it, it.quota.key.as_deref()?)))
+            else {
+                continue;
+            };
+            let first =
+                Arc::new(ScopedName::new(&rule.id.namespace, rule.prefix().unwrap_or(pattern)));
+            let matches = |key: &Key| {
+                key.namespace == first.namespace
+                    && rule.prefix().map_or(key.name == pattern, |it| key.name.starts_with(it))
+            };
+            let (keys, mut total) = (self.keys.clone(), QuotaUsage::default());
+            for (key, state) in keys.range(Arc::clone(&first)..).take_while(|(key, _)| matches(key))
+            {
+                total.running += state.usage.running;
+                total.waiting += state.usage.waiting;
+                self.refresh(key, quotas, now);
+            }
+            self.store_total(rule, if is_new { total } else { QuotaUsage::default() });
+        }
+    }
+
+    /// The earliest time at which [`Self::advance`] has work to do.
+    pub(super) fn next_wake(&self) -> Option<Time> {
+        let delayed = self.delayed.get_min().map(|(from, _task)| *from);
+        delayed.into_iter().chain(self.asleep.get_min().map(|(until, _key)| *until)).min()
+    }
+
+    pub(crate) fn next_due(&self) -> Option<Time> {
+        self.next_wake().map(|time| time + WAKE_SWEEP_DELAY)
+    }
+
+    /// Wakes delayed tasks and keys that are due, at most `SWEEP_MAX` of each. Sweeps wake the rest.
+    pub(crate) fn advance(&mut self, quotas: &QuotaTable, now: Time) {
+        if self.next_wake().is_none_or(|time| time > now) {
+            return;
+        }
+        let mut woken = std::collections::BTreeSet::new();
+        for _task in 0..SWEEP_MAX {
+            let Some(due) = self.delayed.get_min().filter(|(from, _)| *from <= now).cloned() else {
+                break;
+            };
+            self.delayed.remove(&due);
+            woken.insert(Arc::clone(&due.1.key));
+            self.ready.insert(due.1);
+        }
+        let due = self.asleep.iter().take_while(|(until, _key)| *until <= now).take(SWEEP_MAX);
+        woken.extend(due.map(|(_until, key)| Arc::clone(key)));
+        woken.iter().for_each(|key| self.refresh(key, quotas, now));
+    }
+}

@@ -1,0 +1,196 @@
+//! The checks of quotas: whether a task may start, and whether another may wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_types::queue::ScopedName;
+use quorate_types::quota::QuotaUsage;
+use quorate_types::{RequestError, TaskId, TaskSpec, TaskState, Time};
+
+use super::quotas::Rule;
+use crate::limits::BUSY_RETRY_MS;
+use crate::shard::Shard;
+use crate::shard::task::Task;
+
+/// The names by which quotas cover a task.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Member<'a> {
+    pub(crate) namespace: &'a str,
+    pub(crate) queue: &'a str,
+    pub(crate) key: Option<&'a str>,
+}
+
+impl<'a> Member<'a> {
+    pub(crate) fn of(task: &'a Task) -> Self {
+        let spec = &task.spec;
+        Self { namespace: &spec.namespace, queue: &spec.queue, key: spec.fairness_key() }
+    }
+}
+
+/// The reason why a quota holds a task back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hold {
+    /// This many tasks are running, which is the limit.
+    Running(u64),
+    /// The rate allows the next start at this ledger time.
+    Rate(Time),
+    /// The key is ordered, and this task is ahead. `None` for a later task that is running.
+    Behind(Option<TaskId>),
+}
+
+#[derive(Clone, Debug, Default)]
+struct NamespaceClaims {
+    all: u64,
+    queues: BTreeMap<String, u64>,
+    /// Tasks without a key are under the empty one.
+    keys: BTreeMap<String, u64>,
+}
+
+/// One shard's waiting tasks that a leader has chosen to start. They use up quotas and count towards
+/// their keys' shares before their leases are committed.
+#[derive(Clone, Debug, Default)]
+pub struct Claims {
+    tasks: BTreeSet<TaskId>,
+    counts: BTreeMap<String, NamespaceClaims>,
+}
+
+impl Claims {
+    pub(crate) fn contains(&self, task: TaskId) -> bool {
+        self.tasks.contains(&task)
+    }
+
+    pub(crate) fn add(&mut self, task: &Task) {
+        if self.tasks.insert(task.id) {
+            let Member { namespace, queue, key } = Member::of(task);
+            let counts = self.counts.entry(namespace.to_owned()).or_default();
+            counts.all += 1;
+            *counts.queues.entry(queue.to_owned()).or_default() += 1;
+            *counts.keys.entry(key.unwrap_or_default().to_owned()).or_default() += 1;
+        }
+    }
+
+    pub(super) fn of_key(&self, namespace: &str, key: &str) -> u64 {
+        self.counts.get(namespace).and_then(|counts| counts.keys.get(key)).copied().unwrap_or(0)
+    }
+
+    fn under(&self, rule: &Rule, key: &str) -> u64 {
+        let Some(counts) = self.counts.get(&rule.id.namespace) else { return 0 };
+        match (&rule.quota.queue, &rule.quota.key) {
+            (Some(queue), _) => counts.queues.get(queue).copied().unwrap_or(0),
+            (None, Some(_pattern)) => counts.keys.get(key).copied().unwrap_or(0),
+            (None, None) => counts.all,
+        }
+    }
+}
+
+fn usage_of(counts: impl Iterator<Item = (TaskState, u64)>) -> QuotaUsage {
+    let mut usage = QuotaUsage::default();
+    for (state, count) in counts.filter(|(state, _count)| !state.is_final()) {
+        *(if state == TaskState::Leased { &mut usage.running } else { &mut usage.waiting }) +=
+            count;
+    }
+    usage
+}
+
+impl Shard {
+    /// The quotas that cover a task, each with the key that it counts by, or else an empty one.
+    fn rules_of<'a>(&'a self, member: Member<'a>) -> impl Iterator<Item = (&'a Rule, &'a str)> {
+        self.quotas.of(member.namespace).into_iter().flat_map(move |rules| {
+            let shared =
+                rules.whole.iter().chain(rules.queues.get(member.queue).into_iter().flatten());
+            let own =
+                member.key.into_iter().flat_map(|key| rules.of_key(key).map(move |it| (it, key)));
+            shared.map(|rule| (rule.as_ref(), "")).chain(own)
+        })
+    }
+
+    /// The tasks that count against a quota's limits. For a pattern, those of `key`.
+    fn usage(&self, rule: &Rule, key: &str) -> QuotaUsage {
+        let namespace = rule.id.namespace.as_str();
+        let usage = match (&rule.quota.queue, &rule.quota.key) {
+            (Some(queue), _) => {
+                self.indexes.by_queue.get(namespace, queue).map(|it| usage_of(it.by_state()))
+            }
+            (None, Some(_pattern)) => {
+                self.keys.keys.get(&ScopedName::new(namespace, key)).map(|it| it.usage)
+            }
+            (None, None) => self.indexes.by_state.get(namespace).map(|tasks| {
+                usage_of(TaskState::ALL.into_iter().map(|state| (state, tasks.of(state).len())))
+            }),
+        };
+        usage.unwrap_or_default()
+    }
+
+    /// All tasks that a quota covers.
+    pub(crate) fn total_usage(&self, id: &ScopedName) -> QuotaUsage {
+        let shared = self.quotas.rules.get(id).filter(|rule| rule.quota.key.is_none());
+        shared.map_or_else(|| self.keys.total(id), |rule| self.usage(rule, ""))
+    }
+
+    /// The first limit on running tasks or on their rate that one more start would exceed.
+    pub(super) fn limit_reached<'a>(
+        &'a self,
+        member: Member<'a>,
+        claims: &Claims,
+        now: Time,
+    ) -> Option<(&'a ScopedName, Hold)> {
+        self.rules_of(member).find_map(|(rule, key)| {
+            let claimed = claims.under(rule, key);
+            let is_reached = |limit: &u64| self.usage(rule, key).running + claimed >= *limit;
+            let is_enforced = !self.faults.injected().running_unlimited;
+            let full =
+                rule.running().filter(is_reached).filter(|_limit| is_enforced).map(Hold::Running);
+            let at = self.quotas.allows_at(rule, key, claimed, now);
+            full.or((at > now).then_some(Hold::Rate(at))).map(|hold| (&*rule.id, hold))
+        })
+    }
+
+    /// The quota that keeps a waiting task from starting at `now`, if any does.
+    pub(crate) fn hold<'a>(
+        &'a self,
+        task: &'a Task,
+        claims: &Claims,
+        now: Time,
+    ) -> Option<(&'a ScopedName, Hold)> {
+        if self.quotas.is_empty() {
+            return None;
+        }
+        let member = Member::of(task);
+        let behind = || {
+            let (rule, key) = self.rules_of(member).find(|(rule, _key)| rule.quota.ordered)?;
+            let key = Arc::new(ScopedName::new(member.namespace, key));
+            let ahead = self.keys.head(&key).filter(|head| *head != task.id);
+            let is_busy = self.keys.keys.get(&key).is_some_and(|state| state.line_running > 0);
+            (ahead.is_some() || is_busy).then_some((&*rule.id, Hold::Behind(ahead)))
+        };
+        let is_in_line = !task.recovery().inherits_key && !self.faults.injected().order_ignored;
+        is_in_line.then(behind).flatten().or_else(|| self.limit_reached(member, claims, now))
+    }
+
+    /// Counts a task's start against the rates that cover it.
+    pub(in crate::shard) fn charge_rates(&mut self, task: &Task, now: Time) {
+        if self.quotas.is_empty() || self.faults.injected().rate_uncharged {
+            return;
+        }
+        let rated =
+            self.rules_of(Member::of(task)).filter(|(rule, _key)| rule.quota.rate.is_some());
+        let rated: Vec<_> = rated.map(|(rule, key)| (rule.clone(), key.to_owned())).collect();
+        rated.iter().for_each(|(rule, key)| self.quotas.charge(rule, key, now));
+    }
+
+    /// Checks that no quota on waiting tasks refuses a submission.
+    pub(in crate::shard) fn check_waiting(&self, spec: &TaskSpec) -> Result<(), RequestError> {
+        let member =
+            Member { namespace: &spec.namespace, queue: &spec.queue, key: spec.fairness_key() };
+        let mut limits =
+            self.rules_of(member).filter_map(|(rule, key)| Some((rule, key, rule.waiting()?)));
+        let Some((rule, _key, _limit)) =
+            limits.find(|(rule, key, limit)| self.usage(rule, key).waiting >= *limit)
+        else {
+            return Ok(());
+        };
+        let (name, limit) = (&rule.id.name, rule.quota.waiting.unwrap_or(0));
+        let what = format!("the backlog under quota `{name}` ({limit} waiting tasks)");
+        Err(RequestError::Busy { what, retry_after_ms: BUSY_RETRY_MS })
+    }
+}

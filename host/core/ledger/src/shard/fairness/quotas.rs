@@ -1,0 +1,346 @@
+//! A shard's quotas, and the debts of their rates.
+//!
+//! A rate is enforced by the generic cell rate algorithm (ITU-T I.371): each start adds one interval
+//! to a debt that time pays off, and a start is allowed while the debt is less than a burst.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use quorate_types::queue::ScopedName;
+use quorate_types::quota::{Quota, QuotaChange};
+use quorate_types::{RequestError, Time};
+
+use crate::entry::ApplyAt;
+use crate::limits::{check_name, check_plain_name};
+use crate::outcome::{Outcome, StepResult};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
+use crate::shard::Shard;
+
+/// Quotas in the cluster, and in one namespace. More get `Full`.
+const QUOTAS_MAX: usize = 16_384;
+const NAMESPACE_QUOTAS_MAX: usize = 1_024;
+/// Quotas of one namespace whose pattern ends in `*`. Each change of a keyed task tries all of them.
+const PATTERNS_MAX: usize = 64;
+/// A debt is dropped this long after it is paid, so that one sweep drops many.
+const DEBT_LINGER: Duration = Duration::from_secs(5);
+
+/// A quota as one of `shards` shards enforces it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Rule {
+    pub(crate) id: Arc<ScopedName>,
+    pub(crate) quota: Quota,
+    shards: u16,
+}
+
+impl Canonical for Rule {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { id, quota, shards } = self;
+        id.write(out);
+        [&quota.queue, &quota.key].into_iter().for_each(|scope| scope.write(out));
+        (quota.running, quota.waiting, quota.burst).write(out);
+        (quota.rate.map(String::from), quota.ordered, quota.weight).write(out);
+        shards.write(out);
+    }
+}
+
+impl Rule {
+    /// A key's tasks are on one shard. Those of a queue are on all, which divide its limits.
+    fn divisor(&self) -> u64 {
+        if self.quota.key.is_some() { 1 } else { self.shards.max(1).into() }
+    }
+
+    pub(super) fn running(&self) -> Option<u64> {
+        self.quota.running.map(|limit| limit.div_ceil(self.divisor()))
+    }
+
+    pub(super) fn waiting(&self) -> Option<u64> {
+        self.quota.waiting.map(|limit| limit.div_ceil(self.divisor()))
+    }
+
+    /// The debt of one start, and the debt up to which a start is allowed, microseconds.
+    fn pace(&self) -> Option<(u64, u64)> {
+        let rate = self.quota.rate?;
+        let period = quorate_types::time::micros(rate.period()).saturating_mul(self.divisor());
+        let interval = period.div_ceil(rate.count());
+        let burst = self.quota.effective_burst().div_ceil(self.divisor());
+        Some((interval, interval.saturating_mul(burst - 1)))
+    }
+
+    /// The prefix of the keys that match, if the pattern has a `*`.
+    pub(super) fn prefix(&self) -> Option<&str> {
+        self.quota.key.as_deref()?.strip_suffix('*')
+    }
+}
+
+/// The quotas of one namespace, by what they cover.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rules {
+    count: usize,
+    pub(super) whole: Vec<Arc<Rule>>,
+    pub(super) queues: BTreeMap<String, Vec<Arc<Rule>>>,
+    keys: BTreeMap<String, Vec<Arc<Rule>>>,
+    /// The longest prefix first.
+    patterns: Vec<Arc<Rule>>,
+}
+
+impl Rules {
+    fn of<'a>(all: impl Iterator<Item = &'a Arc<Rule>>) -> Self {
+        let mut rules = Self::default();
+        for rule in all {
+            rules.count += 1;
+            let list = match (&rule.quota.queue, &rule.quota.key) {
+                (Some(queue), _) => rules.queues.entry(queue.clone()).or_default(),
+                (None, Some(_)) if rule.prefix().is_some() => &mut rules.patterns,
+                (None, Some(key)) => rules.keys.entry(key.clone()).or_default(),
+                (None, None) => &mut rules.whole,
+            };
+            list.push(Arc::clone(rule));
+        }
+        rules.patterns.sort_by_key(|rule| std::cmp::Reverse(rule.prefix().map(str::len)));
+        rules
+    }
+
+    /// The quotas that match a key, the most specific first.
+    pub(super) fn of_key<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a Rule> {
+        let matches = move |rule: &&Arc<Rule>| rule.prefix().is_some_and(|it| key.starts_with(it));
+        let exact = self.keys.get(key).into_iter().flatten();
+        exact.chain(self.patterns.iter().filter(matches)).map(Arc::as_ref)
+    }
+}
+
+/// A quota, and the key that its debt belongs to. The key is empty if the quota has no pattern.
+type Debtor = (Arc<ScopedName>, Arc<str>);
+
+/// The rate that a quota has used up, for one of its keys or as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Debt {
+    quota: Arc<ScopedName>,
+    key: Arc<str>,
+    /// The earliest time of the next start.
+    allows_at: Time,
+    /// The time from which a whole burst is allowed again.
+    paid_at: Time,
+}
+
+canonical!(Debt { quota, key, allows_at, paid_at });
+
+/// A record in a snapshot.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum QuotaRecord {
+    Rule(Arc<Rule>),
+    Debt(Debt),
+}
+
+impl QuotaRecord {
+    fn hash(&self) -> RecordHash {
+        match self {
+            Self::Rule(rule) => RecordHash::of("quota", rule),
+            Self::Debt(debt) => RecordHash::of("quota-debt", debt),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct QuotaTable {
+    pub(crate) rules: OrdMap<Arc<ScopedName>, Arc<Rule>>,
+    debts: OrdMap<Debtor, Debt>,
+    /// Derived, like the following fields.
+    by_namespace: OrdMap<String, Arc<Rules>>,
+    allowed: OrdSet<(Time, Debtor)>,
+    paid: OrdSet<(Time, Debtor)>,
+    sum: SetHash,
+}
+
+impl QuotaTable {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rules.is_empty()
+    }
+
+    pub(crate) fn of(&self, namespace: &str) -> Option<&Rules> {
+        self.by_namespace.get(namespace).map(Arc::as_ref)
+    }
+
+    /// The quotas that match a key, the most specific first.
+    pub(super) fn of_key<'a>(&'a self, key: &ScopedName) -> impl Iterator<Item = &'a Rule> {
+        self.of(&key.namespace).into_iter().flat_map(|rules| rules.of_key(&key.name))
+    }
+
+    pub(super) fn weight(&self, key: &ScopedName) -> u32 {
+        self.of_key(key).find_map(|rule| rule.quota.weight).unwrap_or(1)
+    }
+
+    pub(crate) fn in_namespace<'a>(
+        &'a self,
+        namespace: &str,
+    ) -> impl Iterator<Item = &'a Arc<Rule>> {
+        let later = self.rules.range(Arc::new(ScopedName::new(namespace, ""))..);
+        later.map(|(_id, rule)| rule).take_while(move |rule| rule.id.namespace == namespace)
+    }
+
+    fn debt(&self, rule: &Rule, key: &str) -> Option<&Debt> {
+        rule.quota.rate?;
+        self.debts.get(&(Arc::clone(&rule.id), key.into()))
+    }
+
+    /// The time from which a quota's rate allows a start, if `claimed` others happen at `now`.
+    pub(super) fn allows_at(&self, rule: &Rule, key: &str, claimed: u64, now: Time) -> Time {
+        let Some((interval, tolerance)) = rule.pace() else { return Time::ZERO };
+        let debt = self.debt(rule, key);
+        if claimed == 0 {
+            return debt.map_or(Time::ZERO, |debt| debt.allows_at);
+        }
+        let paid_at = debt.map_or(now, |debt| debt.paid_at.max(now));
+        Time(paid_at.0.saturating_add(interval.saturating_mul(claimed)).saturating_sub(tolerance))
+    }
+
+    /// Counts a start against a quota's rate.
+    pub(super) fn charge(&mut self, rule: &Rule, key: &str, now: Time) {
+        let Some((interval, tolerance)) = rule.pace() else { return };
+        let (quota, key) = (Arc::clone(&rule.id), Arc::<str>::from(key));
+        let before = self.remove_debt(&(Arc::clone(&quota), Arc::clone(&key)));
+        let paid_at = before.map_or(now, |debt| debt.paid_at.max(now)).0.saturating_add(interval);
+        let allows_at = Time(paid_at.saturating_sub(tolerance));
+        self.insert(QuotaRecord::Debt(Debt { quota, key, allows_at, paid_at: Time(paid_at) }));
+    }
+
+    /// The earliest time after `now` at which some rate allows a start again.
+    pub(crate) fn next_allowance(&self, now: Time) -> Option<Time> {
+        let first = (Arc::new(ScopedName::new("", "")), "".into());
+        let after = (Time(now.0.saturating_add(1)), first);
+        self.allowed.get_next(&after).map(|(time, _debtor)| *time)
+    }
+
+    /// The time at which a sweep should drop debts.
+    pub(crate) fn next_due(&self) -> Option<Time> {
+        self.paid.get_min().map(|(paid_at, _debtor)| *paid_at + DEBT_LINGER)
+    }
+
+    /// Drops one debt that is paid. Returns whether there was any.
+    pub(crate) fn drop_paid_debt(&mut self, now: Time) -> bool {
+        let paid = self.paid.get_min().filter(|(paid_at, _debtor)| *paid_at <= now).cloned();
+        paid.and_then(|(_paid_at, debtor)| self.remove_debt(&debtor)).is_some()
+    }
+
+    fn remove_debt(&mut self, debtor: &Debtor) -> Option<Debt> {
+        let debt = self.debts.remove(debtor)?;
+        self.allowed.remove(&(debt.allows_at, debtor.clone()));
+        self.paid.remove(&(debt.paid_at, debtor.clone()));
+        self.sum.remove(QuotaRecord::Debt(debt.clone()).hash());
+        Some(debt)
+    }
+
+    /// Adds a record that the table lacks. A snapshot's quotas must precede its tasks.
+    pub(crate) fn insert(&mut self, record: QuotaRecord) {
+        self.sum.add(record.hash());
+        match record {
+            QuotaRecord::Rule(rule) => {
+                self.rules.insert(Arc::clone(&rule.id), Arc::clone(&rule));
+                self.reindex(&rule.id.namespace);
+            }
+            QuotaRecord::Debt(debt) => {
+                let debtor = (Arc::clone(&debt.quota), Arc::clone(&debt.key));
+                self.allowed.insert((debt.allows_at, debtor.clone()));
+                self.paid.insert((debt.paid_at, debtor.clone()));
+                self.debts.insert(debtor, debt);
+            }
+        }
+    }
+
+    fn remove_rule(&mut self, rule: &Arc<Rule>, keeps_debts: bool) {
+        self.rules.remove(&rule.id);
+        self.sum.remove(QuotaRecord::Rule(Arc::clone(rule)).hash());
+        self.reindex(&rule.id.namespace);
+        let debts = self.debts.clone();
+        let later = debts.range((Arc::clone(&rule.id), Arc::<str>::from(""))..);
+        for (debtor, _debt) in later.take_while(|((id, _), _)| *id == rule.id && !keeps_debts) {
+            self.remove_debt(debtor);
+        }
+    }
+
+    fn reindex(&mut self, namespace: &str) {
+        let rules = Rules::of(self.in_namespace(namespace));
+        if rules.count == 0 {
+            self.by_namespace.remove(namespace);
+        } else {
+            self.by_namespace.insert(namespace.to_owned(), Arc::new(rules));
+        }
+    }
+
+    fn check_capacity(&self, new: &Rule, old: Option<&Rule>) -> Result<(), RequestError> {
+        let (count, patterns) =
+            self.of(&new.id.namespace).map_or((0, 0), |it| (it.count, it.patterns.len()));
+        let adds_pattern = new.prefix().is_some() && old.and_then(Rule::prefix).is_none();
+        let what = if adds_pattern && patterns >= PATTERNS_MAX {
+            format!("the namespace's table of {PATTERNS_MAX} quotas with a `*`")
+        } else if old.is_none() && count >= NAMESPACE_QUOTAS_MAX {
+            format!("the namespace's table of {NAMESPACE_QUOTAS_MAX} quotas")
+        } else if old.is_none() && self.rules.len() >= QUOTAS_MAX {
+            format!("the table of {QUOTAS_MAX} quotas")
+        } else {
+            return Ok(());
+        };
+        Err(RequestError::Full { what, next: "remove a quota first".to_owned() })
+    }
+
+    pub(crate) fn record_count(&self) -> usize {
+        self.rules.len() + self.debts.len()
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = QuotaRecord> {
+        let rules = self.rules.values().cloned().map(QuotaRecord::Rule);
+        rules.chain(self.debts.values().cloned().map(QuotaRecord::Debt))
+    }
+
+    pub(crate) const fn sum(&self) -> SetHash {
+        self.sum
+    }
+
+    pub(crate) fn recompute_sum(&self) -> SetHash {
+        let mut sum = SetHash::default();
+        self.records().for_each(|record| sum.add(record.hash()));
+        sum
+    }
+}
+
+impl Shard {
+    pub(in crate::shard) fn change_quota(
+        &mut self,
+        at: ApplyAt,
+        QuotaChange { id, quota, is_confined }: QuotaChange,
+        shards: u16,
+    ) -> StepResult {
+        check_name("namespace", &id.namespace)?;
+        check_plain_name("the quota's name", &id.name)?;
+        let id = Arc::new(id);
+        let old = self.quotas.rules.get(&id).cloned();
+        let new = quota.map(|quota| Arc::new(Rule { id, quota, shards }));
+        if let Some(new) = &new {
+            new.quota.check()?;
+            new.quota.queue.as_deref().map_or(Ok(()), |queue| check_name("queue", queue))?;
+            self.quotas.check_capacity(new, old.as_deref())?;
+        }
+        if is_confined && old.iter().chain(&new).any(|rule| rule.quota.is_for_namespace()) {
+            let reason = "a quota on a whole namespace needs a token for all namespaces";
+            return Err(RequestError::Denied(reason.to_owned()));
+        }
+        if old == new {
+            return Ok(Outcome::Done);
+        }
+        if let Some(old) = &old {
+            let pace =
+                |rule: &Rule| (rule.pace(), rule.quota.queue.clone(), rule.quota.key.clone());
+            self.quotas.remove_rule(old, new.as_deref().map(pace) == Some(pace(old)));
+        }
+        if let Some(new) = &new {
+            self.quotas.insert(QuotaRecord::Rule(Arc::clone(new)));
+        }
+        self.keys.on_quota_changed(old.as_deref(), new.as_deref(), &self.quotas, at.now);
+        Ok(Outcome::Done)
+    }
+}
