@@ -3,6 +3,7 @@
 mod attestation;
 mod clock;
 mod delivery;
+mod fairness;
 mod limits;
 mod queues;
 mod recovery;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_types::queue::{QueueView, ScopedName};
-use quorate_types::schedule::ScheduleSpec;
+use quorate_types::schedule::{Overlap, ScheduleSpec};
 use quorate_types::view::Submitted;
 use quorate_types::{
     Digest, Faults, Payload, PolicyEpoch, RequestError, Submission, TaskId, TaskSpec, TaskState,
@@ -166,6 +166,42 @@ fn step_applies_once_and_only_to_the_revision_that_was_read() {
     world.apply(ShardCommand::Schedule(ScheduleCommand::Remove(named("s"))));
     world.apply(add("s", in_queue("a")));
     assert_eq!((world.outcome(step), queue(&world, "a").depth), (ignored, 2));
+}
+
+#[test]
+fn overlap_rule_decides_a_firing_whose_predecessor_is_unfinished() {
+    use TaskState::{Cancelled, Queued};
+    for (overlap, states, is_due) in [
+        (Overlap::Allow, &[Queued, Queued][..], true),
+        (Overlap::Skip, &[Queued], true),
+        (Overlap::Queue, &[Queued], false),
+        (Overlap::Cancel, &[Cancelled, Queued], true),
+    ] {
+        let mut world = World::new();
+        let spec = ScheduleSpec::new("s", "* * * * * *", in_queue("a")).with_overlap(overlap);
+        world.apply(ShardCommand::Schedule(ScheduleCommand::Add(Box::new(spec))));
+        for _firing in 0..2 {
+            let step = fire(world.wait(SECOND));
+            world.apply(step);
+        }
+        world.restart();
+        let ids: Vec<_> = world.ledger.task_ids().collect();
+        assert_eq!(
+            ids.iter().map(|id| world.state(*id)).collect::<Vec<_>>(),
+            states,
+            "{overlap:?}"
+        );
+        assert_eq!(
+            due(&world),
+            Vec::from_iter(is_due.then_some(world.now + SECOND)),
+            "{overlap:?}"
+        );
+
+        world.apply(ShardCommand::Cancel(ids[ids.len() - 1]));
+        assert_eq!(due(&world).len(), 1, "{overlap:?}");
+        world.apply(fire(&world));
+        assert_eq!(world.ledger.task_ids().count(), ids.len() + 1, "{overlap:?}");
+    }
 }
 
 #[test]
