@@ -16,6 +16,7 @@ mod plan;
 mod plans;
 mod poll;
 mod queues;
+mod quotas;
 mod read_index;
 mod route;
 mod secrets;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_dispatch::{
     CachedPool, Candidate, Choice, ChoiceToken, PolicyRef, Pool, PoolId, Pools, Recorder, Versions,
 };
-use quorate_ledger::{AssignError, Assignment, Ledger, ReadyTask};
+use quorate_ledger::{AssignError, Assignment, Claims, Ledger, ReadyTask};
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::attestation::Attester;
 use quorate_types::member::key_of_peer;
@@ -95,6 +95,11 @@ impl Placement {
 
     pub(super) fn is_in_flight(&self, task: TaskId) -> bool {
         self.in_flight.contains(&task)
+    }
+
+    /// The claims of a shard's assignments in flight.
+    pub(super) fn claims(&self, shard: &Ledger) -> Claims {
+        shard.claims(self.in_flight.iter().copied())
     }
 
     pub(super) fn in_flight(&self) -> usize {

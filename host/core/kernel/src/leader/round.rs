@@ -1,4 +1,5 @@
-//! One placement round: walks the ready tasks of all shards, by priority and then by arrival.
+//! One placement round: walks the ready tasks of all shards, by priority, then by their fairness
+//! keys' turns, and then by arrival.
 //!
 //! An agent is a candidate while it has a free slot. A hosted agent always offers all of its slots,
 //! and an external worker offers as many as it polls for. Committed leases and assignments in
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dispatch::PoolId;
-use quorate_ledger::{AgentSet, Ledger, ReadyTask};
+use quorate_ledger::{AgentSet, Claims, Ledger, ReadyTask};
 use quorate_types::{AgentId, GroupId, Requirements};
 
 use super::candidates::{Candidates, Capacity, TaskKind, Window};
@@ -90,6 +91,9 @@ pub(super) struct Round<'a> {
     shown: Option<Shown<'a>>,
     withheld: BTreeSet<AgentId>,
     batches: BTreeMap<GroupId, AssignBatch>,
+    /// The assignments of each own shard that are in flight or in `batches`. Empty in a cluster
+    /// without fairness keys and quotas.
+    claims: BTreeMap<GroupId, Claims>,
 }
 
 impl<'a> Round<'a> {
@@ -110,6 +114,7 @@ impl<'a> Round<'a> {
             shown: None,
             withheld: BTreeSet::new(),
             batches: BTreeMap::new(),
+            claims: BTreeMap::new(),
         }
     }
 
@@ -175,7 +180,11 @@ impl<'a> Round<'a> {
         };
         let (first, others): (Vec<_>, Vec<_>) =
             view.shards().filter(is_led).partition(|shard| own.contains(&shard.group()));
+        let has_fairness = view.has_fairness();
         for shard in first {
+            if has_fairness {
+                self.claims.insert(shard.group(), self.placement.claims(shard));
+            }
             for wanted in shard.ready_queues(cx.ledger_time(shard.group())) {
                 if !std::mem::replace(&mut is_any_ready, true) {
                     self.placement.vacancies.catch_up(view);
@@ -237,7 +246,9 @@ impl<'a> Round<'a> {
         }
         let mut plain = (self.found.free(&agents) + more).min(ASSIGN_BATCH);
         let (mut selective, mut tasks) = (SELECTIVE_MAX, VecDeque::new());
-        let ready = shard.ready_in(kind.wanted, kind.queue, cx.ledger_time(shard.group()));
+        let (none, now) = (Claims::default(), cx.ledger_time(shard.group()));
+        let claims = self.claims.get(&shard.group()).unwrap_or(&none);
+        let ready = cx.view.ready_in(shard, (kind.wanted, kind.queue), claims, now);
         for task in ready.filter(|task| !self.placement.is_in_flight(task.id)) {
             let is_selective = (task.alone || task.avoid.is_some()) && selective > 0;
             *(if is_selective { &mut selective } else { &mut plain }) -= 1;
@@ -331,6 +342,13 @@ impl<'a> Round<'a> {
         task: &ReadyTask,
     ) -> bool {
         let Queue { shard, kind, .. } = self.queues[at];
+        // Another queue of this round may have had the same task, or used up one of its quotas.
+        let is_held = |claims| !shard.may_start(task.id, claims, cx.ledger_time(shard.group()));
+        if self.placement.is_in_flight(task.id)
+            || self.claims.get(&shard.group()).is_some_and(is_held)
+        {
+            return true;
+        }
         let is_selective = task.alone || task.avoid.is_some();
         self.shown.take_if(|shown| is_selective || !shown.is_reusable || shown.kind != kind);
         let mut choice = self.choose(shard, task);
@@ -347,6 +365,9 @@ impl<'a> Round<'a> {
         let (batch, pool) =
             (self.batches.entry(shard.group()).or_default(), (&shown.key, shown.pool));
         self.placement.assign((cx, routing), (shard, task), pool, &choice, batch);
+        if let Some(claims) = self.claims.get_mut(&shard.group()) {
+            shard.claim(task.id, claims);
+        }
         if let Some(one) = self.found.capacities.get_mut(&choice.candidate.agent) {
             (one.free, one.held) = (if task.alone { 0 } else { one.free - 1 }, one.held + 1);
             shown.open -= u32::from(one.free == 0);

@@ -12,7 +12,7 @@ use quorate_types::view::TaskPage;
 use quorate_types::{GroupId, Reply, Request, RequestError};
 
 use super::plan::{Plan, Planned};
-use super::{access, agents, kv, queues, secrets, tasks, worker, worker_nodes, workflows};
+use super::{access, agents, kv, queues, quotas, secrets, tasks, worker, worker_nodes, workflows};
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::{
     ApplySpec, Message, PolicySlot, Target, ToAgents, ToCluster, ToLeader, ToPlugins,
@@ -88,6 +88,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             Plan::propose(tasks::selected(cx, &selector)?, ShardCommand::RemoveTasks(selector))
         }
         Request::Workflow(request) => workflows::plan(cx, request)?,
+        Request::Quota(request) => quotas::plan(cx, request)?,
         Request::Queue(request) => queues::plan_queue(cx, request)?,
         Request::Schedule(request) => queues::plan_schedule(cx, request),
 

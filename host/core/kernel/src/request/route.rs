@@ -1,11 +1,14 @@
 //! Admits a client's request, and chooses the node that executes it.
 
-use quorate_ledger::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY};
+use quorate_ledger::{
+    FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_QUOTAS,
+};
 use quorate_types::member::NodeRequest;
 use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{Request, RequestError};
 
 use super::plans::plan;
+use super::quotas;
 use super::{kv, tasks};
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::Target;
@@ -40,6 +43,9 @@ pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, Reque
         {
             *request = Request::Register(registration.spec.clone());
         }
+    }
+    if !cx.supports(FEATURE_LEVEL_QUOTAS) && quotas::is_used_by(request) {
+        return Err(needs_upgrade("a fairness key or an overlap rule"));
     }
     let spec = request.spec();
     if spec.level > 1 && !cx.supports(spec.level) {

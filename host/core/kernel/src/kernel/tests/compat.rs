@@ -40,6 +40,7 @@ use crate::frame::{
 };
 use quorate_types::deployment::{DeploymentRequest, Replicas};
 use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
+use quorate_types::quota::QuotaRequest;
 use quorate_types::schedule::{SchedulePage, ScheduleRequest, ScheduleView};
 use quorate_types::secret::{SecretRequest, SecretValue, SecretView, Secrets};
 use quorate_types::swarm::{SwarmChange, SwarmReply, SwarmRequest};
@@ -152,6 +153,14 @@ fn queue_requests() -> Samples<QueueRequest> {
         "get" => Get(scoped_name(), Consistency::Stale),
         "set-paused" => SetPaused(scoped_name(), true),
         "set-paused-in" => SetPausedIn(GROUP, scoped_name(), true),
+    )
+}
+
+fn quota_requests() -> Samples<QuotaRequest> {
+    variants!(QuotaRequest;
+        "change" => Change(quota_change()),
+        "change-in" => ChangeIn(GROUP, quota_change()),
+        "list" => List("team".into(), Consistency::Stale),
     )
 }
 
@@ -358,6 +367,7 @@ fn requests() -> Samples<Request> {
         "queue" => Queue(QueueRequest::SetPaused(scoped_name(), false)),
         "schedule" => Schedule(ScheduleRequest::SetPaused(scoped_name(), false)),
         "secret" => Secret(SecretRequest::Remove(scoped_name())),
+        "quota" => Quota(QuotaRequest::Change(quota_change())),
         "workflow" => Workflow(WorkflowRequest::Fields(Vec::new())),
         "agent-logs" => Deployment(DeploymentRequest::Logs(NODE, log_query())),
         "reserve-chosen" => ReserveChosen(NewVoters { group: GROUP, voters: [NODE].into() }),
@@ -376,6 +386,7 @@ fn requests() -> Samples<Request> {
     requests.extend(wrap("queue", queue_requests(), Request::Queue));
     requests.extend(wrap("schedule", schedule_requests(), Request::Schedule));
     requests.extend(wrap("secret", secret_requests(), Request::Secret));
+    requests.extend(wrap("quota", quota_requests(), Request::Quota));
     requests.extend(wrap("workflow", workflow_requests(), Request::Workflow));
     requests.extend(wrap("worker", worker_requests(), Request::Worker));
     requests
@@ -638,6 +649,7 @@ fn replies() -> Samples<Reply> {
         "joined" => Joined(NODE),
         "member-details" => MemberDetails(Vec::new()),
         "deployments" => Deployments(vec![deployment_view()]),
+        "quotas" => Quotas(quota_list()),
         "queues" => Queues(queue_page()),
         "schedules" => Schedules(schedule_page()),
         "journal-written" => JournalWritten(journal_written()),

@@ -26,6 +26,7 @@ use crate::plugin::PluginRegistry;
 use crate::progress::Progress;
 use crate::query::{Consistency, TaskFilter};
 use crate::queue::{Listing, QueuePage, QueueRequest, ScopedName, TaskQuery};
+use crate::quota::{QuotaList, QuotaRequest};
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use crate::replay::{FailureDecision, RecordedDecision};
 use crate::rollout::{Plan, VersionStats};
@@ -116,6 +117,8 @@ table! {
         Request::Schedule(ScheduleRequest::List(listing, read)), Reply::Schedules(it) => it;
     schedule(name: ScopedName, read: Consistency) -> SchedulePage =
         Request::Schedule(ScheduleRequest::Get(name, read)), Reply::Schedules(it) => it;
+    quotas(namespace: String, read: Consistency) -> QuotaList =
+        Request::Quota(QuotaRequest::List(namespace, read)), Reply::Quotas(it) => it;
 
     // Workflows.
     write_journal(write: JournalWrite) -> JournalWritten =

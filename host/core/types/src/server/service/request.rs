@@ -270,6 +270,8 @@ pub enum Request {
     Secret(SecretRequest),
     /// Changes or reads journals, and the tasks that they connect.
     Workflow(super::WorkflowRequest),
+    /// Changes or lists quotas.
+    Quota(crate::quota::QuotaRequest),
 }
 
 /// The reply to a [`Request`].
@@ -381,6 +383,8 @@ pub enum Reply {
     Tree(TaskTree),
     /// To `WorkflowRequest::Fields`: one item per task, in order.
     WorkflowFields(Vec<WorkflowFields>),
+    /// To `QuotaRequest::List`.
+    Quotas(crate::quota::QuotaList),
     /// To every other request: success.
     Done,
 }

@@ -8,12 +8,14 @@ use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
 use crate::feature_level::{
     FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
     FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
-    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SWARMS as SWARMS,
-    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
+    FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_SECRETS as SECRETS,
+    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_WORKERS as WORKERS,
+    FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
 use crate::queue::QueueRequest;
+use crate::quota::QuotaRequest;
 use crate::schedule::ScheduleRequest;
 use crate::secret::SecretRequest;
 use crate::swarm::SwarmRequest;
@@ -143,6 +145,11 @@ impl Request {
             Self::Schedule(
                 ScheduleRequest::Add(_) | ScheduleRequest::SetPaused(..) | ScheduleRequest::Remove(_),
             ) => op("a schedule", QUEUES, OPERATOR, UNAUDITED, Command),
+
+            // Quotas.
+            Self::Quota(QuotaRequest::List(..)) => op("a quota", QUOTAS, VIEWER, UNAUDITED, Read(Server)),
+            Self::Quota(QuotaRequest::Change(_)) => op("a quota", QUOTAS, OPERATOR, UNAUDITED, Other),
+            Self::Quota(QuotaRequest::ChangeIn(..)) => op("a quota", QUOTAS, NODE, UNAUDITED, Other),
 
             // Agents.
             Self::Agents(..) | Self::AgentDetails(..) | Self::FindAgents(..) | Self::Agent(..) =>
