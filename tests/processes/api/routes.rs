@@ -91,6 +91,7 @@ impl Walk {
             ("swarms", "swarms", &["name"]),
             ("queues", "queues", &["name", "paused"]),
             ("schedules", "schedules", &["name", "paused", "created"]),
+            ("quotas", "quotas", &["name", "quota"]),
             ("kv", "keys", &["key", "modified"]),
             ("leases", "leases", &["lease"]),
             ("locks", "seats", &["name", "holder"]),
@@ -271,6 +272,17 @@ async fn queues_and_schedules(walk: &mut Walk) {
         walk.write(route, &request, undo).await;
         walk.plain(&request.replace(undo[0], undo[1])).await;
     }
+}
+
+async fn quotas(walk: &mut Walk) {
+    let set = |name: &str| format!(r#"PUT /v1/quotas/{name} {{"queue": "q", "running": 7}}"#);
+    walk.write("PUT /v1/quotas/{name}", &set("x"), ["7", "8"]).await;
+    for name in ["one", "gone"] {
+        walk.plain(&set(name)).await;
+    }
+    walk.write("DELETE /v1/quotas/{name}", "DELETE /v1/quotas/gone", ["gone", "one"]).await;
+    walk.plain(&set("gone")).await;
+    walk.plain(&set("x").replace('7', "9")).await;
 }
 
 async fn gossip_keys(walk: &mut Walk) {
@@ -502,6 +514,7 @@ async fn walk_every_route(at_worker: bool) {
     secrets(&mut walk).await;
     workflows(&mut walk).await;
     queues_and_schedules(&mut walk).await;
+    quotas(&mut walk).await;
     gossip_keys(&mut walk).await;
     keys_and_locks(&mut walk).await;
     administration(&mut walk, &silent).await;

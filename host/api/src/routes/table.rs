@@ -20,7 +20,7 @@ use super::parameters::*;
 use super::plugins::{self, policies};
 use super::stream::{self, stream_fallback};
 use super::tasks::{
-    self, journal, listing, queues, schedules, select, submit, task_output, task_watch,
+    self, journal, listing, queues, quotas, schedules, select, submit, task_output, task_watch,
 };
 use super::{blobs, openapi};
 use crate::server::admission::NewWork;
@@ -141,8 +141,16 @@ pub(crate) static ROUTES: &[Route] = &[
         "stop leasing a queue's tasks"),
     route!(Post "/v1/queues/{name}/resume", OPERATOR, Namespace, queues::pause(false),
         "resume a paused queue"),
+    route!(Put "/v1/quotas/{name}", OPERATOR, Namespace, quotas::set(body),
+        "set a quota: {queue or key, running, waiting, rate, burst, ordered, weight}"),
+    route!(Get "/v1/quotas", VIEWER, Namespace, quotas::list(),
+        "list the quotas with their usage").params(&[CONSISTENCY]),
+    route!(Get "/v1/quotas/{name}", VIEWER, Namespace, quotas::one(), "get a quota")
+        .params(&[CONSISTENCY]),
+    route!(Delete "/v1/quotas/{name}", OPERATOR, Namespace, quotas::remove(),
+        "remove a quota, if it exists"),
     route!(Post "/v1/schedules", OPERATOR, Body, schedules::add(body),
-        "add a schedule: {name, cron, time_zone, task}"),
+        "add a schedule: {name, cron, time_zone, overlap, task}"),
     route!(Get "/v1/schedules", VIEWER, Namespace, schedules::list(), "list schedules")
         .params(&[LIMIT, CURSOR, CONSISTENCY]),
     route!(Get "/v1/schedules/{name}", VIEWER, Namespace, schedules::one(), "get a schedule")

@@ -3,6 +3,7 @@
 pub(super) mod journal;
 pub(super) mod listing;
 pub(super) mod queues;
+pub(super) mod quotas;
 pub(super) mod schedules;
 pub(super) mod select;
 pub(super) mod submit;

@@ -82,6 +82,7 @@ impl Telemetry {
         let shards: Vec<&Ledger> = views.shards().map(Arc::as_ref).collect();
         self.queues.lock().write(page, shards.iter().flat_map(|shard| shard.backlogs(now)), now);
         write_tasks(page, &shards);
+        write_quotas(page, views);
         let counts = self.state.lock().counts.clone();
         counts.write(page);
         write_agents(page, views.system());
@@ -99,6 +100,19 @@ fn write_tasks(page: &mut Page, shards: &[&Ledger]) {
     }
     let samples = tasks.iter().map(|(_state, label, sum)| ([("state", label.as_str())], *sum));
     page.gauges("quorate_tasks", "Tasks whose records are retained, by state.", samples);
+}
+
+/// Labels only the quotas with the most tasks, and never a fairness key.
+fn write_quotas(page: &mut Page, views: &Views) {
+    const LABELLED_MAX: usize = 256;
+    let mut quotas = views.quotas(None);
+    quotas.sort_by_key(|quota| std::cmp::Reverse(quota.usage.running + quota.usage.waiting));
+    let samples = quotas.iter().take(LABELLED_MAX).flat_map(|quota| {
+        let (namespace, name) = (("namespace", &*quota.namespace), ("quota", &*quota.name));
+        let counts = [("running", quota.usage.running), ("waiting", quota.usage.waiting)];
+        counts.map(|(state, count)| ([namespace, name, ("state", state)], count))
+    });
+    page.gauges("quorate_quota_tasks", "Unfinished tasks that a quota covers.", samples);
 }
 
 fn write_agents(page: &mut Page, system: &Ledger) {

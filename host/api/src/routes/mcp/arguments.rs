@@ -66,6 +66,8 @@ pub(super) struct SubmitTask {
     pub(super) queue: Option<String>,
     /// 0 to 9, and 5 by default. A higher priority runs first.
     pub(super) priority: Option<u8>,
+    /// A key, such as a tenant's name. Within a priority, keys share the slots.
+    pub(super) fairness_key: Option<String>,
     /// Time before the task may start.
     pub(super) delay_ms: Option<u64>,
     /// Attempts before the task becomes a dead letter.

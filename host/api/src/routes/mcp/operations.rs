@@ -163,6 +163,7 @@ pub(super) async fn submit_task(
         "input": input,
         "queue": task.queue,
         "priority": task.priority,
+        "fairness_key": task.fairness_key,
         "delay_ms": task.delay_ms,
         "retry": { "attempts_max": task.attempts_max },
         "labels": task.labels,

@@ -1,0 +1,41 @@
+//! `/v1/quotas`: limits on a namespace, a queue, or each matching fairness key.
+
+use quorate_types::quota::{Quota, QuotaChange, QuotaList, QuotaRequest, QuotaView};
+use quorate_types::service::{Consistency, op};
+use quorate_types::{Request, RequestError};
+
+use super::queues::named;
+use crate::server::answer::{Json, NoContent};
+use crate::server::{ApiResult, Input};
+
+async fn change(input: &Input, quota: Option<Quota>) -> ApiResult<NoContent> {
+    let change = QuotaChange { id: named(input), quota, is_confined: input.access.is_limited() };
+    input.commit(Request::Quota(QuotaRequest::Change(Box::new(change)))).await
+}
+
+async fn read(input: &Input, consistency: Consistency) -> ApiResult<QuotaView> {
+    let id = named(input);
+    let all = input.request(op::quotas(id.namespace.clone(), consistency)).await?.quotas;
+    let missing =
+        || RequestError::NotFound(format!("quota `{}` in namespace `{}`", id.name, id.namespace));
+    Ok(all.into_iter().find(|view| view.name == id.name).ok_or_else(missing)?)
+}
+
+pub(crate) async fn set(input: &Input, quota: Quota) -> ApiResult<NoContent> {
+    // The ledger checks this too, but only after an oversized definition has entered the log.
+    quota.check()?;
+    change(input, Some(quota)).await
+}
+
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<QuotaList>> {
+    Ok(Json(input.request(op::quotas(input.namespace(), input.params.consistency()?)).await?))
+}
+
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<QuotaView>> {
+    read(input, input.params.consistency()?).await.map(Json)
+}
+
+/// Succeeds if the quota does not exist, so that a removal that reached some shards can be repeated.
+pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
+    change(input, None).await
+}
