@@ -123,6 +123,9 @@ pub(crate) struct SimPlanArgs {
     /// Also run random workflows, with steps, children, signals and timers.
     #[arg(long)]
     pub(crate) workflows: bool,
+    /// Also run tasks with fairness keys, under quotas.
+    #[arg(long)]
+    pub(crate) quotas: bool,
     /// Inject only the seed's faults with these numbers, or `none`.
     #[arg(long, value_parser = fault_numbers, value_name = "N,N,…")]
     pub(crate) only: Option<FaultNumbers>,

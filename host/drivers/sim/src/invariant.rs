@@ -77,6 +77,10 @@ pub enum Invariant {
     Timer,
     /// A workflow has the result that a sequential interpreter computes for its program.
     WorkflowResult,
+    /// No lease exceeds a quota's limit on running tasks or its rate, or breaks an ordered key's order.
+    Quota,
+    /// A fairness key without a slot gets one, whatever the backlog of another.
+    Fairness,
     /// After every healed fault, the nodes hold the same gossip keys. No concurrent write is lost,
     /// and no replaced value returns.
     Gossip,
@@ -140,6 +144,8 @@ impl fmt::Display for Invariant {
             Self::Wakeup => "wakeup",
             Self::Timer => "timer",
             Self::WorkflowResult => "workflow result",
+            Self::Quota => "quota",
+            Self::Fairness => "fairness",
             Self::Gossip => "gossip convergence",
             Self::LeaseTime => "lease time",
             Self::ReadYourWrites => "read your writes",

@@ -3,7 +3,7 @@
 //!
 //! A seed determines the configuration, the faults and the task scheduling, so it always gives the
 //! same run and trace hash. Workloads exercise tasks, calls, keys, locks, watches, policy swaps,
-//! idempotency keys, standbys, worker nodes, deployments, swarms, workflows, membership changes and
+//! idempotency keys, standbys, worker nodes, deployments, swarms, workflows, quotas, membership changes and
 //! upgrades. Checkers inspect every disk change, frame and applied entry.
 //! Finally all faults are healed: every acknowledged task must finish, and every acknowledged blob
 //! must be readable.
@@ -49,4 +49,4 @@ pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,
 };
 pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};
-pub use stats::{RARE_COUNTERS, Stats, WORKER_COUNTERS, WORKFLOW_COUNTERS};
+pub use stats::{QUOTA_COUNTER, RARE_COUNTERS, Stats, WORKER_COUNTERS, WORKFLOW_COUNTERS};

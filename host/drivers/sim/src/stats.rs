@@ -29,6 +29,9 @@ pub const WORKFLOW_COUNTERS: [&str; 6] = [
     "stale writes refused",
 ];
 
+/// The name of the counter that only seeds with quotas raise.
+pub const QUOTA_COUNTER: &str = "leases under quotas";
+
 /// Declares a struct of counters from `field: key` pairs.
 macro_rules! counters {
     ($(#[$meta:meta])* pub struct $ty:ident { $($(#[$doc:meta])* $field:ident: $key:expr,)* }) => {
@@ -140,6 +143,8 @@ counters! {
         children_cancelled: WORKFLOW_COUNTERS[4],
         /// Journal writes that deliberately had an earlier token, and were refused.
         stale_writes: WORKFLOW_COUNTERS[5],
+        /// Leases that were checked against a quota or another key's turn.
+        quota_leases: QUOTA_COUNTER,
         /// Nodes whose corrupt log or snapshot was fetched from peers.
         repaired: RARE_COUNTERS[0],
         /// Nodes that were rejected because they had lost data.

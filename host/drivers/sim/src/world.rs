@@ -263,6 +263,8 @@ impl World {
             let verdict =
                 checkers.schedules.observe((group, view.civil_time()), event, &mut journal.stats);
             journal.record(verdict);
+            let verdict = checkers.quotas.observe(event, view, &mut journal.stats);
+            journal.record(verdict);
             checkers.primaries.observe(event);
             let verdict = checkers.workflows.observe(event, view, &mut journal.stats);
             journal.record(verdict);

@@ -15,9 +15,10 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
-    PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, WORKER_COUNTERS, WORKFLOW_COUNTERS,
-    idle_elections, run_backlog, run_batch, run_failover, run_full_disk, run_growth, run_hung_disk,
-    run_partition, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
+    PartitionScenario, Plan, Profile, QUOTA_COUNTER, RARE_COUNTERS, Summary, WORKER_COUNTERS,
+    WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch, run_failover, run_full_disk,
+    run_growth, run_hung_disk, run_partition, run_rolling_upgrade, run_seed, run_transfers,
+    run_wrong_clocks, shrink,
 };
 
 /// The allocator of the `quorate` binary.
@@ -69,6 +70,7 @@ sweeps! {
     five_nodes_break_no_invariant,
     workers_and_deployments_break_no_invariant,
     workflows_break_no_invariant,
+    quotas_break_no_invariant,
     no_partition_leaves_a_connected_quorum_without_a_leader,
     killed_leader_is_replaced_without_an_election_timeout,
     graceful_leader_exit_barely_interrupts_writes,
@@ -110,8 +112,8 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     // Every range holds a multiple of 20, a seed that runs twice to check determinism.
     let mixed = run(tier.pick(17..21, 1..221), &Plan::default());
     for (name, count) in mixed.stats.counts() {
-        if WORKFLOW_COUNTERS.contains(&name) {
-            assert_eq!(count, 0, "{name} without workflows");
+        if WORKFLOW_COUNTERS.contains(&name) || name == QUOTA_COUNTER {
+            assert_eq!(count, 0, "{name} without its workload");
             continue;
         }
         let rare = RARE_COUNTERS.contains(&name) || WORKER_COUNTERS.contains(&name);
@@ -347,6 +349,15 @@ fn workflows_break_no_invariant(tier: Tier) {
         let is_enough = count >= summary.seeds || !WORKFLOW_COUNTERS.contains(&name);
         assert!(is_enough, "too few {name} to mean anything: {summary}");
     }
+}
+
+fn quotas_break_no_invariant(tier: Tier) {
+    let _serial = serialize();
+    let full = Plan { quotas: true, rate: Some(1), ..Plan::default() };
+    let sample = Plan { seconds: 20, workers: Some(0), ..full.clone() };
+    let summary = run(tier.pick(19..21, 1..81), &tier.pick(sample, full));
+    let leases = summary.stats.counts().into_iter().find(|(name, _count)| *name == QUOTA_COUNTER);
+    assert!(leases.is_some_and(|(_name, count)| count >= 100 * summary.seeds), "{summary}");
 }
 
 fn backlog_is_leased_in_priority_order_across_shards(tier: Tier) {

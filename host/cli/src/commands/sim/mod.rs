@@ -129,6 +129,7 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
         profile: args.profile,
         store_only: args.store_only,
         workflows: args.workflows,
+        quotas: args.quotas,
         only: args.only.as_ref().map(|numbers| numbers.0.clone()),
     })
 }

@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 51] = [
+pub(crate) const FLAGS: [(&str, Flag); 55] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -64,6 +64,10 @@ pub(crate) const FLAGS: [(&str, Flag); 51] = [
     ("early-timer", |faults| &mut faults.inject().timer_early),
     ("ignored-timeout", |faults| &mut faults.inject().timeout_ignored),
     ("orphaned-children", |faults| &mut faults.inject().children_orphaned),
+    ("unlimited-running", |faults| &mut faults.inject().running_unlimited),
+    ("uncharged-rate", |faults| &mut faults.inject().rate_uncharged),
+    ("ignored-order", |faults| &mut faults.inject().order_ignored),
+    ("ignored-fairness", |faults| &mut faults.inject().fairness_ignored),
 ];
 
 type Count = fn(&mut Faults) -> &mut Option<u64>;

@@ -38,6 +38,8 @@ pub struct Plan {
     pub store_only: bool,
     /// Whether to run random workflows as well.
     pub workflows: bool,
+    /// Whether to run tasks with fairness keys and quotas as well.
+    pub quotas: bool,
     /// The schedule indexes of the faults to inject. By default all are injected.
     pub only: Option<BTreeSet<usize>>,
 }
@@ -70,6 +72,7 @@ impl Default for Plan {
             profile: None,
             store_only: false,
             workflows: false,
+            quotas: false,
             only: None,
         }
     }
@@ -88,6 +91,7 @@ impl Plan {
             profile,
             store_only,
             workflows,
+            quotas,
             only,
         } = self;
         let mut command = format!("quorate sim replay {seed}");
@@ -122,6 +126,9 @@ impl Plan {
         }
         if *workflows {
             command.push_str(" --workflows");
+        }
+        if *quotas {
+            command.push_str(" --quotas");
         }
         command
     }
@@ -302,10 +309,12 @@ mod tests {
             profile,
             store_only,
             workflows,
+            quotas: true,
             only,
         };
         let command = "quorate sim replay 7 --rate 100 --seconds 9 --nodes 5 --workers 2 --shards 3 \
-                       --profile lan --only 3,12 --fault early-vote --store-only --workflows";
+                       --profile lan --only 3,12 --fault early-vote --store-only --workflows \
+                       --quotas";
         assert_eq!(plan.command(7), command);
     }
 }

@@ -34,6 +34,8 @@ pub struct Bug {
     pub workers: u64,
     /// Whether the bug needs the workflow workload.
     pub workflows: bool,
+    /// Whether the bug needs the quota workload.
+    pub quotas: bool,
 }
 
 impl Bug {
@@ -51,7 +53,8 @@ impl Bug {
         let known = inject_bug(&mut faults, self.name);
         assert!(known.is_ok(), "{known:?}");
         let (rate, seconds, workers) = (self.rate, self.seconds, Some(self.workers));
-        Plan { faults, rate, seconds, workers, workflows: self.workflows, ..Plan::default() }
+        let Self { workflows, quotas, .. } = *self;
+        Plan { faults, rate, seconds, workers, workflows, quotas, ..Plan::default() }
     }
 }
 
@@ -107,19 +110,31 @@ impl Bug {
 }
 
 const fn bug(name: &'static str, invariants: &'static [Invariant]) -> Bug {
-    Bug { name, invariants, rate: None, seconds: 72, workers: 0, workflows: false }
+    Bug { name, invariants, rate: None, seconds: 72, workers: 0, workflows: false, quotas: false }
 }
 
 const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
-    Bug { name, invariants, rate: Some(100), seconds: 30, workers: 0, workflows: false }
+    Bug {
+        name,
+        invariants,
+        rate: Some(100),
+        seconds: 30,
+        workers: 0,
+        workflows: false,
+        quotas: false,
+    }
 }
 
 const fn in_workflows(name: &'static str, invariants: &'static [Invariant]) -> Bug {
-    Bug { name, invariants, rate: Some(1), seconds: 30, workers: 0, workflows: true }
+    Bug { rate: Some(1), seconds: 30, workflows: true, ..bug(name, invariants) }
+}
+
+const fn in_quotas(name: &'static str, invariants: &'static [Invariant]) -> Bug {
+    Bug { rate: Some(1), seconds: 15, quotas: true, ..bug(name, invariants) }
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 53] = [
+pub const BUGS: [Bug; 57] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -171,6 +186,10 @@ pub const BUGS: [Bug; 53] = [
     in_workflows("early-timer", &[Timer]),
     in_workflows("ignored-timeout", &[Journal]),
     in_workflows("orphaned-children", &[Child]),
+    in_quotas("unlimited-running", &[Invariant::Quota]),
+    in_quotas("uncharged-rate", &[Invariant::Quota]),
+    in_quotas("ignored-order", &[Invariant::Quota]),
+    in_quotas("ignored-fairness", &[Invariant::Fairness]),
     bug("drop-completion=20", &[Conservation, Fencing]),
     bug("double-completion=20", &[Conservation]),
 ];

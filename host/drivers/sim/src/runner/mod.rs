@@ -216,6 +216,9 @@ async fn run(seed: u64, plan: Plan, world: World) {
     if plan.workflows {
         workload::workflows::start(&api, &mut rng);
     }
+    if plan.quotas {
+        workload::quotas::start(&api, &mut rng);
+    }
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());
     let upgrade = knobs.older.map(|_| {

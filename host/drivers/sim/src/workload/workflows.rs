@@ -3,9 +3,6 @@
 
 mod attempt;
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
 use openraft_rt::AsyncRuntime as _;
 use quorate_ledger::FEATURE_LEVEL_WORKFLOWS;
 use quorate_types::recovery::TaskSelector;
@@ -13,17 +10,16 @@ use quorate_types::rng::Rng;
 use quorate_types::service::{WorkflowRequest, op};
 use quorate_types::view::LeaseGrant;
 use quorate_types::workflow::{GraphTask, Signal};
-use quorate_types::{Reply, Request, RequestError, Retry, Submission, TaskId, TaskSpec, Timeouts};
+use quorate_types::{Reply, Request, Retry, Submission, TaskId, TaskSpec, Timeouts};
 
-use super::workers::external_spec;
-use super::{Api, TIMEOUT_MS};
+use super::Api;
+use super::lease_loop::{Worker, pause};
 use crate::checkers::program::{Op, Program, number_value, signal_number};
 use crate::runtime::SimRuntime;
 
 const CAPABILITY: &str = "workflow";
 const WORKERS: [&str; 2] = ["workflows-0", "workflows-1"];
 const SLOTS: u32 = 8;
-const WAIT_MS: u64 = 1_000;
 /// No attempt renews its lease, so an abandoned one ends soon.
 const LEASE_TTL_MS: u64 = 3_000;
 /// Signals and cancels follow a submission within this time, which is about one workflow's duration.
@@ -32,12 +28,9 @@ const FOLLOW_UP_MS_MAX: u64 = 3_000;
 pub(crate) fn start(api: &Api, rng: &mut Rng) {
     drop(SimRuntime::spawn(generate(api.clone(), rng.fork())));
     for name in WORKERS {
-        drop(SimRuntime::spawn(work(api.clone(), rng.fork(), name)));
+        let worker = Worker { name, capability: CAPABILITY, slots: SLOTS, perform };
+        drop(SimRuntime::spawn(worker.run(api.clone(), rng.fork())));
     }
-}
-
-async fn pause(rng: &mut Rng, ms_max: u64) {
-    SimRuntime::sleep(Duration::from_millis(1 + rng.below(ms_max))).await;
 }
 
 fn submission(program: Program) -> Submission {
@@ -115,45 +108,6 @@ async fn signal(api: Api, mut rng: Rng, task: TaskId, name: String) {
     }
 }
 
-/// Runs one worker until the run ends.
-async fn work(api: Api, mut rng: Rng, name: &'static str) {
-    loop {
-        poll(&api, &mut rng, name).await;
-        pause(&mut rng, 400).await;
-    }
-}
-
-/// Registers, and takes leases until the registration ends or the worker restarts. Its attempts
-/// continue after that, with tokens that become stale.
-async fn poll(api: &Api, rng: &mut Rng, name: &str) -> Option<()> {
-    let mut endpoint = api.any(rng)?;
-    let register = Request::Register(external_spec(name, endpoint.node, &[CAPABILITY], SLOTS));
-    let Ok(Reply::Registered(agent, incarnation)) =
-        api.request(&endpoint, "register", register, TIMEOUT_MS).await?
-    else {
-        return None;
-    };
-    // A node that has not seen this worker poll sends all its leases again.
-    let mut started = BTreeSet::new();
-    while api.is_over() || !rng.bernoulli(10_000) {
-        let take =
-            Request::Take { agent, incarnation, max: SLOTS, wait_ms: WAIT_MS, holding: None };
-        match api.request(&endpoint, "take", take, WAIT_MS + TIMEOUT_MS).await {
-            Some(Ok(Reply::Leases(grants))) => {
-                let is_new = |it: &LeaseGrant| started.insert((it.lease.task, it.lease.token));
-                for grant in grants.into_iter().filter(is_new) {
-                    drop(SimRuntime::spawn(attempt::perform(api.clone(), rng.fork(), grant)));
-                }
-            }
-            Some(Ok(_) | Err(RequestError::Conflict(_) | RequestError::NotFound(_))) => {
-                return None;
-            }
-            Some(Err(_)) | None => {
-                pause(rng, 400).await;
-                endpoint = api.any(rng)?;
-            }
-        }
-        pause(rng, 10).await;
-    }
-    Some(())
+fn perform(api: Api, rng: Rng, grant: LeaseGrant) {
+    drop(SimRuntime::spawn(attempt::perform(api, rng, grant)));
 }
