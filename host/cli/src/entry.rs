@@ -125,6 +125,7 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
         | Command::Token(_)
         | Command::Task(_)
         | Command::Queue(_)
+        | Command::Quota(_)
         | Command::Schedule(_)
         | Command::Blob(_)
         | Command::Call(_)

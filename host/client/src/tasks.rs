@@ -2,6 +2,7 @@
 
 pub(crate) mod output;
 pub(crate) mod queues;
+mod quotas;
 mod schedules;
 pub(crate) mod watch;
 pub(crate) mod workflows;

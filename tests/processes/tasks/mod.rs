@@ -1,4 +1,5 @@
 //! Tasks, queues and schedules.
 
 mod delivery;
+mod fairness;
 mod queues;

@@ -14,6 +14,7 @@ pub(crate) mod node;
 pub(crate) mod plugin;
 pub(crate) mod policy;
 pub(crate) mod queue;
+pub(crate) mod quota;
 pub(crate) mod run;
 pub(crate) mod schedule;
 mod scope;
@@ -162,6 +163,9 @@ pub(crate) enum Command {
     /// List queues with their backlog, and pause or resume them.
     #[command(subcommand)]
     Queue(queue::QueueCommand),
+    /// Limit how many tasks run or wait, and how fast they start.
+    #[command(subcommand)]
+    Quota(quota::QuotaCommand),
     /// Submit tasks on a cron schedule.
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),

@@ -1,7 +1,8 @@
 //! Arguments of `quorate schedule`.
 
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
-use quorate_types::schedule::TIME_ZONE_DEFAULT;
+use quorate_types::schedule::{Overlap, TIME_ZONE_DEFAULT};
 
 use super::queue::PageArgs;
 use super::task::TaskArgs;
@@ -17,7 +18,7 @@ pub(crate) enum ScheduleCommand {
 Examples:
   quorate schedule add ping --cron '*/5 * * * *' --capability echo --input hello
   quorate schedule add report --cron '30 2 * * MON-FRI' --time-zone Europe/Berlin -c report
-  quorate schedule add sync --cron '@every 90m' --capability sync
+  quorate schedule add sync --cron '@every 90m' --capability sync --overlap skip
   quorate schedule add cleanup --cron @daily --spec task.json")]
     Add(Box<ScheduleAddArgs>),
     /// List schedules with their next and last firings.
@@ -66,6 +67,10 @@ pub(crate) struct ScheduleAddArgs {
         default_value = TIME_ZONE_DEFAULT
     )]
     pub(crate) time_zone: String,
+    /// Treatment of a firing while the previous task is unfinished. The default is `allow`.
+    #[arg(long, value_name = "RULE", value_parser = PossibleValuesParser::new(Overlap::ALL.map(Overlap::name))
+        .map(|name| Overlap::from_name(&name).unwrap_or_default()))]
+    pub(crate) overlap: Option<Overlap>,
     /// Add the schedule in the paused state.
     #[arg(long)]
     pub(crate) paused: bool,

@@ -48,6 +48,7 @@ impl Command {
             Self::Task(_) => namespaced(Request, "`quorate task ls`"),
             Self::Blob(_) => global(Request, "`quorate task ls`"),
             Self::Queue(_) => namespaced(Request, "`quorate queue ls`"),
+            Self::Quota(_) => namespaced(Request, "`quorate quota ls`"),
             Self::Schedule(_) => namespaced(Request, "`quorate schedule ls`"),
             Self::Secret(_) => namespaced(Request, "`quorate secret ls`"),
             Self::Call(CallArgs { deadline_ms, leader, .. }) => namespaced(

@@ -173,12 +173,13 @@ pub(crate) struct TaskSelection {
 }
 
 /// The flags of [`TaskArgs`] that a file replaces.
-const TASK_FLAGS: [&str; 16] = [
+const TASK_FLAGS: [&str; 17] = [
     "capabilities",
     "content",
     "queue",
     "priority",
     "labels",
+    "fairness_key",
     "content_type",
     "deterministic",
     "byzantine",
@@ -254,6 +255,9 @@ pub(crate) struct TaskArgs {
     /// Label to attach. Repeatable.
     #[arg(short, long = "label", value_parser = parse_label, value_name = "NAME=VALUE")]
     pub(crate) labels: Vec<(String, String)>,
+    /// Share the slots with other keys of the same priority, such as other tenants.
+    #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) fairness_key: Option<String>,
     /// Media type of the input.
     #[arg(long, default_value = "application/octet-stream")]
     pub(crate) content_type: String,

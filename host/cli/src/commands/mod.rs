@@ -20,6 +20,7 @@ pub(crate) mod node;
 pub(crate) mod plugin;
 mod policy;
 mod queue;
+mod quota;
 mod schedule;
 mod secret;
 pub(crate) mod sim;
@@ -104,6 +105,7 @@ impl Session<'_> {
         match command {
             Command::Task(cmd) => self.task(cmd).await,
             Command::Queue(cmd) => self.queue(cmd).await,
+            Command::Quota(cmd) => self.quota(cmd).await,
             Command::Schedule(cmd) => self.schedule(cmd).await,
             Command::Secret(cmd) => self.secret(cmd).await,
             Command::Blob(cmd) => self.blob(cmd).await,

@@ -12,9 +12,9 @@ use crate::exit::{Exit, fatal};
 use crate::output::{Table, warn};
 
 #[derive(Serialize)]
-struct Removed<'a> {
-    name: &'a str,
-    removed: bool,
+pub(super) struct Removed<'a> {
+    pub(super) name: &'a str,
+    pub(super) removed: bool,
 }
 
 impl Session<'_> {
@@ -58,6 +58,8 @@ impl Session<'_> {
         let mut spec = ScheduleSpec::new(&args.name, &args.cron, task.spec);
         spec.time_zone.clone_from(&args.time_zone);
         (spec.paused, spec.counts_lost) = (args.paused, task.counts_lost);
+        let overlap = args.overlap.unwrap_or_else(|| spec.overlap());
+        let spec = spec.with_overlap(overlap);
         let schedule = self.client.add_schedule(&spec).await?;
         spec.warnings().into_iter().for_each(warn);
         self.output.emit(&schedule, line)
@@ -103,6 +105,7 @@ fn fields(schedule: &ScheduleView) -> Table {
     table.field("state", state_text(schedule.paused));
     table.field("cron", &schedule.cron);
     table.field("time zone", &schedule.time_zone);
+    table.field("overlap", schedule.overlap().name());
     table.field("queue", &schedule.task.queue);
     table.field("capabilities", schedule.task.capabilities.join(", "));
     table.field("input", payload_text(&schedule.task.input));

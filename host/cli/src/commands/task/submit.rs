@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_client::GraphTask;
 use quorate_types::http::{GraphInput, GraphTaskInput, TaskInput};
 use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::task::LABEL_FAIRNESS_KEY;
 use quorate_types::{Payload, Retry, TaskSpec, Timeouts};
 
 use crate::args::task::{SubmitArgs, TaskArgs};
@@ -134,6 +135,7 @@ impl Session<'_> {
                 warn(format!("label `{name}` is given twice; the last value is used"));
             }
         }
+        labels.extend(args.fairness_key.clone().map(|key| (LABEL_FAIRNESS_KEY.to_owned(), key)));
         let (default, retry) = (TaskSpec::default(), retry(args)?);
         let input = content(args.input.as_deref(), args.file.as_deref())?;
         Ok(TaskSpec {

@@ -1,0 +1,69 @@
+//! Arguments of `quorate quota`.
+
+use clap::{Args, Subcommand, value_parser};
+use quorate_types::quota::{QUOTA_LIMIT_MAX, Rate, WEIGHT_MAX};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum QuotaCommand {
+    /// Create or replace a quota on a queue, on each matching fairness key, or else on the namespace.
+    ///
+    /// A quota holds across all workers and through a failover, and also applies to the tasks that
+    /// are already waiting. A task must meet every quota that covers it.
+    #[command(after_help = "\
+Examples:
+  quorate quota set openai --queue embed --rate 20/s --burst 5
+  quorate quota set tenants --key 'tenant/*' --running 4
+  quorate quota set accounts --key 'account/*' --ordered
+  quorate quota set team -n team --waiting 100000")]
+    Set(QuotaSetArgs),
+    /// List the namespace's quotas, and the tasks that each covers.
+    #[command(visible_alias = "list", after_help = "Example:\n  quorate quota ls")]
+    Ls {
+        /// Read the node's local state without contacting the leader. May be out of date.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Remove a quota.
+    #[command(visible_alias = "delete", after_help = "Example:\n  quorate quota rm openai")]
+    Rm {
+        /// Quota name.
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(allow_negative_numbers = true)]
+pub(crate) struct QuotaSetArgs {
+    /// Quota name: letters, digits, `.`, `_` and `-`.
+    pub(crate) name: String,
+    /// Cover this queue.
+    #[arg(short, long, conflicts_with = "key")]
+    pub(crate) queue: Option<String>,
+    /// Cover this fairness key, or with a trailing `*` each key that starts like it, separately.
+    #[arg(short, long, value_name = "PATTERN")]
+    pub(crate) key: Option<String>,
+    /// Maximum number of leased tasks.
+    #[arg(long, value_name = "N", value_parser = limit)]
+    pub(crate) running: Option<u64>,
+    /// Maximum number of unfinished tasks without a lease. Further submissions are refused as busy.
+    #[arg(long, value_name = "N", value_parser = limit)]
+    pub(crate) waiting: Option<u64>,
+    /// Maximum rate of starts, such as 20/s, 600/m or 5/10s.
+    #[arg(long, value_parser = |text: &str| text.parse::<Rate>())]
+    pub(crate) rate: Option<Rate>,
+    /// Maximum starts at once under --rate. The default is those of 100 ms, and at least 1.
+    #[arg(long, value_name = "N", requires = "rate", value_parser = limit)]
+    pub(crate) burst: Option<u64>,
+    /// Run each key's tasks one at a time, in the order of submission, through retries.
+    #[arg(long, requires = "key")]
+    pub(crate) ordered: bool,
+    /// Each key's share of the slots. Other keys have 1.
+    #[arg(long, value_name = "N", requires = "key")]
+    #[arg(value_parser = value_parser!(u32).range(1..=i64::from(WEIGHT_MAX)))]
+    pub(crate) weight: Option<u32>,
+}
+
+fn limit(text: &str) -> Result<u64, String> {
+    let number = text.trim().parse().ok().filter(|number| (1..=QUOTA_LIMIT_MAX).contains(number));
+    number.ok_or_else(|| format!("give a whole number from 1 to {QUOTA_LIMIT_MAX}"))
+}

@@ -1,0 +1,74 @@
+//! `quorate quota`: sets, lists and removes quotas.
+
+use quorate_types::quota::{Quota, QuotaView};
+use quorate_types::service::Consistency;
+
+use super::schedule::Removed;
+use super::{Session, consistency};
+use crate::args::quota::{QuotaCommand, QuotaSetArgs};
+use crate::output::Table;
+
+impl Session<'_> {
+    pub(super) async fn quota(&self, cmd: &QuotaCommand) -> anyhow::Result<()> {
+        match cmd {
+            QuotaCommand::Set(args) => {
+                let id = self.scoped_name(&args.name);
+                self.client.set_quota(&id, &definition(args)).await?;
+                let view = self.client.quota(&id, Consistency::Linearizable).await?;
+                self.output.emit(&view, |view| {
+                    format!("quota `{}` on {}: {}", view.name, scope(view), limits(&view.quota))
+                })
+            }
+            QuotaCommand::Ls { stale } => {
+                let list = self.client.quotas(self.global.namespace(), consistency(*stale)).await?;
+                self.output.list(&list, &list.quotas, rows)
+            }
+            QuotaCommand::Rm { name } => {
+                let id = self.scoped_name(name);
+                // Removing succeeds without a quota, which would hide a mistyped name.
+                self.client.quota(&id, Consistency::Linearizable).await?;
+                self.client.remove_quota(&id).await?;
+                let removed = Removed { name, removed: true };
+                self.output.emit(&removed, |_removed| format!("quota `{name}` removed"))
+            }
+        }
+    }
+}
+
+fn definition(args: &QuotaSetArgs) -> Quota {
+    let mut quota = Quota::default();
+    (quota.queue, quota.key) = (args.queue.clone(), args.key.clone());
+    (quota.running, quota.waiting) = (args.running, args.waiting);
+    (quota.rate, quota.burst) = (args.rate, args.burst);
+    (quota.ordered, quota.weight) = (args.ordered, args.weight);
+    quota
+}
+
+fn scope(view: &QuotaView) -> String {
+    match (&view.quota.queue, &view.quota.key) {
+        (Some(queue), _) => format!("queue {queue}"),
+        (None, Some(pattern)) if pattern.ends_with('*') => format!("each key {pattern}"),
+        (None, Some(key)) => format!("key {key}"),
+        (None, None) => format!("namespace {}", view.namespace),
+    }
+}
+
+fn limits(quota: &Quota) -> String {
+    let limits = [
+        quota.running.map(|limit| format!("{limit} running")),
+        quota.waiting.map(|limit| format!("{limit} waiting")),
+        quota.rate.map(|rate| format!("{rate} with a burst of {}", quota.effective_burst())),
+        quota.ordered.then(|| "ordered".to_owned()),
+        quota.weight.map(|weight| format!("weight {weight}")),
+    ];
+    limits.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+fn rows(quotas: &[QuotaView]) -> Table {
+    let mut table = Table::new(&["NAME", "COVERS", "LIMITS", "RUNNING", "WAITING"]);
+    for view in quotas {
+        let (running, waiting) = (view.usage.running.to_string(), view.usage.waiting.to_string());
+        table.row([view.name.clone(), scope(view), limits(&view.quota), running, waiting]);
+    }
+    table
+}

@@ -1,0 +1,201 @@
+//! Fairness keys, quotas and overlap rules on real nodes.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_client::{Client, Job, Worker};
+use quorate_types::http::Registered;
+use quorate_types::queue::ScopedName;
+use quorate_types::schedule::{Overlap, ScheduleSpec};
+use quorate_types::service::Consistency::Linearizable;
+use quorate_types::view::LeaseGrant;
+use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
+use tokio::task::JoinSet;
+
+use crate::harness::{TestCluster, external_worker, finished, leader_index, metric, until_async};
+
+fn keyed(key: &str) -> TaskSpec {
+    TaskSpec { capabilities: vec!["work".into()], ..TaskSpec::default() }.with_fairness_key(key)
+}
+
+async fn submit(client: &Client, spec: &TaskSpec, count: usize) -> Vec<TaskId> {
+    let mut ids = Vec::new();
+    for batch in vec![spec.clone(); count].chunks(500) {
+        let each = client.submit_many(batch.to_vec()).await.expect("a batch");
+        ids.extend(each.into_iter().map(|one| one.expect("submitted").id));
+    }
+    ids
+}
+
+/// An external worker that the test drives by hand.
+struct Puller {
+    client: Client,
+    agent: Registered,
+    held: Vec<LeaseGrant>,
+}
+
+impl Puller {
+    async fn register(cluster: &TestCluster, slots: u32) -> Self {
+        let agent = cluster.client.register(&external_worker("puller", &["work"], slots)).await;
+        Self { client: cluster.connect(), agent: agent.expect("registered"), held: Vec::new() }
+    }
+
+    /// Polls until it holds this many leases.
+    async fn fill(&mut self, count: usize) {
+        while let Ok(missing @ 1..) = u32::try_from(count - self.held.len()) {
+            let holding: Vec<_> = self.held.iter().map(|grant| grant.lease.token).collect();
+            let (Registered { id, incarnation, .. }, wait) = (self.agent, Duration::from_secs(1));
+            let take = async || {
+                let grants = self.client.take(id, incarnation, &holding, missing, wait).await;
+                Some(grants.expect("a poll")).filter(|grants| !grants.is_empty())
+            };
+            let grants = until_async("a lease", take).await;
+            self.held.extend(grants);
+        }
+    }
+
+    async fn complete(&mut self, key: &str) {
+        let at = self.held.iter().position(|grant| grant.spec.fairness_key() == Some(key));
+        let lease = self.held.remove(at.expect(key)).lease;
+        self.client.complete(lease.task, lease.token, Payload::default()).await.expect("completed");
+    }
+
+    fn holds(&self, key: &str) -> usize {
+        self.held.iter().filter(|grant| grant.spec.fairness_key() == Some(key)).count()
+    }
+}
+
+async fn lone_key_gets_the_next_slot(backlog: usize) {
+    let cluster = TestCluster::of(1).await;
+    submit(&cluster.client, &keyed("bulk"), backlog).await;
+    let mut worker = Puller::register(&cluster, 1).await;
+    worker.fill(1).await;
+    cluster.run("task submit -c work --fairness-key lone");
+    worker.complete("bulk").await;
+    worker.fill(1).await;
+    assert_eq!(worker.holds("lone"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn task_of_another_key_passes_a_backlog() {
+    lone_key_gets_the_next_slot(500).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
+async fn task_of_another_key_passes_a_hundred_thousand() {
+    lone_key_gets_the_next_slot(100_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_with_short_tasks_keeps_half_of_the_slots() {
+    let cluster = TestCluster::of(1).await;
+    for key in ["long", "short"] {
+        submit(&cluster.client, &keyed(key), 60).await;
+    }
+    let mut worker = Puller::register(&cluster, 8).await;
+    for round in 0..40 {
+        worker.fill(8).await;
+        assert_eq!([worker.holds("long"), worker.holds("short")], [4, 4], "round {round}");
+        worker.complete(if round % 10 == 9 { "long" } else { "short" }).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quota_is_set_explained_and_lifted_while_tasks_wait() {
+    let cluster = TestCluster::sharded(1, 2).await;
+    let tasks = submit(&cluster.client, &keyed("tenant/1"), 4).await;
+    let set = "quota set tenants --key tenant/* --running 2 --waiting 2";
+    cluster.exits(set, 0, &["each key tenant/*", "2 running, 2 waiting"]);
+    let mut worker = Puller::register(&cluster, 4).await;
+    worker.fill(2).await;
+    cluster.exits(&format!("task why {}", tasks[2]), 0, &["quota `tenants` allows 2 running"]);
+    cluster.exits("quota ls", 0, &["tenants"]);
+    let waiting = r#"quorate_quota_tasks{namespace="default",quota="tenants",state="waiting"}"#;
+    assert_eq!(metric(&cluster.client, waiting).await, Some(2));
+
+    let body = serde_json::json!({ "capabilities": ["work"], "fairness_key": "tenant/1" });
+    let request = crate::harness::http().post(format!("{}/v1/tasks", cluster.urls()[0]));
+    let refusal = request.bearer_auth(cluster.token()).json(&body).send().await.expect("an answer");
+    assert_eq!(refusal.status(), 429);
+
+    cluster.exits("quota rm tenants", 0, &["removed"]);
+    worker.fill(4).await;
+    cluster.exits("quota rm tenants", 3, &["quota `tenants`"]);
+    for (flags, reason) in [
+        ("--running 0", "from 1"),
+        ("--waiting -5", "from 1"),
+        ("--rate 20", "no period"),
+        ("--key a*b --ordered", "pattern"),
+        ("--queue q", "sets nothing"),
+    ] {
+        cluster.exits(&format!("quota set bad {flags}"), 2, &[reason]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn schedule_cancels_its_previous_task() {
+    let cluster = TestCluster::of(1).await;
+    let spec = ScheduleSpec::new("tick", "* * * * * *", keyed("a")).with_overlap(Overlap::Cancel);
+    cluster.client.add_schedule(&spec).await.expect("added");
+    cluster.run("schedule add daily --cron @daily --overlap skip -c work");
+    cluster.exits("schedule get daily", 0, &["skip"]);
+    let id = ScopedName::new("default", "tick");
+    let last = async || cluster.client.schedule(&id, Linearizable).await.ok()?.last_task;
+    let first = until_async("a firing", last).await;
+    assert_eq!(finished(&cluster.client, first).await.state, TaskState::Cancelled);
+}
+
+/// An API that allows 20 requests a second, and counts the requests that it refuses.
+struct LimitedApi {
+    tokens: f64,
+    at: Instant,
+    served: usize,
+    refused: usize,
+}
+
+impl LimitedApi {
+    fn request(&mut self) {
+        let elapsed = std::mem::replace(&mut self.at, Instant::now()).elapsed();
+        self.tokens = elapsed.as_secs_f64().mul_add(20.0, self.tokens).min(20.0);
+        if self.tokens < 1.0 {
+            self.refused += 1;
+        } else {
+            (self.tokens, self.served) = (self.tokens - 1.0, self.served + 1);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
+async fn rate_holds_on_three_workers_across_a_killed_leader() {
+    let mut cluster = TestCluster::of(3).await;
+    cluster.run("quota set api --queue embed --rate 20/s --burst 5");
+    let api = LimitedApi { tokens: 20.0, at: Instant::now(), served: 0, refused: 0 };
+    let (api, mut workers) = (Arc::new(Mutex::new(api)), JoinSet::new());
+    for _worker in 0..3 {
+        let api = Arc::clone(&api);
+        let worker =
+            Worker::new(cluster.connect()).concurrency(8).task("work", move |_job: Job| {
+                api.lock().request();
+                async { Ok("done".to_owned()) }
+            });
+        workers.spawn(worker.run_until(std::future::pending()));
+    }
+    let spec = TaskSpec {
+        queue: "embed".into(),
+        capabilities: vec!["work".into()],
+        ..TaskSpec::default()
+    };
+    let (started, tasks) = (Instant::now(), submit(&cluster.client, &spec, 500).await);
+    finished(&cluster.client, tasks[150]).await;
+    let leader = leader_index(&cluster.client).await;
+    cluster.kill_node(leader).expect("killed");
+    for task in tasks {
+        assert_eq!(finished(&cluster.client, task).await.state, TaskState::Completed);
+    }
+    let api = api.lock();
+    eprintln!("{} requests in {:.1?}", api.served, started.elapsed());
+    assert_eq!((api.refused, api.served >= 500), (0, true));
+}
