@@ -44,7 +44,7 @@ export async function startCluster(nodes) {
       "quorate-deadline-ms": `${WAIT_MS / 2}`,
       ...(method !== "GET" && { "idempotency-key": body?.idempotency_key ?? randomUUID() }),
     };
-    const options = { method, headers, body: body && JSON.stringify(body) };
+    const options = { method, headers, body: Buffer.isBuffer(body) ? body : JSON.stringify(body) };
     const response = await until(`${method} ${path}`, async () => {
       // The node may close an idle connection just as it is reused.
       const response = await fetch(urls[0] + path, options).catch(() => null);

@@ -8,6 +8,7 @@ import { delimiter, join } from "node:path";
 import test from "node:test";
 
 import { WAIT_MS, startCluster, until } from "./cluster.mjs";
+import { resources } from "./resources.mjs";
 import { workflows } from "./workflows.mjs";
 
 // tests/browser/run installs Playwright under target/.
@@ -302,6 +303,8 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
     await request("DELETE", "/v1/tokens/team");
     await see("h1", "Sign in");
   });
+
+  await resources(t, { cluster, page, base, open, see, button });
 }
 
 /** Four nodes are the fewest that form a council. */
@@ -335,6 +338,10 @@ async function fourNodes(t, { cluster, page, open, see, button }) {
         "Nodes",
         "Policies",
         "Council",
+        "Schedules",
+        "Deployments",
+        "Quotas",
+        "Keys",
       ]) {
         await page.getByRole("navigation", { name: "Pages" }).getByRole("link", { name }).click();
         await see("h1", name);

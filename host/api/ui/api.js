@@ -85,6 +85,11 @@ export async function put(path, body) {
   await send(path, {}, { method: "PUT", headers, body: JSON.stringify(body) });
 }
 
+/** Like `post`, for a `DELETE` with no answer. */
+export async function remove(path, params) {
+  await send(path, params, { method: "DELETE" });
+}
+
 /** Yields the data of each server-sent event. `EventSource` cannot send a bearer token. */
 export async function* events(path, signal) {
   const response = await send(path, {}, { signal });

@@ -7,9 +7,13 @@ import { h, svg, update } from "./dom.js";
 import { sentence } from "./format.js";
 import { agents } from "./pages/agents.js";
 import { council } from "./pages/council.js";
+import { deployments } from "./pages/deployments.js";
+import { keys } from "./pages/keys.js";
 import { nodes } from "./pages/nodes.js";
 import { overview } from "./pages/overview.js";
 import { policies } from "./pages/policies.js";
+import { quotas } from "./pages/quotas.js";
+import { schedules } from "./pages/schedules.js";
 import { swarms } from "./pages/swarms.js";
 import { task } from "./pages/task.js";
 import { tasks } from "./pages/tasks.js";
@@ -59,6 +63,30 @@ const PAGES = [
     clusterWide: true,
     icon: "m10 2 7 2.5V10c0 4-3 6.5-7 8-4-1.5-7-4-7-8V4.5zM7 10l2 2 4-4",
   },
+  {
+    name: "schedules",
+    title: "Schedules",
+    render: schedules,
+    icon: "M10 2.5a7.5 7.5 0 1 0 0 15 7.5 7.5 0 0 0 0-15zM10 6v4l3 2",
+  },
+  {
+    name: "deployments",
+    title: "Deployments",
+    render: deployments,
+    icon: "m10 2 7 4v8l-7 4-7-4V6zM3 6l7 4 7-4M10 10v8",
+  },
+  {
+    name: "quotas",
+    title: "Quotas",
+    render: quotas,
+    icon: "M4 16a7.5 7.5 0 1 1 12 0zM10 12l3-4",
+  },
+  {
+    name: "keys",
+    title: "Keys",
+    render: keys,
+    icon: "M6.5 10a3.5 3.5 0 1 0 0 7 3.5 3.5 0 0 0 0-7zM9 11l8-8M14.5 5.5l2.5 2.5",
+  },
 ];
 
 const root = document.getElementById("app");
@@ -100,7 +128,7 @@ function sidebar(route) {
       { href: href([page.name], params), "aria-current": page.name === route.path[0] && "page" },
       svg("svg", { viewBox: "0 0 20 20", "aria-hidden": "true" }, svg("path", { d: page.icon })),
       page.title,
-      h("kbd", { "aria-hidden": "true" }, index + 1),
+      index < 9 && h("kbd", { "aria-hidden": "true" }, index + 1),
     );
   const onchange = (event) =>
     (location.hash = href([route.path[0]], { namespace: event.target.value.trim() }));

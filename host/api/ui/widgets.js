@@ -14,6 +14,7 @@ const TONES = {
     "up",
     "completed",
     "ready",
+    "running",
     "active",
     "kept",
     "activated",
@@ -22,12 +23,24 @@ const TONES = {
     "partition-healed",
     "breaker-closed",
   ],
-  info: ["leased", "pending", "leader", "canary", "shadow", "soaking", "on-trial", "agent-promoted"],
+  info: [
+    "leased",
+    "pending",
+    "starting",
+    "stopping",
+    "leader",
+    "canary",
+    "shadow",
+    "soaking",
+    "on-trial",
+    "agent-promoted",
+  ],
   warn: [
     "suspect",
     "retrying",
     "ejected",
     "paused",
+    "blocked",
     "cancelling",
     "requested",
     "timed-out",
@@ -137,6 +150,13 @@ export function table(rows, key, columns, whenEmpty) {
   );
 }
 
+/** One page of a list that the node returns whole, and the cursor of the next. */
+export function slice(rows, { cursor }) {
+  const start = Number(cursor) || 0;
+  const end = start + PAGE_SIZE;
+  return [rows.slice(start, end), end < rows.length && end];
+}
+
 /** Links to the first page and to the page at `cursor`. */
 export function pager({ path, params }, cursor) {
   if (!cursor && !params.cursor) return null;
@@ -241,9 +261,9 @@ const busy = new WeakSet();
 /**
  * A button that needs `role`. It asks `question` if there is one, with the inputs that `fields`
  * returns, and passes their values to `run`. It then shows `done` or the error. `done` may be a
- * function of the result.
+ * function of the result. A `refusal` disables the button, and says why.
  */
-export function action(label, { question, fields, run, done, style, role = "operator" }) {
+export function action(label, { question, fields, run, done, style, refusal, role = "operator" }) {
   const onclick = async ({ currentTarget: button }) => {
     if (busy.has(button)) return;
     const answers = question ? await ask(label, question, fields?.()) : {};
@@ -258,7 +278,7 @@ export function action(label, { question, fields, run, done, style, role = "oper
     busy.delete(button);
     dispatchEvent(new Event("refresh"));
   };
-  const disabled = !hasRole(role);
-  const title = disabled && `This action needs the ${role} role`;
+  const title = hasRole(role) ? refusal : `This action needs the ${role} role`;
+  const disabled = Boolean(title);
   return h("button", { onclick, disabled, title, class: style, "data-key": label }, label);
 }

@@ -116,6 +116,7 @@ async function one({ path, params }) {
   ]);
   const { spec } = agent;
   const swarm = (name) => link(["swarms", name], { namespace: spec.namespace }, name);
+  const deployment = (name) => link(["deployments", name], { namespace: spec.namespace }, name);
   return [
     heading(
       [spec.name, " ", badge(agent.status)],
@@ -141,7 +142,7 @@ async function one({ path, params }) {
         ["Takes", spec.hosted || agent.calls ? "tasks and calls" : "tasks"],
         ["Queues", agent.queues ? tags(agent.queues) : "all"],
         ["Swarms", agent.swarms && h("span.tags", null, agent.swarms.map(swarm))],
-        ["Deployment", agent.deployment],
+        ["Deployment", agent.deployment && deployment(agent.deployment)],
         ["Standby for", agent.standby_for],
       ]),
     ),

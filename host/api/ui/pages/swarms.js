@@ -2,15 +2,8 @@
 
 import { get, segment } from "../api.js";
 import { NONE, count, plural } from "../format.js";
-import { PAGE_SIZE, badge, card, empty, heading, link, pager, table, time } from "../widgets.js";
+import { badge, card, empty, heading, link, pager, slice, table, time } from "../widgets.js";
 import { nodeNames } from "./agents.js";
-
-/** One page of a list that the node returns whole, and the cursor of the next. */
-function slice(rows, { cursor }) {
-  const start = Number(cursor) || 0;
-  const end = start + PAGE_SIZE;
-  return [rows.slice(start, end), end < rows.length && end];
-}
 
 async function list(route) {
   const { namespace, params } = route;

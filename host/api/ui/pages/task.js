@@ -19,6 +19,7 @@ import {
 import { journalCard, readJournal } from "./journal.js";
 import { cancelButton, retryButton, signalButton } from "./task-actions.js";
 
+const LABEL_FAIRNESS_KEY = "quorate.fairness-key";
 const SUBMITTED = "Submitted";
 /** The outcome of an attempt that ended in a wait. */
 const SUSPENDED = "suspended";
@@ -129,6 +130,7 @@ export async function task(route) {
     state === "leased" ? get(`${path}/progress`).catch(() => ({})) : {},
   ]);
   const { namespace } = route.params;
+  const { [LABEL_FAIRNESS_KEY]: fairnessKey, ...otherLabels } = spec.labels ?? {};
   const text = (value) => h("pre", { tabindex: 0 }, payload(value));
   return [
     heading(
@@ -177,8 +179,9 @@ export async function task(route) {
           ["Namespace", spec.namespace],
           ["Queue", spec.queue],
           ["Capabilities", tags(spec.capabilities)],
-          ["Labels", spec.labels && labels(spec.labels)],
+          ["Labels", Object.keys(otherLabels).length > 0 && labels(otherLabels)],
           ["Priority", spec.priority],
+          ["Fairness key", fairnessKey && mono(fairnessKey)],
           [
             "Attempts",
             `${task.attempts} made, ${task.failures} failed, limit ${spec.retry.attempts_max}`,

@@ -1,0 +1,98 @@
+// The quotas of a namespace, with the tasks that each covers.
+
+import { get, isLimited, remove, segment } from "../api.js";
+import { count } from "../format.js";
+import {
+  action,
+  card,
+  describe,
+  empty,
+  heading,
+  link,
+  mono,
+  muted,
+  notice,
+  pager,
+  slice,
+  table,
+  tags,
+} from "../widgets.js";
+
+function covers({ queue, key }, { namespace }) {
+  if (queue) return ["Queue ", link(["tasks"], { namespace, queue, children: true }, queue)];
+  if (key) return [key.endsWith("*") ? "Each key " : "Key ", mono(key)];
+  return "The whole namespace";
+}
+
+const limits = ({ running, waiting, rate, burst, weight, ordered }) =>
+  tags(
+    [
+      running && `running ${count(running)}`,
+      waiting && `waiting ${count(waiting)}`,
+      rate && `rate ${rate}`,
+      burst && `burst ${count(burst)}`,
+      weight && `weight ${count(weight)}`,
+      ordered && "ordered",
+    ].filter(Boolean),
+  );
+
+/** A pattern's usage is the sum over its keys, so it cannot be compared with the limit of one. */
+function usage({ quota, usage }, field) {
+  const limit = !quota.key?.endsWith("*") && quota[field];
+  return [count(usage[field]), limit && muted(` / ${count(limit)}`)];
+}
+
+function removeButton({ namespace, name, quota }) {
+  return action("Remove", {
+    question: `Remove the quota ${name}? Its limits end at once, also for the tasks that wait.`,
+    run: () => remove(`/v1/quotas/${segment(name)}`, { namespace }),
+    done: `The quota ${name} is removed.`,
+    style: "danger",
+    refusal:
+      isLimited() &&
+      !quota.queue &&
+      !quota.key &&
+      "A token that is limited to namespaces cannot remove a quota on a whole namespace",
+  });
+}
+
+export async function quotas(route) {
+  const { namespace, params } = route;
+  const title = heading(
+    "Quotas",
+    `Limits on the tasks in namespace ${namespace}. A pattern's counts are sums over its keys.`,
+  );
+  const listing = await get("/v1/quotas", { namespace }).catch((error) => {
+    // The cluster's feature level is too low, which is normal during an upgrade.
+    if (error.status === 409) return { error };
+    throw error;
+  });
+  if (listing.error) return [title, notice("info", describe(listing.error))];
+  const [rows, next] = slice(listing.quotas, params);
+  return [
+    title,
+    card(
+      null,
+      null,
+      table(
+        rows,
+        (row) => row.name,
+        [
+          ["Quota", (row) => row.name],
+          ["Covers", (row) => covers(row.quota, params)],
+          ["Limits", (row) => limits(row.quota)],
+          ["Running", (row) => usage(row, "running"), "number"],
+          ["Waiting", (row) => usage(row, "waiting"), "number"],
+          ["", removeButton, "control"],
+        ],
+        params.cursor
+          ? empty("This page has no quotas.")
+          : empty(
+              "This namespace has no quotas. Set one:",
+              "quorate quota set NAME --queue QUEUE --rate 20/s",
+            ),
+      ),
+      pager(route, next),
+    ),
+  ];
+}
