@@ -7,6 +7,7 @@ import * as gossip from "./gossip.js";
 import * as keys from "./keys.js";
 import { Lease, Lock } from "./lease.js";
 import type * as options from "./options.js";
+import * as quotas from "./quotas.js";
 import type * as records from "./records.js";
 import { readReply, ReplyStream } from "./reply-stream.js";
 import { addSchedule, SCHEDULE } from "./schedules.js";
@@ -212,6 +213,26 @@ export class Client {
   /** Resumes a paused queue. */
   async resumeQueue(name: string): Promise<void> {
     await this.#command("POST", `/v1/queues/${segment(name)}/resume`, this.http.scope());
+  }
+
+  /** Creates a quota, or replaces its whole definition. Requires feature level 21. */
+  setQuota(name: string, settings: options.QuotaOptions): Promise<void> {
+    return quotas.set(this.http, name, settings);
+  }
+
+  /** Lists the quotas, ordered by name. */
+  quotas(): Promise<records.Quota[]> {
+    return quotas.list(this.http);
+  }
+
+  /** Reads a quota. */
+  async quota(name: string): Promise<records.Quota> {
+    return this.#get(`/v1/quotas/${segment(name)}`, quotas.QUOTA, this.http.scope());
+  }
+
+  /** Removes a quota, if it exists. */
+  async removeQuota(name: string): Promise<void> {
+    await this.#command("DELETE", `/v1/quotas/${segment(name)}`, this.http.scope());
   }
 
   /**

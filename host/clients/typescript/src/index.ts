@@ -4,6 +4,7 @@ export { Client } from "./client.js";
 export type * from "./options.js";
 export * from "./errors.js";
 export { Job, RetryLater, type Handler, type RunningJob } from "./job.js";
+export { fairnessKeyOf, overlapOf } from "./labels.js";
 export { Lease, Lock } from "./lease.js";
 export type * from "./records.js";
 export { ReplyStream } from "./reply-stream.js";

@@ -1,4 +1,5 @@
 import { duration, invalid } from "./checks.js";
+import { LABEL_FAIRNESS_KEY } from "./labels.js";
 import { Payload } from "./values.js";
 
 // The API's limit on the delay of a job that is retried later.
@@ -15,6 +16,8 @@ export class Job extends Payload {
   /** A task's fencing token. A call has none. */
   declare readonly token?: number;
   declare readonly labels: Record<string, string>;
+  /** The task's fairness key, which its children inherit. A call has none. */
+  declare readonly fairnessKey?: string;
   /** The swarm, if the job is a broadcast. */
   declare readonly swarm?: string;
   /** Aborts when the outcome is no longer wanted. */
@@ -28,7 +31,8 @@ export class Job extends Payload {
 
   constructor(data: Uint8Array, facts: Omit<Job, keyof Payload>) {
     super(data);
-    Object.assign(this, { progress: checkProgress }, facts);
+    const fairnessKey = facts?.labels?.[LABEL_FAIRNESS_KEY] || undefined;
+    Object.assign(this, { progress: checkProgress, fairnessKey }, facts);
   }
 }
 

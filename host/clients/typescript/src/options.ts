@@ -1,5 +1,6 @@
 /** The options of the client and the worker. */
 
+import type { Overlap } from "./records.js";
 import type { TaskState } from "./values.js";
 
 /** Omitted settings come from the CLI's variables, and then from its context file. */
@@ -37,6 +38,8 @@ export interface SubmitOptions {
   key?: string;
   queue?: string;
   priority?: number;
+  /** Within a priority, each key, such as a tenant's name, gets its share of the slots. */
+  fairnessKey?: string;
   labels?: Record<string, string>;
   delayMs?: number;
   notBefore?: Date;
@@ -59,7 +62,10 @@ export interface StepOptions {
   backoffMs?: number;
 }
 
-/** A child has its parent's queue and priority by default. Its name takes the place of a key. */
+/**
+ * A child has its parent's queue and priority by default. Its name takes the place of a key. It has
+ * its parent's fairness key, and may name one only if the parent has none.
+ */
 export interface SpawnOptions extends Omit<SubmitOptions, "key"> {
   /** Lets the child outlive its parent. */
   detached?: boolean;
@@ -148,6 +154,27 @@ export interface ScheduleOptions extends Omit<
   /** An IANA name, such as `Europe/Berlin`. The default is UTC. */
   timeZone?: string;
   paused?: boolean;
+  /** The default is `allow`. Read it back with `overlapOf`. */
+  overlap?: Overlap;
+}
+
+/** A quota's definition. Without `queue` and `key`, the quota covers the whole namespace. */
+export interface QuotaOptions {
+  queue?: string;
+  /** A fairness key, or a prefix followed by `*`. Each matching key has its own allowance. */
+  key?: string;
+  /** The most tasks that may be leased at once. */
+  running?: number;
+  /** The most unfinished tasks without a lease. Further submissions get 429. */
+  waiting?: number;
+  /** The rate at which attempts may start, such as `20/s` or `500/10m`. */
+  rate?: string;
+  /** The most starts at once under `rate`. The default is those of 100 ms, and at least 1. */
+  burst?: number;
+  /** A key's share of the slots, from 1 to 1,000. The default is 1. */
+  weight?: number;
+  /** Runs a key's tasks one at a time, in the order of their submission. */
+  ordered?: boolean;
 }
 
 export interface GossipDeleteOptions {

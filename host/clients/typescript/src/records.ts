@@ -1,5 +1,6 @@
 /** The API's records, with its field names. Times are microseconds since 1970. */
 
+import type { QuotaOptions } from "./options.js";
 import type { Stored, TaskState, Waiting, WorkflowSummary } from "./values.js";
 
 /** Why a task waits, and where and why its attempts ran. */
@@ -71,6 +72,21 @@ export interface Queue {
   counts: Partial<Record<TaskState, number>>;
   oldest_age_ms: number | null;
 }
+
+/** A quota's definition and usage. */
+export interface Quota {
+  name: string;
+  namespace: string;
+  quota: QuotaOptions;
+  /** The tasks that the quota covers now. For a pattern, the sums over all matching keys. */
+  usage: { running: number; waiting: number };
+}
+
+/**
+ * The treatment of a schedule's firing while the previous task is unfinished: `allow` it, `skip`
+ * it, `queue` it until that task has finished, or `cancel` that task.
+ */
+export type Overlap = "allow" | "skip" | "queue" | "cancel";
 
 /** A schedule, with its firings so far. */
 export interface Schedule {

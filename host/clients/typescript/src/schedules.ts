@@ -22,7 +22,7 @@ export async function addSchedule(
   { name, cron, capability, input }: Definition,
   options: ScheduleOptions,
 ): Promise<Schedule> {
-  const { timeZone: time_zone, paused, ...taskOptions } = options;
+  const { timeZone: time_zone, paused, overlap, ...taskOptions } = options;
   for (const option of ["key", "delayMs", "notBefore", "deadline"] as const) {
     const value = (taskOptions as SubmitOptions)[option];
     if (value !== undefined) throw invalid(option, "left out of a schedule", value);
@@ -32,6 +32,6 @@ export async function addSchedule(
   const task = { input: await client.store(data), content_type: contentType, ...fields };
   const warn = (text: string) => process.emitWarning(`schedule ${name}: ${text}`, "QuorateWarning");
   const request = { method: "POST", path: "/v1/schedules", query: client.http.scope(), once: true };
-  const body = { name, cron, time_zone, paused, task };
+  const body = { name, cron, time_zone, paused, overlap: overlap ?? undefined, task };
   return client.http.json({ ...request, shape: SCHEDULE, warn }, body);
 }

@@ -10,6 +10,7 @@ const OPTIONS: Record<keyof SubmitOptions, true> = {
   key: true,
   queue: true,
   priority: true,
+  fairnessKey: true,
   labels: true,
   delayMs: true,
   notBefore: true,
@@ -45,6 +46,8 @@ export function taskFields(
     capabilities: [capability].flat(),
     queue: settings.queue,
     priority: settings.priority,
+    // Older nodes reject this field even if it is null.
+    fairness_key: settings.fairnessKey ?? undefined,
     labels: settings.labels,
     delay_ms: duration("delayMs", settings.delayMs),
     not_before: instant("notBefore", settings.notBefore),

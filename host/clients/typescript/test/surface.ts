@@ -151,6 +151,23 @@ is<{ delivered: number; replies: q.Reply[]; missing: Absent; unanswered: Absent 
   some<q.Broadcast>(),
 );
 
+// Fairness keys, quotas and overlap rules.
+const overlap = some<"allow" | "skip" | "queue" | "cancel">();
+options<q.SubmitOptions>()({ fairnessKey: text }, {});
+options<q.SpawnOptions>()({ fairnessKey: text }, {});
+options<q.ScheduleOptions>()({ fairnessKey: text, overlap }, {});
+is<q.GraphTask>({ capability: text, fairnessKey: text });
+is<[string?, string?]>([job.fairnessKey, q.fairnessKeyOf(task)]);
+is<q.Overlap>(overlap);
+is<typeof overlap>(q.overlapOf(some<q.Schedule>()));
+const limits = { running: number, waiting: number, rate: text, burst: number, weight: number };
+options<q.QuotaOptions>()({ ...limits, queue: text, key: text, ordered: flag }, {});
+is<Promise<void>>(client.setQuota(text, some<q.QuotaOptions>()));
+is<q.Quota[]>(await client.quotas());
+is<{ name: string; namespace: string; quota: q.QuotaOptions }>(await client.quota(text));
+is<{ running: number; waiting: number }>(some<q.Quota>().usage);
+is<Promise<void>>(client.removeQuota(text));
+
 // Errors.
 const error = new q.QuorateError(text, text, number, text);
 is<Error & { kind: string; transient: boolean }>(error);

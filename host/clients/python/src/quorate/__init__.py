@@ -19,6 +19,7 @@ from ._gossip import GossipEntry, GossipWritten
 from ._job import Job, RetryLater
 from ._lease import Lease, Lock
 from ._queues import Queue
+from ._quotas import Quota, QuotaUsage
 from ._schedules import Schedule
 from ._streams import AsyncStream, Stream
 from ._swarms import Swarm, SwarmLeader, SwarmMember
@@ -67,6 +68,8 @@ __all__ = [
     "Progress",
     "Queue",
     "QuorateError",
+    "Quota",
+    "QuotaUsage",
     "Reply",
     "Retried",
     "RetryLater",

@@ -4,6 +4,7 @@ from ._calls import Calls
 from ._gossip import Gossip
 from ._keys import Keys
 from ._queues import Queues
+from ._quotas import Quotas
 from ._schedules import Schedules
 from ._submissions import Submissions
 from ._swarms import Swarms
@@ -11,7 +12,9 @@ from ._tasks import Tasks
 from ._workflows import Workflows
 
 
-class AsyncClient(Submissions, Tasks, Workflows, Queues, Schedules, Calls, Swarms, Keys, Gossip):
+class AsyncClient(
+    Submissions, Tasks, Workflows, Queues, Quotas, Schedules, Calls, Swarms, Keys, Gossip
+):
     """A connection to a cluster that fails over between its nodes.
 
     A duration is a number of seconds or a `timedelta`, and a time is a `datetime`. An input or

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 from ._durations import Duration, invalid, number, seconds
 from ._errors import PermanentError
 from ._task_fields import SubmitOptions
-from ._values import Payload, clip
+from ._values import LABEL_FAIRNESS_KEY, Payload, clip
 from ._workflow.dual import perform
 
 if TYPE_CHECKING:
@@ -42,6 +42,11 @@ class Job(Payload):
     # Takes parts per million and a note.
     _report: Callable[[int, str], None] | None = field(default=None, repr=False, compare=False)
     _run: "Run | None" = field(default=None, repr=False, compare=False)
+
+    @property
+    def fairness_key(self) -> str | None:
+        """The task's fairness key, which its children inherit. A call has none."""
+        return self.labels.get(LABEL_FAIRNESS_KEY) or None
 
     @property
     def cancelled(self) -> bool:

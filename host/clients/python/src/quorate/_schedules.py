@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Self, Unpack
+from typing import Any, Literal, Self, Unpack
 from zoneinfo import ZoneInfo
 
 from ._connection import Connection
@@ -11,6 +11,10 @@ from ._durations import from_microseconds, invalid
 from ._task_fields import TaskOptions, task_fields
 from ._transport import segment
 from ._values import encode, shaped, without_none
+
+Overlap = Literal["allow", "skip", "queue", "cancel"]
+
+_LABEL_OVERLAP = "quorate.overlap"
 
 
 @dataclass(frozen=True)
@@ -29,6 +33,13 @@ class Schedule:
     fired: int
     last_task: str | None
     record: dict[str, Any] = field(repr=False)
+
+    @property
+    def overlap(self) -> Overlap:
+        """The treatment of a firing while the previous task is unfinished."""
+        rule = self.record["task"].get("labels", {}).get(_LABEL_OVERLAP)
+        # Like a node, this reads any other value of the label as the default.
+        return rule if rule in ("skip", "queue", "cancel") else "allow"
 
     @classmethod
     def parse(cls, record: dict[str, Any]) -> Self:
@@ -52,6 +63,7 @@ class Schedules(Connection):
         *,
         time_zone: str | ZoneInfo | None = None,
         paused: bool = False,
+        overlap: Overlap | None = None,
         **options: Unpack[TaskOptions],
     ) -> Schedule:
         """Adds a schedule that submits a task at the times of `cron`, by default in UTC.
@@ -59,12 +71,17 @@ class Schedules(Connection):
         Takes the options of `submit`, except `key`, `delay`, `not_before` and `deadline`. Adding
         the same definition again changes nothing, and another one raises `ConflictError`. The
         node's warnings, such as of a misread expression, go to the logger `quorate`.
+
+        `overlap` treats a firing while the previous task is unfinished: `allow` it (the default),
+        `skip` it, `queue` it until that task has finished, or `cancel` that task.
         """
         zone = time_zone.key if isinstance(time_zone, ZoneInfo) else time_zone
         if time_zone is not None and not isinstance(zone, str):
             raise invalid("time_zone", "an IANA name or a ZoneInfo", time_zone)
         task = await self._task(task_fields(capability, options, TaskOptions), encode(input))
-        body = without_none(name=name, cron=cron, time_zone=zone, paused=paused, task=task)
+        body = without_none(
+            name=name, cron=cron, time_zone=zone, paused=paused, overlap=overlap, task=task
+        )
         return await self._http.json(
             "POST", "/v1/schedules", Schedule.parse, body, query=self._scope(), once=True, warn=True
         )

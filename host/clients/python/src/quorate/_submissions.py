@@ -33,6 +33,7 @@ class Submissions(Connection):
         key: str | None = None,
         queue: str | None = None,
         priority: int | None = None,
+        fairness_key: str | None = None,
         labels: Mapping[str, str] | None = None,
         delay: Duration | None = None,
         not_before: datetime | None = None,
@@ -48,11 +49,13 @@ class Submissions(Connection):
     ) -> str:
         """Submits a task, and returns its id once a quorum has stored it.
 
-        `key` is the idempotency key. `fields` sets any other task field of the API.
+        `key` is the idempotency key. Within a priority, each `fairness_key`, such as a tenant's
+        name, gets its share of the slots. `fields` sets any other task field of the API.
         """
         options = SubmitOptions(
             queue=queue,
             priority=priority,
+            fairness_key=fairness_key,
             labels=labels,
             delay=delay,
             not_before=not_before,

@@ -17,6 +17,7 @@ class TaskOptions(TypedDict, total=False):
 
     queue: str | None
     priority: int | None
+    fairness_key: str | None
     labels: Mapping[str, str] | None
     attempts: int | None
     backoff: Duration | None
@@ -77,6 +78,7 @@ def task_fields(
         capabilities=names("capability", capability),
         queue=typed("queue", str, "a string"),
         priority=typed("priority", int, "an integer"),
+        fairness_key=typed("fairness_key", str, "a string"),
         labels=_labels(options.get("labels")),
         delay_ms=duration("delay"),
         not_before=timestamp("not_before", options.get("not_before")),

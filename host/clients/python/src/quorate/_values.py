@@ -9,6 +9,8 @@ from typing import Any, Self, TypeVar
 
 T = TypeVar("T")
 
+LABEL_FAIRNESS_KEY = "quorate.fairness-key"
+
 
 @dataclass(frozen=True)
 class Payload:
@@ -139,6 +141,11 @@ class Task:
     def parse(cls, record: dict[str, Any]) -> Self:
         shaped(record, id=str, state=str, spec=dict)
         return cls(record["id"], record["state"], record["attempts"], record.get("error"), record)
+
+    @property
+    def fairness_key(self) -> str | None:
+        """The key by which the task shares slots with the others of its priority."""
+        return self.record["spec"].get("labels", {}).get(LABEL_FAIRNESS_KEY) or None
 
     @property
     def finished(self) -> bool:

@@ -1,0 +1,71 @@
+// Fairness keys, quotas and overlap rules.
+import assert from "node:assert/strict";
+
+import { fairnessKeyOf, NotFoundError, overlapOf } from "quorate";
+
+import { patient, scenario } from "./support.js";
+
+scenario("every submission takes a fairness key", async ({ client }) => {
+  const ids = [
+    await client.submit("work", "", { fairnessKey: "a", labels: { team: "x" } }),
+    ...(await client.submitMany("work", [1, 2], { fairnessKey: "b" })),
+    (await client.submitGraph({ one: { capability: "work", fairnessKey: "c" } })).one,
+    await client.submit("work"),
+  ];
+  const tasks = await Promise.all(ids.map((id) => client.task(id)));
+  assert.deepEqual(tasks.map(fairnessKeyOf), ["a", "b", "b", "c", undefined]);
+  await assert.rejects(client.submit("work", "", { fairnessKey: "" }), /fairness_key/);
+});
+
+scenario("a child inherits or names its fairness key", async ({ client, serve }) => {
+  serve({
+    child: (job) => job.fairnessKey ?? "none",
+    parent: async (job) =>
+      (await job.spawn("child", "child", "", { fairnessKey: job.text || undefined })).text,
+  });
+  const run = async (...task) =>
+    (await client.result(await client.submit("parent", ...task), patient)).text;
+  const keys = await Promise.all([run("", { fairnessKey: "a" }), run("b"), run()]);
+  assert.deepEqual(keys, ["a", "b", "none"]);
+});
+
+scenario("unset fields are not sent, because older nodes reject them", async ({ proxy }) => {
+  const bodies = [];
+  const { client } = await proxy((_request, _response, body) => void bodies.push(body));
+  await client.submit("work", "", { fairnessKey: null });
+  await client.addSchedule("plain", "@daily", "work", "", { overlap: null });
+  assert.match(bodies.join(), /@daily/);
+  assert.doesNotMatch(bodies.join(), /fairness_key|overlap/);
+});
+
+scenario("a quota is set, replaced and removed", async ({ client }) => {
+  const tenants = { key: "tenant/*", running: 4, weight: 3, ordered: true };
+  const api = { queue: "embed", rate: "20/s", burst: 5, waiting: 9 };
+  await client.setQuota("tenants", tenants);
+  await client.setQuota("api", api);
+  await client.submit("work", "", { fairnessKey: "tenant/acme" });
+  const definitions = async () => (await client.quotas()).map(({ quota }) => quota);
+  assert.deepEqual(await definitions(), [api, tenants]);
+  assert.deepEqual((await client.quota("tenants")).usage, { running: 0, waiting: 1 });
+
+  await client.setQuota("api", { running: 1 });
+  assert.deepEqual((await client.quota("api")).quota, { running: 1 });
+  await client.removeQuota("api");
+  await client.removeQuota("api");
+  await assert.rejects(client.quota("api"), NotFoundError);
+
+  await assert.rejects(client.setQuota("a", { running: 0 }), /`running` is 0/);
+  await assert.rejects(client.setQuota("a", { rate: "20" }), /20\/s/);
+  await assert.rejects(client.setQuota("a", { runing: 1 }), /no option `runing`/);
+  await assert.rejects(client.setQuota("a", { running: NaN, waiting: 1 }), /NaN/);
+  assert.deepEqual(await definitions(), [tenants]);
+});
+
+scenario("a schedule has an overlap rule and a fairness key", async ({ client }) => {
+  const add = (name, options) => client.addSchedule(name, "@daily", "work", "", options);
+  const added = await add("a", { overlap: "skip", fairnessKey: "k" });
+  assert.equal(added.task.labels["quorate.fairness-key"], "k");
+  await add("b");
+  assert.deepEqual((await client.schedules()).map(overlapOf), ["skip", "allow"]);
+  await assert.rejects(add("c", { overlap: "never" }), /skip/);
+});
