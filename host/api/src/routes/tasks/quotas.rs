@@ -1,5 +1,6 @@
 //! `/v1/quotas`: limits on a namespace, a queue, or each matching fairness key.
 
+use quorate_types::error::check_size;
 use quorate_types::quota::{Quota, QuotaChange, QuotaList, QuotaRequest, QuotaView};
 use quorate_types::service::{Consistency, op};
 use quorate_types::{Request, RequestError};
@@ -7,6 +8,8 @@ use quorate_types::{Request, RequestError};
 use super::queues::named;
 use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiResult, Input};
+
+const QUEUE_BYTES_MAX: usize = 128;
 
 async fn change(input: &Input, quota: Option<Quota>) -> ApiResult<NoContent> {
     let change = QuotaChange { id: named(input), quota, is_confined: input.access.is_limited() };
@@ -24,6 +27,7 @@ async fn read(input: &Input, consistency: Consistency) -> ApiResult<QuotaView> {
 pub(crate) async fn set(input: &Input, quota: Quota) -> ApiResult<NoContent> {
     // The ledger checks this too, but only after an oversized definition has entered the log.
     quota.check()?;
+    check_size("the field `queue`", quota.queue.as_deref().map_or(0, str::len), QUEUE_BYTES_MAX)?;
     change(input, Some(quota)).await
 }
 

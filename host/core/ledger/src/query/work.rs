@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use quorate_types::schedule::Overlap;
 use quorate_types::view::LeaseView;
 use quorate_types::{AgentId, Requirements, TaskId, TaskState, Time};
 
@@ -83,7 +82,7 @@ impl Ledger {
     }
 
     /// The queues that have waiting tasks with these requirements, and that an agent of `system`
-    /// names. The cost depends on the smaller of the two numbers of names.
+    /// names. Without fairness keys, the cost depends on the smaller of the two numbers of names.
     pub fn named_queues<'a>(&'a self, wanted: &Requirements, system: &'a Self) -> Vec<&'a str> {
         let served = system.system.index.names(Kind::Queue);
         let unkeyed = self.shard.indexes.named.get(wanted);
@@ -247,14 +246,12 @@ impl Ledger {
     }
 
     /// The schedules that will be due, earliest first, each with that civil time. Leaves out those
-    /// whose next firing waits for the previous task to finish.
+    /// whose next firing waits for the previous task or for a quota.
     pub fn upcoming_schedules(&self) -> impl Iterator<Item = (Time, &Schedule)> {
         let schedules = &self.shard.schedules;
         let all =
             schedules.due.iter().filter_map(|(due, id)| Some((*due, schedules.records.get(id)?)));
-        all.filter(|(_due, it)| {
-            it.spec.overlap() != Overlap::Queue || self.shard.unfinished_firing(it).is_none()
-        })
+        all.filter(|(_due, schedule)| !self.shard.holds_back(schedule))
     }
 
     /// The earliest time at which `Sweep` has work to do.

@@ -58,6 +58,10 @@ pub struct ScheduleStep {
     /// comes back. Requires feature level 17.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closes_period: bool,
+    /// Whether the schedule's overlap rule applies. An older node may have stored the rule as a mere
+    /// label, so this requires feature level 21.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub heeds_overlap: bool,
 }
 
 /// A schedule's record.
@@ -274,12 +278,13 @@ impl Shard {
     fn step(
         &mut self,
         at: ApplyAt,
-        ScheduleStep { schedule, revision, firing, missed, next, closes_period }: ScheduleStep,
+        ScheduleStep { schedule, revision, firing, missed, next, closes_period, heeds_overlap }: ScheduleStep,
         events: &mut Events,
     ) -> Option<Result<Submitted, RequestError>> {
         let record = self.schedules.records.get(&schedule);
         let mut record = record.filter(|record| record.revision == revision)?.clone();
-        let (overlap, previous) = (record.spec.overlap(), self.unfinished_firing(&record));
+        let previous = self.unfinished_firing(&record).filter(|_task| heeds_overlap);
+        let overlap = record.spec.overlap();
         if firing.is_some() && previous.is_some() && overlap == Overlap::Queue {
             return None;
         }
@@ -292,6 +297,16 @@ impl Shard {
         {
             record.after = *time;
         } else if let Some((time, text)) = firing {
+            // This comes first, because the previous task may fill a quota.
+            if let Some(previous) = previous.filter(|_task| overlap == Overlap::Cancel) {
+                self.cancel_by(
+                    at,
+                    previous,
+                    at.now,
+                    "cancelled by its schedule's next firing",
+                    events,
+                );
+            }
             // No node has this id, and the sequence number makes the nonce unique in the shard.
             let nonce = (u64::MAX, u64::MAX, self.counters.tasks);
             let digest = digest_of("firing", &(schedule, time, at.index));
@@ -304,15 +319,6 @@ impl Shard {
                 Ok(task) => task,
                 Err(error) => return Some(Err(error)),
             };
-            if let Some(previous) = previous.filter(|_task| overlap == Overlap::Cancel) {
-                self.cancel_by(
-                    at,
-                    previous,
-                    at.now,
-                    "cancelled by its schedule's next firing",
-                    events,
-                );
-            }
             (record.after, record.last) = (time, Some((time, task.id)));
             record.fired += 1;
             submitted = Some(Ok(task));
@@ -324,9 +330,18 @@ impl Shard {
     }
 
     /// The task of a schedule's latest firing, unless it has finished.
-    pub(crate) fn unfinished_firing(&self, schedule: &Schedule) -> Option<TaskId> {
+    fn unfinished_firing(&self, schedule: &Schedule) -> Option<TaskId> {
         let (_time, id) = schedule.last?;
         self.task(id).filter(|task| task.finished().is_none()).map(|task| task.id)
+    }
+
+    /// Whether a schedule's next firing has to wait, for the previous task or for a quota.
+    pub(crate) fn holds_back(&self, schedule: &Schedule) -> bool {
+        match (schedule.spec.overlap(), self.unfinished_firing(schedule)) {
+            (Overlap::Queue, Some(_previous)) => true,
+            (Overlap::Skip | Overlap::Cancel, Some(_previous)) => false,
+            _ => self.check_waiting(&schedule.spec.task).is_err(),
+        }
     }
 
     /// Rewinds the schedules that are ahead of the clock, which was set to `now`. All get a new

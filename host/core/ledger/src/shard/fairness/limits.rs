@@ -127,14 +127,15 @@ impl Shard {
         shared.map_or_else(|| self.keys.total(id), |rule| self.usage(rule, ""))
     }
 
-    /// The first limit on running tasks or on their rate that one more start would exceed.
+    /// A limit that one more start would exceed: the rate that allows it last, or else one on running
+    /// tasks.
     pub(super) fn limit_reached<'a>(
         &'a self,
         member: Member<'a>,
         claims: &Claims,
         now: Time,
     ) -> Option<(&'a ScopedName, Hold)> {
-        self.rules_of(member).find_map(|(rule, key)| {
+        let reached = self.rules_of(member).filter_map(|(rule, key)| {
             let claimed = claims.under(rule, key);
             let is_reached = |limit: &u64| self.usage(rule, key).running + claimed >= *limit;
             let is_enforced = !self.faults.injected().running_unlimited;
@@ -142,7 +143,9 @@ impl Shard {
                 rule.running().filter(is_reached).filter(|_limit| is_enforced).map(Hold::Running);
             let at = self.quotas.allows_at(rule, key, claimed, now);
             full.or((at > now).then_some(Hold::Rate(at))).map(|hold| (&*rule.id, hold))
-        })
+        });
+        reached
+            .max_by_key(|(_quota, hold)| if let Hold::Rate(at) = hold { *at } else { Time::ZERO })
     }
 
     /// The quota that keeps a waiting task from starting at `now`, if any does.
@@ -182,15 +185,15 @@ impl Shard {
     pub(in crate::shard) fn check_waiting(&self, spec: &TaskSpec) -> Result<(), RequestError> {
         let member =
             Member { namespace: &spec.namespace, queue: &spec.queue, key: spec.fairness_key() };
-        let mut limits =
-            self.rules_of(member).filter_map(|(rule, key)| Some((rule, key, rule.waiting()?)));
-        let Some((rule, _key, _limit)) =
-            limits.find(|(rule, key, limit)| self.usage(rule, key).waiting >= *limit)
-        else {
-            return Ok(());
-        };
-        let (name, limit) = (&rule.id.name, rule.quota.waiting.unwrap_or(0));
-        let what = format!("the backlog under quota `{name}` ({limit} waiting tasks)");
-        Err(RequestError::Busy { what, retry_after_ms: BUSY_RETRY_MS })
+        let refusal = self.rules_of(member).find_map(|(rule, key)| {
+            let (name, limit) = (&rule.id.name, rule.quota.waiting.unwrap_or(0));
+            if rule.waiting().is_some_and(|part| self.usage(rule, key).waiting >= part) {
+                return Some(format!("the backlog under quota `{name}` ({limit} waiting tasks)"));
+            }
+            let is_full = self.quotas.lacks_space(rule, key);
+            is_full.then(|| format!("the table of keys under a rate, for quota `{name}`"))
+        });
+        refusal
+            .map_or(Ok(()), |what| Err(RequestError::Busy { what, retry_after_ms: BUSY_RETRY_MS }))
     }
 }

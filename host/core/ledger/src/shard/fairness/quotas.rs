@@ -25,6 +25,8 @@ const QUOTAS_MAX: usize = 16_384;
 const NAMESPACE_QUOTAS_MAX: usize = 1_024;
 /// Quotas of one namespace whose pattern ends in `*`. Each change of a keyed task tries all of them.
 const PATTERNS_MAX: usize = 64;
+/// Debts in one shard, at about 400 bytes each. Tasks of further keys under a rate get `Busy`.
+const DEBTS_MAX: usize = 1 << 20;
 /// A debt is dropped this long after it is paid, so that one sweep drops many.
 const DEBT_LINGER: Duration = Duration::from_secs(5);
 
@@ -197,6 +199,12 @@ impl QuotaTable {
         }
         let paid_at = debt.map_or(now, |debt| debt.paid_at.max(now));
         Time(paid_at.0.saturating_add(interval.saturating_mul(claimed)).saturating_sub(tolerance))
+    }
+
+    /// Whether the table is full, and a start of this key would add a debt to it.
+    pub(super) fn lacks_space(&self, rule: &Rule, key: &str) -> bool {
+        let is_per_key = rule.quota.rate.is_some() && rule.prefix().is_some();
+        is_per_key && self.debts.len() >= DEBTS_MAX && self.debt(rule, key).is_none()
     }
 
     /// Counts a start against a quota's rate.

@@ -64,19 +64,25 @@ fn check_graph(tasks: &[GraphTask]) -> Result<&GraphTask, RequestError> {
     }
 }
 
-/// An ordered key runs its tasks by id, so one that waits for a later task could wait for ever.
+/// An ordered key runs its tasks by id, so one that waits for a later task could wait for ever. So
+/// could one that waits for a task without a key, whose children may join its line behind it.
 fn check_order(tasks: &[GraphTask]) -> Result<(), RequestError> {
     if tasks.iter().all(|task| task.submission.spec.fairness_key().is_none()) {
         return Ok(());
     }
-    let mut earlier = BTreeSet::new();
-    for GraphTask { name, after, .. } in tasks {
-        if let Some(later) = after.iter().find(|other| !earlier.contains(other)) {
-            return Err(RequestError::Invalid(clip(format!(
-                "`{name}` runs after `{later}`, so a graph with fairness keys must list it later"
-            ))));
+    let mut earlier = BTreeMap::new();
+    for GraphTask { name, after, submission } in tasks {
+        let has_key = submission.spec.fairness_key().is_some();
+        for other in after {
+            let rule = match earlier.get(other) {
+                None => "a graph with fairness keys must list it later",
+                Some(false) if has_key => "both need a fairness key if the later one has one",
+                Some(_) => continue,
+            };
+            let reason = format!("`{name}` runs after `{other}`, so {rule}");
+            return Err(RequestError::Invalid(clip(reason)));
         }
-        earlier.insert(name);
+        earlier.insert(name, has_key);
     }
     Ok(())
 }

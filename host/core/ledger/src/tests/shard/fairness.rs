@@ -273,6 +273,10 @@ fn keyed_graph_must_list_dependencies_first() {
     };
     let graph = ShardCommand::SubmitGraph(vec![node("late", &["early"]), node("early", &[])]);
     assert!(World::newest().refusal(graph).to_string().contains("must list it later"));
+    let unkeyed =
+        GraphTask { submission: Submission::new(keyed(""), (1, 1, 1)), ..node("early", &[]) };
+    let graph = ShardCommand::SubmitGraph(vec![unkeyed, node("late", &["early"])]);
+    assert!(World::newest().refusal(graph).to_string().contains("both need a fairness key"));
 }
 
 #[test]

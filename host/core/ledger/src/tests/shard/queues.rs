@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_types::queue::{QueueView, ScopedName};
+use quorate_types::quota::{Quota, QuotaChange};
 use quorate_types::schedule::{Overlap, ScheduleSpec};
 use quorate_types::view::Submitted;
 use quorate_types::{
@@ -136,6 +137,7 @@ fn fire(world: &World) -> ShardCommand {
         firing: Some((world.now, "now".to_owned())),
         missed: None,
         closes_period: false,
+        heeds_overlap: true,
         next: Some(world.now + SECOND),
     };
     ShardCommand::Schedule(ScheduleCommand::Advance(vec![step]))
@@ -201,6 +203,23 @@ fn overlap_rule_decides_a_firing_whose_predecessor_is_unfinished() {
         assert_eq!(due(&world).len(), 1, "{overlap:?}");
         world.apply(fire(&world));
         assert_eq!(world.ledger.task_ids().count(), ids.len() + 1, "{overlap:?}");
+    }
+}
+
+#[test]
+fn schedule_under_a_full_quota_is_not_proposed_unless_it_can_cancel() {
+    for (overlap, fires) in [(Overlap::Allow, false), (Overlap::Cancel, true)] {
+        let (mut world, mut quota) = (World::new(), Quota::default());
+        quota.waiting = Some(1);
+        let change = QuotaChange { id: named("one"), quota: Some(quota), is_confined: false };
+        world.apply(ShardCommand::ChangeQuota(Box::new(change), 1));
+        let spec = ScheduleSpec::new("s", "* * * * * *", in_queue("a")).with_overlap(overlap);
+        world.apply(ShardCommand::Schedule(ScheduleCommand::Add(Box::new(spec))));
+        world.apply(fire(&world));
+        assert_eq!(due(&world).len(), usize::from(fires), "{overlap:?}");
+        let step = fire(world.wait(SECOND));
+        world.apply(step);
+        assert_eq!(world.ledger.task_ids().count(), 1 + usize::from(fires), "{overlap:?}");
     }
 }
 
