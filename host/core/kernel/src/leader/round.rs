@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use quorate_dispatch::PoolId;
 use quorate_ledger::{AgentSet, Claims, Ledger, ReadyTask};
-use quorate_types::{AgentId, GroupId, Requirements};
+use quorate_types::{AgentId, GroupId, Requirements, TaskId, Time};
 
 use super::candidates::{Candidates, Capacity, TaskKind, Window};
 use super::credits::Offers;
@@ -128,7 +128,11 @@ impl<'a> Round<'a> {
             self.turns.on_idle();
             return self.batches;
         }
-        let head = |at, queue: &Queue<'_>| Some(Reverse((queue.tasks.front()?.order(), at)));
+        let ranks = self.namespace_ranks();
+        let head = |at, queue: &Queue<'_>| {
+            let rank = ranks.get(queue.kind.wanted.namespace.as_str()).copied();
+            Some(Reverse(((rank, queue.tasks.front()?.order()), at)))
+        };
         let heads = self.queues.iter().enumerate().filter_map(|(at, queue)| head(at, queue));
         let mut heads: BinaryHeap<_> = heads.collect();
         let mut own_left = self.queues.iter().filter(|queue| queue.is_own).count();
@@ -168,6 +172,20 @@ impl<'a> Round<'a> {
         self.batches.retain(|_group, batch| !batch.assignments.is_empty());
         self.turns.end_round(cx.now.mono, &self.withheld, !self.batches.is_empty());
         self.batches
+    }
+
+    /// Turns compare only within a namespace. So where any count, the namespaces go one after the
+    /// other, by their oldest ready tasks. They share no agents, only the limits of a round.
+    fn namespace_ranks(&self) -> BTreeMap<&'a str, (Reverse<u8>, Time, TaskId)> {
+        let mut ranks = BTreeMap::new();
+        for queue in self.queues.iter().filter(|_queue| !self.claims.is_empty()) {
+            let Some(oldest) = queue.tasks.iter().map(ReadyTask::arrival_order).min() else {
+                continue;
+            };
+            let rank = ranks.entry(queue.kind.wanted.namespace.as_str()).or_insert(oldest);
+            *rank = oldest.min(*rank);
+        }
+        ranks
     }
 
     /// Reads the queues that compete for free slots. Returns false if no own task is ready.
