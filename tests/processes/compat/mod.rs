@@ -14,6 +14,7 @@ mod deployments;
 mod fixture;
 mod plugins;
 mod queues;
+mod quotas;
 mod recovery;
 mod rolling_upgrade;
 mod secrets;
