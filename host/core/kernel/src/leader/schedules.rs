@@ -53,8 +53,8 @@ impl Scheduler {
             };
             let step = next_step(schedule, now).inspect_err(warn).ok()?;
             let closes_period = step.missed.is_some() && cx.supports(FEATURE_LEVEL_CLOCK);
-            let heeds_overlap = schedule.spec.overlap() != Overlap::Allow && cx.supports(FEATURE_LEVEL_QUOTAS);
-            Some(ScheduleStep { closes_period, heeds_overlap, ..step })
+            let applies_overlap = schedule.spec.overlap() != Overlap::Allow && cx.supports(FEATURE_LEVEL_QUOTAS);
+            Some(ScheduleStep { closes_period, applies_overlap, ..step })
         });
         let steps: Vec<_> = steps.take(STEPS_MAX).collect();
         if steps.is_empty() {
@@ -83,7 +83,7 @@ fn next_step(schedule: &Schedule, now: Time) -> Result<ScheduleStep, RequestErro
         missed: None,
         next: calendar.next_firing(schedule, schedule.after),
         closes_period: false,
-        heeds_overlap: false,
+        applies_overlap: false,
     };
     let Some(first) = step.next.filter(|first| *first <= now) else { return Ok(step) };
     let is_missed = now.since(first) > CATCH_UP_MAX;

@@ -61,7 +61,7 @@ pub struct ScheduleStep {
     /// Whether the schedule's overlap rule applies. An older node may have stored the rule as a mere
     /// label, so this requires feature level 21.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub heeds_overlap: bool,
+    pub applies_overlap: bool,
 }
 
 /// A schedule's record.
@@ -278,12 +278,12 @@ impl Shard {
     fn step(
         &mut self,
         at: ApplyAt,
-        ScheduleStep { schedule, revision, firing, missed, next, closes_period, heeds_overlap }: ScheduleStep,
+        ScheduleStep { schedule, revision, firing, missed, next, closes_period, applies_overlap }: ScheduleStep,
         events: &mut Events,
     ) -> Option<Result<Submitted, RequestError>> {
         let record = self.schedules.records.get(&schedule);
         let mut record = record.filter(|record| record.revision == revision)?.clone();
-        let previous = self.unfinished_firing(&record).filter(|_task| heeds_overlap);
+        let previous = self.unfinished_firing(&record).filter(|_task| applies_overlap);
         let overlap = record.spec.overlap();
         if firing.is_some() && previous.is_some() && overlap == Overlap::Queue {
             return None;

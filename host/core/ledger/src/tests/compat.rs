@@ -251,7 +251,7 @@ fn shard_commands() -> Samples<ShardCommand> {
             firing: Some((TIME, "2023-11-14T22:13:20Z".into())),
             missed: Some(quorate_types::Time(1)),
             closes_period: false,
-            heeds_overlap: false,
+            applies_overlap: false,
             next: Some(quorate_types::Time(2)),
         }])),
         "agent-kv" => AgentKv { agent: AGENT, incarnation: INCARNATION, request: kv_request() },

@@ -137,7 +137,7 @@ fn fire(world: &World) -> ShardCommand {
         firing: Some((world.now, "now".to_owned())),
         missed: None,
         closes_period: false,
-        heeds_overlap: true,
+        applies_overlap: true,
         next: Some(world.now + SECOND),
     };
     ShardCommand::Schedule(ScheduleCommand::Advance(vec![step]))
