@@ -16,7 +16,7 @@ import {
   table,
 } from "../widgets.js";
 
-/** More characters than a row has room for. A value has up to 64 KiB. */
+/** More characters than fit in a row. A value has up to 64 KiB. */
 const PREVIEW_LENGTH = 200;
 
 async function list(route) {
