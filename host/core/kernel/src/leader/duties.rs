@@ -288,7 +288,9 @@ impl LedGroup {
         let due = cx.view.group(group).and_then(|ledger| ledger.next_due());
         if !self.sweeping && due.is_some_and(|time| time <= cx.ledger_time(group)) {
             self.sweeping = true;
-            self.propose(cx, group, ShardCommand::Sweep, Proposal::Sweep);
+            let is_fair = cx.supports(quorate_ledger::FEATURE_LEVEL_ARCHIVE);
+            let sweep = if is_fair { ShardCommand::SweepFairly } else { ShardCommand::Sweep };
+            self.propose(cx, group, sweep, Proposal::Sweep);
         }
     }
 }

@@ -282,6 +282,8 @@ commands! {
         CancelTasks(selector: TaskSelector, grace_ms: u64) = 127 in Alone, FEATURE_LEVEL_WORKFLOWS;
         /// Sets or removes a quota in one of this many shards.
         ChangeQuota(change: Box<QuotaChange>, shards: u16) = 128 in Alone, FEATURE_LEVEL_QUOTAS;
+        /// Like `Sweep`, but a full table evicts from its largest namespace, and counts that.
+        SweepFairly = 129 in Shared, FEATURE_LEVEL_ARCHIVE;
     }
 
     // The other variants of `Command`, with their decoders.

@@ -2,16 +2,29 @@
 //! finished tasks after their retention, or sooner if there are too many. It also fires the timers of
 //! workflows. The leader proposes the sweep, and ledger time decides what is due.
 
+use std::sync::Arc;
+
+use quorate_types::doctor::Evictions;
 use quorate_types::{TaskId, Time};
 
 use super::Shard;
-use super::task::Phase;
+use super::shares::Measure;
+use super::task::{Phase, Task};
 use crate::entry::ApplyAt;
 use crate::limits::SWEEP_MAX;
 use crate::outcome::{Events, Outcome};
 
+/// The finished task that goes first when there are too many.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Eviction {
+    /// The one whose retention ends first. This is the rule below feature level 22.
+    Earliest,
+    /// The same, within the namespace that has the most.
+    FromLargest,
+}
+
 impl Shard {
-    pub(super) fn sweep(&mut self, at: ApplyAt, events: &mut Events) -> Outcome {
+    pub(super) fn sweep(&mut self, at: ApplyAt, rule: Eviction, events: &mut Events) -> Outcome {
         let (mut dead, mut purged, mut records) = (0, 0, 0);
         self.keys.advance(&self.quotas, at.now);
         while records < SWEEP_MAX {
@@ -21,7 +34,18 @@ impl Shard {
                 records += 1;
             } else if self.fire_timer(at, events) {
                 records += 1;
-            } else if let Some(id) = self.purgeable(at.now) {
+            } else if let Some(id) = self.expired(at.now).or_else(|| self.excess(rule)) {
+                let is_early = |task: &&Arc<Task>| task.expires() > Some(at.now);
+                let early =
+                    self.task(id).filter(is_early).filter(|_| rule == Eviction::FromLargest);
+                if let Some(namespace) = early.map(|task| task.spec.namespace.clone()) {
+                    self.count_evictions(Evictions {
+                        tasks: 1,
+                        last: at.now,
+                        namespace,
+                        from_archive: false,
+                    });
+                }
                 records += self.discard(at, id, events);
                 purged += 1;
             } else if self.quotas.drop_paid_debt(at.now) {
@@ -30,7 +54,7 @@ impl Shard {
                 break;
             }
         }
-        let more = self.overdue(at.now).or_else(|| self.purgeable(at.now)).is_some()
+        let more = self.overdue(at.now).or(self.expired(at.now)).or(self.excess(rule)).is_some()
             || self.workflows.next_due(at.now).is_some_and(|due| due <= at.now);
         Outcome::Swept { dead, purged, more }
     }
@@ -38,8 +62,8 @@ impl Shard {
     /// The earliest time at which a sweep has work to do.
     pub(crate) fn next_due(&self, now: Time) -> Option<Time> {
         let due = self.indexes.due.get_min().map(|(due, _id)| *due);
-        let expires = self.indexes.expires.get_min().map(|(expires, _id)| *expires);
-        let over_limit = (self.is_over_limit() || self.excess_journal().is_some()).then_some(now);
+        let expires = self.indexes.expires.first().map(|(expires, _id)| expires);
+        let over_limit = self.excess(Eviction::Earliest).map(|_task| now);
         let others = [self.workflows.next_due(now), self.quotas.next_due(), self.keys.next_due()];
         [due, expires, over_limit].into_iter().chain(others).flatten().min()
     }
@@ -48,15 +72,33 @@ impl Shard {
         self.indexes.due.get_min().filter(|(due, _id)| *due <= now).map(|(_due, id)| *id)
     }
 
-    /// The next task to purge. Over the limit, the task whose retention ends first goes early.
-    fn purgeable(&self, now: Time) -> Option<TaskId> {
-        let (expires, id) = self.indexes.expires.get_min()?;
-        (*expires <= now || self.is_over_limit()).then_some(*id).or_else(|| self.excess_journal())
+    fn expired(&self, now: Time) -> Option<TaskId> {
+        self.indexes.expires.first().filter(|(expires, _id)| *expires <= now).map(|(_at, id)| id)
     }
 
-    /// Journals have a limit of their own, so that a large one does not evict plain tasks.
-    fn excess_journal(&self) -> Option<TaskId> {
-        self.workflows.excess(self.limits.finished_bytes_max)
+    /// The task to purge early. Journals have a limit of their own, so that a large one does not
+    /// evict plain tasks.
+    fn excess(&self, rule: Eviction) -> Option<TaskId> {
+        let (plain, journals) = (&self.indexes.expires, self.workflows.finished());
+        let bytes_max = self.limits.finished_bytes_max;
+        // A last journal stays whatever its size, so that its owner can read the result.
+        let (table, measure, kept) = if plain.len() > self.limits.finished_max {
+            (plain, Measure::Records, 0)
+        } else if plain.weight() > bytes_max {
+            (plain, Measure::Weight, 0)
+        } else if journals.weight() > bytes_max && journals.len() > 1 {
+            (journals, Measure::Weight, 1)
+        } else {
+            return None;
+        };
+        let largest = table.largest(measure).map(|share| &share.records);
+        let largest = largest.filter(|it| rule == Eviction::FromLargest && it.len() > kept);
+        largest.and_then(|it| it.get_min().copied()).or(table.first()).map(|(_at, id)| id)
+    }
+
+    pub(super) fn count_evictions(&mut self, latest: Evictions) {
+        let earlier = self.counters.evictions.as_ref().map_or(0, |it| it.tasks);
+        self.counters.evictions = Some(Evictions { tasks: earlier + latest.tasks, ..latest });
     }
 
     fn time_out(&mut self, at: ApplyAt, id: TaskId, events: &mut Events) {

@@ -13,6 +13,7 @@ use quorate_types::{AgentId, Digest, Payload, Requirements, TaskId, TaskState, T
 use super::fairness::Hint;
 use super::identities::Identities;
 use super::queues::{QueueTable, count_down, slot};
+use super::shares::Shares;
 use super::task::Task;
 use super::task_set::{Block, TaskSet};
 use crate::clock::ClockOffset;
@@ -164,8 +165,8 @@ pub(crate) struct TaskIndex {
     pub(crate) wakes: OrdMap<Wake, u64>,
     /// Tasks with a deadline or a queue timeout, by the time that it passes.
     pub(super) due: OrdSet<(Time, TaskId)>,
-    /// Finished tasks, by the end of their retention.
-    pub(crate) expires: OrdSet<(Time, TaskId)>,
+    /// Finished tasks, by the end of their retention, and weighed by their inline content.
+    pub(crate) expires: Shares,
     pub(crate) leases: OrdMap<AgentId, OrdSet<TaskId>>,
     /// The leases of suspected tasks.
     pub(crate) suspects: OrdSet<(AgentId, TaskId)>,
@@ -174,7 +175,6 @@ pub(crate) struct TaskIndex {
     /// Reference counts of blobs.
     pub(crate) blobs: OrdMap<Digest, u64>,
     pub(super) open_bytes: u64,
-    pub(super) finished_bytes: u64,
 }
 
 /// The index keys of a task that change with its state.
@@ -340,9 +340,7 @@ impl TaskIndex {
         if let Some(due) = keys.due {
             self.due.insert((due, task.id));
         }
-        if let Some(expires) = keys.expires {
-            self.expires.insert((expires, task.id));
-        }
+        self.count_content(task, keys, true);
         if let Some(holder) = keys.holder {
             self.leases.entry(holder).or_default().insert(task.id);
             if task.recovery().suspected {
@@ -355,7 +353,6 @@ impl TaskIndex {
         for blob in pending_blobs(task, keys) {
             *self.blobs.entry(*blob).or_default() += 1;
         }
-        *self.bytes_of(keys.state) += task.inline_bytes();
         slot(&mut self.by_state, &task.spec.namespace).of_mut(keys.state).insert((), task.id);
     }
 
@@ -370,9 +367,7 @@ impl TaskIndex {
         if let Some(due) = keys.due {
             self.due.remove(&(due, task.id));
         }
-        if let Some(expires) = keys.expires {
-            self.expires.remove(&(expires, task.id));
-        }
+        self.count_content(task, keys, false);
         if let Some(holder) = keys.holder {
             if task.recovery().suspected {
                 self.suspects.remove(&(holder, task.id));
@@ -389,8 +384,6 @@ impl TaskIndex {
             self.drop_ref(result);
         }
         pending_blobs(task, keys).iter().for_each(|blob| count_down(&mut self.blobs, blob));
-        let bytes = self.bytes_of(keys.state);
-        *bytes = bytes.saturating_sub(task.inline_bytes());
         let emptied = self.by_state.get_mut(task.spec.namespace.as_str()).is_some_and(|by_state| {
             by_state.of_mut(keys.state).remove((), task.id);
             TaskState::ALL.into_iter().all(|state| by_state.of(state).is_empty())
@@ -400,8 +393,15 @@ impl TaskIndex {
         }
     }
 
-    const fn bytes_of(&mut self, state: TaskState) -> &mut u64 {
-        if state.is_final() { &mut self.finished_bytes } else { &mut self.open_bytes }
+    fn count_content(&mut self, task: &Task, keys: &IndexKeys, present: bool) {
+        let bytes = task.inline_bytes();
+        match keys.expires {
+            Some(at) => {
+                self.expires.count(&task.spec.namespace, Some((at, task.id)), bytes, present)
+            }
+            None if present => self.open_bytes += bytes,
+            None => self.open_bytes = self.open_bytes.saturating_sub(bytes),
+        }
     }
 
     pub(super) fn add_ref(&mut self, payload: &Payload) {

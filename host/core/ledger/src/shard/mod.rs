@@ -24,6 +24,7 @@ pub(crate) mod recovery;
 pub(crate) mod schedules;
 mod select;
 mod set_clock;
+mod shares;
 pub(crate) mod spec;
 pub(crate) mod stored;
 mod submit;
@@ -37,10 +38,12 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::attestation::AttemptFailure;
+use quorate_types::doctor::Evictions;
 use quorate_types::{
     AgentId, Faults, GroupId, Incarnation, Index, PolicyEpoch, RequestError, TaskId, Time, Token,
 };
 
+use self::expiry::Eviction;
 use self::fairness::{KeyIndex, QuotaTable};
 use self::index::TaskIndex;
 use self::schedules::Schedules;
@@ -119,22 +122,29 @@ pub(crate) struct ShardCounters {
     /// Absent below feature level 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) limits: Option<TaskLimits>,
+    /// Absent until the first eviction at feature level 22. Its time is a ledger time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) evictions: Option<Evictions>,
 }
 
 impl Canonical for ShardCounters {
     fn write(&self, out: &mut HashWriter) {
-        let Self { tasks, token, completions, adopted_from, limits } = *self;
+        let Self { tasks, token, completions, adopted_from, limits, ref evictions } = *self;
         (tasks, token).write(out);
         (completions, adopted_from).write(out);
         // Absent limits add nothing, so the digest matches that of older feature levels.
         if let Some(limits) = limits {
             limits.write(out);
         }
+        if let Some(evictions) = evictions {
+            evictions.write(out);
+        }
     }
 }
 
 canonical!(AdoptedPolicy { slot, epoch, index });
 canonical!(EpochCount { epoch, count });
+canonical!(Evictions { tasks, last, namespace, from_archive });
 
 #[derive(Clone, Debug)]
 pub(crate) struct Shard {
@@ -250,7 +260,8 @@ impl Shard {
                 self.counters.limits = Some(limits);
                 Ok(Outcome::Done)
             }
-            ShardCommand::Sweep => Ok(self.sweep(at, events)),
+            ShardCommand::Sweep => Ok(self.sweep(at, Eviction::Earliest, events)),
+            ShardCommand::SweepFairly => Ok(self.sweep(at, Eviction::FromLargest, events)),
             ShardCommand::Kv(requests) => Ok(self.kv.apply(at, requests)),
             ShardCommand::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
         };
@@ -264,11 +275,6 @@ impl Shard {
 
     pub(crate) fn allocated(&self, id: TaskId) -> bool {
         id.shard() == self.number && id.sequence() < self.counters.tasks
-    }
-
-    pub(crate) fn is_over_limit(&self) -> bool {
-        self.indexes.expires.len() > self.limits.finished_max
-            || self.indexes.finished_bytes > self.limits.finished_bytes_max
     }
 
     pub(crate) fn task_limits(&self) -> TaskLimits {

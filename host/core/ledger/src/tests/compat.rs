@@ -234,6 +234,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "set-limits" => SetLimits(crate::TaskLimits { open_max: 7, open_bytes_max: 900 }),
         "write-journal" => WriteJournal(journal_write()),
         "change-quota" => ChangeQuota(quota_change(), 4),
+        "sweep-fairly" => SweepFairly,
         "signal" => Signal(signal()),
         "submit-graph" => SubmitGraph(graph()),
         "cancel-tasks" => CancelTasks(TaskSelector::Id(task()), 30_000),

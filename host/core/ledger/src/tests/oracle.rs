@@ -149,7 +149,12 @@ fn check_indexes(ledger: &Ledger) {
     });
     let ready: Vec<_> = ready.collect();
     let leased: Vec<_> = indexes.leases.values().flatten().copied().collect();
-    let ended: Vec<_> = indexes.expires.iter().map(|(_at, id)| *id).collect();
+    let ended: Vec<_> = indexes
+        .expires
+        .iter()
+        .flat_map(|(_name, share)| &share.records)
+        .map(|(_at, id)| *id)
+        .collect();
     let all = [&ready, &leased, &ended].map(|index| index.iter().copied());
     let all: Vec<_> = all.into_iter().flatten().collect();
     let once: BTreeSet<_> = all.iter().copied().collect();

@@ -28,7 +28,8 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 19 | secrets, and environment variables of deployments |
 /// | 20 | workflows: journals, children, signals, dependencies, and cancelling by filter or with a grace period |
 /// | 21 | fairness keys, quotas, and the overlap rule of schedules |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 21;
+/// | 22 | the archive of completed tasks, eviction from the largest namespace, and caps on a namespace's records |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 22;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -95,3 +96,9 @@ pub const FEATURE_LEVEL_WORKFLOWS: u32 = 20;
 
 /// The level that adds fairness keys, quotas, and the overlap rule of schedules.
 pub const FEATURE_LEVEL_QUOTAS: u32 = 21;
+
+/// The level that moves completed tasks to disk, and evicts from the largest namespace.
+pub const FEATURE_LEVEL_ARCHIVE: u32 = 22;
+
+/// The level that adds caps on a namespace's records.
+pub const FEATURE_LEVEL_CAPS: u32 = 22;

@@ -152,6 +152,20 @@ pub struct StuckWork {
     pub rollouts: Vec<StuckRollout>,
 }
 
+/// The finished tasks that a limit has removed before the end of their retention.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Evictions {
+    /// The number of such tasks since the cluster reached feature level 22.
+    pub tasks: u64,
+    /// The time of the latest eviction.
+    pub last: Time,
+    /// The namespace of the latest eviction.
+    pub namespace: String,
+    /// Whether the latest eviction was from the archive, rather than from memory.
+    pub from_archive: bool,
+}
+
 /// A queue whose tasks do not start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StuckQueue {

@@ -55,6 +55,7 @@ impl Shard {
         self.workflows.remove_wait(id);
         self.workflows.update(id, |workflow| {
             (workflow.finished, workflow.missing) = (Some(at.now), 0);
+            workflow.namespace = Some(task.spec.namespace.as_str().into());
             workflow.cascade = cascade.then_some(Cascade::End);
         });
     }
@@ -140,7 +141,8 @@ impl Shard {
     pub(in crate::shard) fn start_retry(&mut self, id: TaskId) -> bool {
         let Some(workflow) = self.workflows.get(id) else { return false };
         if workflow.finished.is_some() {
-            self.workflows.update(id, |it| (it.finished, it.cancel_by) = (None, None));
+            self.workflows
+                .update(id, |it| (it.finished, it.namespace, it.cancel_by) = (None, None, None));
             self.remove_entry(id, ENTRY_CANCEL);
             self.remove_entry(id, ENTRY_INTERRUPTED);
         } else if workflow.cancel_by.is_some() {

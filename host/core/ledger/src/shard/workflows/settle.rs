@@ -38,7 +38,12 @@ impl Shard {
 
     pub(crate) fn restore_workflow_record(&mut self, record: Record) {
         match record {
-            Record::Workflow(workflow) => self.workflows.insert_workflow(workflow),
+            Record::Workflow(mut workflow) => {
+                let ended = self.task(workflow.task).filter(|_task| workflow.finished.is_some());
+                Arc::make_mut(&mut workflow).namespace =
+                    ended.map(|task| task.spec.namespace.as_str().into());
+                self.workflows.insert_workflow(workflow);
+            }
             Record::Entry(entry) => self.store_entry(entry),
             Record::Wait(wait) => self.workflows.insert_wait(wait),
         }

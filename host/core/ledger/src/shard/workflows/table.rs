@@ -12,6 +12,7 @@ use quorate_types::workflow::{EntryKind, JournalEntry};
 use quorate_types::{Digest, Payload, TaskId, Time};
 
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
+use crate::shard::shares::Shares;
 
 /// The memory of an entry and its index keys, apart from its name, value and error. It decides
 /// admission and purging, so it can change only with a feature level.
@@ -61,6 +62,9 @@ pub(crate) struct Workflow {
     /// The digest of the graph whose first task this is, to recognize a repeated submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) graph: Option<Digest>,
+    /// The task's namespace, once it has ended. Derived.
+    #[serde(skip)]
+    pub(crate) namespace: Option<Arc<str>>,
 }
 
 impl Workflow {
@@ -74,6 +78,7 @@ impl Workflow {
             cancel_by: None,
             cascade: None,
             graph: None,
+            namespace: None,
         }
     }
 
@@ -154,10 +159,21 @@ pub(crate) enum Record {
 }
 
 canonical!(Parent { task, name, detached, depth });
-canonical!(Workflow { task, parent, seq, missing, finished, cancel_by, cascade, graph });
 canonical!(JournalEntry { name, kind, seq, created, settled, value, error, timed_out, task, due });
 canonical!(Entry { owner, content, handled });
 canonical!(Wait { task, on });
+
+impl Canonical for Workflow {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { task, parent, seq, missing, finished, cancel_by, cascade, graph, namespace: _ } =
+            self;
+        task.write(out);
+        parent.write(out);
+        (*seq, *missing).write(out);
+        (*finished, *cancel_by).write(out);
+        (*cascade, *graph).write(out);
+    }
+}
 
 impl Canonical for EntryKind {
     fn write(&self, out: &mut HashWriter) {
@@ -214,10 +230,9 @@ pub(crate) struct WorkflowTable {
     children: OrdSet<(TaskId, TaskId)>,
     graces: OrdSet<(Time, TaskId)>,
     cascades: OrdSet<TaskId>,
-    /// Finished tasks that have a journal, by the time of their end.
-    finished: OrdSet<(Time, TaskId)>,
+    /// Finished tasks that have a journal, by the time of their end, and weighed by its size.
+    finished: Shares,
     open_bytes: u64,
-    finished_bytes: u64,
 }
 
 /// Adds a key to a set, or removes it.
@@ -301,11 +316,8 @@ impl WorkflowTable {
         self.open_bytes
     }
 
-    /// The task to purge early because finished journals take more than `bytes_max`. The latest
-    /// one stays whatever its size, so that its owner can read the result.
-    pub(crate) fn excess(&self, bytes_max: u64) -> Option<TaskId> {
-        let is_over = self.finished_bytes > bytes_max && self.finished.len() > 1;
-        self.finished.get_min().filter(|_first| is_over).map(|(_end, task)| *task)
+    pub(crate) const fn finished(&self) -> &Shares {
+        &self.finished
     }
 
     pub(crate) fn record_count(&self) -> usize {
@@ -359,8 +371,8 @@ impl WorkflowTable {
         toggle(&mut self.children, child, present);
         toggle(&mut self.graces, workflow.grace_key(), present);
         toggle(&mut self.cascades, cascade.map(|_cascade| task), present);
-        toggle(&mut self.finished, finished.filter(|_end| seq > 0).map(|end| (end, task)), present);
-        self.count_bytes(finished.is_some(), self.size(task).bytes, present);
+        let key = finished.filter(|_end| seq > 0).map(|end| (end, task));
+        self.count_bytes(workflow.namespace.as_deref(), key, self.size(task).bytes, present);
         self.hash(&Record::Workflow(workflow), present);
     }
 
@@ -402,8 +414,8 @@ impl WorkflowTable {
         } else {
             self.sizes.insert(entry.owner, all);
         }
-        let finished = self.get(entry.owner).is_some_and(|it| it.finished.is_some());
-        self.count_bytes(finished, one.bytes, present);
+        let ended_in = self.get(entry.owner).and_then(|it| it.namespace.clone());
+        self.count_bytes(ended_in.as_deref(), None, one.bytes, present);
         self.hash(&Record::Entry(entry), present);
     }
 
@@ -419,9 +431,19 @@ impl WorkflowTable {
         }
     }
 
-    const fn count_bytes(&mut self, finished: bool, bytes: u64, present: bool) {
-        let total = if finished { &mut self.finished_bytes } else { &mut self.open_bytes };
-        *total = if present { *total + bytes } else { *total - bytes };
+    fn count_bytes(
+        &mut self,
+        ended_in: Option<&str>,
+        key: Option<(Time, TaskId)>,
+        bytes: u64,
+        present: bool,
+    ) {
+        match ended_in {
+            Some(_) if key.is_none() && bytes == 0 => {}
+            Some(namespace) => self.finished.count(namespace, key, bytes, present),
+            None if present => self.open_bytes += bytes,
+            None => self.open_bytes -= bytes,
+        }
     }
 
     fn hash(&mut self, record: &Record, present: bool) {

@@ -193,3 +193,24 @@ fn page_of_large_tasks_fits_in_frame() {
     }
     assert_eq!(seen, wanted, "each task appears once");
 }
+
+#[test]
+fn full_table_evicts_from_its_largest_namespace_and_counts_that() {
+    let by_count = Limits { finished_max: 3, ..Limits::default() };
+    let by_bytes = Limits { finished_bytes_max: 10, ..Limits::default() };
+    for limits in [by_count, by_bytes] {
+        let mut world = World::with(&Faults::none(), limits);
+        let all = ["quiet", "busy", "busy", "busy", "busy"].map(|namespace| {
+            let spec = TaskSpec { namespace: namespace.into(), input: text("123"), ..task(&[]) };
+            let id = world.submit(spec);
+            world.wait(SECOND).apply(ShardCommand::Cancel(id));
+            id
+        });
+        assert_eq!(world.outcome(ShardCommand::SweepFairly), swept(0, 2));
+        assert_eq!(all.map(|id| world.ledger.was_purged(id)), [false, true, true, false, false]);
+        world.wait(SECOND * 86_400).apply(ShardCommand::SweepFairly);
+        world.restart();
+        let evictions = world.ledger.shard.counters.evictions.clone().expect("evictions");
+        assert_eq!((evictions.tasks, evictions.namespace.as_str()), (2, "busy"), "not expiries");
+    }
+}

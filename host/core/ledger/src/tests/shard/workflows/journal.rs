@@ -211,3 +211,21 @@ fn large_journals_never_block_a_shard_or_evict_plain_tasks() {
     run.apply(ShardCommand::Sweep);
     assert_eq!(all.map(|(id, _token)| run.ledger.was_purged(id)), [false, true, false]);
 }
+
+#[test]
+fn journals_are_evicted_from_the_namespace_that_has_the_most() {
+    let limits = crate::limits::Limits { finished_bytes_max: 3000, ..Default::default() };
+    let mut world = World::with(&quorate_types::Faults::none(), limits);
+    let mut run = Run { worker: world.with_agent(&["work"]), world };
+    let all = ["quiet", "busy", "busy"].map(|namespace| {
+        let spec = crate::tests::fixture::task(&["work"]);
+        let id = run.submit(quorate_types::TaskSpec { namespace: namespace.into(), ..spec });
+        let lease = run.lease(id);
+        run.apply(ShardCommand::WriteJournal(adds(lease, [step("a", &"x".repeat(1000))])));
+        run.wait(Duration::from_millis(1)).apply(complete(id, lease.1, ""));
+        id
+    });
+    run.apply(ShardCommand::SweepFairly);
+    run.restart();
+    assert_eq!(all.map(|id| run.ledger.was_purged(id)), [false, true, false]);
+}
