@@ -76,6 +76,7 @@ const EXTERNAL: &[(&str, &[&str])] = &[
     ("arc-malachitebft-core-driver", &["bft"]),
     ("arc-malachitebft-core-types", &["bft"]),
     ("ed25519-zebra", &["signing"]),
+    ("lz4_flex", &["ledger"]),
     ("libp2p", &["transport"]),
     ("libp2p-stream", &["transport"]),
     ("wasmtime", &["wasm"]),

@@ -59,6 +59,7 @@ pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
 pub use query::PlacementInputs;
 pub use query::{AttemptInfo, AttemptTiming, ReadyTask};
 pub use quorate_types::feature_level::*;
+pub use shard::archive::{Drafts, PackDraft, PackError};
 pub use shard::fairness::{Claims, Turn};
 pub use shard::schedules::{Schedule, ScheduleCommand, ScheduleStep};
 pub use shard::spec::SharedSpec;

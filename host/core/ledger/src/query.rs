@@ -50,7 +50,7 @@ impl Ledger {
         self.shard.task_limits()
     }
 
-    /// Looks up a task.
+    /// Looks up a task that is in memory.
     pub fn task(&self, id: TaskId) -> Option<TaskView> {
         self.shard.task(id).map(|task| task.view(&self.shard.clock))
     }
@@ -67,21 +67,24 @@ impl Ledger {
 
     /// Returns whether the task once existed and has been purged.
     pub fn was_purged(&self, id: TaskId) -> bool {
-        self.shard.allocated(id) && self.shard.task(id).is_none()
+        self.shard.allocated(id) && !self.shard.is_stored(id)
     }
 
     /// Counts a namespace's tasks by state, omitting states with no tasks.
     pub fn counts(&self, namespace: &str) -> BTreeMap<TaskState, u64> {
-        let by_state = self.shard.indexes.by_state.get(namespace);
-        let counts = by_state.into_iter().flat_map(|by_state| {
-            TaskState::ALL.into_iter().map(|state| (state, by_state.of(state).len()))
-        });
-        counts.filter(|(_state, count)| *count > 0).collect()
+        let mut counts = BTreeMap::new();
+        for (state, tasks) in self.shard.task_sets(namespace, None).filter(|(_, it)| !it.is_empty())
+        {
+            *counts.entry(state).or_default() += tasks.len();
+        }
+        counts
     }
 
     /// The namespaces that have tasks.
     pub fn namespaces(&self) -> impl Iterator<Item = &str> {
-        self.shard.indexes.by_state.keys().map(Arc::as_ref)
+        let in_memory = &self.shard.indexes.by_state;
+        let archived = self.shard.archive.shares().iter().map(|(namespace, _packs)| namespace);
+        in_memory.keys().map(Arc::as_ref).chain(archived.filter(|it| !in_memory.contains_key(*it)))
     }
 
     /// The blobs that this group's tasks, schedules, slots and releases refer to.

@@ -15,6 +15,7 @@ use crate::clock::CivilClock;
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::outcome::RestoreError;
+use crate::shard::archive::Pack;
 use crate::shard::stored::StoredTask;
 use crate::shard::task::Task;
 use crate::shard::{AdoptedAgent, AdoptedPolicy, EpochCount, ShardCounters};
@@ -67,6 +68,8 @@ struct Header {
     workflow_records: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     quota_records: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    packs: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -80,9 +83,38 @@ const fn is_zero(count: &u64) -> bool {
 pub struct SnapshotParts {
     bytes: usize,
     before: Option<Bytes>,
-    tasks: OrdMap<TaskId, Arc<Task>>,
-    next: Option<TaskId>,
+    tasks: Unwritten<TaskId, Task>,
     after: Option<Bytes>,
+    packs: Unwritten<u32, Pack>,
+}
+
+/// The records of a table from `next` on.
+#[derive(Clone, Debug)]
+struct Unwritten<K: Ord, V> {
+    records: OrdMap<K, Arc<V>>,
+    next: Option<K>,
+    /// The encoded size of all records.
+    bytes: usize,
+}
+
+impl<K: Ord + Copy, V: Serialize> Unwritten<K, V> {
+    fn of(records: &OrdMap<K, Arc<V>>) -> Self {
+        let next = records.get_min().map(|(key, _record)| *key);
+        Self { records: records.clone(), next, bytes: records.values().map(cbor::length).sum() }
+    }
+
+    fn next_part(&mut self) -> Option<Bytes> {
+        let first = self.next.take()?;
+        let mut part = BytesMut::with_capacity(self.bytes.min(PART_BYTES + PART_BYTES / 4));
+        for (key, record) in self.records.range(first..) {
+            if part.len() >= PART_BYTES {
+                self.next = Some(*key);
+                break;
+            }
+            cbor::append(&mut part, record);
+        }
+        Some(part.freeze())
+    }
 }
 
 impl SnapshotParts {
@@ -90,26 +122,14 @@ impl SnapshotParts {
     pub const fn total_bytes(&self) -> usize {
         self.bytes
     }
-
-    fn next_tasks(&mut self) -> Option<Bytes> {
-        let first = self.next.take()?;
-        let mut part = BytesMut::with_capacity(self.bytes.min(PART_BYTES + PART_BYTES / 4));
-        for (id, task) in self.tasks.range(first..) {
-            if part.len() >= PART_BYTES {
-                self.next = Some(*id);
-                break;
-            }
-            cbor::append(&mut part, task);
-        }
-        Some(part.freeze())
-    }
 }
 
 impl Iterator for SnapshotParts {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        self.before.take().or_else(|| self.next_tasks()).or_else(|| self.after.take())
+        let part = self.before.take().or_else(|| self.tasks.next_part());
+        part.or_else(|| self.after.take()).or_else(|| self.packs.next_part())
     }
 }
 
@@ -121,25 +141,26 @@ impl Ledger {
         self.write_before_tasks(&mut bytes);
         self.shard.tasks.values().for_each(|task| cbor::append(&mut bytes, task));
         self.write_after_tasks(&mut bytes);
+        self.shard.archive.packs().values().for_each(|pack| cbor::append(&mut bytes, pack));
         bytes.freeze()
     }
 
-    /// Like [`Self::snapshot`], but encodes the tasks only as the parts are read. Takes a pass over
+    /// Like [`Self::snapshot`], but encodes the tasks and packs only as the parts are read. Takes a pass over
     /// all tasks to find the length.
     pub fn snapshot_parts(&self) -> SnapshotParts {
         let mut before = BytesMut::new();
         let mut after = BytesMut::with_capacity(self.shard.kv.approx_bytes());
         self.write_before_tasks(&mut before);
         self.write_after_tasks(&mut after);
-        let tasks = self.shard.tasks.clone();
-        let bytes = before.len() + tasks.values().map(cbor::length).sum::<usize>() + after.len();
-        let next = tasks.get_min().map(|(id, _task)| *id);
+        let (tasks, packs) =
+            (Unwritten::of(&self.shard.tasks), Unwritten::of(self.shard.archive.packs()));
+        let bytes = before.len() + tasks.bytes + after.len() + packs.bytes;
         SnapshotParts {
             bytes,
             before: Some(before.freeze()),
             tasks,
-            next,
             after: Some(after.freeze()),
+            packs,
         }
     }
 
@@ -167,6 +188,7 @@ impl Ledger {
             clock: self.shard.clock.clone(),
             workflow_records: count(self.shard.workflows.record_count()),
             quota_records: count(self.shard.quotas.record_count()),
+            packs: count(self.shard.archive.packs().len()),
         };
         bytes.extend_from_slice(&KIND.to_be_bytes());
         bytes.extend_from_slice(&VERSION.to_be_bytes());
@@ -275,6 +297,9 @@ impl Ledger {
         }
         for _record in 0..head.workflow_records {
             ledger.shard.restore_workflow_record(read(rest)?);
+        }
+        for _pack in 0..head.packs {
+            ledger.shard.store_pack(read(rest)?);
         }
         Ok(ledger)
     }

@@ -18,8 +18,8 @@ use quorate_types::swarm::SwarmChange;
 use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS};
 use quorate_types::workflow::{GraphTask, JournalWrite, Signal};
 use quorate_types::{
-    AgentId, AgentSpec, Digest, Incarnation, Index, NodeId, Payload, Submission, TaskId, Time,
-    Token,
+    AgentId, AgentSpec, Digest, Incarnation, Index, NodeId, Payload, Submission, TaskId, TaskState,
+    Time, Token,
 };
 
 use super::*;
@@ -284,6 +284,20 @@ commands! {
         ChangeQuota(change: Box<QuotaChange>, shards: u16) = 128 in Alone, FEATURE_LEVEL_QUOTAS;
         /// Like `Sweep`, but a full table evicts from its largest namespace, and counts that.
         SweepFairly = 129 in Shared, FEATURE_LEVEL_ARCHIVE;
+        /// Drops completed tasks from memory, because this blob has their records. Each comes with
+        /// the checksum of the record that was written.
+        Archive(pack: Digest, tasks: Vec<(TaskId, u64)>) = 130 in Alone, FEATURE_LEVEL_ARCHIVE;
+        /// Evicts some packs if the archive has more tasks than this.
+        TrimArchive(tasks_max: u64) = 131 in Alone, FEATURE_LEVEL_ARCHIVE;
+        /// Like `RemoveTasks`, for a filter that the leader has evaluated on archived records.
+        RemoveListed {
+            /// The tasks that matched.
+            tasks: Vec<TaskId>,
+            /// The state that they must still have, if the filter names one.
+            state: Option<TaskState>,
+            /// The start of the next page.
+            next: Option<TaskId>,
+        } = 132 in Alone, FEATURE_LEVEL_ARCHIVE;
     }
 
     // The other variants of `Command`, with their decoders.

@@ -8,6 +8,7 @@ use quorate_types::doctor::Evictions;
 use quorate_types::{TaskId, Time};
 
 use super::Shard;
+use super::archive::DROPPED_MAX;
 use super::shares::Measure;
 use super::task::{Phase, Task};
 use crate::entry::ApplyAt;
@@ -48,6 +49,8 @@ impl Shard {
                 }
                 records += self.discard(at, id, events);
                 purged += 1;
+            } else if self.expire_pack(at.now) {
+                records += SWEEP_MAX / DROPPED_MAX;
             } else if self.quotas.drop_paid_debt(at.now) {
                 records += 1;
             } else {
@@ -55,7 +58,8 @@ impl Shard {
             }
         }
         let more = self.overdue(at.now).or(self.expired(at.now)).or(self.excess(rule)).is_some()
-            || self.workflows.next_due(at.now).is_some_and(|due| due <= at.now);
+            || self.workflows.next_due(at.now).is_some_and(|due| due <= at.now)
+            || self.archive.next_due().is_some_and(|due| due <= at.now);
         Outcome::Swept { dead, purged, more }
     }
 
@@ -65,7 +69,11 @@ impl Shard {
         let expires = self.indexes.expires.first().map(|(expires, _id)| expires);
         let over_limit = self.excess(Eviction::Earliest).map(|_task| now);
         let others = [self.workflows.next_due(now), self.quotas.next_due(), self.keys.next_due()];
-        [due, expires, over_limit].into_iter().chain(others).flatten().min()
+        [due, expires, over_limit, self.archive.next_due()]
+            .into_iter()
+            .chain(others)
+            .flatten()
+            .min()
     }
 
     fn overdue(&self, now: Time) -> Option<TaskId> {

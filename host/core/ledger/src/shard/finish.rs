@@ -27,8 +27,7 @@ impl Shard {
         (AttemptEnd { task, token, result, signature }, plan): (AttemptEnd, Option<RecoveryPlan>),
         events: &mut Events,
     ) -> StepResult {
-        if namespace.is_some_and(|own| self.task(task).is_none_or(|one| one.spec.namespace != own))
-        {
+        if namespace.is_some_and(|own| self.namespace_of(task) != Some(own)) {
             return Err(RequestError::NotFound(format!("task {task}")));
         }
         match (result, signature) {

@@ -175,6 +175,8 @@ pub(crate) struct TaskIndex {
     /// Reference counts of blobs.
     pub(crate) blobs: OrdMap<Digest, u64>,
     pub(super) open_bytes: u64,
+    /// The memory of the tasks that could be archived.
+    pub(super) completed_bytes: u64,
 }
 
 /// The index keys of a task that change with its state.
@@ -300,35 +302,6 @@ impl TaskIndex {
         }
     }
 
-    /// A namespace's task ids after `after`, ascending, optionally only those in `state`.
-    pub(crate) fn ids(
-        &self,
-        namespace: &str,
-        state: Option<TaskState>,
-        after: Option<TaskId>,
-    ) -> impl Iterator<Item = TaskId> {
-        let states = TaskState::ALL.into_iter().filter(move |one| state.is_none_or(|s| s == *one));
-        let sets = self.by_state.get(namespace).into_iter();
-        let sets = sets.flat_map(move |by_state| states.clone().map(|one| by_state.of(one)));
-        let mut heads: Vec<_> = sets.map(|set| set.after(after).peekable()).collect();
-        std::iter::from_fn(move || {
-            let heads = heads.iter_mut().filter_map(|ids| ids.peek().copied().map(|id| (id, ids)));
-            heads.min_by_key(|(id, _ids)| *id).and_then(|(_id, ids)| ids.next())
-        })
-    }
-
-    /// A namespace's highest task id up to `until`, optionally among those in `state`.
-    pub(crate) fn latest(
-        &self,
-        namespace: &str,
-        state: Option<TaskState>,
-        until: TaskId,
-    ) -> Option<TaskId> {
-        let by_state = self.by_state.get(namespace)?;
-        let states = TaskState::ALL.into_iter().filter(|one| state.is_none_or(|s| s == *one));
-        states.filter_map(|one| by_state.of(one).latest(until)).max()
-    }
-
     fn put(&mut self, task: &Task, keys: &IndexKeys) {
         self.by_queue.add(task, keys.ready_from, self.now);
         if let Some(from) = keys.ready_from {
@@ -394,7 +367,9 @@ impl TaskIndex {
     }
 
     fn count_content(&mut self, task: &Task, keys: &IndexKeys, present: bool) {
-        let bytes = task.inline_bytes();
+        let (bytes, memory) = (task.inline_bytes(), super::archive::memory_of(task).unwrap_or(0));
+        self.completed_bytes =
+            if present { self.completed_bytes + memory } else { self.completed_bytes - memory };
         match keys.expires {
             Some(at) => {
                 self.expires.count(&task.spec.namespace, Some((at, task.id)), bytes, present)

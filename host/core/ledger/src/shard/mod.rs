@@ -10,6 +10,7 @@
 //! which readers of the log rely on as the boundary between epochs.
 
 mod adopt;
+pub(crate) mod archive;
 mod attestation;
 mod deferral;
 mod expiry;
@@ -18,11 +19,12 @@ mod finish;
 mod identities;
 mod index;
 mod lease;
+mod listing;
 mod predicted;
 mod queues;
 pub(crate) mod recovery;
 pub(crate) mod schedules;
-mod select;
+pub(crate) mod select;
 mod set_clock;
 mod shares;
 pub(crate) mod spec;
@@ -43,6 +45,7 @@ use quorate_types::{
     AgentId, Faults, GroupId, Incarnation, Index, PolicyEpoch, RequestError, TaskId, Time, Token,
 };
 
+use self::archive::Archive;
 use self::expiry::Eviction;
 use self::fairness::{KeyIndex, QuotaTable};
 use self::index::TaskIndex;
@@ -163,6 +166,7 @@ pub(crate) struct Shard {
     pub(crate) schedules: Schedules,
     pub(crate) workflows: WorkflowTable,
     pub(crate) quotas: QuotaTable,
+    pub(crate) archive: Archive,
     /// The whole group's clock. It is here because the order of the indexes depends on it.
     pub(crate) clock: CivilClock,
     /// Derived from `tasks`, except for the list of paused queues.
@@ -192,6 +196,7 @@ impl Shard {
             schedules: Schedules::default(),
             workflows: WorkflowTable::default(),
             quotas: QuotaTable::default(),
+            archive: Archive::default(),
             keys: KeyIndex::default(),
             clock: CivilClock::default(),
             indexes: TaskIndex::default(),
@@ -262,6 +267,11 @@ impl Shard {
             }
             ShardCommand::Sweep => Ok(self.sweep(at, Eviction::Earliest, events)),
             ShardCommand::SweepFairly => Ok(self.sweep(at, Eviction::FromLargest, events)),
+            ShardCommand::Archive(pack, tasks) => Ok(self.archive_tasks(at, pack, tasks, events)),
+            ShardCommand::TrimArchive(tasks_max) => Ok(self.trim_archive(at, tasks_max)),
+            ShardCommand::RemoveListed { tasks, state, next } => {
+                Ok(self.remove_listed(at, tasks, state, next, events))
+            }
             ShardCommand::Kv(requests) => Ok(self.kv.apply(at, requests)),
             ShardCommand::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
         };
@@ -288,6 +298,9 @@ impl Shard {
 
     fn find(&self, id: TaskId) -> Result<Arc<Task>, RequestError> {
         self.task(id).cloned().ok_or_else(|| {
+            if self.archive.contains(id) {
+                return RequestError::Conflict(format!("task {id} has already ended: completed"));
+            }
             let note = if self.allocated(id) { " (finished and purged)" } else { "" };
             RequestError::NotFound(format!("task {id}{note}"))
         })
@@ -360,6 +373,7 @@ impl Shard {
         sum.merge(self.kv.sum());
         sum.merge(self.workflows.sum());
         sum.merge(self.quotas.sum());
+        sum.merge(self.archive.sum());
         sum
     }
 
@@ -369,6 +383,7 @@ impl Shard {
         sum.merge(self.kv.recompute_sum());
         sum.merge(self.workflows.recompute_sum());
         sum.merge(self.quotas.recompute_sum());
+        sum.merge(self.archive.recompute_sum());
         self.tasks.values().for_each(|task| sum.add(task.hash()));
         self.agents.values().for_each(|adopted| sum.add(RecordHash::of("adopted-agent", adopted)));
         self.policies

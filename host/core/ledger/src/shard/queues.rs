@@ -129,6 +129,21 @@ impl QueueTable {
         });
     }
 
+    /// Adds archived tasks to a queue's completed ones, or removes them.
+    pub(super) fn count_archived(
+        &mut self,
+        namespace: &str,
+        name: &str,
+        tasks: u64,
+        present: bool,
+    ) {
+        self.update(namespace, name, |totals| {
+            if let Some(count) = totals.count_of(TaskState::Completed) {
+                *count = if present { *count + tasks } else { count.saturating_sub(tasks) };
+            }
+        });
+    }
+
     pub(super) fn count_woken(&mut self, namespace: &str, name: &str, count: u64) {
         self.update(namespace, name, |totals| {
             totals.delayed = totals.delayed.saturating_sub(count)

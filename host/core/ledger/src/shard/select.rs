@@ -1,8 +1,6 @@
 //! An operator's retry, cancellation and removal of tasks, by id or by filter. A filter is applied in
 //! pages, one entry each, so that it does not hold up other entries.
 
-use std::sync::Arc;
-
 use quorate_types::recovery::{TaskSelector, TasksChanged};
 use quorate_types::{RequestError, TaskId, TaskSpec, TaskState};
 
@@ -13,7 +11,10 @@ use crate::limits::check_timer;
 use crate::outcome::{Events, Outcome, StepResult};
 
 /// Tasks examined per entry.
-const PAGE_MAX: usize = 1000;
+pub(crate) const PAGE_MAX: usize = 1000;
+
+/// The selected tasks, and the start of the next page.
+type Page = (Vec<TaskId>, Option<TaskId>);
 
 /// The states in which a command accepts a task.
 struct Accepted {
@@ -51,12 +52,11 @@ impl Shard {
     ) -> StepResult {
         check_timer("grace_ms", grace_ms)?;
         if let TaskSelector::Id(id) = selector
-            && self.find(*id)?.state() == TaskState::Cancelled
+            && self.state_of(*id)? == TaskState::Cancelled
         {
             return Ok(Outcome::TasksChanged(TasksChanged::default()));
         }
         let (tasks, next) = self.select(selector, &CANCEL)?;
-        let tasks: Vec<_> = tasks.iter().map(|task| task.id).collect();
         tasks.iter().for_each(|id| self.cancel_within(at, *id, grace_ms, events));
         Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
     }
@@ -68,6 +68,7 @@ impl Shard {
         events: &mut Events,
     ) -> StepResult {
         let (tasks, next) = self.select(selector, &RETRY)?;
+        let tasks: Vec<_> = tasks.iter().filter_map(|id| self.task(*id).cloned()).collect();
         let mut changed = TasksChanged { next, ..TasksChanged::default() };
         for task in tasks {
             if let Err(error) = self.check_retry(at, &task) {
@@ -95,14 +96,17 @@ impl Shard {
     pub(super) fn check_retry(&self, at: ApplyAt, task: &Task) -> Result<(), RequestError> {
         let id = task.id;
         let parent = self.workflows.parent(id).filter(|parent| !parent.detached);
-        let parent = parent.and_then(|parent| self.task(parent.task));
+        let is_completed = |parent: &TaskId| {
+            self.task(*parent)
+                .map_or_else(|| self.archive.contains(*parent), |it| it.result().is_some())
+        };
         let reason = if task.spec.deadline().is_some_and(|deadline| deadline <= at.civil) {
             format!("the deadline of task {id} has passed; submit it again with a later one")
         } else if task.finished().is_some() && self.has_compensated(id) {
             // Its handler would trust the recorded steps, although they have been undone.
             format!("task {id} has compensated for its steps after a cancel; submit it again")
-        } else if let Some(parent) = parent.filter(|parent| parent.result().is_some()) {
-            format!("task {id} belongs to task {}, which has completed without it", parent.id)
+        } else if let Some(parent) = parent.map(|parent| parent.task).filter(is_completed) {
+            format!("task {id} belongs to task {parent}, which has completed without it")
         } else {
             return Ok(());
         };
@@ -131,32 +135,51 @@ impl Shard {
         selector: &TaskSelector,
         events: &mut Events,
     ) -> StepResult {
-        let (tasks, next) = self.select(selector, &REMOVE)?;
-        let tasks: Vec<_> = tasks.iter().map(|task| task.id).collect();
-        tasks.iter().for_each(|id| _ = self.discard(at, *id, events));
-        Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
+        let (tasks, next) = self.select_removed(selector)?;
+        Ok(self.remove_listed(at, tasks, None, next, events))
     }
 
-    /// Returns one page of the selected tasks, and the start of the next page.
-    fn select(
-        &self,
-        selector: &TaskSelector,
-        accepted: &Accepted,
-    ) -> Result<(Vec<Arc<Task>>, Option<TaskId>), RequestError> {
+    pub(crate) fn select_removed(&self, selector: &TaskSelector) -> Result<Page, RequestError> {
+        self.select(selector, &REMOVE)
+    }
+
+    /// Removes those of the tasks that are finished, and in `state` if one is given.
+    pub(super) fn remove_listed(
+        &mut self,
+        at: ApplyAt,
+        mut tasks: Vec<TaskId>,
+        state: Option<TaskState>,
+        next: Option<TaskId>,
+        events: &mut Events,
+    ) -> Outcome {
+        let is_accepted = |now: TaskState| now.is_final() && state.is_none_or(|it| it == now);
+        tasks.retain(|id| self.state_of(*id).is_ok_and(is_accepted));
+        self.remove_archived(&tasks);
+        tasks.iter().for_each(|id| _ = self.discard(at, *id, events));
+        Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next })
+    }
+
+    fn state_of(&self, id: TaskId) -> Result<TaskState, RequestError> {
+        if self.archive.contains(id) {
+            Ok(TaskState::Completed)
+        } else {
+            Ok(self.find(id)?.state())
+        }
+    }
+
+    /// Selects one page. It ends before an archived task whose labels or capabilities would decide.
+    fn select(&self, selector: &TaskSelector, accepted: &Accepted) -> Result<Page, RequestError> {
         let Accepted { states, default, rule } = *accepted;
         let (namespace, state, queue, from, labels, capabilities) = match selector {
             TaskSelector::Matching { namespace, state, queue, from, labels, capabilities } => {
                 (namespace, state, queue, from, labels, capabilities)
             }
             TaskSelector::Id(id) => {
-                let task = self.find(*id)?;
-                if !states.contains(&task.state()) {
-                    return Err(RequestError::Conflict(format!(
-                        "task {id} is {}: {rule}",
-                        task.state()
-                    )));
+                let state = self.state_of(*id)?;
+                if !states.contains(&state) {
+                    return Err(RequestError::Conflict(format!("task {id} is {state}: {rule}")));
                 }
-                return Ok((vec![task], None));
+                return Ok((vec![*id], None));
             }
         };
         if let Some(state) = state.filter(|state| !states.contains(state)) {
@@ -164,21 +187,27 @@ impl Shard {
         }
         let states = if state.is_some() { state.as_slice() } else { default };
         let after = from.and_then(|from| from.0.checked_sub(1)).map(TaskId);
-        let of =
-            |state: &TaskState| self.indexes.ids(namespace, Some(*state), after).take(PAGE_MAX + 1);
+        let of = |state: &TaskState| self.ids(namespace, Some(*state), after).take(PAGE_MAX + 1);
         let mut ids: Vec<_> = states.iter().flat_map(of).collect();
         ids.sort_unstable();
-        let next = ids
-            .get(PAGE_MAX)
-            .copied()
-            .or_else(|| self.next_shard.map(|shard| TaskId::new(shard, 0)));
+        let reads_spec = !labels.is_empty() || !capabilities.is_empty();
+        let unread = ids.iter().position(|id| reads_spec && self.archive.contains(*id));
+        let end = unread.unwrap_or(PAGE_MAX).min(PAGE_MAX);
+        let next =
+            ids.get(end).copied().or_else(|| self.next_shard.map(|shard| TaskId::new(shard, 0)));
         let has_labels = |spec: &TaskSpec| labels.iter().all(|label| label.matches(spec));
-        let tasks = ids.iter().take(PAGE_MAX).filter_map(|id| self.task(*id));
-        let tasks = tasks.filter(|task| {
-            queue.as_ref().is_none_or(|queue| *queue == task.spec.queue)
-                && (labels.is_empty() || has_labels(&task.spec.expand()))
-                && capabilities.iter().all(|name| task.spec.capabilities.contains(name))
+        let is_in_queue = |name: &str| queue.as_ref().is_none_or(|queue| queue == name);
+        ids.truncate(end);
+        ids.retain(|id| match self.task(*id) {
+            Some(task) => {
+                is_in_queue(&task.spec.queue)
+                    && (labels.is_empty() || has_labels(&task.spec.expand()))
+                    && capabilities.iter().all(|name| task.spec.capabilities.contains(name))
+            }
+            None => {
+                self.archive.pack_of(*id).and_then(|it| it.queue_of(*id)).is_some_and(is_in_queue)
+            }
         });
-        Ok((tasks.cloned().collect(), next))
+        Ok((ids, next))
     }
 }

@@ -6,6 +6,7 @@ use quorate_types::view::Submitted;
 use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, Time};
 
 use super::Shard;
+use super::archive::Fingerprint;
 use super::spec::SubmitNonce;
 use super::task::Task;
 use crate::entry::ApplyAt;
@@ -102,21 +103,25 @@ impl Shard {
         nonce: SubmitNonce,
         body: Digest,
     ) -> Result<Option<Duplicate>, RequestError> {
+        let archived = || self.archive.find(self.number, spec, nonce);
         let Some(key) = &spec.idempotency_key else {
-            let prior = self.indexes.identities.by_nonce(nonce);
+            let prior = self.indexes.identities.by_nonce(nonce).or_else(|| Some(archived()?.0));
             return Ok(prior.map(|id| Duplicate { id, by_key: false }));
         };
-        let Some(task) = self.indexes.identities.by_key(spec).and_then(|id| self.task(id)) else {
-            return Ok(None);
-        };
-        if task.body != body && !same_but_trace(&task.spec.expand(), spec) {
-            return Err(RequestError::Conflict(format!(
-                "idempotency key `{key}` already belongs to task {} with another body; use \
-                 another key, or resend the original request",
-                task.id
-            )));
+        let in_memory = self.indexes.identities.by_key(spec).and_then(|id| self.task(id));
+        let prior = in_memory
+            .map(|task| (task.id, task.body == body || same_but_trace(&task.spec.expand(), spec)))
+            .or_else(|| {
+                archived().map(|(id, body)| (id, body == Fingerprint::of_task(spec.clone())))
+            });
+        match prior {
+            Some((id, false)) => Err(RequestError::Conflict(format!(
+                "idempotency key `{key}` already belongs to task {id} with another body; use \
+                 another key, or resend the original request"
+            ))),
+            Some((id, true)) => Ok(Some(Duplicate { id, by_key: true })),
+            None => Ok(None),
         }
-        Ok(Some(Duplicate { id: task.id, by_key: true }))
     }
 
     /// Checks that the deadline has not passed and that the quotas and the queue have capacity.

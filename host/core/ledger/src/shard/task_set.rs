@@ -16,8 +16,13 @@ pub(super) struct Block<K> {
 }
 
 impl<K: Copy> Block<K> {
-    const fn of(key: K, id: TaskId) -> Self {
+    pub(super) const fn of(key: K, id: TaskId) -> Self {
         Self { key, number: id.0 / WIDTH, bits: 1 << (id.0 % WIDTH) }
+    }
+
+    /// The block's number and its bits.
+    pub(super) const fn bitmap(self) -> (u64, u64) {
+        (self.number, self.bits)
     }
 
     pub(super) const fn key(&self) -> K {
@@ -35,6 +40,12 @@ impl<K: Copy> Block<K> {
             bits &= bits - 1;
             Some((key, TaskId(number * WIDTH + lowest)))
         })
+    }
+}
+
+impl Block<()> {
+    pub(super) const fn from_bitmap((number, bits): (u64, u64)) -> Self {
+        Self { key: (), number, bits }
     }
 }
 
@@ -99,7 +110,7 @@ impl<K: Ord + Copy> TaskSet<K> {
 
 impl TaskSet {
     /// The ids after `after`, ascending.
-    pub(super) fn after(&self, after: Option<TaskId>) -> impl Iterator<Item = TaskId> {
+    pub(crate) fn after(&self, after: Option<TaskId>) -> impl Iterator<Item = TaskId> {
         let first = ((), after.map_or(0, |id| id.0 / WIDTH));
         let blocks = self.blocks.range(first..);
         let tasks = blocks.flat_map(|(&(key, number), &bits)| Block { key, number, bits }.tasks());
@@ -107,7 +118,7 @@ impl TaskSet {
     }
 
     /// The highest id up to `until`.
-    pub(super) fn latest(&self, until: TaskId) -> Option<TaskId> {
+    pub(crate) fn latest(&self, until: TaskId) -> Option<TaskId> {
         let highest = |number: u64| {
             let (&(key, number), &bits) = self.blocks.get_prev(&((), number))?;
             let ids = Block { key, number, bits }.tasks().map(|((), id)| id);

@@ -13,4 +13,4 @@ mod settle;
 mod table;
 mod write;
 
-pub(crate) use self::table::{Entry, WorkflowTable};
+pub(crate) use self::table::{Entry, Record, WorkflowTable};

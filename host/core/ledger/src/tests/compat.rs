@@ -235,6 +235,11 @@ fn shard_commands() -> Samples<ShardCommand> {
         "write-journal" => WriteJournal(journal_write()),
         "change-quota" => ChangeQuota(quota_change(), 4),
         "sweep-fairly" => SweepFairly,
+        "archive" => Archive(DIGEST, vec![(task(), u64::MAX)]),
+        "trim-archive" => TrimArchive(1000),
+        "remove-listed" => RemoveListed {
+            tasks: vec![task()], state: Some(quorate_types::TaskState::Completed), next: Some(task()),
+        },
         "signal" => Signal(signal()),
         "submit-graph" => SubmitGraph(graph()),
         "cancel-tasks" => CancelTasks(TaskSelector::Id(task()), 30_000),

@@ -52,6 +52,7 @@ impl World {
         assert_eq!(restored.shard.schedules, self.ledger.shard.schedules);
         assert_eq!(restored.shard.workflows, self.ledger.shard.workflows);
         assert_eq!(restored.shard.quotas, self.ledger.shard.quotas);
+        assert_eq!(restored.shard.archive, self.ledger.shard.archive);
         assert_eq!(restored.shard.keys, self.ledger.shard.keys);
         assert_eq!(restored.system.index, self.ledger.system.index);
         assert_eq!(restored.system.fenced, self.ledger.system.fenced);

@@ -110,7 +110,7 @@ impl Views {
         let after = query.filter.cursor.as_deref().map(parse_cursor).transpose()?;
         let mut last = after;
         for shard in self.shards().map(|ledger| &ledger.shard) {
-            for id in shard.indexes.ids(namespace, query.filter.state, after) {
+            for id in shard.ids(namespace, query.filter.state, after) {
                 if shard.task(id).is_some_and(|task| !filling.offer(shard, task)) {
                     return Ok(last.map(|id| id.to_string()));
                 }
@@ -134,8 +134,7 @@ impl Views {
         };
         let head = |id| task(id).map(|(shard, task)| (shard.clock.display(task.created), id));
         let latest = |until: TaskId| {
-            let indexes = &self.shard_of(until)?.shard.indexes;
-            head(indexes.latest(namespace, query.filter.state, until)?)
+            head(self.shard_of(until)?.shard.latest(namespace, query.filter.state, until)?)
         };
         let mut starts: Vec<TaskId> = match &query.filter.cursor {
             Some(cursor) => cursor.split('.').map(parse_cursor).collect::<Result<_, _>>()?,

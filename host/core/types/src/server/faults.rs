@@ -103,6 +103,10 @@ pub struct Bugs {
     pub order_ignored: bool,
     /// ledger: tasks are offered in order of arrival, whatever their keys' shares.
     pub fairness_ignored: bool,
+    /// ledger: a task's idempotency key is forgotten when the task is archived.
+    pub archived_key_dropped: bool,
+    /// ledger: a pack omits its tasks' routing history.
+    pub pack_incomplete: bool,
     /// ledger: the state digest is not updated when a task changes.
     pub digest_stale: bool,
     /// ledger: restoring a snapshot loses the tasks' idempotency keys.

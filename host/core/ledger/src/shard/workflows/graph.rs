@@ -17,6 +17,7 @@ use crate::limits::{check_task, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::digest_of;
 use crate::shard::Shard;
+use crate::shard::archive::Fingerprint;
 use crate::shard::submit::body_digest;
 use crate::shard::task::{Phase, Task};
 
@@ -136,8 +137,13 @@ impl Shard {
             Some(_) => self.indexes.identities.by_key(&identity.spec),
             None => self.indexes.identities.by_nonce(identity.nonce),
         };
-        if let Some(first) = prior {
-            if self.workflows.get(first).and_then(|workflow| workflow.graph) != Some(digest) {
+        let graph_of = |first| self.workflows.get(first).and_then(|workflow| workflow.graph);
+        let prior = prior.map(|first| (first, graph_of(first) == Some(digest))).or_else(|| {
+            let (first, body) = self.archive.find(self.number, &identity.spec, identity.nonce)?;
+            Some((first, body == Fingerprint::of_graph(digest)))
+        });
+        if let Some((first, is_same)) = prior {
+            if !is_same {
                 return Err(RequestError::Conflict(format!(
                     "the idempotency key already belongs to task {first} with another body; use \
                      another key, or resend the original request"

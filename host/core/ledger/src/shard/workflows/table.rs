@@ -192,7 +192,7 @@ impl Canonical for Cascade {
 }
 
 impl Record {
-    fn hash(&self) -> RecordHash {
+    pub(crate) fn hash(&self) -> RecordHash {
         match self {
             Self::Workflow(workflow) => RecordHash::of("workflow", workflow),
             Self::Entry(entry) => RecordHash::of("journal-entry", entry),
@@ -226,6 +226,8 @@ pub(crate) struct WorkflowTable {
     timers: OrdSet<(Time, EntryKey)>,
     /// Pending entries, by the task whose end settles them.
     watchers: OrdSet<(TaskId, EntryKey)>,
+    /// Failed entries that a retry would settle again, by their task.
+    retriable: OrdSet<(TaskId, EntryKey)>,
     /// Parents with their children.
     children: OrdSet<(TaskId, TaskId)>,
     graces: OrdSet<(Time, TaskId)>,
@@ -320,6 +322,26 @@ impl WorkflowTable {
         &self.finished
     }
 
+    /// Whether a completed task must stay in memory: its journal may still get the outcome of
+    /// another task, or another journal its result.
+    pub(crate) fn needs(&self, task: TaskId) -> bool {
+        let awaits_task = |entry: &Entry| entry.is_pending() && entry.content.task.is_some();
+        let next = self.retriable.get_next(&(task, (TaskId(0), Arc::from(""))));
+        next.is_some_and(|(linked, _key)| *linked == task)
+            || self
+                .get(task)
+                .is_some_and(|it| it.cascade.is_some() || self.entries(task, 0).any(awaits_task))
+    }
+
+    /// The records of a finished task, in an order in which they can be restored.
+    pub(crate) fn records_of(&self, task: TaskId) -> impl Iterator<Item = Record> {
+        self.workflows.get(&task).into_iter().flat_map(move |workflow| {
+            let entries = self.by_seq.range((task, 0)..=(task, u64::MAX));
+            let entries = entries.map(|(_key, entry)| Record::Entry(Arc::clone(entry)));
+            [Record::Workflow(Arc::clone(workflow))].into_iter().chain(entries)
+        })
+    }
+
     pub(crate) fn record_count(&self) -> usize {
         self.workflows.len() + self.entries.len() + self.waits.len()
     }
@@ -396,6 +418,12 @@ impl WorkflowTable {
         if entry.is_pending() {
             toggle(&mut self.timers, entry.content.due.map(|due| (due, key.clone())), present);
             toggle(&mut self.watchers, entry.content.task.map(|task| (task, key.clone())), present);
+        } else if entry.content.error.is_some() && !entry.handled {
+            toggle(
+                &mut self.retriable,
+                entry.content.task.map(|task| (task, key.clone())),
+                present,
+            );
         }
         let (mut all, one) = (self.size(entry.owner), entry.size());
         if present {

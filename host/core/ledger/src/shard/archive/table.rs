@@ -1,0 +1,267 @@
+//! The references to a shard's packs, with their digest and indexes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use quorate_types::{Digest, TaskId, TaskSpec, Time};
+
+use super::stubs::{Fingerprint, Name, Stubs};
+use crate::set_hash::{RecordHash, SetHash, canonical};
+use crate::shard::queues::slot;
+use crate::shard::shares::Shares;
+use crate::shard::spec::SubmitNonce;
+use crate::shard::task_set::{Block, TaskSet};
+
+/// The tasks of a pack that were in one queue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Members {
+    pub(super) queue: String,
+    /// Ids divided by 64, ascending, each with the bitmap of the remainders.
+    bitmaps: Vec<(u64, u64)>,
+}
+
+impl Members {
+    fn blocks(&self) -> impl Iterator<Item = Block<()>> {
+        self.bitmaps.iter().copied().map(Block::from_bitmap)
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.bitmaps.iter().map(|(_number, bits)| u64::from(bits.count_ones())).sum()
+    }
+}
+
+pub(super) fn members<'a>(tasks: impl Iterator<Item = (&'a str, TaskId)>) -> Vec<Members> {
+    let mut queues = BTreeMap::<&str, BTreeMap<u64, u64>>::new();
+    for (queue, id) in tasks {
+        let (number, bit) = Block::of((), id).bitmap();
+        *queues.entry(queue).or_default().entry(number).or_default() |= bit;
+    }
+    let part = |(queue, bitmaps): (&str, _)| Members {
+        queue: queue.to_owned(),
+        bitmaps: Vec::from_iter(bitmaps),
+    };
+    queues.into_iter().map(part).collect()
+}
+
+/// The part of a pack that stays in memory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Pack {
+    /// Unique among the shard's current packs.
+    pub(super) number: u32,
+    pub(crate) digest: Digest,
+    pub(crate) namespace: String,
+    /// The latest end of a task's retention.
+    pub(super) expires: Time,
+    /// The file and the stubs may have further tasks, which do not count.
+    pub(super) members: Vec<Members>,
+    /// Whether any task has a journal or a parent.
+    pub(crate) has_workflows: bool,
+    /// The blobs that the records refer to.
+    pub(super) blobs: Vec<Digest>,
+    pub(super) keys: Stubs,
+    pub(super) nonces: Stubs,
+    /// The time at which `nonces` are dropped.
+    pub(super) nonces_until: Option<Time>,
+}
+
+canonical!(Members { queue, bitmaps });
+canonical!(Pack {
+    number,
+    digest,
+    namespace,
+    expires,
+    members,
+    has_workflows,
+    blobs,
+    keys,
+    nonces,
+    nonces_until
+});
+
+impl Pack {
+    /// The tasks, each with its queue.
+    pub(crate) fn tasks(&self) -> impl Iterator<Item = (&str, TaskId)> {
+        self.members.iter().flat_map(|part| {
+            part.blocks().flat_map(Block::tasks).map(|((), id)| (part.queue.as_str(), id))
+        })
+    }
+
+    pub(crate) fn queue_of(&self, task: TaskId) -> Option<&str> {
+        let (number, bit) = Block::of((), task).bitmap();
+        let has_task = |part: &&Members| {
+            let at = part.bitmaps.binary_search_by_key(&number, |(number, _bits)| *number);
+            at.is_ok_and(|at| part.bitmaps[at].1 & bit != 0)
+        };
+        self.members.iter().find(has_task).map(|part| part.queue.as_str())
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.members.iter().map(Members::len).sum()
+    }
+
+    const fn stubs(&self) -> [&Stubs; 2] {
+        [&self.keys, &self.nonces]
+    }
+
+    fn hash(&self) -> RecordHash {
+        RecordHash::of("pack", self)
+    }
+}
+
+/// The positions in [`Pack::stubs`].
+const KEYS: usize = 0;
+const NONCES: usize = 1;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Archive {
+    packs: OrdMap<u32, Arc<Pack>>,
+    // The remaining fields are derived.
+    sum: SetHash,
+    /// By the number of a block of ids, and then of a pack.
+    bitmaps: OrdMap<(u64, u32), u64>,
+    by_namespace: OrdMap<Arc<str>, TaskSet>,
+    /// Packs by their expiry, weighed by their tasks.
+    shares: Shares<u32>,
+    /// The first bytes of each stub, with the number of its pack.
+    prefixes: [OrdSet<(u32, u32)>; 2],
+    nonces_until: OrdSet<(Time, u32)>,
+}
+
+impl Archive {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.packs.is_empty()
+    }
+
+    pub(crate) const fn packs(&self) -> &OrdMap<u32, Arc<Pack>> {
+        &self.packs
+    }
+
+    pub(crate) const fn shares(&self) -> &Shares<u32> {
+        &self.shares
+    }
+
+    pub(crate) fn tasks_of(&self, namespace: &str) -> Option<&TaskSet> {
+        self.by_namespace.get(namespace)
+    }
+
+    pub(crate) fn pack_of(&self, task: TaskId) -> Option<&Arc<Pack>> {
+        let (block, bit) = Block::of((), task).bitmap();
+        let mut packs = self.bitmaps.range((block, 0)..=(block, u32::MAX));
+        let ((_block, number), _bits) = packs.find(|(_key, bits)| *bits & bit != 0)?;
+        self.packs.get(number)
+    }
+
+    pub(crate) fn contains(&self, task: TaskId) -> bool {
+        self.pack_of(task).is_some()
+    }
+
+    /// The task in `shard` that has the idempotency key of `spec`, or this nonce if there is no key.
+    pub(crate) fn find(
+        &self,
+        shard: u16,
+        spec: &TaskSpec,
+        nonce: SubmitNonce,
+    ) -> Option<(TaskId, Fingerprint)> {
+        let kind = if spec.idempotency_key.is_some() { KEYS } else { NONCES };
+        if self.prefixes[kind].is_empty() {
+            return None;
+        }
+        let key = spec.idempotency_key.as_deref();
+        let name =
+            key.map_or_else(|| Name::of_nonce(nonce), |key| Name::of_key(&spec.namespace, key));
+        let mut packs = self.prefixes[kind].range((name.prefix(), 0)..=(name.prefix(), u32::MAX));
+        packs.find_map(|(_prefix, number)| {
+            let pack = self.packs.get(number).filter(|pack| pack.namespace == spec.namespace)?;
+            let (sequence, body) = pack.stubs()[kind].find(name)?;
+            let id = TaskId::new(shard, sequence);
+            pack.queue_of(id).map(|_queue| (id, body))
+        })
+    }
+
+    /// The earliest time at which a sweep has work to do.
+    pub(crate) fn next_due(&self) -> Option<Time> {
+        let firsts = self.shares.first().into_iter().chain(self.nonces_until.get_min().copied());
+        firsts.map(|(at, _number)| at).min()
+    }
+
+    pub(super) fn with_stale_nonces(&self, now: Time) -> Option<&Arc<Pack>> {
+        let (_until, number) = self.nonces_until.get_min().filter(|(until, _)| *until <= now)?;
+        self.packs.get(number)
+    }
+
+    /// At one pack a second, the numbers last for a century.
+    pub(super) fn next_number(&self) -> u32 {
+        let next = self.packs.get_max().map_or(Some(0), |(number, _pack)| number.checked_add(1));
+        next.or_else(|| (0..u32::MAX).find(|number| !self.packs.contains_key(number))).unwrap_or(0)
+    }
+
+    pub(crate) const fn sum(&self) -> SetHash {
+        self.sum
+    }
+
+    pub(crate) fn recompute_sum(&self) -> SetHash {
+        let mut sum = SetHash::default();
+        self.packs.values().for_each(|pack| sum.add(pack.hash()));
+        sum
+    }
+
+    /// Returns the pack that this one replaces.
+    pub(super) fn insert(&mut self, pack: Arc<Pack>) -> Option<Arc<Pack>> {
+        let before = self.packs.insert(pack.number, Arc::clone(&pack));
+        if let Some(before) = &before {
+            self.index(before, Some(&pack), false);
+        }
+        self.index(&pack, before.as_deref(), true);
+        before
+    }
+
+    pub(super) fn remove(&mut self, number: u32) -> Option<Arc<Pack>> {
+        let pack = self.packs.remove(&number)?;
+        self.index(&pack, None, false);
+        Some(pack)
+    }
+
+    /// Skips the stubs that `other`, the pack's previous or next version, has too.
+    fn index(&mut self, pack: &Pack, other: Option<&Pack>, present: bool) {
+        let (number, namespace) = (pack.number, pack.namespace.as_str());
+        if present {
+            self.sum.add(pack.hash())
+        } else {
+            self.sum.remove(pack.hash())
+        }
+        self.shares.count(namespace, Some((pack.expires, number)), pack.len(), present);
+        let tasks = slot(&mut self.by_namespace, namespace);
+        for block in pack.members.iter().flat_map(Members::blocks) {
+            let (at, bits) = block.bitmap();
+            if present {
+                tasks.insert_block(block);
+                *self.bitmaps.entry((at, number)).or_default() |= bits;
+            } else {
+                tasks.remove_block(block);
+                self.bitmaps.remove(&(at, number));
+            }
+        }
+        if tasks.is_empty() {
+            self.by_namespace.remove(namespace);
+        }
+        for (kind, stubs) in pack.stubs().into_iter().enumerate() {
+            if other.is_none_or(|other| other.stubs()[kind] != stubs) {
+                stubs
+                    .prefixes()
+                    .for_each(|it| toggle(&mut self.prefixes[kind], (it, number), present));
+            }
+        }
+        if let Some(until) = pack.nonces_until {
+            toggle(&mut self.nonces_until, (until, number), present);
+        }
+    }
+}
+
+fn toggle<K: Ord + Clone>(set: &mut OrdSet<K>, key: K, present: bool) {
+    _ = if present { set.insert(key) } else { set.remove(&key) };
+}

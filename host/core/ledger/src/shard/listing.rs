@@ -1,0 +1,55 @@
+//! The ids of a namespace's tasks, whether they are in memory or archived.
+
+use quorate_types::{TaskId, TaskState};
+
+use super::Shard;
+use super::task_set::TaskSet;
+
+impl Shard {
+    /// The disjoint sets of a namespace's tasks, optionally only those in `state`.
+    pub(crate) fn task_sets(
+        &self,
+        namespace: &str,
+        state: Option<TaskState>,
+    ) -> impl Iterator<Item = (TaskState, &TaskSet)> + use<'_> {
+        let in_memory = self.indexes.by_state.get(namespace).into_iter();
+        let in_memory = in_memory.flat_map(|tasks| TaskState::ALL.map(|one| (one, tasks.of(one))));
+        let archived = self.archive.tasks_of(namespace).map(|tasks| (TaskState::Completed, tasks));
+        in_memory.chain(archived).filter(move |(one, _tasks)| state.is_none_or(|it| it == *one))
+    }
+
+    /// A namespace's task ids after `after`, ascending, optionally only those in `state`.
+    pub(crate) fn ids(
+        &self,
+        namespace: &str,
+        state: Option<TaskState>,
+        after: Option<TaskId>,
+    ) -> impl Iterator<Item = TaskId> + use<'_> {
+        let sets = self.task_sets(namespace, state);
+        let mut heads: Vec<_> = sets.map(|(_state, set)| set.after(after).peekable()).collect();
+        std::iter::from_fn(move || {
+            let heads = heads.iter_mut().filter_map(|ids| ids.peek().copied().map(|id| (id, ids)));
+            heads.min_by_key(|(id, _ids)| *id).and_then(|(_id, ids)| ids.next())
+        })
+    }
+
+    /// A namespace's highest task id up to `until`, optionally among those in `state`.
+    pub(crate) fn latest(
+        &self,
+        namespace: &str,
+        state: Option<TaskState>,
+        until: TaskId,
+    ) -> Option<TaskId> {
+        self.task_sets(namespace, state).filter_map(|(_state, set)| set.latest(until)).max()
+    }
+
+    /// Whether the task's record is in memory or in the archive.
+    pub(crate) fn is_stored(&self, id: TaskId) -> bool {
+        self.task(id).is_some() || self.archive.contains(id)
+    }
+
+    pub(super) fn namespace_of(&self, id: TaskId) -> Option<&str> {
+        let in_memory = self.task(id).map(|task| task.spec.namespace.as_str());
+        in_memory.or_else(|| self.archive.pack_of(id).map(|pack| pack.namespace.as_str()))
+    }
+}
