@@ -73,4 +73,4 @@ pub use system::members::MemberList;
 pub use system::rollout::{Rollout, SlotHistory};
 pub use system::standby::Role;
 pub use system::{Agent, Node, Policy, Retired};
-pub use views::Views;
+pub use views::{ArchiveRead, TaskRead, Views, WantedPack};

@@ -1,6 +1,7 @@
 //! Read-only queries on one group's ledger, for the leader, lease keepalives and the API.
 
 mod agents;
+mod archive;
 mod cluster;
 mod deployments;
 mod kv;

@@ -2,6 +2,7 @@
 //! one group's record of another can lag slightly.
 
 mod agents;
+mod archive;
 mod explain;
 mod queues;
 mod quotas;
@@ -21,6 +22,7 @@ use quorate_types::{
     TaskId, TaskState, Time, Timeouts, Token, TraceId,
 };
 
+pub use self::archive::{ArchiveRead, TaskRead, WantedPack};
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::system::agent_index::Tag;
@@ -84,7 +86,7 @@ impl Views {
 
 /// Tasks and leases.
 impl Views {
-    /// Looks up a task.
+    /// Looks up a task that is in memory.
     pub fn task(&self, id: TaskId) -> Option<TaskView> {
         self.shard_of(id)?.task(id)
     }

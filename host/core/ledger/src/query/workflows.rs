@@ -3,7 +3,8 @@
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::text::clipped;
 use quorate_types::workflow::{
-    JournalEntry, JournalPage, TaskTree, TreeTask, Waiting, WorkflowFields, WorkflowSummary,
+    EntryKind, JournalEntry, JournalPage, TaskTree, TreeTask, Waiting, WorkflowFields,
+    WorkflowSummary,
 };
 use quorate_types::{TaskId, Token, cbor};
 
@@ -53,7 +54,35 @@ impl Shard {
 
     /// Whether a task has no parent, or none that is still stored.
     pub(crate) fn is_root(&self, task: TaskId) -> bool {
-        self.workflows.parent(task).is_none_or(|parent| self.task(parent.task).is_none())
+        self.workflows.parent(task).is_none_or(|parent| !self.is_stored(parent.task))
+    }
+
+    /// A task's stored children, in the order of their creation.
+    fn stored_children(&self, task: TaskId) -> std::vec::IntoIter<TaskId> {
+        let mut children: Vec<_> = self.workflows.children(task).collect();
+        if !self.archive.is_empty() {
+            let entries = self.workflows.entries(task, 0).map(|entry| &entry.content);
+            let spawned = entries.filter(|it| it.kind == EntryKind::Child).filter_map(|it| it.task);
+            children.extend(spawned.filter(|child| self.archive.contains(*child)));
+            children.sort_unstable();
+        }
+        children.into_iter()
+    }
+
+    /// A task and its descendants in depth-first order, each with its depth. The descendants of an
+    /// archived task are known only once it is loaded.
+    pub(crate) fn walk(&self, root: TaskId) -> impl Iterator<Item = (TaskId, u32)> {
+        let mut path = vec![vec![root].into_iter()];
+        std::iter::from_fn(move || {
+            loop {
+                if let Some(id) = path.last_mut()?.next() {
+                    let depth = u32::try_from(path.len() - 1).unwrap_or(u32::MAX);
+                    path.push(self.stored_children(id));
+                    return Some((id, depth));
+                }
+                path.pop();
+            }
+        })
     }
 
     fn workflow_fields(&self, task: &Task) -> WorkflowFields {
@@ -89,7 +118,7 @@ impl Shard {
     }
 }
 
-/// Workflows. Each read returns `None` if the task is not stored.
+/// Workflows. Each read returns `None` if the task is not in memory.
 impl Ledger {
     /// A page of a task's entries with a `seq` above `after`.
     pub fn journal(&self, task: TaskId, after: u64) -> Option<JournalPage> {
@@ -105,18 +134,13 @@ impl Ledger {
     pub fn tree(&self, task: TaskId, limit: usize) -> Option<TaskTree> {
         let shard = &self.shard;
         let (mut tasks, mut bytes) = (vec![shard.tree_task(shard.task(task)?, 0)], 0);
-        let mut path = vec![shard.workflows.children(task)];
-        while let Some(siblings) = path.last_mut() {
-            let Some(child) = siblings.find_map(|id| shard.task(id)) else {
-                path.pop();
-                continue;
-            };
-            if tasks.len() >= limit || bytes >= PAGE_BYTES_MAX {
+        for (id, depth) in shard.walk(task).skip(1) {
+            let fits = tasks.len() < limit && bytes < PAGE_BYTES_MAX;
+            let Some(child) = shard.task(id).filter(|_child| fits) else {
                 return Some(TaskTree { tasks, truncated: true });
-            }
-            let child = shard.tree_task(child, u32::try_from(path.len()).unwrap_or(u32::MAX));
+            };
+            let child = shard.tree_task(child, depth);
             bytes += cbor::length(&child);
-            path.push(shard.workflows.children(child.id));
             tasks.push(child);
         }
         Some(TaskTree { tasks, truncated: false })

@@ -82,7 +82,7 @@ impl Shard {
         self.insert_new(task, counts_lost, events)
     }
 
-    pub(super) fn next_id(&self) -> TaskId {
+    pub(crate) fn next_id(&self) -> TaskId {
         TaskId::new(self.number, self.counters.tasks)
     }
 

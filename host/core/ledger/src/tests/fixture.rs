@@ -1,20 +1,21 @@
 //! The shared test fixture: a ledger with its clock and log index, and command builders.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::access::Joiner;
 use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{
-    AgentId, AgentSpec, EventKind, Faults, GroupId, Incarnation, Index, LoadSample, NodeId,
+    AgentId, AgentSpec, Digest, EventKind, Faults, GroupId, Incarnation, Index, LoadSample, NodeId,
     Payload, PolicyEpoch, RequestError, ShardLayout, Submission, TaskId, TaskSpec, TaskState, Time,
     Token,
 };
 
 use crate::limits::Limits;
 use crate::{
-    Activate, Applied, AssignError, Assignment, ClusterMember, Command, Ledger, NodeUp, Outcome,
-    SLOT_BALANCER, ShardCommand, SystemCommand, Views,
+    Activate, Applied, ArchiveRead, AssignError, Assignment, ClusterMember, Command, Ledger,
+    NodeUp, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand, TaskRead, Views,
 };
 
 pub(super) const N1: NodeId = NodeId(1);
@@ -24,6 +25,7 @@ pub(super) struct World {
     pub(super) now: Time,
     index: Index,
     nonce: u64,
+    pub(super) packs: BTreeMap<Digest, bytes::Bytes>,
 }
 
 impl World {
@@ -33,7 +35,7 @@ impl World {
 
     pub(super) fn with(faults: &Faults, limits: Limits) -> Self {
         let ledger = Ledger::with_limits(GroupId::SYSTEM, faults, limits);
-        Self { ledger, now: Time(1_000_000), index: Index(0), nonce: 0 }
+        Self { ledger, now: Time(1_000_000), index: Index(0), nonce: 0, packs: BTreeMap::new() }
     }
 
     /// A world at the newest feature level, in which node 1 has started.
@@ -121,6 +123,32 @@ impl World {
         views
     }
 
+    /// Stores the packs of all tasks that may leave memory, and returns their commands.
+    pub(super) fn pack(&mut self) -> Vec<ShardCommand> {
+        let store = |draft: crate::PackDraft| {
+            let digest = Digest::of(&draft.content);
+            self.packs.insert(digest, draft.content.clone());
+            draft.into_command(digest)
+        };
+        self.ledger.draft_packs(0).packs.into_iter().map(store).collect()
+    }
+
+    pub(super) fn archive(&mut self) {
+        self.pack().into_iter().for_each(|command| _ = self.apply(command));
+        self.restart();
+    }
+
+    /// The views with the archived records that a read needs.
+    pub(super) fn views_for(&self, read: TaskRead) -> Views {
+        let may_need = self.views().may_need_archive(&read);
+        let mut read = ArchiveRead::new(self.views(), read);
+        while let wanted @ [_, ..] = read.wanted().as_slice() {
+            assert!(may_need, "the cheap check missed {wanted:?}");
+            wanted.iter().for_each(|it| read.load(it, &self.packs[&it.digest]).expect("a pack"));
+        }
+        read.into_views()
+    }
+
     pub(super) fn pending_adoptions(&self) -> Vec<ShardCommand> {
         Ledger::adoptions(&self.ledger, &self.ledger)
     }
@@ -205,7 +233,7 @@ pub(super) fn activation(name: &str) -> SystemCommand {
     SystemCommand::ActivatePolicy(Activate {
         slot: SLOT_BALANCER.to_owned(),
         name: name.to_owned(),
-        digest: quorate_types::Digest::of(name.as_bytes()),
+        digest: Digest::of(name.as_bytes()),
         world: "quorate:balancer@0.1.0".to_owned(),
         config: bytes::Bytes::new(),
     })

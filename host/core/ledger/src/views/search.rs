@@ -1,5 +1,5 @@
 //! Pages of tasks. A page reads a bounded number of records, so a selective query gives short
-//! pages rather than slow ones.
+//! pages rather than slow ones. A page also ends before a task that is archived and not loaded.
 
 use std::collections::BinaryHeap;
 
@@ -8,11 +8,10 @@ use quorate_types::queue::TaskQuery;
 use quorate_types::service::TaskFilter;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::TaskPage;
-use quorate_types::{RequestError, TaskId, cbor};
+use quorate_types::{RequestError, TaskId, Time, cbor};
 
 use super::Views;
 use crate::shard::Shard;
-use crate::shard::task::Task;
 
 const PAGE_MAX: usize = 1000;
 /// The encoded size limit of a page, a quarter of a frame. A task that does not fit ends the page.
@@ -29,14 +28,20 @@ struct Filling<'a> {
     tasks: usize,
     bytes: usize,
     scans: usize,
+    /// The archived tasks that ended the page before its limits did, at most one per shard.
+    unread: Vec<TaskId>,
 }
 
 impl Filling<'_> {
     /// Examines a task, and adds it if it matches. Returns false if it belongs to the next page.
-    fn offer(&mut self, shard: &Shard, task: &Task) -> bool {
+    fn offer(&mut self, shard: &Shard, id: TaskId) -> bool {
         if self.tasks == 0 || self.scans == 0 {
             return false;
         }
+        let Some(task) = shard.task(id) else {
+            self.unread.push(id);
+            return false;
+        };
         self.scans -= 1;
         if (!self.only_roots || shard.is_root(task.id)) && self.query.matches(&task.spec.expand()) {
             let view = task.view(&shard.clock);
@@ -50,6 +55,14 @@ impl Filling<'_> {
         }
         true
     }
+}
+
+pub(super) fn namespace_of(query: &TaskQuery) -> &str {
+    Some(query.filter.namespace.as_str()).filter(|it| !it.is_empty()).unwrap_or(NAMESPACE_DEFAULT)
+}
+
+pub(super) fn page_size(query: &TaskQuery) -> usize {
+    usize::try_from(query.filter.limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX)
 }
 
 fn parse_cursor(text: &str) -> Result<TaskId, RequestError> {
@@ -70,7 +83,7 @@ impl Views {
     /// # Errors
     /// `Invalid` for a malformed cursor.
     pub fn find_tasks(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
-        self.page(query, false)
+        Ok(self.page(query, false)?.0)
     }
 
     /// Like [`Self::find_tasks`], without the children of other tasks.
@@ -78,26 +91,31 @@ impl Views {
     /// # Errors
     /// `Invalid` for a malformed cursor.
     pub fn find_roots(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
-        self.page(query, true)
+        Ok(self.page(query, true)?.0)
     }
 
-    fn page(&self, query: &TaskQuery, only_roots: bool) -> Result<TaskPage, RequestError> {
-        let TaskFilter { namespace, limit, .. } = &query.filter;
-        let namespace = if namespace.is_empty() { NAMESPACE_DEFAULT } else { namespace.as_str() };
+    /// Returns the page, and the archived tasks with which it would continue.
+    pub(super) fn page(
+        &self,
+        query: &TaskQuery,
+        only_roots: bool,
+    ) -> Result<(TaskPage, Vec<TaskId>), RequestError> {
+        let namespace = namespace_of(query);
         let mut filling = Filling {
             query,
             only_roots,
             page: TaskPage { counts: self.counts(namespace), ..TaskPage::default() },
-            tasks: usize::try_from(*limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX),
+            tasks: page_size(query),
             bytes: PAGE_BYTES_MAX,
             scans: SCAN_MAX,
+            unread: Vec::new(),
         };
         let cursor = if query.newest_first {
             self.fill_newest_first(namespace, &mut filling)?
         } else {
             self.fill_by_id(namespace, &mut filling)?
         };
-        Ok(TaskPage { cursor, ..filling.page })
+        Ok((TaskPage { cursor, ..filling.page }, filling.unread))
     }
 
     /// Each shard's ids precede the next shard's, so the last id examined is the cursor.
@@ -111,7 +129,7 @@ impl Views {
         let mut last = after;
         for shard in self.shards().map(|ledger| &ledger.shard) {
             for id in shard.ids(namespace, query.filter.state, after) {
-                if shard.task(id).is_some_and(|task| !filling.offer(shard, task)) {
+                if !filling.offer(shard, id) {
                     return Ok(last.map(|id| id.to_string()));
                 }
                 last = Some(id);
@@ -128,26 +146,29 @@ impl Views {
         filling: &mut Filling<'_>,
     ) -> Result<Option<String>, RequestError> {
         let query = filling.query;
-        let task = |id| {
-            let shard = &self.shard_of(id)?.shard;
-            Some((shard, shard.task(id)?))
-        };
-        let head = |id| task(id).map(|(shard, task)| (shard.clock.display(task.created), id));
+        let shard_of = |id| self.shard_of(id).map(|ledger| &ledger.shard);
         let latest = |until: TaskId| {
-            head(self.shard_of(until)?.shard.latest(namespace, query.filter.state, until)?)
+            let shard = shard_of(until)?;
+            let id = shard.latest(namespace, query.filter.state, until)?;
+            // An archived task could be the newest of all.
+            Some((shard.task(id).map_or(Time(u64::MAX), |it| shard.clock.display(it.created)), id))
         };
         let mut starts: Vec<TaskId> = match &query.filter.cursor {
             Some(cursor) => cursor.split('.').map(parse_cursor).collect::<Result<_, _>>()?,
             None => {
                 let shards = self.shards().map(|ledger| &ledger.shard);
-                shards.filter_map(|shard| shard.tasks.get_max()).map(|(id, _task)| *id).collect()
+                shards.map(Shard::next_id).collect()
             }
         };
         starts.sort_unstable();
         starts.dedup_by_key(|id| id.shard());
         let mut heads: BinaryHeap<_> = starts.into_iter().filter_map(latest).collect();
         while let Some((_created, id)) = heads.peek().copied() {
-            if task(id).is_some_and(|(shard, task)| !filling.offer(shard, task)) {
+            if shard_of(id).is_some_and(|shard| !filling.offer(shard, id)) {
+                if !filling.unread.is_empty() {
+                    let ids = heads.iter().map(|(_created, id)| *id);
+                    filling.unread = ids.filter(|id| self.is_archived(*id)).collect();
+                }
                 let ids: Vec<_> = heads.iter().map(|(_created, id)| id.to_string()).collect();
                 return Ok(Some(ids.join(".")));
             }

@@ -1,5 +1,6 @@
 //! Tests of the shard state machine.
 
+mod archive;
 mod attestation;
 mod clock;
 mod delivery;

@@ -1,5 +1,6 @@
 //! Tests of workflows, and their fixture.
 
+mod archive;
 mod control;
 mod graphs;
 mod journal;

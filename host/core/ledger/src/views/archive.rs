@@ -1,0 +1,209 @@
+//! Prepares a read that involves archived tasks, by loading their records into a copy of the views.
+//! The caller fetches the packs: it asks which are wanted and loads them, until none is.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_types::queue::TaskQuery;
+use quorate_types::recovery::TaskSelector;
+use quorate_types::{Digest, TaskId, TaskState};
+
+use super::Views;
+use super::search::{namespace_of, page_size};
+use crate::shard::Shard;
+use crate::shard::archive::{Pack, PackError};
+use crate::shard::select;
+
+/// The packs of one shard that are wanted at once.
+const ROUND_PACKS_MAX: usize = 32;
+/// A page or a tree ends early once it has cost this many bytes of records.
+const COST_MAX: usize = 64 << 20;
+/// The cost of opening a pack, which limits a read to a thousand of them and a few seconds.
+const PACK_COST: usize = 64 << 10;
+
+/// The records that a request reads.
+#[derive(Clone, Debug)]
+pub enum TaskRead {
+    /// One task, with its journal.
+    Task(TaskId),
+    /// The workflow fields of these tasks.
+    Fields(Vec<TaskId>),
+    /// A task and its descendants, up to this many in all.
+    Tree(TaskId, usize),
+    /// A page of tasks.
+    Page {
+        /// The query.
+        query: Box<TaskQuery>,
+        /// Whether children of other tasks are left out.
+        only_roots: bool,
+    },
+    /// One page of a removal.
+    Removal(Box<TaskSelector>),
+}
+
+/// A pack, and the tasks to load from it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WantedPack {
+    /// The pack's blob.
+    pub digest: Digest,
+    /// The first task that the read needs.
+    pub first: TaskId,
+    /// The highest id among all tasks of the pack.
+    pub last: TaskId,
+    tasks: Vec<TaskId>,
+}
+
+/// A read whose records are being loaded. Clones are cheap and independent.
+#[derive(Clone, Debug)]
+pub struct ArchiveRead {
+    views: Views,
+    read: Arc<TaskRead>,
+    loaded: usize,
+    cost: usize,
+}
+
+fn may_be_completed(state: Option<TaskState>) -> bool {
+    state.is_none_or(|state| state == TaskState::Completed)
+}
+
+impl Views {
+    fn pack_of(&self, task: TaskId) -> Option<&Arc<Pack>> {
+        self.shard_of(task)?.shard.archive.pack_of(task)
+    }
+
+    /// Whether a task's record has to be loaded before it can be read.
+    pub fn is_archived(&self, task: TaskId) -> bool {
+        self.pack_of(task).is_some()
+    }
+
+    fn has_archived_workflow(&self, task: TaskId) -> bool {
+        self.pack_of(task).is_some_and(|pack| pack.has_workflows)
+    }
+
+    /// A cheap check that is false only if the read involves no archived task.
+    pub fn may_need_archive(&self, read: &TaskRead) -> bool {
+        let in_namespace = |namespace: &str| {
+            self.shards().any(|it| it.shard.archive.tasks_of(namespace).is_some())
+        };
+        match read {
+            TaskRead::Task(task) => self.is_archived(*task),
+            TaskRead::Fields(tasks) => tasks.iter().any(|task| self.has_archived_workflow(*task)),
+            TaskRead::Tree(task, _limit) => {
+                self.shard_of(*task).is_some_and(|it| !it.shard.archive.is_empty())
+            }
+            TaskRead::Page { query, .. } => {
+                may_be_completed(query.filter.state) && in_namespace(namespace_of(query))
+            }
+            TaskRead::Removal(selector) => match &**selector {
+                TaskSelector::Matching { namespace, state, .. } => {
+                    may_be_completed(*state) && in_namespace(namespace)
+                }
+                TaskSelector::Id(_) => false,
+            },
+        }
+    }
+}
+
+impl ArchiveRead {
+    /// Starts a read of this state, which later entries do not affect.
+    pub fn new(views: Views, read: TaskRead) -> Self {
+        Self { views, read: Arc::new(read), loaded: 0, cost: 0 }
+    }
+
+    /// The packs to load next, in the order in which the read needs them.
+    pub fn wanted(&self) -> Vec<WantedPack> {
+        let (mut wanted, mut per_shard) = (Vec::<WantedPack>::new(), BTreeMap::<u16, usize>::new());
+        for task in self.next_tasks() {
+            let Some(pack) = self.views.pack_of(task) else { continue };
+            let packs = per_shard.entry(task.shard()).or_default();
+            if let Some(known) = wanted.iter_mut().rfind(|known| known.digest == pack.digest) {
+                known.tasks.push(task);
+            } else if *packs < ROUND_PACKS_MAX {
+                *packs += 1;
+                let last = pack.tasks().map(|(_queue, id)| id).max().unwrap_or(task);
+                wanted.push(WantedPack {
+                    digest: pack.digest,
+                    first: task,
+                    last,
+                    tasks: vec![task],
+                });
+            }
+        }
+        wanted
+    }
+
+    /// The tasks that the read comes to next. Some may be in memory.
+    fn next_tasks(&self) -> Vec<TaskId> {
+        let views = &self.views;
+        match &*self.read {
+            TaskRead::Task(task) => vec![*task],
+            // These are the tasks of a page, which was bounded when it was read.
+            TaskRead::Fields(tasks) => {
+                tasks.iter().copied().filter(|task| views.has_archived_workflow(*task)).collect()
+            }
+            _ if self.cost >= COST_MAX => Vec::new(),
+            TaskRead::Tree(root, limit) => {
+                let tasks = views.shard_of(*root).into_iter().flat_map(|it| it.shard.walk(*root));
+                tasks.map(|(id, _depth)| id).take((*limit).max(1)).collect()
+            }
+            TaskRead::Page { query, only_roots } => {
+                let unread = views.page(query, *only_roots).map(|(_page, unread)| unread);
+                // A selective query doubles the number in each round.
+                let count = self.loaded.max(page_size(query));
+                let following = |first: TaskId| {
+                    let shard = &views.shard_of(first)?.shard;
+                    Some(following(shard, query, first, count))
+                };
+                unread.unwrap_or_default().into_iter().filter_map(following).flatten().collect()
+            }
+            TaskRead::Removal(selector) => {
+                let TaskSelector::Matching { namespace, state, from, .. } = &**selector else {
+                    return Vec::new();
+                };
+                let shard = selector.group(views.layout).and_then(|group| views.group(group));
+                let after = from.and_then(|from| from.0.checked_sub(1)).map(TaskId);
+                let ids = shard.into_iter().flat_map(|it| {
+                    let is_finished =
+                        |id: &TaskId| it.shard.task(*id).is_none_or(|it| it.finished().is_some());
+                    it.shard.ids(namespace, *state, after).filter(is_finished)
+                });
+                ids.take(select::PAGE_MAX).collect()
+            }
+        }
+    }
+
+    /// Loads records from the content of a pack.
+    ///
+    /// # Errors
+    /// Fails, and changes nothing, unless the content has all wanted records.
+    pub fn load(&mut self, wanted: &WantedPack, content: &[u8]) -> Result<(), PackError> {
+        let group = self.views.layout.group_of_task(wanted.first);
+        let ledger = group.and_then(|it| self.views.groups.get_mut(usize::try_from(it.0).ok()?));
+        let ledger = Arc::make_mut(ledger.ok_or(PackError::Lacks(wanted.first))?);
+        self.cost += PACK_COST + ledger.shard.unarchive(content, &wanted.tasks)?;
+        self.loaded += wanted.tasks.len();
+        Ok(())
+    }
+
+    /// Whether the read is a page that already has tasks, and can end before a pack that failed.
+    pub fn has_partial_answer(&self) -> bool {
+        let TaskRead::Page { query, only_roots } = &*self.read else { return false };
+        self.views.page(query, *only_roots).is_ok_and(|(page, _unread)| !page.tasks.is_empty())
+    }
+
+    /// The views with the loaded records in memory.
+    pub fn into_views(self) -> Views {
+        self.views
+    }
+}
+
+/// A shard's archived tasks in the order of a query, starting with `first`.
+fn following(shard: &Shard, query: &TaskQuery, first: TaskId, count: usize) -> Vec<TaskId> {
+    let Some(tasks) = shard.archive.tasks_of(namespace_of(query)) else { return Vec::new() };
+    if query.newest_first {
+        let earlier = |id: &TaskId| tasks.latest(TaskId(id.0.checked_sub(1)?));
+        std::iter::successors(Some(first), earlier).take(count).collect()
+    } else {
+        [first].into_iter().chain(tasks.after(Some(first))).take(count).collect()
+    }
+}
