@@ -55,6 +55,23 @@ tests:
     alert_rule_test:
       - eval_time: 45m
         alertname: QuorateAgentsDown
+  - name: an eviction alerts, and one server's replay of an old one does not
+    interval: 1m
+    input_series:
+      - series: 'quorate_tasks_evicted_total{job="quorate", instance="a"}'
+        values: 5x9 0 5x9 7x9
+      - series: 'quorate_tasks_evicted_total{job="quorate", instance="b"}'
+        values: 5x20 7x9
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: QuorateRetentionShortened
+      - eval_time: 25m
+        alertname: QuorateRetentionShortened
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations:
+              summary: "Finished tasks were removed before the end of their retention."
+              description: "Their results and idempotency keys are gone. Run `quorate doctor`."
   - name: the first dead letter alerts
     interval: 1m
     input_series:

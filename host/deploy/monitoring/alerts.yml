@@ -152,6 +152,22 @@ groups:
         annotations:
           summary: "Tasks were dead-lettered in the last 15 minutes."
           description: "Run `quorate task ls --state dead-letter`."
+      - alert: QuorateRetentionShortened
+        # The counter is replicated, and a server that restarts counts past evictions again.
+        expr: min by (job) (increase(quorate_tasks_evicted_total[1h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Finished tasks were removed before the end of their retention."
+          description: "Their results and idempotency keys are gone. Run `quorate doctor`."
+      - alert: QuorateArchiveUnreadable
+        expr: quorate_archive_packs_unreadable > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot read some of the archived tasks."
+          description: "A file is missing or corrupt, and no peer has replaced it. Run `quorate doctor`."
       - alert: QuorateAgentsDown
         # An agent that was replaced under another name stays listed as down for a day. So the alert
         # ends when the agents that are up are back at three quarters of that day's peak. The peak

@@ -1,27 +1,29 @@
 //! The kernel's interface: its configuration, inputs and effects.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod config;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_ledger::{Ledger, Outcome};
+use quorate_ledger::{ArchiveRead, Ledger, Outcome, ShardCommand, Views};
 use quorate_policy::Snapshot;
-use quorate_signing::council::Signer;
-use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::health::ClusterEventKind;
-use quorate_types::member::{Labels, NodeRole};
-use quorate_types::plugin::{PluginOrigin, SignatureStatus, Trust};
+use quorate_types::plugin::{PluginOrigin, Trust};
 use quorate_types::progress::AgentUpdate;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    AgentId, CallId, CapabilitySet, Digest, EventKind, Faults, GroupId, Incarnation, Index, Lane,
-    NetworkEvent, NodeId, Payload, Reply, Request, RequestError, ShardLayout, TaskId, Term, Time,
-    TraceId,
+    AgentId, CallId, CapabilitySet, Digest, EventKind, GroupId, Incarnation, Index, Lane,
+    NetworkEvent, NodeId, Payload, Reply, Request, RequestError, TaskId, Term, Time, TraceId,
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::config::{
+    ArchiveLimits, Autopilot, CRASH_WINDOW, CRASHES_MAX, KernelConfig, LEASE_TTL_DEFAULT,
+    LocalAgent, MemberConfig, MemberInfo, RestartRule, Supervisor, WEIGHT_DEFAULT,
+};
 use crate::hosting::{DeploymentLoad, Hosting};
 
 /// Both clocks, read once per step.
@@ -62,147 +64,6 @@ pub struct Ticket(pub u64);
 /// Identifies a task or call given to a hosted agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorkId(pub u64);
-
-/// A cluster member's name, identity and address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberInfo {
-    /// The node's name.
-    pub name: String,
-    /// The libp2p peer id.
-    pub peer: String,
-    /// The address for peer connections.
-    pub address: String,
-}
-
-/// The weight of an agent that has none configured.
-pub const WEIGHT_DEFAULT: u32 = 1;
-
-/// The configuration of an agent that this node hosts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocalAgent {
-    /// The agent's name, unique in its namespace across the cluster.
-    pub name: String,
-    /// The namespace that the agent serves.
-    pub namespace: String,
-    /// The capabilities of the configured component.
-    pub capabilities: CapabilitySet,
-    /// The number of tasks and calls that the agent runs concurrently.
-    pub slots: u32,
-    /// The agent's relative share of work under weighted policies.
-    pub weight: u32,
-    /// The name that the component declares. The agent's slot is named after it.
-    pub plugin: String,
-    /// The signature status of the component.
-    pub signature: SignatureStatus,
-    /// Whether `capabilities` also applies to later versions, whatever they declare.
-    pub fixed_capabilities: bool,
-    /// The name of the agent that this one is a standby for.
-    pub standby_for: Option<String>,
-    /// The swarms that the agent joins.
-    pub swarms: BTreeSet<String>,
-    /// The version of `plugin` in the plugin registry, if the config names that instead of a file.
-    pub release: Option<quorate_types::plugin::Version>,
-    /// The deployment of which the agent is a replica.
-    pub deployment: Option<String>,
-}
-
-/// The agents that restart when one agent of a supervision group keeps crashing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RestartRule {
-    /// Only the agent that crashed (OTP's `one_for_one`).
-    #[default]
-    One,
-    /// The whole group (`one_for_all`).
-    All,
-    /// The agent that crashed and those started after it (`rest_for_one`).
-    Rest,
-}
-
-/// A group of agents that are supervised together.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Supervisor {
-    /// Indexes into `KernelConfig::agents`, in start order.
-    pub agents: Vec<usize>,
-    /// The restart strategy.
-    pub rule: RestartRule,
-    /// Consecutive crashes that restart an agent. Those on one task or for one caller count once.
-    pub crashes_max: u32,
-    /// The period over which crashes are counted.
-    pub window: Duration,
-}
-
-/// The default of `Supervisor::crashes_max`.
-pub const CRASHES_MAX: u32 = 5;
-/// The default of `Supervisor::window`.
-pub const CRASH_WINDOW: Duration = Duration::from_secs(10);
-
-/// The changes to the membership that a node makes without an operator.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Autopilot {
-    /// The number of voters to which this node grows the groups that it leads.
-    pub voters: Option<u8>,
-    /// The address that this node writes into the member list if the list has another one.
-    pub advertise: Option<String>,
-}
-
-/// The configuration of a kernel.
-#[derive(Clone, Debug)]
-pub struct KernelConfig {
-    /// This node's id.
-    pub node: NodeId,
-    /// The sharding layout, which is the same on every node and never changes.
-    pub layout: ShardLayout,
-    /// All members, including this node. The member list in the log replaces it once applied.
-    pub members: BTreeMap<NodeId, MemberInfo>,
-    /// The API address that this node advertises.
-    pub api: Option<String>,
-    /// A random id, new at each start, that identifies this run until it has an incarnation.
-    pub boot: u64,
-    /// The seed of every random choice.
-    pub seed: u64,
-    /// The hosted agents.
-    pub agents: Vec<LocalAgent>,
-    /// Supervision groups. An agent in no group is supervised alone.
-    pub supervisors: Vec<Supervisor>,
-    /// A task lease expires this long after its last heartbeat, unless the task sets its own TTL.
-    pub lease_ttl: Duration,
-    /// Whether members are in different sites, with round trips of up to 300 ms.
-    pub spans_sites: bool,
-    /// Whether a new cluster's first leader raises the feature level to what all members support.
-    pub raise_level_on_bootstrap: bool,
-    /// Whether a node that leads at least two groups more than another voter transfers one.
-    pub balance_leaders: bool,
-    /// The membership changes that this node makes by itself.
-    pub autopilot: Autopilot,
-    /// This node's role and labels.
-    pub member: MemberConfig,
-    /// The limits that this node logs in the shards that it leads. `None` leaves them as they are.
-    pub task_limits: Option<quorate_ledger::TaskLimits>,
-    /// Whether recent balancer decisions are recorded for inspection and replay.
-    pub records_decisions: bool,
-    /// Signs attested results with the key behind this node's peer id.
-    pub signer: Signer,
-    /// Encrypts agents' secrets. `None` on a node that lacks the cluster secret.
-    pub secret_cipher: Option<SecretCipher>,
-    /// The last `Effect::SavePolicyState` of the previous run, or empty.
-    pub policy_state: Vec<u8>,
-    /// The ledgers' injected bugs: a node reports its feature level before it applies any entry.
-    pub faults: Faults,
-}
-
-/// A node's role and labels, and how it treats workers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberConfig {
-    /// The role under which this node was admitted.
-    pub role: NodeRole,
-    /// The labels that this node writes into the member list.
-    pub labels: Labels,
-    /// While this node leads the system group, it removes workers that have been down this long.
-    pub remove_workers_after: Option<Duration>,
-}
-
-/// The default lease TTL: survives three missed 3 s heartbeats, and is still a tolerable wait.
-pub const LEASE_TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 /// One attempt of a task or call, for a hosted agent to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -372,6 +233,15 @@ pub enum PreparationError {
     NotReady(String),
 }
 
+/// The packs that a majority of the voters have stored.
+#[derive(Clone, Debug)]
+pub struct StoredPacks {
+    /// The command to propose for each pack.
+    pub commands: Vec<ShardCommand>,
+    /// The memory of the completed tasks that have to stay, bytes.
+    pub remainder: u64,
+}
+
 pub(crate) type WorkResult = Result<Payload, WorkFailure>;
 pub(crate) type ProposalResult = Result<(Index, Outcome), LogFailure>;
 pub(crate) type ChangeResult = Result<(), GroupChangeError>;
@@ -450,6 +320,12 @@ pub enum Input {
     UnusedBlobs(Vec<Digest>),
     /// The result of `Effect::ReadLogs`.
     Logs(Ticket, Vec<LogLine>),
+    /// The result of `Effect::StorePacks`.
+    PacksStored(Ticket, Result<StoredPacks, RequestError>),
+    /// The result of `Effect::ReadArchive`: the views with the archived records in memory.
+    ArchiveRead(Ticket, Result<Views, RequestError>),
+    /// The packs of which this server cannot get a valid copy have changed.
+    UnreadablePacks(Vec<Digest>),
     /// A new sample of the machine, which the kernel only reports.
     Resources(quorate_types::doctor::Resources),
 }
@@ -483,6 +359,11 @@ pub enum Effect {
     ReadLogs(Ticket, LogQuery),
     /// Fetch, check and compile a component, and report `Input::Prepared`.
     Prepare(Ticket, Preparation),
+    /// Write packs of a shard's completed tasks beyond this many bytes of memory, and report
+    /// `Input::PacksStored`.
+    StorePacks(Ticket, Arc<Ledger>, u64),
+    /// Load the archived records of a read, and report `Input::ArchiveRead`.
+    ReadArchive(Ticket, ArchiveRead),
     /// Stop the node for this reason.
     Stop(String),
     /// Delete these unreferenced blobs, unless they were stored again since `Input::UnusedBlobs`.

@@ -182,6 +182,7 @@ impl Kernel {
                 self.state.disk = disk;
                 self.run(now, |s, cx| s.cluster.on_disk_changed(cx));
             }
+            Input::UnreadablePacks(packs) => self.subsystems.cluster.on_unreadable_packs(packs),
             Input::Resources(resources) => self.subsystems.cluster.on_resources(resources),
             Input::WorkUpdate(work, update) => {
                 self.run(now, |s, cx| s.agents.on_work_update(cx, work, update));
@@ -194,6 +195,12 @@ impl Kernel {
             }
             Input::Logs(ticket, lines) => {
                 self.run(now, |s, cx| s.agents.deployments.on_logs(cx, ticket, lines))
+            }
+            Input::PacksStored(ticket, result) => {
+                self.subsystems.leader.on_packs_stored(now.mono, ticket, result)
+            }
+            Input::ArchiveRead(ticket, result) => {
+                self.run(now, |s, cx| s.requests.on_archive_read(cx, ticket, result))
             }
             Input::UnusedBlobs(blobs) => self.run(now, |s, cx| s.requests.check_unused(cx, blobs)),
         }

@@ -10,6 +10,7 @@
 //! restarts all timers in full, unless its predecessor hands them over. They are monotonic, so wall
 //! clock jumps do not affect them.
 
+mod archiver;
 mod assign;
 mod attempts;
 mod candidates;
@@ -37,6 +38,7 @@ use quorate_types::{
     TaskState, Term, Time, Token,
 };
 
+use self::archiver::Archiver;
 use self::attempts::Plans;
 use self::credits::Offers;
 use self::duties::Proposal;
@@ -76,6 +78,7 @@ struct LedGroup {
     sweeping: bool,
     setting_limits: bool,
     scheduler: Scheduler,
+    archiver: Archiver,
     /// The earliest time at which the removal of absent agents is proposed again.
     remove_agents_at: Time,
     /// Nodes proposed as down, and when to propose that again.

@@ -45,10 +45,11 @@ pub use cluster::{HealthGauges, Upstream};
 pub use frame::FRAME_VERSION;
 pub use hosting::{DeploymentLoad, Hosting};
 pub use io::{
-    ApiRequestId, Autopilot, CRASH_WINDOW, CRASHES_MAX, DiskHealth, DryRun, Effect, GroupChange,
-    GroupChangeError, Input, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure, MemberConfig,
-    MemberInfo, Now, PREPARED_CACHE_SIZE, Preparation, PreparationError, PreparedComponent,
-    RestartRule, Supervisor, Ticket, WEIGHT_DEFAULT, WorkFailure, WorkId, WorkOrder,
+    ApiRequestId, ArchiveLimits, Autopilot, CRASH_WINDOW, CRASHES_MAX, DiskHealth, DryRun, Effect,
+    GroupChange, GroupChangeError, Input, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure,
+    MemberConfig, MemberInfo, Now, PREPARED_CACHE_SIZE, Preparation, PreparationError,
+    PreparedComponent, RestartRule, StoredPacks, Supervisor, Ticket, WEIGHT_DEFAULT, WorkFailure,
+    WorkId, WorkOrder,
 };
 pub use kernel::Kernel;
 pub use metrics::{KernelMetric, KernelMetrics};

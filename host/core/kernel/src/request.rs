@@ -5,6 +5,7 @@
 
 mod access;
 mod agents;
+mod archive;
 mod blob_gc;
 mod execute;
 mod fan_out;
@@ -33,6 +34,7 @@ use quorate_types::limits::COMMAND_BYTES_MAX;
 use quorate_types::member::MemberRequest;
 use quorate_types::{GroupId, Index, Lane, NodeId, Reply, Request, RequestError, Time};
 
+use self::archive::ArchiveReads;
 use self::fan_out::FanOut;
 use self::intake::Intake;
 use self::kv::KvBatches;
@@ -62,6 +64,7 @@ pub(crate) struct Requests {
     /// The request behind each proposal, barrier or group change in flight.
     tickets: BTreeMap<Ticket, PendingId>,
     reads: Reads,
+    archive: ArchiveReads,
     fan_outs: BTreeMap<PendingId, FanOut>,
     kv: KvBatches,
     intake: Intake,
@@ -379,6 +382,7 @@ impl Requests {
     fn remove(&mut self, cx: &mut Ctx<'_>, id: PendingId) -> Option<Pending> {
         let pending = self.pending.remove(id)?;
         self.reads.remove(id);
+        self.archive.remove(id);
         self.intake.remove(id);
         self.fan_outs.remove(&id);
         cx.post(Message::RequestClosed(id));

@@ -141,6 +141,16 @@ pub struct ClusterSection {
         deserialize_with = "tasks::mib_as_bytes"
     )]
     pub open_tasks_bytes: u64,
+    /// The memory of a shard's completed tasks above which the oldest move to disk, bytes.
+    #[serde(
+        default = "tasks::completed_bytes_default",
+        rename = "completed_tasks_mib",
+        deserialize_with = "tasks::mib_as_bytes"
+    )]
+    pub completed_tasks_bytes: u64,
+    /// The number of tasks that each shard keeps on disk.
+    #[serde(default = "tasks::archived_default")]
+    pub archived_tasks_max: u64,
 }
 
 /// `[node]`

@@ -273,6 +273,9 @@ impl NodeDirectory {
             config.cluster.open_tasks_max = limits.open_max;
             config.cluster.open_tasks_bytes = limits.open_bytes_max;
         }
+        if let Some(limits) = settings.completed_tasks_bytes.zip(settings.archived_tasks_max) {
+            (config.cluster.completed_tasks_bytes, config.cluster.archived_tasks_max) = limits;
+        }
         config.members.clear();
         for member in welcome.members {
             let address = member.address.parse::<Address>();

@@ -455,6 +455,7 @@ fn kernel_config(
         raise_level_on_bootstrap: true,
         balance_leaders: true,
         task_limits: Some(config.task_limits()),
+        archive: config.archive_limits(),
         records_decisions: config.plugins.record,
         signer,
         secret_cipher: crate::credentials::secret_cipher(config)?,

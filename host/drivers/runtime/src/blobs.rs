@@ -184,6 +184,22 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
     /// Stores a blob on this node and, if the cluster has more nodes, on one other.
     pub async fn put(&self, content: Bytes) -> Result<Digest, RequestError> {
+        self.put_copies(content, || self.copies_wanted()).await
+    }
+
+    /// Like `put_for_agent`, on a majority of the voters, so that the blob is as durable as the log.
+    pub(crate) async fn put_on_majority(&self, content: Bytes) -> Result<Digest, RequestError> {
+        let available = self.0.store.check_space_for_agents(size_of(&content)).await;
+        available.map_err(|error| self.write_error("this", &error))?;
+        let majority = || self.lock().holders.nodes.len() / 2 + 1;
+        self.put_copies(content, || self.copies_wanted().max(majority())).await
+    }
+
+    async fn put_copies(
+        &self,
+        content: Bytes,
+        wanted: impl Fn() -> usize,
+    ) -> Result<Digest, RequestError> {
         let size = size_of(&content);
         if size > BLOB_BYTES_MAX {
             let what = "the blob".to_owned();
@@ -193,7 +209,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         self.store_local(digest, content.clone()).await?;
         let mut copies = usize::from(self.is_holder(self.0.node));
         for peer in self.holders_for(digest) {
-            if copies >= self.copies_wanted() {
+            if copies >= wanted() {
                 break;
             }
             match self.offer(peer, digest, &content).await {
@@ -206,12 +222,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
                 }
             }
         }
-        if copies >= self.copies_wanted() {
+        if copies >= wanted() {
             Ok(digest)
         } else {
             Err(RequestError::Unavailable(format!(
-                "blob {} was stored on {copies} node but needs {COPIES}",
-                digest.short()
+                "blob {} was stored on {copies} node but needs {}",
+                digest.short(),
+                wanted()
             )))
         }
     }
@@ -242,22 +259,20 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
     /// Returns a blob, fetching it from a peer and storing it locally if needed.
     pub async fn get(&self, digest: Digest) -> Result<Bytes, RequestError> {
-        if let Some(content) = self.read_local(digest).await? {
-            return Ok(content);
+        let (content, is_fetched) = self.find(digest).await?;
+        if is_fetched {
+            self.store_local(digest, content.clone()).await?;
         }
-        let content = self.fetch(digest).await?;
-        self.store_local(digest, content.clone()).await?;
         Ok(content)
     }
 
     /// Like `get`, but succeeds on a full disk, so that a component can still run. The component is
     /// then fetched again after a restart.
     pub async fn get_component(&self, digest: Digest) -> Result<Bytes, RequestError> {
-        if let Some(content) = self.read_local(digest).await? {
-            return Ok(content);
-        }
-        let content = self.fetch(digest).await?;
-        match self.store_local(digest, content.clone()).await {
+        let (content, is_fetched) = self.find(digest).await?;
+        let stored =
+            if is_fetched { self.store_local(digest, content.clone()).await } else { Ok(()) };
+        match stored {
             Ok(()) | Err(RequestError::Busy { .. }) => Ok(content),
             Err(error) => Err(error),
         }
@@ -265,9 +280,31 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
     /// Like `get`, but does not store a fetched blob.
     pub async fn read(&self, digest: Digest) -> Result<Bytes, RequestError> {
-        match self.read_local(digest).await? {
-            Some(content) => Ok(content),
-            None => self.fetch(digest).await,
+        Ok(self.find(digest).await?.0)
+    }
+
+    /// Returns a blob that is known to exist, or `None` if every copy is missing or corrupt.
+    pub(crate) async fn get_or_lose(&self, digest: Digest) -> Result<Option<Bytes>, RequestError> {
+        if let Ok(Some(content)) = self.read_local(digest).await {
+            return Ok(Some(content));
+        }
+        match self.fetch(digest).await {
+            Ok(content) => {
+                // A read needs no local copy, so it also succeeds on a full disk.
+                self.store_local(digest, content.clone()).await.ok();
+                Ok(Some(content))
+            }
+            Err(RequestError::NotFound(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the local copy, or a peer's if that is missing or corrupt. The flag marks a peer's.
+    async fn find(&self, digest: Digest) -> Result<(Bytes, bool), RequestError> {
+        match self.read_local(digest).await {
+            Ok(Some(content)) => Ok((content, false)),
+            Ok(None) => Ok((self.fetch(digest).await?, true)),
+            Err(error) => self.fetch(digest).await.map(|content| (content, true)).or(Err(error)),
         }
     }
 

@@ -23,6 +23,7 @@ use quorate_raft::{ProposeError, Raft, ReadError};
 use quorate_types::span::SpanId;
 use quorate_types::{Disk, GroupId, Lane, Network, Time};
 
+use crate::archive::{self, Suspects};
 use crate::handle::{Handle, Waiters};
 use crate::inbox::Mailbox;
 use crate::parts::Parts;
@@ -57,6 +58,9 @@ pub struct EventLoop<RT: AsyncRuntime, D: Disk, W: Network> {
     timer: Option<(Time, Pin<Box<RT::Sleep>>)>,
     /// Dropped with the loop, which ends blob garbage collection.
     _running: CancelSender<RT>,
+    /// The same for the archive's keeper, which starts with the first pack.
+    keeping: Option<CancelSender<RT>>,
+    suspects: Suspects,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for EventLoop<RT, D, W> {
@@ -97,6 +101,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             disk: DiskWatch::default(),
             timer: None,
             _running,
+            keeping: None,
+            suspects: Suspects::default(),
         };
         drop(RT::spawn(event_loop.run()));
         handle
@@ -189,6 +195,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             // The clock may have been corrected since the start.
             let civil = self.kernel.clock_correction().apply(now.wall);
             self.telemetry.on_applied(*group, events, view, civil - now.mono.since(Time::ZERO));
+            if self.keeping.is_none() && view.archived_tasks() > 0 {
+                let (keeping, ended) = <RT::Oneshot as Oneshot>::channel();
+                drop(RT::spawn(archive::keep(self.parts.clone(), self.suspects.clone(), ended)));
+                self.keeping = Some(keeping);
+            }
         }
         self.kernel.handle(now, input);
     }
@@ -240,6 +251,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                 self.parts.mailbox.inputs.push_always(Input::Logs(ticket, lines));
             }
             Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
+            Effect::StorePacks(ticket, ledger, memory_max) => {
+                let (blobs, inputs) = (self.parts.blobs.clone(), self.parts.mailbox.inputs.clone());
+                drop(RT::spawn(async move {
+                    let result = archive::store(&blobs, ledger, memory_max).await;
+                    inputs.push_always(Input::PacksStored(ticket, result));
+                }));
+            }
+            Effect::ReadArchive(ticket, read) => {
+                let (blobs, inputs) = (self.parts.blobs.clone(), self.parts.mailbox.inputs.clone());
+                let suspects = self.suspects.clone();
+                drop(RT::spawn(async move {
+                    let result = archive::load(&blobs, &suspects, read).await;
+                    inputs.push_always(Input::ArchiveRead(ticket, result));
+                }));
+            }
             Effect::ClusterEvent(kind) => {
                 let observer = self.kernel.node();
                 let now = self.kernel.clock_correction().apply((self.parts.wall)());

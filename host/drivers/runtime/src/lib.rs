@@ -9,6 +9,7 @@
 //! * [`discovery`]: the peers to connect to. [`generation`]: the cluster generation.
 //! * [`relay`]: detours around cut links.
 //! * [`blobs`]: blob transfer, replication and garbage collection.
+//! * `archive`: stores, reads and repairs the packs of completed tasks.
 //! * [`gossip`]: the gossip keys, which run beside the kernel.
 //! * `tunnel`: the watches, backups and council requests that servers run for worker nodes.
 //! * `telemetry`: the metrics and trace spans of tasks, calls and members.
@@ -18,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod access_flush;
+mod archive;
 pub mod blobs;
 pub mod boot;
 pub mod discovery;

@@ -82,6 +82,7 @@ impl Telemetry {
         let shards: Vec<&Ledger> = views.shards().map(Arc::as_ref).collect();
         self.queues.lock().write(page, shards.iter().flat_map(|shard| shard.backlogs(now)), now);
         write_tasks(page, &shards);
+        write_archive(page, views);
         write_quotas(page, views);
         let counts = self.state.lock().counts.clone();
         counts.write(page);
@@ -100,6 +101,13 @@ fn write_tasks(page: &mut Page, shards: &[&Ledger]) {
     }
     let samples = tasks.iter().map(|(_state, label, sum)| ([("state", label.as_str())], *sum));
     page.gauges("quorate_tasks", "Tasks whose records are retained, by state.", samples);
+}
+
+fn write_archive(page: &mut Page, views: &Views) {
+    let archived: u64 = views.shards().map(|shard| shard.archived_tasks()).sum();
+    page.gauge("quorate_tasks_archived", "Completed tasks whose records are on disk.", archived);
+    let help = "Finished tasks that a limit has removed before the end of their retention.";
+    page.counter("quorate_tasks_evicted_total", help, views.evictions().map_or(0, |it| it.tasks));
 }
 
 /// Labels only the quotas with the most tasks, and never a fairness key.

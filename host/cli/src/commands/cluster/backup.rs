@@ -53,7 +53,10 @@ impl Session<'_> {
             let next = "check for stopped nodes with `quorate member ls`";
             return Err(fatal(Exit::CheckFailed, message, next));
         }
-        Ok(())
+        match contents.checks.iter().find(|check| !check.valid) {
+            Some(check) => Err(fatal(Exit::CheckFailed, check.found.clone(), "quorate doctor")),
+            None => Ok(()),
+        }
     }
 }
 

@@ -205,6 +205,7 @@ impl Harness {
             autopilot: crate::Autopilot::default(),
             member: crate::MemberConfig::default(),
             task_limits: None,
+            archive: crate::ArchiveLimits::DEFAULT,
             records_decisions: true,
             signer: signer(NODE),
             secret_cipher: Some(SecretCipher::from_seed(&[1; 32])),
@@ -308,6 +309,9 @@ impl Harness {
                 Effect::CancelWork(gone) => self.work.retain(|(work, _order)| *work != gone),
                 Effect::ClusterEvent(event) => self.cluster_events.push(event),
                 Effect::Relay(..) => {}
+                Effect::StorePacks(..) | Effect::ReadArchive(..) => {
+                    panic!("only the simulator has packs")
+                }
                 Effect::Stop(why) => self.stopped = Some(why),
                 Effect::DropBlobs(blobs) => self.dropped.extend(blobs),
                 Effect::SavePolicyState(state) => self.policy_state = Some(state),

@@ -37,6 +37,7 @@ pub(super) enum Proposal {
     Expire,
     Sweep,
     Schedules,
+    Archive,
     Limits,
     RemoveAgents,
     KvExpire(Vec<LeaseId>),
@@ -77,6 +78,9 @@ impl Leader {
             if let Some(command) = led.scheduler.poll(cx, group) {
                 led.propose(cx, group, command, Proposal::Schedules);
             }
+            while let Some(command) = led.archiver.poll(cx, group) {
+                led.propose(cx, group, command, Proposal::Archive);
+            }
             assigning.push(group);
         }
         self.assign(cx, cluster, routing, assigning);
@@ -93,6 +97,7 @@ impl Leader {
         match proposal {
             Proposal::Adopt => led.adopting = false,
             Proposal::Schedules => led.scheduler.on_result(cx.now.mono, &result),
+            Proposal::Archive => led.archiver.on_result(),
             Proposal::Sweep => led.sweeping = false,
             Proposal::Limits => led.setting_limits = false,
             Proposal::NodeDown(node) => {

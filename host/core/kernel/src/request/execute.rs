@@ -141,6 +141,9 @@ impl Requests {
                 Ok(command) => self.propose(cx, id, group, command),
                 Err(error) => self.finish(cx, id, reject(error)),
             },
+            Action::WithRecords(read, action) => {
+                self.act_with_records(cx, id, read, *action, stale)
+            }
             Action::EachShard(part) => self.fan_out_to_shards(cx, id, part),
             Action::Deliver(message) => cx.post(message(id)),
             Action::Run(steps) | Action::Split(steps) => steps(self, cx, id),

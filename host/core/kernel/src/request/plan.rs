@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use quorate_ledger::Command;
+use quorate_ledger::{Command, TaskRead};
 use quorate_types::service::Consistency;
 use quorate_types::{GroupId, Reply, Request, RequestError};
 
@@ -32,6 +32,8 @@ pub(super) enum Action {
     Read(Read),
     /// Proposes a command with the request's key and actor, and replies with its outcome.
     Propose(GroupId, Build),
+    /// Runs an action on a view that has these tasks in memory, even if they are archived.
+    WithRecords(TaskRead, Box<Action>),
     /// Sends a request to every shard's leader, and replies once all have succeeded.
     EachShard(Box<dyn Fn(GroupId) -> Request + Send>),
     /// Hands the request to the subsystem that owns the state it needs.
@@ -94,6 +96,10 @@ impl Plan {
         steps: impl FnOnce(&mut Requests, &mut Ctx<'_>, PendingId) + Send + 'static,
     ) -> Self {
         Self::here(Action::Split(Box::new(steps)))
+    }
+
+    pub(super) fn with_records(self, read: TaskRead) -> Self {
+        Self { action: Action::WithRecords(read, Box::new(self.action)), ..self }
     }
 
     pub(super) fn at(self, target: Target) -> Self {

@@ -2,13 +2,12 @@
 
 use quorate_ledger::{
     ClusterCommand, ClusterMember, Command, FEATURE_LEVEL_CAPABILITIES, Ledger, Reservation,
-    RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
+    RetireAgent, SetCapabilities, ShardCommand, SystemCommand, TaskRead,
 };
 use quorate_types::access::Joiner;
 use quorate_types::deployment::DeploymentRequest;
 use quorate_types::member::NewVoters;
 use quorate_types::service::{Consistency, OpKind};
-use quorate_types::view::TaskPage;
 use quorate_types::{GroupId, Reply, Request, RequestError};
 
 use super::plan::{Plan, Planned};
@@ -57,14 +56,12 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             Plan::read(consistency, [shard_of(task)?], move |cx, stale| {
                 tasks::read(cx, task, stale)
             })
+            .with_records(TaskRead::Task(task))
         }
-        Request::Tasks(filter, consistency) => {
-            Plan::read(consistency, layout.shards(), move |cx, stale| {
-                Ok(Reply::Tasks(TaskPage { stale, ..cx.view.tasks(&filter)? }))
-            })
-        }
+        Request::Tasks(filter, consistency) => tasks::list(cx, filter.into(), false, consistency),
         Request::Explain(task, consistency) => {
             Plan::read(consistency, [shard_of(task)?], move |cx, _stale| tasks::explain(cx, task))
+                .with_records(TaskRead::Task(task))
         }
         Request::Progress(task) => tasks::progress(cx, task),
         Request::Cancel(task) => Plan::propose(shard_of(task)?, ShardCommand::Cancel(task)),
@@ -84,9 +81,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::RetryTasks(selector) => {
             Plan::propose(tasks::selected(cx, &selector)?, ShardCommand::RetryTasks(selector))
         }
-        Request::RemoveTasks(selector) => {
-            Plan::propose(tasks::selected(cx, &selector)?, ShardCommand::RemoveTasks(selector))
-        }
+        Request::RemoveTasks(selector) => tasks::remove(cx, selector)?,
         Request::Workflow(request) => workflows::plan(cx, request)?,
         Request::Quota(request) => quotas::plan(cx, request)?,
         Request::Queue(request) => queues::plan_queue(cx, request)?,

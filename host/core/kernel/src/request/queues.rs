@@ -9,7 +9,6 @@ use quorate_types::queue::{Listing, QueuePage, QueueRequest};
 use quorate_types::schedule::{
     SchedulePage, ScheduleRequest, ScheduleView, group_of_schedule, schedule_not_found,
 };
-use quorate_types::view::TaskPage;
 use quorate_types::{Reply, Request, RequestError, cbor};
 
 use super::plan::{Plan, Planned};
@@ -28,9 +27,7 @@ pub(super) fn plan_queue(cx: &Ctx<'_>, request: QueueRequest) -> Planned {
     let mut shards = cx.config.layout.shards();
     Ok(match request {
         QueueRequest::Tasks(query, consistency) => {
-            Plan::read(consistency, shards, move |cx, stale| {
-                Ok(Reply::Tasks(TaskPage { stale, ..cx.view.find_tasks(&query)? }))
-            })
+            super::tasks::list(cx, query, false, consistency)
         }
         QueueRequest::List(listing, consistency) => {
             Plan::read(consistency, shards, move |cx, stale| Ok(list_queues(cx, &listing, stale)))

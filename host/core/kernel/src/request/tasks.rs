@@ -1,7 +1,12 @@
 //! The plans of requests about tasks.
 
-use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, Ledger, ShardCommand};
+use quorate_ledger::{
+    FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_ATTESTATION, Ledger, ShardCommand, TaskRead,
+};
+use quorate_types::queue::TaskQuery;
 use quorate_types::recovery::TaskSelector;
+use quorate_types::service::Consistency;
+use quorate_types::view::TaskPage;
 use quorate_types::{GroupId, Reply, RequestError, Submission, TaskId, Token};
 
 use super::plan::{Answer, Plan, Planned};
@@ -54,6 +59,37 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
 pub(super) fn read(cx: &Ctx<'_>, task: TaskId, stale: bool) -> Answer {
     let view = cx.view.task(task).ok_or_else(|| missing(cx, task))?;
     Ok(Reply::Task(Box::new(view), stale))
+}
+
+pub(super) fn list(
+    cx: &Ctx<'_>,
+    query: TaskQuery,
+    only_roots: bool,
+    consistency: Consistency,
+) -> Plan {
+    let records = TaskRead::Page { query: Box::new(query.clone()), only_roots };
+    let plan = Plan::read(consistency, cx.config.layout.shards(), move |cx, stale| {
+        let page = if only_roots { cx.view.find_roots(&query) } else { cx.view.find_tasks(&query) };
+        Ok(Reply::Tasks(TaskPage { stale, ..page? }))
+    });
+    plan.with_records(records)
+}
+
+/// The labels and capabilities of an archived task are only in its pack. So the leader evaluates a
+/// filter that names any, and proposes the ids.
+pub(super) fn remove(cx: &Ctx<'_>, selector: TaskSelector) -> Planned {
+    let group = selected(cx, &selector)?;
+    let reads_specs = matches!(&selector, TaskSelector::Matching { labels, capabilities, .. } if !labels.is_empty() || !capabilities.is_empty());
+    if !reads_specs || !cx.supports(FEATURE_LEVEL_ARCHIVE) {
+        return Ok(Plan::propose(group, ShardCommand::RemoveTasks(selector)));
+    }
+    let records = TaskRead::Removal(Box::new(selector.clone()));
+    let plan = Plan::propose_with(group, move |cx| {
+        let shard =
+            cx.view.group(group).ok_or_else(|| RequestError::NotFound(format!("shard {group}")))?;
+        Ok(shard.listed_removal(&selector)?.into())
+    });
+    Ok(plan.with_records(records).after(Consistency::Linearizable, [group]))
 }
 
 /// The error for a task that a read did not find.

@@ -1,14 +1,13 @@
 //! The plans of requests about workflows. A workflow's tasks and journals are all in one shard.
 
-use quorate_ledger::{Ledger, ShardCommand};
+use quorate_ledger::{Ledger, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
 use quorate_types::service::{Consistency, WorkflowRequest};
-use quorate_types::view::TaskPage;
 use quorate_types::workflow::WRITE_BYTES_MAX;
 use quorate_types::{GroupId, Reply, TaskId, cbor};
 
 use super::plan::{Plan, Planned};
-use super::tasks::{missing, selected, shard_of};
+use super::tasks::{list, missing, selected, shard_of};
 use crate::context::Ctx;
 
 pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
@@ -35,23 +34,23 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
             read(cx, task, consistency, move |shard| {
                 shard.journal(task, after).map(Reply::Journal)
             })?
+            .with_records(TaskRead::Task(task))
         }
         WorkflowRequest::Tree { task, limit, consistency } => {
             let limit = usize::try_from(limit).unwrap_or(usize::MAX);
             read(cx, task, consistency, move |shard| shard.tree(task, limit).map(Reply::Tree))?
+                .with_records(TaskRead::Tree(task, limit))
         }
         WorkflowRequest::Fields(tasks) => {
+            let records = TaskRead::Fields(tasks.clone());
             Plan::read(Consistency::Stale, layout.shards(), move |cx, _stale| {
                 let fields = |task| cx.view.shard_of(task)?.workflow_fields(task);
                 let all = tasks.into_iter().map(|task| fields(task).unwrap_or_default());
                 Ok(Reply::WorkflowFields(all.collect()))
             })
+            .with_records(records)
         }
-        WorkflowRequest::Roots(query, consistency) => {
-            Plan::read(consistency, layout.shards(), move |cx, stale| {
-                Ok(Reply::Tasks(TaskPage { stale, ..cx.view.find_roots(&query)? }))
-            })
-        }
+        WorkflowRequest::Roots(query, consistency) => list(cx, query, true, consistency),
     })
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_types::Time;
 use quorate_types::deployment::DeploymentState;
-use quorate_types::doctor::{StuckDeployment, StuckQueue, StuckRollout, StuckWork};
+use quorate_types::doctor::{Evictions, StuckDeployment, StuckQueue, StuckRollout, StuckWork};
 use quorate_types::queue::ScopedName;
 
 use super::Views;
@@ -19,6 +19,8 @@ const SCANNED_MAX: usize = 4096;
 const STALLED_MS: u64 = 15 * 60 * 1000;
 /// The time that the leader gets to collect statistics and end a stage.
 const STAGE_GRACE: Duration = Duration::from_secs(5);
+/// The time for which an eviction is a problem, as for the alert `QuorateRetentionShortened`.
+const EVICTIONS_REPORTED: Duration = Duration::from_secs(3600);
 
 impl Views {
     /// The work that cannot proceed at civil time `now`.
@@ -30,7 +32,14 @@ impl Views {
             paused: self.paused_backlogs(now),
             deployments: self.stuck_deployments(),
             rollouts: self.stuck_rollouts(now),
+            evictions: self.evictions().filter(|it| now < it.last + EVICTIONS_REPORTED),
         }
+    }
+
+    /// The tasks that all shards have evicted, with the latest eviction.
+    pub fn evictions(&self) -> Option<Evictions> {
+        let all = || self.shards().filter_map(|shard| shard.evictions());
+        Some(Evictions { tasks: all().map(|it| it.tasks).sum(), ..all().max_by_key(|it| it.last)? })
     }
 
     /// The queues without a capable agent, and the other stalled queues.

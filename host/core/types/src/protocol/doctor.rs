@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, TaskId};
+use crate::id::{Digest, NodeId, TaskId};
 use crate::queue::ScopedName;
 use crate::time::Time;
 
@@ -135,6 +135,9 @@ pub struct NodeFacts {
     pub is_alone: bool,
     /// The work that cannot proceed. A worker node lacks the state to tell.
     pub work: Option<StuckWork>,
+    /// Up to 100 packs of archived tasks of which the node cannot get a valid copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreadable_packs: Vec<Digest>,
 }
 
 /// The work that cannot proceed, by one server's applied state. Each list is bounded.
@@ -150,6 +153,9 @@ pub struct StuckWork {
     pub deployments: Vec<StuckDeployment>,
     /// Rollouts whose canary stage should have ended.
     pub rollouts: Vec<StuckRollout>,
+    /// The evictions of all shards, if one was within the last hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evictions: Option<Evictions>,
 }
 
 /// The finished tasks that a limit has removed before the end of their retention.

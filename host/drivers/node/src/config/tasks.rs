@@ -1,5 +1,6 @@
-//! The limits on unfinished tasks.
+//! The limits on unfinished and completed tasks.
 
+use quorate_kernel::ArchiveLimits;
 use quorate_ledger::TaskLimits;
 use serde::Deserializer;
 
@@ -11,6 +12,14 @@ pub(super) const fn open_default() -> u64 {
 
 pub(super) const fn open_bytes_default() -> u64 {
     TaskLimits::DEFAULT.open_bytes_max
+}
+
+pub(super) const fn completed_bytes_default() -> u64 {
+    ArchiveLimits::DEFAULT.memory_bytes
+}
+
+pub(super) const fn archived_default() -> u64 {
+    ArchiveLimits::DEFAULT.tasks_max
 }
 
 /// Reads a size whose bare unit is MiB, as bytes.
@@ -26,9 +35,20 @@ impl NodeConfig {
         }
     }
 
+    pub(crate) const fn archive_limits(&self) -> ArchiveLimits {
+        ArchiveLimits {
+            memory_bytes: self.cluster.completed_tasks_bytes,
+            tasks_max: self.cluster.archived_tasks_max,
+        }
+    }
+
     /// Returns the limits unless they are the defaults, which a later release may raise.
     pub(crate) fn custom_task_limits(&self) -> Option<TaskLimits> {
         Some(self.task_limits()).filter(|limits| *limits != TaskLimits::DEFAULT)
+    }
+
+    pub(crate) fn custom_archive_limits(&self) -> Option<ArchiveLimits> {
+        Some(self.archive_limits()).filter(|limits| *limits != ArchiveLimits::DEFAULT)
     }
 
     pub(super) fn check_task_limits(&self) -> Result<(), String> {
@@ -36,6 +56,11 @@ impl NodeConfig {
             "cluster.open_tasks_max must be at least 1"
         } else if self.cluster.open_tasks_bytes < 1 << 20 {
             "cluster.open_tasks_mib must be at least 1 MiB"
+        } else if !(1 << 10..=128 << 20).contains(&self.cluster.completed_tasks_bytes) {
+            // The rest of the ledger's 256 MiB is for a burst, and for dead letters.
+            "cluster.completed_tasks_mib must be from 1 KiB to 128 MiB"
+        } else if self.cluster.archived_tasks_max == 0 {
+            "cluster.archived_tasks_max must be at least 1"
         } else {
             return Ok(());
         };

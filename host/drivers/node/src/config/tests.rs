@@ -117,8 +117,9 @@ fn valid_keys(text: &str) -> Vec<String> {
 
 #[test]
 fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
-    const COUNTS: [&str; 15] = [
+    const COUNTS: [&str; 16] = [
         "open_tasks_max",
+        "archived_tasks_max",
         "id",
         "voters",
         "shards",
@@ -393,7 +394,7 @@ fn task_limits_admit_a_million_by_default_and_are_never_zero() {
     assert_eq!(parsed(&with("cluster", "open_tasks_max", "5")).task_limits().open_max, 5);
     let large = parsed(&with("cluster", "open_tasks_mib", "'8GiB'"));
     assert_eq!(large.task_limits().open_bytes_max, 8 << 30);
-    for key in ["open_tasks_max", "open_tasks_mib"] {
+    for key in ["open_tasks_max", "open_tasks_mib", "completed_tasks_mib", "archived_tasks_max"] {
         assert!(refused(&with("cluster", key, "0")).contains(key));
     }
 }

@@ -28,6 +28,10 @@ pub(super) struct SharedSettings {
     pub(super) remove_worker_after_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) task_limits: Option<TaskLimits>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) completed_tasks_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) archived_tasks_max: Option<u64>,
 }
 
 /// Returns what this node gives to a node that it admits.
@@ -44,6 +48,8 @@ pub(crate) fn join_offer(config: &NodeConfig) -> Result<JoinOffer, StartError> {
         voters: config.cluster.voters,
         remove_worker_after_ms: Some(config.cluster.remove_worker_after_ms),
         task_limits: config.custom_task_limits(),
+        completed_tasks_bytes: config.custom_archive_limits().map(|it| it.memory_bytes),
+        archived_tasks_max: config.custom_archive_limits().map(|it| it.tasks_max),
         ..for_workers
     };
     Ok(JoinOffer {
@@ -68,7 +74,7 @@ pub(super) fn config_text(config: &NodeConfig, dir: &std::path::Path) -> String 
         millis if millis % 1_000 == 0 => number(millis / 1_000),
         millis => text(&format!("{millis}ms")),
     };
-    let limits = config.custom_task_limits();
+    let (limits, archive) = (config.custom_task_limits(), config.custom_archive_limits());
     let mut tables = vec![
         (
             "[cluster]",
@@ -80,6 +86,11 @@ pub(super) fn config_text(config: &NodeConfig, dir: &std::path::Path) -> String 
                 ("remove_worker_after_s", remove_after),
                 ("open_tasks_max", limits.and_then(|it| number(it.open_max))),
                 ("open_tasks_mib", limits.and_then(|it| text(&format!("{}B", it.open_bytes_max)))),
+                (
+                    "completed_tasks_mib",
+                    archive.and_then(|it| text(&format!("{}B", it.memory_bytes))),
+                ),
+                ("archived_tasks_max", archive.and_then(|it| number(it.tasks_max))),
             ],
         ),
         (

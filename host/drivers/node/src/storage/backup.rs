@@ -50,13 +50,14 @@ pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
     let layout = ShardLayout::new(head.shards).unwrap_or(ShardLayout::ONE);
     let (mut groups, mut checks) = (Vec::new(), Vec::new());
     let (mut wanted, mut named, mut count) = (BTreeSet::new(), BTreeSet::new(), 0);
-    let mut digest = Digest::default();
+    let (mut digest, mut packs) = (Digest::default(), BTreeSet::new());
     while let Some(item) = reader.next_item()? {
         match item {
             BackupItem::Group(group, body) => {
                 let read = read_group(layout, &group, &body);
                 if let Ok(ledger) = &read {
                     wanted.extend(ledger.blobs());
+                    packs.extend(ledger.packs());
                     named.extend(ledger.kv_blob_refs());
                 }
                 let found = read.map(|_ledger| {
@@ -78,7 +79,11 @@ pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
         }
     }
     checks.push(Check::of("groups", complete(layout, &groups)));
-    checks.push(Check::of(BLOBS, blobs(&head, count, &wanted, named.len())));
+    let found = match packs.intersection(&wanted).count() {
+        0 => blobs(&head, count, &wanted, named.len()),
+        lost => Err(format!("{lost} packs of completed tasks are missing: no node had them")),
+    };
+    checks.push(Check::of(BLOBS, found));
     let missing = wanted.into_iter().collect();
     Ok(BackupReport { head, groups, blobs: count, missing, digest, checks })
 }

@@ -119,9 +119,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
         let mut groups = self.capture(shards).await?;
         let system = self.capture(vec![GroupId::SYSTEM]).await?;
         groups.splice(0..0, system);
-        let mut blobs = BTreeSet::new();
+        let ledgers = || groups.iter().map(|captured| &captured.ledger);
+        // Packs are part of the state, so even a backup without blobs has them.
+        let mut blobs: BTreeSet<_> = ledgers().flat_map(Ledger::packs).collect();
         if self.with_blobs {
-            let ledgers = || groups.iter().map(|captured| &captured.ledger);
             let named = ledgers().flat_map(Ledger::kv_blob_refs).collect();
             blobs = self.handle.parts().blobs.existing(named).await;
             blobs.extend(ledgers().flat_map(Ledger::blobs));

@@ -35,6 +35,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
             write_groups(page, "quorate_raft_voters", "Voters of the group.", voters);
             let help = "Voters that each group should have.";
             page.gauge("quorate_raft_voters_wanted", help, health.voters_wanted);
+            let help =
+                "Packs of archived tasks of which this server cannot get a valid copy, up to 100.";
+            page.gauge("quorate_archive_packs_unreadable", help, health.unreadable_packs.len());
             write_work(page, &self.views().stuck_work(self.cluster_time((self.parts.wall)())));
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_membership::Link;
 use quorate_types::doctor::{NodeFacts, Resources};
-use quorate_types::{GroupId, NodeId};
+use quorate_types::{Digest, GroupId, NodeId};
 
 use crate::cluster::Cluster;
 use crate::context::Ctx;
@@ -29,6 +29,8 @@ pub struct HealthGauges {
     pub unrecorded_down: BTreeSet<NodeId>,
     /// The latest sample of the machine.
     pub resources: Resources,
+    /// The packs of which this server cannot get a valid copy.
+    pub unreadable_packs: Vec<Digest>,
 }
 
 /// Without a configured number, a cluster that has the servers to tolerate a failure should do so.
@@ -46,6 +48,10 @@ impl Cluster {
         Arc::make_mut(&mut self.health.gauges).resources = resources;
     }
 
+    pub(crate) fn on_unreadable_packs(&mut self, packs: Vec<Digest>) {
+        Arc::make_mut(&mut self.health.gauges).unreadable_packs = packs;
+    }
+
     pub(super) fn update_gauges(&mut self, cx: &Ctx<'_>) {
         let groups = || cx.config.layout.groups();
         let voters = groups().map(|group| (group, self.members.voters(group).len()));
@@ -61,6 +67,7 @@ impl Cluster {
             links_cut: relayed.len(),
             unrecorded_down: down,
             resources: self.health.gauges.resources,
+            unreadable_packs: self.health.gauges.unreadable_packs.clone(),
         });
     }
 
@@ -73,6 +80,7 @@ impl Cluster {
             disk_full: cx.state.disk.full,
             disk_slow: cx.state.disk.slow,
             resources: self.health.gauges.resources,
+            unreadable_packs: self.health.gauges.unreadable_packs.clone(),
             not_ready: ready.err(),
             unreachable: self.unreachable(cx).collect(),
             voters_wanted: voters_wanted(cx),

@@ -491,6 +491,7 @@ fn node_facts() -> doctor::NodeFacts {
             policy: "softmax".into(),
             overdue_ms: 8,
         }],
+        evictions: None,
     };
     doctor::NodeFacts {
         node: NODE,
@@ -504,6 +505,7 @@ fn node_facts() -> doctor::NodeFacts {
         voters_wanted: 3,
         is_alone: false,
         work: Some(work),
+        unreadable_packs: Vec::new(),
     }
 }
 

@@ -14,7 +14,8 @@ const FREE_BYTES_MIN: (u64, u64) = (64 * MIB, 5 * 1024 * MIB);
 const CERTIFICATE_MARGIN: Duration = Duration::from_secs(14 * 86_400);
 
 pub(super) fn check(facts: &NodeFacts) -> impl Iterator<Item = Finding> {
-    let findings = [clock(facts), disk_space(facts), disk_speed(facts), certificate(facts)];
+    let findings =
+        [clock(facts), disk_space(facts), disk_speed(facts), certificate(facts), packs(facts)];
     findings.into_iter().flatten().map(|finding| finding.at(facts.node))
 }
 
@@ -79,5 +80,16 @@ fn certificate(&NodeFacts { node, time, resources, .. }: &NodeFacts) -> Option<F
             "replace the files `api.tls_cert` and `api.tls_key` on {node}, which reloads them, and \
              verify them with `quorate node check -f FILE`"
         ),
+    ))
+}
+
+fn packs(NodeFacts { node, unreadable_packs, .. }: &NodeFacts) -> Option<Finding> {
+    let (first, count) = (unreadable_packs.first()?, unreadable_packs.len());
+    Some(Finding::new(
+        "archive-unreadable",
+        format!("{node} cannot get a valid copy of {count} of the packs that hold completed tasks"),
+        format!("its copy of pack {first} is missing or corrupt, and it could not store a peer's"),
+        "start the servers that are down, and free disk space; if no server has the pack, upload a \
+         copy of its file with `quorate blob put FILE`",
     ))
 }

@@ -1,7 +1,7 @@
 //! Checks of queues, deployments, rollouts and policies.
 
 use quorate_types::doctor::{
-    Finding, SLOT_LOADING, StuckDeployment, StuckQueue, StuckRollout, StuckWork,
+    Evictions, Finding, SLOT_LOADING, StuckDeployment, StuckQueue, StuckRollout, StuckWork,
 };
 use quorate_types::queue::ScopedName;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -15,6 +15,7 @@ pub(super) fn check(work: &StuckWork) -> impl Iterator<Item = Finding> {
         .chain(work.paused.iter().map(paused))
         .chain(work.deployments.iter().map(deployment))
         .chain(work.rollouts.iter().map(rollout))
+        .chain(work.evictions.iter().map(evictions))
 }
 
 /// Quotes a name for a shell. Clients choose the names, and operators paste the repairs.
@@ -97,6 +98,30 @@ fn rollout(StuckRollout { slot, policy, overdue_ms }: &StuckRollout) -> Finding 
              {flag}`"
         ),
     )
+}
+
+fn evictions(Evictions { tasks, namespace, from_archive, last: _ }: &Evictions) -> Finding {
+    let summary = format!(
+        "finished tasks of namespace `{namespace}` were removed before the end of their retention \
+         within the last hour, with their idempotency keys; {tasks} in the cluster so far"
+    );
+    let flag = namespace_flag(&ScopedName::new(namespace, ""));
+    let (cause, repair) = if *from_archive {
+        (
+            "a shard has more archived tasks than `cluster.archived_tasks_max`",
+            "raise that limit on every server, or submit tasks with a shorter `--retention`"
+                .to_owned(),
+        )
+    } else {
+        (
+            "a shard has too many finished tasks in memory, such as dead letters, or completed \
+             tasks that a full disk keeps from being archived",
+            format!(
+                "remove dead letters with `quorate task rm --state dead-letter{flag}`, or free disk space"
+            ),
+        )
+    };
+    Finding::new("retention-shortened", summary, cause, repair)
 }
 
 pub(super) fn policies(view: &NodeView) -> impl Iterator<Item = Finding> {

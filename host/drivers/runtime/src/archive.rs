@@ -1,0 +1,92 @@
+//! The I/O of the archive of completed tasks: storing packs, and loading records from them. The
+//! ledger encodes and decodes packs, on a blocking thread. `keeper` maintains this server's copies.
+
+mod keeper;
+
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use openraft_rt::AsyncRuntime;
+use quorate_kernel::StoredPacks;
+use quorate_ledger::{ArchiveRead, Ledger, PackDraft, Views, WantedPack};
+use quorate_raft::run_blocking;
+use quorate_types::{Disk, Network, RequestError};
+
+pub(crate) use self::keeper::{Suspects, keep};
+use crate::blobs::BlobExchange;
+
+/// Packs that are stored at once, so that their syncs overlap.
+const STORED_AT_ONCE: usize = 8;
+
+async fn blocking<RT: AsyncRuntime, T: Send + 'static>(
+    work: impl Fn() -> T + Clone + Send + 'static,
+) -> Result<T, RequestError> {
+    let done = run_blocking::<RT, T>(work).await;
+    done.map_err(|error| RequestError::Unavailable(format!("a pack was not processed: {error}")))
+}
+
+pub(crate) async fn store<RT: AsyncRuntime, D: Disk, W: Network>(
+    blobs: &BlobExchange<RT, D, W>,
+    ledger: Arc<Ledger>,
+    memory_max: u64,
+) -> Result<StoredPacks, RequestError> {
+    let drafts = blocking::<RT, _>(move || ledger.draft_packs(memory_max)).await?;
+    let store = async |draft: PackDraft| {
+        let digest = blobs.put_on_majority(draft.content.clone()).await?;
+        Ok::<_, RequestError>(draft.into_command(digest))
+    };
+    let mut commands = Vec::new();
+    for some in drafts.packs.chunks(STORED_AT_ONCE) {
+        let stores: Vec<_> = some.iter().cloned().map(&store).collect();
+        commands.extend(try_join_all(stores).await?);
+    }
+    Ok(StoredPacks { commands, remainder: drafts.remainder })
+}
+
+pub(crate) async fn load<RT: AsyncRuntime, D: Disk, W: Network>(
+    blobs: &BlobExchange<RT, D, W>,
+    suspects: &Suspects,
+    mut read: ArchiveRead,
+) -> Result<Views, RequestError> {
+    loop {
+        let current = read.clone();
+        let wanted = blocking::<RT, _>(move || current.wanted()).await?;
+        if wanted.is_empty() {
+            return Ok(read.into_views());
+        }
+        for pack in wanted {
+            let digest = pack.digest;
+            match load_pack(blobs, read.clone(), pack).await {
+                Ok(loaded) => read = loaded,
+                Err(error) => {
+                    suspects.add(digest);
+                    let current = read.clone();
+                    let may_end = blocking::<RT, _>(move || current.has_partial_answer()).await?;
+                    return if may_end { Ok(read.into_views()) } else { Err(error) };
+                }
+            }
+        }
+    }
+}
+
+async fn load_pack<RT: AsyncRuntime, D: Disk, W: Network>(
+    blobs: &BlobExchange<RT, D, W>,
+    read: ArchiveRead,
+    pack: WantedPack,
+) -> Result<ArchiveRead, RequestError> {
+    let WantedPack { digest, first, last, .. } = pack;
+    // The task exists, so this must not be `NotFound`, and a retry would not help.
+    let lost = |cause: &dyn std::fmt::Display| {
+        RequestError::Conflict(format!(
+            "task {first} has completed, but its record cannot be read from pack {digest}, which \
+             has tasks up to {last}: {cause}; run `quorate doctor`"
+        ))
+    };
+    let content =
+        blobs.get_or_lose(digest).await?.ok_or_else(|| lost(&"no server has a valid copy"))?;
+    let loaded = blocking::<RT, _>(move || {
+        let mut read = read.clone();
+        read.load(&pack, &content).map(|()| read)
+    });
+    loaded.await?.map_err(|error| lost(&error))
+}
