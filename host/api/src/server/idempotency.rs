@@ -6,7 +6,7 @@
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use quorate_types::error::check_size;
-use quorate_types::idempotency::Idempotency;
+use quorate_types::idempotency::{Idempotency, KeyOwner};
 use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX};
 use quorate_types::service::{TypedRequest, op};
 use quorate_types::{Digest, Request, cbor};
@@ -152,7 +152,8 @@ impl Input {
 }
 
 pub(crate) fn identity(namespace: &str, key: &str, request: &impl Serialize) -> Idempotency {
-    Idempotency::new(namespace, key, Digest::of(&cbor::encode(request)))
+    let identity = Idempotency::new(namespace, key, Digest::of(&cbor::encode(request)));
+    Idempotency { owner: Some(KeyOwner::of(namespace)), ..identity }
 }
 
 #[cfg(test)]

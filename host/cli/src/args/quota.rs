@@ -14,8 +14,8 @@ Examples:
   quorate quota set openai --queue embed --rate 20/s --burst 5
   quorate quota set tenants --key 'tenant/*' --running 4
   quorate quota set accounts --key 'account/*' --ordered
-  quorate quota set team -n team --waiting 100000")]
-    Set(QuotaSetArgs),
+  quorate quota set team -n team --waiting 100000 --max-keys 50000 --max-key-bytes 16MiB")]
+    Set(Box<QuotaSetArgs>),
     /// List the namespace's quotas, and the tasks that each covers.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate quota ls")]
     Ls {
@@ -61,6 +61,34 @@ pub(crate) struct QuotaSetArgs {
     #[arg(long, value_name = "N", requires = "key")]
     #[arg(value_parser = value_parser!(u32).range(1..=i64::from(WEIGHT_MAX)))]
     pub(crate) weight: Option<u32>,
+    #[command(flatten)]
+    pub(crate) caps: CapArgs,
+}
+
+#[derive(Debug, Args)]
+#[group(multiple = true, conflicts_with_all = ["queue", "key"])]
+pub(crate) struct CapArgs {
+    /// Maximum number of the namespace's keys in the key-value store.
+    #[arg(long, value_name = "N", value_parser = limit)]
+    pub(crate) max_keys: Option<u64>,
+    /// Maximum size of the namespace's keys and locks with their values, such as 16MiB.
+    #[arg(long, value_name = "SIZE", value_parser = quorate_types::parse::size)]
+    pub(crate) max_key_bytes: Option<u64>,
+    /// Maximum number of the namespace's key-value leases.
+    #[arg(long, value_name = "N", value_parser = limit)]
+    pub(crate) max_leases: Option<u64>,
+    /// Maximum number of the namespace's locks and elections.
+    #[arg(long, value_name = "N", value_parser = limit)]
+    pub(crate) max_locks: Option<u64>,
+    /// Maximum number of entries for the namespace's idempotency keys, apart from those of tasks.
+    #[arg(long, value_name = "N", value_parser = limit)]
+    pub(crate) max_idempotency_keys: Option<u64>,
+    /// Maximum number of the namespace's schedules.
+    #[arg(long, value_name = "N", value_parser = limit)]
+    pub(crate) max_schedules: Option<u64>,
+    /// Maximum number of the namespace's swarms.
+    #[arg(long, value_name = "N", value_parser = limit)]
+    pub(crate) max_swarms: Option<u64>,
 }
 
 fn limit(text: &str) -> Result<u64, String> {

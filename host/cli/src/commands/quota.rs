@@ -16,7 +16,7 @@ impl Session<'_> {
                 self.client.set_quota(&id, &definition(args)).await?;
                 let view = self.client.quota(&id, Consistency::Linearizable).await?;
                 self.output.emit(&view, |view| {
-                    format!("quota `{}` on {}: {}", view.name, scope(view), limits(&view.quota))
+                    format!("quota `{}` on {}: {}", view.name, scope(view), limits(view))
                 })
             }
             QuotaCommand::Ls { stale } => {
@@ -41,6 +41,11 @@ fn definition(args: &QuotaSetArgs) -> Quota {
     (quota.running, quota.waiting) = (args.running, args.waiting);
     (quota.rate, quota.burst) = (args.rate, args.burst);
     (quota.ordered, quota.weight) = (args.ordered, args.weight);
+    let (stored, caps) = (&mut quota.stored, &args.caps);
+    (stored.keys, stored.key_bytes) = (caps.max_keys, caps.max_key_bytes);
+    (stored.leases, stored.locks) = (caps.max_leases, caps.max_locks);
+    stored.idempotency_keys = caps.max_idempotency_keys;
+    (stored.schedules, stored.swarms) = (caps.max_schedules, caps.max_swarms);
     quota
 }
 
@@ -53,7 +58,7 @@ fn scope(view: &QuotaView) -> String {
     }
 }
 
-fn limits(quota: &Quota) -> String {
+fn limits(QuotaView { quota, usage, .. }: &QuotaView) -> String {
     let limits = [
         quota.running.map(|limit| format!("{limit} running")),
         quota.waiting.map(|limit| format!("{limit} waiting")),
@@ -61,14 +66,18 @@ fn limits(quota: &Quota) -> String {
         quota.ordered.then(|| "ordered".to_owned()),
         quota.weight.map(|weight| format!("weight {weight}")),
     ];
-    limits.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    let amounts = quota.stored.amounts().into_iter().zip(usage.stored.amounts());
+    let caps = amounts.map(|((name, cap), (_name, used))| {
+        Some(format!("{} of {} {}", used.unwrap_or(0), cap?, name.replace('_', " ")))
+    });
+    limits.into_iter().chain(caps).flatten().collect::<Vec<_>>().join(", ")
 }
 
 fn rows(quotas: &[QuotaView]) -> Table {
     let mut table = Table::new(&["NAME", "COVERS", "LIMITS", "RUNNING", "WAITING"]);
     for view in quotas {
         let (running, waiting) = (view.usage.running.to_string(), view.usage.waiting.to_string());
-        table.row([view.name.clone(), scope(view), limits(&view.quota), running, waiting]);
+        table.row([view.name.clone(), scope(view), limits(view), running, waiting]);
     }
     table
 }

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::access::AccessChange;
 use quorate_types::feature_level::{
-    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_IDEMPOTENCY,
+    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK,
 };
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::PluginOrigin;
+use quorate_types::quota::QuotaChange;
 use quorate_types::rollout::Plan;
 use quorate_types::{
     AgentId, CapabilitySet, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, Time,
@@ -50,6 +51,8 @@ pub enum Command {
     Batch(Vec<Command>),
     /// States the civil time at this entry, in any group.
     SetClock(Time),
+    /// Like `ShardCommand::ChangeQuota`, for a system group that is not a shard.
+    ChangeCaps(Box<QuotaChange>, u16),
 }
 
 impl Command {
@@ -67,7 +70,8 @@ impl Command {
                 | Self::ClaimKey(_)
                 | Self::RecordKey(..)
                 | Self::Batch(_)
-                | Self::SetClock(_),
+                | Self::SetClock(_)
+                | Self::ChangeCaps(..),
             ) => self,
         }
     }
@@ -84,7 +88,8 @@ impl Command {
             | Self::RecordKey(..)
             | Self::As(..)
             | Self::Batch(_)
-            | Self::SetClock(_) => self,
+            | Self::SetClock(_)
+            | Self::ChangeCaps(..) => self,
         }
     }
 
@@ -93,8 +98,9 @@ impl Command {
         match self {
             Self::System(command) => command.level(),
             Self::Shard(command) => command.level(),
-            Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
-            Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
+            Self::Keyed(key, inner) => inner.level().max(key.level()),
+            Self::ClaimKey(key) | Self::RecordKey(key, _) => key.level(),
+            Self::ChangeCaps(..) => FEATURE_LEVEL_CAPS,
             Self::As(_actor, inner) => inner.level().max(FEATURE_LEVEL_ACCESS),
             Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
             Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
@@ -141,7 +147,8 @@ impl Batching {
             | Command::ClaimKey(_)
             | Command::RecordKey(..)
             | Command::Batch(_)
-            | Command::SetClock(_) => Self::Bypass,
+            | Command::SetClock(_)
+            | Command::ChangeCaps(..) => Self::Bypass,
         }
     }
 }

@@ -43,6 +43,9 @@ impl Command {
                 [write(CommandKind::As, at, actor), inner.encode(at)].concat().into()
             }
             Self::SetClock(civil) => write(CommandKind::SetClock, at, civil),
+            Self::ChangeCaps(change, shards) => {
+                write(CommandKind::ChangeCaps, at, &(change, shards))
+            }
             Self::ClaimKey(key) => write(CommandKind::ClaimKey, at, key),
             Self::RecordKey(key, answer) => write(CommandKind::RecordKey, at, &(key, answer)),
             Self::Batch(all) => {

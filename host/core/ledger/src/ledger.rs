@@ -86,6 +86,10 @@ impl Ledger {
         self.check_role(&command)?;
         self.index = index;
         self.advance(stamp);
+        // Worker nodes have no quotas, so they must not get a command that a cap refuses.
+        if let Err(full) = self.check_swarm_cap(&command) {
+            return Ok(Applied { outcome: Outcome::Rejected(full), events: Vec::new() });
+        }
         self.retain_for_workers(&command);
         let at = self.position();
         let mut events = Vec::new();
@@ -103,7 +107,10 @@ impl Ledger {
             Command::System(_) => GroupRole::System,
             Command::Shard(_) | Command::Batch(_) => GroupRole::Shard,
             Command::Keyed(_, inner) | Command::As(_, inner) => return self.check_role(inner),
-            Command::ClaimKey(_) | Command::RecordKey(..) | Command::SetClock(_) => return Ok(()),
+            Command::ClaimKey(_)
+            | Command::RecordKey(..)
+            | Command::SetClock(_)
+            | Command::ChangeCaps(..) => return Ok(()),
         };
         let role = self.role;
         if role == needed || role == GroupRole::Both {
@@ -131,6 +138,7 @@ impl Ledger {
                 self.shard.set_clock(at, civil);
                 Ok(Outcome::Done)
             }
+            Command::ChangeCaps(change, shards) => self.shard.change_quota(at, *change, shards),
             Command::ClaimKey(key) => self.shard.kv.claim(&key).map(Outcome::Recorded),
             Command::RecordKey(key, answer) => {
                 let first = self.shard.kv.recorded(&key)?.unwrap_or_else(|| {

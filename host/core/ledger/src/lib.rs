@@ -19,6 +19,7 @@
 
 mod adoptions;
 mod agent_set;
+mod caps;
 mod clock;
 mod command;
 mod entry;

@@ -77,6 +77,7 @@ impl Ledger {
             Command::Keyed(_, inner) | Command::As(_, inner) => self.is_mirrored(inner),
             Command::Shard(_)
             | Command::Batch(_)
+            | Command::ChangeCaps(..)
             | Command::ClaimKey(_)
             | Command::RecordKey(..) => false,
         }

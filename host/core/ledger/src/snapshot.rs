@@ -273,7 +273,7 @@ impl Ledger {
             ledger.shard.store_schedule(read(rest)?);
         }
         for _record in 0..head.quota_records {
-            ledger.shard.quotas.insert(read(rest)?);
+            ledger.shard.restore_quota_record(read(rest)?);
         }
         for _task in 0..head.tasks {
             let task = read::<StoredTask<'_, TaskSpec>>(rest)?.into_task(&mut ledger.shard.specs);

@@ -2,6 +2,7 @@
 
 mod agent_index;
 mod batches;
+mod caps;
 mod compat;
 pub(crate) mod digests;
 mod edges;

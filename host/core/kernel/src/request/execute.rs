@@ -144,7 +144,7 @@ impl Requests {
             Action::WithRecords(read, action) => {
                 self.act_with_records(cx, id, read, *action, stale)
             }
-            Action::EachShard(part) => self.fan_out_to_shards(cx, id, part),
+            Action::EachGroup(groups, part) => self.fan_out_to(cx, id, groups, part),
             Action::Deliver(message) => cx.post(message(id)),
             Action::Run(steps) | Action::Split(steps) => steps(self, cx, id),
         }

@@ -158,18 +158,20 @@ impl Requests {
         agent: AgentId,
         incarnation: Incarnation,
     ) {
-        self.fan_out_to_shards(cx, id, |_shard| Request::Heartbeat(agent, incarnation, None));
+        let shards = cx.config.layout.shards();
+        self.fan_out_to(cx, id, shards, |_shard| Request::Heartbeat(agent, incarnation, None));
     }
 
-    /// Sends every shard's leader a request that has no result.
-    pub(super) fn fan_out_to_shards(
+    /// Sends each group's leader a request that has no result.
+    pub(super) fn fan_out_to(
         &mut self,
         cx: &mut Ctx<'_>,
         id: PendingId,
+        groups: impl IntoIterator<Item = GroupId>,
         request: impl Fn(GroupId) -> Request,
     ) {
         let part = |group| (Target::Leader(group), Vec::new(), request(group));
-        let parts = cx.config.layout.shards().map(part).collect();
+        let parts = groups.into_iter().map(part).collect();
         self.fan_out(cx, id, Collected::Done(None), parts);
     }
 

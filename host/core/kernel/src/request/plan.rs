@@ -34,8 +34,8 @@ pub(super) enum Action {
     Propose(GroupId, Build),
     /// Runs an action on a view that has these tasks in memory, even if they are archived.
     WithRecords(TaskRead, Box<Action>),
-    /// Sends a request to every shard's leader, and replies once all have succeeded.
-    EachShard(Box<dyn Fn(GroupId) -> Request + Send>),
+    /// Sends a request to the leader of each group, and replies once all have succeeded.
+    EachGroup(Vec<GroupId>, Box<dyn Fn(GroupId) -> Request + Send>),
     /// Hands the request to the subsystem that owns the state it needs.
     Deliver(Box<dyn FnOnce(PendingId) -> Message + Send>),
     /// Runs steps that need the table of pending requests.
@@ -76,8 +76,11 @@ impl Plan {
         Self::here(Action::Propose(group, Box::new(build))).at(Target::Leader(group))
     }
 
-    pub(super) fn each_shard(part: impl Fn(GroupId) -> Request + Send + 'static) -> Self {
-        Self::here(Action::EachShard(Box::new(part)))
+    pub(super) fn each_of(
+        groups: impl Iterator<Item = GroupId>,
+        part: impl Fn(GroupId) -> Request + Send + 'static,
+    ) -> Self {
+        Self::here(Action::EachGroup(groups.collect(), Box::new(part)))
     }
 
     pub(super) fn deliver<M: Into<Message>>(

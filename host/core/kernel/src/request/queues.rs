@@ -36,7 +36,7 @@ pub(super) fn plan_queue(cx: &Ctx<'_>, request: QueueRequest) -> Planned {
             let queues = vec![cx.view.queue(&id.namespace, &id.name, cx.cluster_time())];
             Ok(Reply::Queues(QueuePage { queues, cursor: None, stale }))
         }),
-        QueueRequest::SetPaused(queue, paused) => Plan::each_shard(move |shard| {
+        QueueRequest::SetPaused(queue, paused) => Plan::each_of(shards, move |shard| {
             Request::Queue(QueueRequest::SetPausedIn(shard, queue.clone(), paused))
         }),
         QueueRequest::SetPausedIn(group, queue, paused) => {

@@ -1,7 +1,7 @@
 //! Requests about quotas. Every shard enforces them on its own tasks, so the receiving node sends a
-//! change to all shards.
+//! change to all shards. The system group gets it too, for the caps on swarms and idempotency keys.
 
-use quorate_ledger::ShardCommand;
+use quorate_ledger::{Command, FEATURE_LEVEL_CAPS, ShardCommand};
 use quorate_types::quota::{QuotaList, QuotaRequest};
 use quorate_types::schedule::ScheduleRequest;
 use quorate_types::service::WorkflowRequest;
@@ -15,18 +15,27 @@ pub(super) fn plan(cx: &Ctx<'_>, request: QuotaRequest) -> Planned {
     let layout = cx.config.layout;
     Ok(match request {
         QuotaRequest::List(namespace, consistency) => {
-            Plan::read(consistency, layout.shards(), move |cx, stale| {
+            Plan::read(consistency, layout.groups(), move |cx, stale| {
                 Ok(Reply::Quotas(QuotaList::new(cx.view.quotas(Some(&namespace)), stale)))
             })
         }
-        QuotaRequest::Change(change) => Plan::each_shard(move |shard| {
-            Request::Quota(QuotaRequest::ChangeIn(shard, change.clone()))
-        }),
+        QuotaRequest::Change(change) => {
+            let part = move |group| Request::Quota(QuotaRequest::ChangeIn(group, change.clone()));
+            if cx.supports(FEATURE_LEVEL_CAPS) {
+                Plan::each_of(layout.groups(), part)
+            } else {
+                Plan::each_of(layout.shards(), part)
+            }
+        }
         QuotaRequest::ChangeIn(group, change) => {
-            if layout.shards().all(|shard| shard != group) {
+            if layout.groups().all(|known| known != group) {
                 return Err(RequestError::NotFound(format!("shard {group}")));
             }
-            Plan::propose(group, ShardCommand::ChangeQuota(change, layout.shard_count()))
+            let shards = layout.shard_count();
+            if layout.shards().any(|shard| shard == group) {
+                return Ok(Plan::propose(group, ShardCommand::ChangeQuota(change, shards)));
+            }
+            Plan::propose(group, Command::ChangeCaps(change, shards))
         }
     })
 }

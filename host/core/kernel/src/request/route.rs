@@ -1,7 +1,8 @@
 //! Admits a client's request, and chooses the node that executes it.
 
 use quorate_ledger::{
-    FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_QUOTAS,
+    FEATURE_LEVEL_CAPS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
+    FEATURE_LEVEL_QUOTAS,
 };
 use quorate_types::member::NodeRequest;
 use quorate_types::worker::{WorkPoll, WorkerRequest};
@@ -16,6 +17,11 @@ use crate::message::Target;
 /// Chooses the target of a client's request, and leaves out what older binaries cannot decode.
 pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, RequestError> {
     let local = Target::Node(cx.config.node);
+    if let Request::Keyed(key, _) | Request::ClaimKey(key) | Request::RecordKey(key, _) = request
+        && !cx.supports(FEATURE_LEVEL_CAPS)
+    {
+        key.owner = None;
+    }
     if let Request::Keyed(_key, inner) = request {
         return admit(cx, inner).map(|_target| local);
     }

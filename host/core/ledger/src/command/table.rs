@@ -281,7 +281,7 @@ commands! {
         /// Cancels tasks, with a grace period in milliseconds. Returns `Outcome::TasksChanged`.
         CancelTasks(selector: TaskSelector, grace_ms: u64) = 127 in Alone, FEATURE_LEVEL_WORKFLOWS;
         /// Sets or removes a quota in one of this many shards.
-        ChangeQuota(change: Box<QuotaChange>, shards: u16) = 128 in Alone, FEATURE_LEVEL_QUOTAS;
+        ChangeQuota(change: Box<QuotaChange>, shards: u16) = 128 in Alone, change.level();
         /// Like `Sweep`, but a full table evicts from its largest namespace, and counts that.
         SweepFairly = 129 in Shared, FEATURE_LEVEL_ARCHIVE;
         /// Drops completed tasks from memory, because this blob has their records. Each comes with
@@ -309,6 +309,8 @@ commands! {
         As = 204, read_as;
         Batch = 205, read_batch;
         SetClock = 206, |kind, body| read(kind, body).map(Command::SetClock);
+        ChangeCaps = 207,
+            |kind, body| read(kind, body).map(|(change, shards)| Command::ChangeCaps(change, shards));
     }
 }
 

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
+use quorate_types::idempotency::KeyOwner;
 use quorate_types::kv::{
     ClientId, KvOperation, KvResponse, LockStatus, Op, OpResult, OperationResult, RequestId,
 };
@@ -22,6 +23,7 @@ use quorate_types::{Digest, RequestError, Time, cbor};
 
 use super::{Kv, record_size};
 use crate::set_hash::{Canonical, HashWriter, RecordHash};
+use crate::shard::queues::count_down;
 
 /// Twice the longest API deadline, within which retries arrive, plus a margin for six clock jumps.
 pub(super) const SESSION_TTL: Duration = Duration::from_secs(660);
@@ -62,6 +64,9 @@ pub(crate) struct CachedResponse {
     /// The answer to a request that is not a key-value request. See [`super::idempotency`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recorded: Option<Bytes>,
+    /// The session's owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<KeyOwner>,
 }
 
 impl CachedResponse {
@@ -127,6 +132,9 @@ pub(crate) struct Session {
     pub(super) below: u64,
     /// The time of the last request, on the session clock.
     used: Time,
+    /// The namespace of an idempotency key, if that had a cap when the session began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owner: Option<KeyOwner>,
 }
 
 impl Session {
@@ -136,7 +144,11 @@ impl Session {
     }
 
     fn hash(&self, id: ClientId) -> RecordHash {
-        RecordHash::of("kv-client", &(id.0, self.below, self.used))
+        let session = (id.0, self.below, self.used);
+        match self.owner {
+            Some(KeyOwner(owner)) => RecordHash::of("kv-client", &(session, owner.get())),
+            None => RecordHash::of("kv-client", &session),
+        }
     }
 }
 
@@ -154,6 +166,7 @@ impl Kv {
     pub(super) fn cached_response(
         &self,
         nonce: &RequestId,
+        owner: Option<KeyOwner>,
         body: Option<&Digest>,
         operations: usize,
     ) -> Option<KvResponse> {
@@ -161,15 +174,19 @@ impl Kv {
             Some(cached) if cached.0.body.as_ref() != body => key_reused(),
             Some(cached) if cached.0.response.is_empty() => response_evicted(nonce),
             Some(cached) => return Some(cached.0.response.clone()),
-            None => self.check_request(nonce).err()?,
+            None => self.check_request(nonce, owner).err()?,
         };
         Some(vec![Err(error); operations])
     }
 
     /// Checks that a request without a cached response may be executed.
-    fn check_request(&self, nonce: &RequestId) -> Result<(), RequestError> {
+    fn check_request(
+        &self,
+        nonce: &RequestId,
+        owner: Option<KeyOwner>,
+    ) -> Result<(), RequestError> {
         let Some(session) = self.sessions.get(&nonce.client) else {
-            return self.check_new_session(nonce);
+            return self.check_new_session(nonce, owner);
         };
         if nonce.seq < session.below {
             return Err(response_evicted(nonce));
@@ -186,7 +203,12 @@ impl Kv {
 
     /// Checks that there is capacity for another session. Idempotency keys may use only seven
     /// eighths of the table, so that a flood of keys cannot lock out nodes and streams.
-    pub(super) fn check_new_session(&self, nonce: &RequestId) -> Result<(), RequestError> {
+    pub(super) fn check_new_session(
+        &self,
+        nonce: &RequestId,
+        owner: Option<KeyOwner>,
+    ) -> Result<(), RequestError> {
+        owner.map_or(Ok(()), |owner| self.check_owner(owner))?;
         let all = self.limits.sessions_max;
         let limit = if nonce.is_keyed() { all - all / 8 } else { all };
         if self.sessions.len() < limit {
@@ -203,6 +225,7 @@ impl Kv {
     pub(super) fn cache_response(
         &mut self,
         nonce: RequestId,
+        owner: Option<KeyOwner>,
         body: Option<Digest>,
         response: &KvResponse,
         read_only: bool,
@@ -221,12 +244,17 @@ impl Kv {
             body,
             response,
             recorded: None,
+            owner,
         });
     }
 
     /// Stores a response, and evicts those of other sessions while the cache is over its limit.
-    pub(super) fn cache(&mut self, cached: CachedResponse) {
+    pub(super) fn cache(&mut self, mut cached: CachedResponse) {
         let nonce = cached.nonce;
+        if !self.owned_sessions.is_empty() || cached.owner.is_some() {
+            let capped = cached.owner.filter(|it| self.caps.idempotency_keys(*it).is_some());
+            cached.owner = self.sessions.get(&nonce.client).map_or(capped, |it| it.owner);
+        }
         self.store_response(cached);
         while self.totals.response_bytes > self.limits.response_bytes_max {
             let others = self.idle.iter().find(|(_second, id)| *id != nonce.client);
@@ -238,7 +266,7 @@ impl Kv {
     pub(super) fn store_response(&mut self, cached: CachedResponse) {
         let RequestId { client: id, seq, acked_below: below } = cached.nonce;
         let before = self.sessions.get(&id).copied();
-        let mut session = before.unwrap_or_default();
+        let mut session = before.unwrap_or_else(|| self.open_session(cached.owner));
         session.below = session.below.max(below);
         session.used = session.used.max(cached.at);
         let (hash, bytes) = (cached.hash(), cached.bytes());
@@ -262,6 +290,11 @@ impl Kv {
             None => {}
         }
         self.idle.insert(session.idle_key(id));
+    }
+
+    fn open_session(&mut self, owner: Option<KeyOwner>) -> Session {
+        owner.iter().for_each(|owner| *self.owned_sessions.entry(*owner).or_default() += 1);
+        Session { owner, ..Session::default() }
     }
 
     /// Drops a session's oldest responses while their sequence numbers satisfy `should_drop`.
@@ -293,7 +326,9 @@ impl Kv {
         assert_eq!(session.responses, 0, "{id:?} still has cached responses");
         self.sum.add(session.hash(id));
         self.evicted.insert(session.idle_key(id));
-        self.sessions.insert(id, session);
+        if self.sessions.insert(id, session).is_none() {
+            self.open_session(session.owner);
+        }
     }
 
     /// The sessions without responses, longest idle first.
@@ -334,6 +369,7 @@ impl Kv {
         if let Some(session) = self.sessions.remove(&id) {
             self.sum.remove(session.hash(id));
             self.evicted.remove(&session.idle_key(id));
+            session.owner.iter().for_each(|owner| count_down(&mut self.owned_sessions, owner));
         }
     }
 }
@@ -363,6 +399,7 @@ impl Canonical for CachedResponse {
             body,
             response,
             recorded,
+            owner,
         } = self;
         (client.0, *seq, *below).write(out);
         at.write(out);
@@ -371,6 +408,9 @@ impl Canonical for CachedResponse {
         // An absent answer adds nothing, so the digest matches that of older feature levels.
         if let Some(recorded) = recorded {
             recorded.write(out);
+        }
+        if let Some(KeyOwner(owner)) = owner {
+            owner.get().write(out);
         }
     }
 }

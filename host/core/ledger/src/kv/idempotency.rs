@@ -23,7 +23,7 @@ impl Kv {
         self.expire_sessions(1);
         let client = key.session();
         let Some(session) = self.sessions.get(&client) else {
-            return self.check_new_session(&RequestId::from_key(client)).map(|()| None);
+            return self.check_new_session(&RequestId::from_key(client), key.owner).map(|()| None);
         };
         let entry = |seq| self.responses.get(&(client, seq)).map(|entry| &entry.0);
         match entry(ANSWER).or_else(|| entry(CLAIM)) {
@@ -56,6 +56,7 @@ impl Kv {
             body: Some(key.request),
             response: KvResponse::new(),
             recorded,
+            owner: key.owner,
         });
     }
 }

@@ -23,6 +23,7 @@ impl Kv {
         if self.leases.len() >= self.limits.leases_max {
             return Err(busy("the table of leases", self.limits.leases_max));
         }
+        self.check_cap(namespace, ("leases", |it| it.leases), 1)?;
         let id = LeaseId::new(self.shard, self.counters.leases);
         self.counters.leases += 1;
         let granted = batch.revision();

@@ -104,10 +104,14 @@ impl Lock {
 impl Kv {
     pub(super) fn store_lock(&mut self, lock: Lock) {
         self.sum.add(RecordHash::of("kv-seat", &lock));
-        self.totals.bytes += lock.bytes();
+        let added = lock.bytes();
+        self.totals.bytes += added;
         let at = (lock.kind, Arc::clone(&lock.name));
         let namespace = Arc::clone(&lock.namespace);
-        if let Some(before) = self.space(&namespace).locks.insert(at, Arc::new(lock)) {
+        let space = self.space(&namespace);
+        space.bytes += added;
+        if let Some(before) = space.locks.insert(at, Arc::new(lock)) {
+            space.bytes -= before.bytes();
             self.sum.remove(RecordHash::of("kv-seat", &*before));
             self.totals.bytes -= before.bytes();
         } else {
@@ -118,6 +122,7 @@ impl Kv {
     fn drop_lock(&mut self, namespace: &str, at: &LockKey) {
         let Some(space) = self.spaces.get_mut(namespace) else { return };
         if let Some(before) = space.locks.remove(at) {
+            space.bytes -= before.bytes();
             self.sum.remove(RecordHash::of("kv-seat", &*before));
             self.totals.bytes -= before.bytes();
             self.totals.locks -= 1;
@@ -178,7 +183,7 @@ impl Kv {
             return Err(busy(&queue, self.limits.waiting_max));
         }
         self.check_attachable(lease)?;
-        self.check_bytes(value_bytes(&value), 0)?;
+        self.check_bytes(namespace, value_bytes(&value), 0)?;
         let mut lock = Lock::clone(&lock);
         let number = lock.waiting.last().map_or(0, |last| last.number + 1);
         lock.waiting.push(Waiter { number, lease, value }.into());
@@ -200,7 +205,8 @@ impl Kv {
             return Err(busy("the table of locks and elections", self.limits.locks_max));
         }
         self.check_attachable(lease)?;
-        self.check_bytes(name_bytes(&name) + value_bytes(&value), 0)?;
+        self.check_cap(namespace, ("locks and elections", |it| it.locks), 1)?;
+        self.check_bytes(namespace, name_bytes(&name) + value_bytes(&value), 0)?;
         self.attach(Some(lease), Attached::Lock(kind, Arc::clone(&name)));
         let holder = self.promote(batch, (lease, value));
         let status = LockStatus::Holds { token: holder.token, revision: holder.revision };
@@ -255,7 +261,7 @@ impl Kv {
             let reason = format!("lease {lease} does not hold {} `{}`", at.0, at.1);
             return Err(RequestError::Conflict(reason));
         };
-        self.check_bytes(value_bytes(&value), value_bytes(&lock.holder.value))?;
+        self.check_bytes(namespace, value_bytes(&value), value_bytes(&lock.holder.value))?;
         let mut lock = Lock::clone(lock);
         // Only the value changes. The holder keeps its token and acquisition revision.
         let holder = Holder { value, ..lock.holder.of.clone() };

@@ -11,6 +11,7 @@
 //! be the same in every release.
 
 mod blob_refs;
+mod caps;
 mod change_log;
 mod dedup;
 mod idempotency;
@@ -32,15 +33,18 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use quorate_types::idempotency::KeyOwner;
 use quorate_types::kv::{
     ClientId, Holder, KvRecord, KvRequest, KvResponse, LeaseId, LockKind, OperationResult, Revision,
 };
 use quorate_types::limits::KV_UNACKED_MAX;
 use quorate_types::{Faults, Index, RequestError, Time, Token};
 
+use crate::caps::Caps;
 use crate::entry::ApplyAt;
 use crate::outcome::Outcome;
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
+use crate::shard::queues::count_down;
 
 use blob_refs::BlobRefs;
 use change_log::ChangeLog;
@@ -134,6 +138,8 @@ enum Attached {
 pub(crate) struct Space {
     pub(crate) keys: OrdMap<Arc<str>, Arc<KeyEntry>>,
     pub(crate) locks: OrdMap<(LockKind, Arc<str>), Arc<Lock>>,
+    /// Derived: the namespace's part of the store's bytes.
+    bytes: u64,
 }
 
 impl Canonical for LockKind {
@@ -171,6 +177,11 @@ pub(crate) struct Kv {
     pub(crate) blob_refs: BlobRefs,
     pub(crate) quotas: QuotaUsage,
     totals: Totals,
+    /// Derived: the number of leases by namespace, and of sessions by owner.
+    lease_counts: OrdMap<Arc<str>, u64>,
+    owned_sessions: OrdMap<KeyOwner, u64>,
+    /// Derived from the shard's quotas.
+    pub(crate) caps: Caps,
     /// Derived from all records.
     sum: SetHash,
     limits: KvLimits,
@@ -243,8 +254,11 @@ impl Kv {
         let KvRequest { namespace, request_id: nonce, operations } = request;
         let of_key = nonce.is_some_and(|nonce| nonce.is_keyed());
         let body = of_key.then(|| dedup::body_digest(&operations));
+        let is_capped = of_key && self.caps.of(&namespace).idempotency_keys.is_some();
+        let owner = is_capped.then(|| KeyOwner::of(&namespace));
         if let Some(nonce) = &nonce
-            && let Some(response) = self.cached_response(nonce, body.as_ref(), operations.len())
+            && let Some(response) =
+                self.cached_response(nonce, owner, body.as_ref(), operations.len())
         {
             return response;
         }
@@ -256,7 +270,7 @@ impl Kv {
         let response: KvResponse =
             operations.map(|act| self.act(batch, &namespace, act, &mut budget)).collect();
         if let Some(nonce) = nonce {
-            self.cache_response(nonce, body, &response, read_only);
+            self.cache_response(nonce, owner, body, &response, read_only);
         }
         response
     }
@@ -307,15 +321,18 @@ impl Kv {
         self.sum.add(stored.hash);
         self.blob_refs.add(&stored.record.value);
         self.quotas.add(namespace, &stored.record);
-        self.totals.bytes += record_size(&stored.record);
         let key = Arc::clone(&stored.record.key);
-        let before = self.space(namespace).keys.insert(Arc::clone(&key), Arc::clone(&stored));
+        let space = self.space(namespace);
+        let before = space.keys.insert(Arc::clone(&key), Arc::clone(&stored));
+        let (added, removed) =
+            (record_size(&stored.record), before.as_ref().map_or(0, |it| record_size(&it.record)));
+        space.bytes = space.bytes + added - removed;
+        self.totals.bytes = self.totals.bytes + added - removed;
         let lease = stored.record.lease;
         if let Some(before) = before {
             self.sum.remove(before.hash);
             self.blob_refs.remove(&before.record.value);
             self.quotas.remove(namespace, &before.record);
-            self.totals.bytes -= record_size(&before.record);
             if before.record.lease != lease {
                 self.detach(before.record.lease, &Attached::Key(Arc::clone(&key)));
                 self.attach(lease, Attached::Key(key));
@@ -328,7 +345,9 @@ impl Kv {
     }
 
     fn drop_key(&mut self, namespace: &Arc<str>, key: &str) -> Option<Arc<KeyEntry>> {
-        let removed = self.spaces.get_mut(&**namespace)?.keys.remove(key)?;
+        let space = self.spaces.get_mut(&**namespace)?;
+        let removed = space.keys.remove(key)?;
+        space.bytes -= record_size(&removed.record);
         self.sum.remove(removed.hash);
         self.blob_refs.remove(&removed.record.value);
         self.quotas.remove(namespace, &removed.record);
@@ -342,6 +361,7 @@ impl Kv {
         self.drop_lease(lease.id);
         self.sum.add(RecordHash::of("kv-lease", &lease));
         self.leases_of.insert((Arc::clone(&lease.namespace), lease.id));
+        *self.lease_counts.entry(Arc::clone(&lease.namespace)).or_default() += 1;
         self.leases.insert(lease.id, Arc::new(lease));
     }
 
@@ -349,6 +369,7 @@ impl Kv {
         let removed = self.leases.remove(&id)?;
         self.sum.remove(RecordHash::of("kv-lease", &*removed));
         self.leases_of.remove(&(Arc::clone(&removed.namespace), id));
+        count_down(&mut self.lease_counts, &removed.namespace);
         Some(removed)
     }
 

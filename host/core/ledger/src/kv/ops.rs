@@ -58,7 +58,7 @@ impl Kv {
     ) -> Result<OpResult, RequestError> {
         self.expect(namespace, &key, expect)?;
         let before = self.get(namespace, &key).cloned();
-        self.check_space(before.as_deref(), &key, &value)?;
+        self.check_space(namespace, before.as_deref(), &key, &value)?;
         let held = before.as_ref().and_then(|stored| stored.record.lease);
         if lease != held {
             self.check_attach(namespace, &key, lease)?;
@@ -79,6 +79,7 @@ impl Kv {
 
     fn check_space(
         &self,
+        namespace: &str,
         old: Option<&KeyEntry>,
         key: &str,
         value: &Value,
@@ -86,17 +87,28 @@ impl Kv {
         if old.is_none() && self.totals.keys >= self.limits.keys_max {
             return Err(full(STORE, self.limits.keys_max, FREE_SPACE_HINT));
         }
+        if old.is_none() {
+            self.check_cap(namespace, ("keys", |it| it.keys), 1)?;
+        }
         let added = u64::try_from(key.len() + value.0.len()).unwrap_or(u64::MAX);
-        self.check_bytes(added, old.map_or(0, |stored| record_size(&stored.record)))
+        self.check_bytes(namespace, added, old.map_or(0, |stored| record_size(&stored.record)))
     }
 
     /// Checks that the store has capacity for `added` bytes once `removed` bytes are freed.
-    pub(super) fn check_bytes(&self, added: u64, removed: u64) -> Result<(), RequestError> {
-        if added > removed && self.totals.bytes - removed + added > self.limits.bytes_max {
+    pub(super) fn check_bytes(
+        &self,
+        namespace: &str,
+        added: u64,
+        removed: u64,
+    ) -> Result<(), RequestError> {
+        if added <= removed {
+            return Ok(());
+        }
+        if self.totals.bytes - removed + added > self.limits.bytes_max {
             let limit = format!("{} bytes", self.limits.bytes_max);
             return Err(full(STORE, limit, FREE_SPACE_HINT));
         }
-        Ok(())
+        self.check_cap(namespace, ("the bytes of keys", |it| it.key_bytes), added - removed)
     }
 
     /// Deletes a key. Returns the revision of the deletion, if the key existed.

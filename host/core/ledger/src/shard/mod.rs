@@ -21,7 +21,7 @@ mod index;
 mod lease;
 mod listing;
 mod predicted;
-mod queues;
+pub(crate) mod queues;
 pub(crate) mod recovery;
 pub(crate) mod schedules;
 pub(crate) mod select;

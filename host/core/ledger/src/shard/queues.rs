@@ -75,7 +75,7 @@ fn waits_from(task: &Task, ready_from: Time) -> Time {
 }
 
 /// Decrements a count, and removes it at 0.
-pub(super) fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
+pub(crate) fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
     match counts.get_mut(key) {
         Some(count) if *count > 1 => *count -= 1,
         Some(_) | None => _ = counts.remove(key),

@@ -18,6 +18,7 @@ use quorate_types::view::Submitted;
 use quorate_types::{Index, RequestError, Submission, TaskId, TaskSpec, Time, TraceId};
 
 use super::Shard;
+use crate::caps::check_cap;
 use crate::entry::ApplyAt;
 use crate::limits::{SCHEDULES_MAX, check_plain_name, check_task};
 use crate::outcome::{Events, Outcome, StepResult};
@@ -242,6 +243,13 @@ impl Shard {
                 next: "remove a schedule first".to_owned(),
             });
         }
+        let namespace = &spec.task.namespace;
+        check_cap(
+            namespace,
+            "schedules",
+            self.kv.caps.of(namespace).schedules,
+            self.schedule_count(namespace) + 1,
+        )?;
         self.store_schedule(Schedule {
             due: (!spec.paused).then_some(at.civil),
             spec: Arc::new(spec),

@@ -54,6 +54,11 @@ fn swarms_of(agent: &Agent) -> impl Iterator<Item = SwarmKey> {
 pub(crate) struct SwarmIndex(OrdMap<SwarmKey, OrdSet<AgentId>>);
 
 impl SwarmIndex {
+    pub(crate) fn names<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a str> {
+        let later = self.0.range(key_of(namespace, "")..).map(|(key, _members)| key);
+        later.take_while(move |key| key.0 == namespace).map(|key| key.1.as_str())
+    }
+
     pub(super) fn insert(&mut self, agent: &Agent) {
         for key in swarms_of(agent) {
             self.0.entry(key).or_default().insert(agent.id);

@@ -264,6 +264,12 @@ fn shard_commands() -> Samples<ShardCommand> {
     )
 }
 
+fn quota_with_caps() -> Box<quorate_types::quota::QuotaChange> {
+    let mut quota = quorate_types::quota::Quota::default();
+    quota.stored = quota.stored.zip(quota.stored, |_, _| Some(7));
+    Box::new(quorate_types::quota::QuotaChange { quota: Some(quota), ..*quota_change() })
+}
+
 #[test]
 fn log_commands_match_frozen_samples() {
     let mut commands = wrap("system", system_commands(), Command::System);
@@ -277,6 +283,11 @@ fn log_commands_match_frozen_samples() {
             ShardCommand::Sweep.into(),
             Command::from(ShardCommand::Cancel(task())).keyed(Some(idempotency())),
         ]),
+        "change-caps" => ChangeCaps(quota_with_caps(), 4),
+        "owned-key" => ClaimKey(quorate_types::idempotency::Idempotency {
+            owner: Some(quorate_types::idempotency::KeyOwner::of("team")),
+            ..idempotency()
+        }),
         "set-clock" => SetClock(TIME),
         "claim-key" => ClaimKey(idempotency()),
         "record-key" => RecordKey(idempotency(), "answer".into()),

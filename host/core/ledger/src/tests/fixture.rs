@@ -55,6 +55,8 @@ impl World {
         assert_eq!(restored.shard.workflows, self.ledger.shard.workflows);
         assert_eq!(restored.shard.quotas, self.ledger.shard.quotas);
         assert_eq!(restored.shard.archive, self.ledger.shard.archive);
+        assert_eq!(restored.shard.kv.caps, self.ledger.shard.kv.caps);
+        assert_eq!(restored.stored("team"), self.ledger.stored("team"));
         assert_eq!(restored.shard.keys, self.ledger.shard.keys);
         assert_eq!(restored.system.index, self.ledger.system.index);
         assert_eq!(restored.system.fenced, self.ledger.system.fenced);

@@ -135,6 +135,7 @@ impl History {
             | Command::Keyed(..)
             | Command::Batch(_)
             | Command::SetClock(_)
+            | Command::ChangeCaps(..)
             | Command::ClaimKey(_)
             | Command::RecordKey(..)
             | Command::As(..) => None,

@@ -120,7 +120,7 @@ fn replayed_commands_give_the_same_system_state_and_nothing_else() {
     let mut world = with_worker();
     let queued = world.submit(task(&["work"]));
     let mut copy = copy_of(&world.ledger);
-    let key = Idempotency { key: Digest::of(b"key"), request: Digest::of(b"request") };
+    let key = Idempotency { key: Digest::of(b"key"), request: Digest::of(b"request"), owner: None };
     let register = Command::from(SystemCommand::RegisterAgent(worker("w"))).keyed(Some(key));
     let mut expected = world.apply(register.clone()).events;
     assert_eq!(world.apply(register).events, [], "a repetition");

@@ -1,7 +1,7 @@
 //! Quotas and the dispatch order across all shards.
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::QuotaView;
+use quorate_types::quota::{QuotaView, Stored};
 use quorate_types::{Requirements, Time};
 
 use super::Views;
@@ -28,7 +28,14 @@ impl Views {
                 view.usage.waiting += usage.waiting;
             }
         }
-        views.into_values().collect()
+        let mut views: Vec<_> = views.into_values().collect();
+        for view in views.iter_mut().filter(|view| !view.quota.stored.is_empty()) {
+            let parts = self.groups.iter().map(|group| group.stored(&view.namespace));
+            let sum = |one: Option<u64>, other: Option<u64>| Some(one.unwrap_or(0) + other?);
+            let all = parts.fold(Stored::default(), |all, part| all.zip(part, sum));
+            view.usage.stored = view.quota.stored.zip(all, Option::and);
+        }
+        views
     }
 
     /// Whether any task has a fairness key, or any quota exists.

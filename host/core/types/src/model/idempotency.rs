@@ -1,8 +1,11 @@
 //! Idempotency keys for any request that writes. The ledger records the first answer under a key,
 //! and returns that answer to every repetition.
 
+use std::num::NonZeroU64;
+
 use serde::{Deserialize, Serialize};
 
+use crate::feature_level::{FEATURE_LEVEL_CAPS, FEATURE_LEVEL_IDEMPOTENCY};
 use crate::id::{Digest, GroupId};
 use crate::kv::{ClientId, RequestId};
 use crate::sharding::ShardLayout;
@@ -10,6 +13,19 @@ use crate::sharding::ShardLayout;
 /// The largest answer that is recorded, bytes. A repetition of a request with a larger answer is
 /// rejected instead of executed.
 pub const ANSWER_BYTES_MAX: usize = 256 << 10;
+
+/// The hash of the namespace whose cap an idempotency key counts against.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct KeyOwner(pub NonZeroU64);
+
+impl KeyOwner {
+    /// The owner of a namespace's keys.
+    pub fn of(namespace: &str) -> Self {
+        let hash = u64::from_be_bytes(Digest::of(namespace.as_bytes()).0.as_chunks().0[0]);
+        Self(NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN))
+    }
+}
 
 /// An idempotency key, together with the request that it was sent with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -20,12 +36,24 @@ pub struct Idempotency {
     /// The digest of the request as the client sent it. The same key with another digest is a
     /// conflict.
     pub request: Digest,
+    /// The key's namespace. The receiving node leaves it out below feature level 22.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<KeyOwner>,
 }
 
 impl Idempotency {
     /// Identifies `request` by a client's `key` within `scope`, which is usually a namespace.
     pub fn new(scope: &str, key: &str, request: Digest) -> Self {
-        Self { key: Digest::of(format!("{}:{scope}{key}", scope.len()).as_bytes()), request }
+        Self {
+            key: Digest::of(format!("{}:{scope}{key}", scope.len()).as_bytes()),
+            request,
+            owner: None,
+        }
+    }
+
+    /// The feature level from which every member understands the key.
+    pub const fn level(&self) -> u32 {
+        if self.owner.is_some() { FEATURE_LEVEL_CAPS } else { FEATURE_LEVEL_IDEMPOTENCY }
     }
 
     /// Derives the key of the `n`-th write of a request that makes several.

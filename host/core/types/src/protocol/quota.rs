@@ -10,6 +10,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{RequestError, check_size};
+use crate::feature_level::{FEATURE_LEVEL_CAPS, FEATURE_LEVEL_QUOTAS};
 use crate::id::GroupId;
 use crate::parse;
 use crate::query::Consistency;
@@ -126,6 +127,69 @@ impl JsonSchema for Rate {
     }
 }
 
+/// Amounts of the records that a namespace stores: its caps, or its usage under them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Stored {
+    /// Keys in the key-value store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<u64>,
+    /// The bytes of those keys, of locks and elections, and of their values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_bytes: Option<u64>,
+    /// Leases in the key-value store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leases: Option<u64>,
+    /// Locks and elections that are held.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub locks: Option<u64>,
+    /// Entries for the idempotency keys of recent writes, apart from those that tasks carry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idempotency_keys: Option<u64>,
+    /// Schedules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedules: Option<u64>,
+    /// Swarms.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swarms: Option<u64>,
+}
+
+impl Stored {
+    /// Whether no amount is set.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Every field, with its name.
+    pub const fn amounts(&self) -> [(&'static str, Option<u64>); 7] {
+        let Self { keys, key_bytes, leases, locks, idempotency_keys, schedules, swarms } = *self;
+        [
+            ("keys", keys),
+            ("key_bytes", key_bytes),
+            ("leases", leases),
+            ("locks", locks),
+            ("idempotency_keys", idempotency_keys),
+            ("schedules", schedules),
+            ("swarms", swarms),
+        ]
+    }
+
+    /// Combines each field with the same one of `other`.
+    #[must_use]
+    pub fn zip(self, other: Self, with: impl Fn(Option<u64>, Option<u64>) -> Option<u64>) -> Self {
+        Self {
+            keys: with(self.keys, other.keys),
+            key_bytes: with(self.key_bytes, other.key_bytes),
+            leases: with(self.leases, other.leases),
+            locks: with(self.locks, other.locks),
+            idempotency_keys: with(self.idempotency_keys, other.idempotency_keys),
+            schedules: with(self.schedules, other.schedules),
+            swarms: with(self.swarms, other.swarms),
+        }
+    }
+}
+
 /// A quota's definition: the body of `PUT /v1/quotas/{name}`. Without `queue` and `key`, it covers
 /// the whole namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -162,6 +226,9 @@ pub struct Quota {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = WEIGHT_MAX))]
     pub weight: Option<u32>,
+    /// The most records that the namespace may store, each at least 1. Requires feature level 22.
+    #[serde(skip_serializing_if = "Stored::is_empty")]
+    pub stored: Stored,
 }
 
 impl Quota {
@@ -182,7 +249,7 @@ impl Quota {
     /// `Invalid` or `TooLarge`, naming the field.
     pub fn check(&self) -> Result<(), RequestError> {
         let invalid = |reason: String| Err(RequestError::Invalid(reason));
-        let Self { queue, key, running, waiting, rate, burst, ordered, weight } = self;
+        let Self { queue, key, running, waiting, rate, burst, ordered, weight, stored } = self;
         for (field, value, max) in [
             ("running", *running, QUOTA_LIMIT_MAX),
             ("waiting", *waiting, QUOTA_LIMIT_MAX),
@@ -193,6 +260,9 @@ impl Quota {
                 let hint = if field == "running" { "; to stop a queue, pause it" } else { "" };
                 return invalid(format!("`{field}` is {value}; it must be from 1 to {max}{hint}"));
             }
+        }
+        if let Some((field, _cap)) = stored.amounts().into_iter().find(|(_, cap)| *cap == Some(0)) {
+            return invalid(format!("`stored.{field}` is 0; it must be at least 1"));
         }
         if let Some(pattern) = key {
             check_size("the field `key`", pattern.len(), PATTERN_BYTES_MAX)?;
@@ -211,12 +281,20 @@ impl Quota {
             "a quota covers a `queue` or a `key`, not both; set one quota for each"
         } else if key.is_none() && (*ordered || weight.is_some()) {
             "`ordered` and `weight` apply to fairness keys; add `key`"
+        } else if !stored.is_empty() && !self.is_for_namespace() {
+            "caps on stored records apply to a whole namespace; leave out `queue` and `key`"
         } else if burst.is_some() && rate.is_none() {
             "`burst` needs a `rate`"
         } else if rate.is_some_and(is_too_long) {
             "`burst` is more than `rate` allows in a year; lower it"
-        } else if running.or(*waiting).is_none() && rate.is_none() && !ordered && weight.is_none() {
-            "the quota sets nothing; give `running`, `waiting`, `rate`, `ordered` or `weight`"
+        } else if running.or(*waiting).is_none()
+            && rate.is_none()
+            && !ordered
+            && weight.is_none()
+            && stored.is_empty()
+        {
+            "the quota sets nothing; give `running`, `waiting`, `rate`, `ordered`, `weight` or a cap \
+             on stored records"
         } else {
             return Ok(());
         };
@@ -232,6 +310,9 @@ pub struct QuotaUsage {
     pub running: u64,
     /// Unfinished tasks without a lease, including suspended ones.
     pub waiting: u64,
+    /// The namespace's records of each kind that the quota caps.
+    #[serde(default, skip_serializing_if = "Stored::is_empty")]
+    pub stored: Stored,
 }
 
 /// A quota and its usage.
@@ -284,12 +365,20 @@ pub struct QuotaChange {
     pub is_confined: bool,
 }
 
+impl QuotaChange {
+    /// The feature level from which every member understands the change.
+    pub fn level(&self) -> u32 {
+        let has_caps = self.quota.as_ref().is_some_and(|quota| !quota.stored.is_empty());
+        if has_caps { FEATURE_LEVEL_CAPS } else { FEATURE_LEVEL_QUOTAS }
+    }
+}
+
 /// A request about quotas. Requires feature level 21.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuotaRequest {
     /// Changes a quota in every shard.
     Change(Box<QuotaChange>),
-    /// The part of `Change` for one shard.
+    /// The part of `Change` for one shard, or from feature level 22 for the system group.
     ChangeIn(GroupId, Box<QuotaChange>),
     /// Lists a namespace's quotas. The reply is `Quotas`.
     List(String, Consistency),
@@ -325,6 +414,8 @@ mod tests {
             (r#"{"key": "", "running": 1}"#, "pattern"),
             (r#"{"key": "a", "queue": "b", "running": 1}"#, "not both"),
             (r#"{"queue": "b", "ordered": true}"#, "add `key`"),
+            (r#"{"stored": {"locks": 0}}"#, "`stored.locks` is 0"),
+            (r#"{"queue": "b", "stored": {"keys": 1}}"#, "whole namespace"),
             (r#"{"burst": 5}"#, "needs a `rate`"),
             (r#"{"rate": "1/d", "burst": 1000}"#, "in a year"),
         ] {

@@ -95,7 +95,7 @@ fn requests_that_could_log_plaintext_or_garbage_are_refused() {
     let mut env = node();
     let index = env.index(GroupId::SYSTEM);
     let value = env.ask(encrypt("KEY=hunter2", "first"));
-    let key = Idempotency { key: Digest::of(b"key"), request: Digest::of(b"request") };
+    let key = Idempotency { key: Digest::of(b"key"), request: Digest::of(b"request"), owner: None };
     for request in [
         set("KEY=hunter2", value.clone()),
         set("KEY", value),

@@ -90,6 +90,7 @@ fn logged_changes_affect_digest() {
 fn cached_responses_affect_digest() {
     let with = |response: Result<OperationResult, RequestError>| CachedResponse {
         recorded: None,
+        owner: None,
         nonce: nonce(1, 1, 1).expect("one"),
         at: Time(1),
         body: None,

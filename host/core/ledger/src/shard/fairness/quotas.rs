@@ -11,7 +11,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{Quota, QuotaChange};
+use quorate_types::quota::{Quota, QuotaChange, Stored};
 use quorate_types::{RequestError, Time};
 
 use crate::entry::ApplyAt;
@@ -47,6 +47,10 @@ impl Canonical for Rule {
         (quota.running, quota.waiting, quota.burst).write(out);
         (quota.rate.map(String::from), quota.ordered, quota.weight).write(out);
         shards.write(out);
+        // Absent caps add nothing, so the digest matches that of feature level 21.
+        if !quota.stored.is_empty() {
+            quota.stored.amounts().map(|(_name, cap)| cap).write(out);
+        }
     }
 }
 
@@ -62,6 +66,13 @@ impl Rule {
 
     pub(super) fn waiting(&self) -> Option<u64> {
         self.quota.waiting.map(|limit| limit.div_ceil(self.divisor()))
+    }
+
+    fn caps(&self) -> Stored {
+        let whole = self.quota.stored;
+        let mut part = whole.zip(whole, |cap, _same| Some(cap?.div_ceil(self.divisor())));
+        part.swarms = whole.swarms;
+        part
     }
 
     /// The debt of one start, and the debt up to which a start is allowed, microseconds.
@@ -317,7 +328,21 @@ impl QuotaTable {
 }
 
 impl Shard {
-    pub(in crate::shard) fn change_quota(
+    pub(crate) fn restore_quota_record(&mut self, record: QuotaRecord) {
+        let rule =
+            if let QuotaRecord::Rule(rule) = &record { Some(Arc::clone(rule)) } else { None };
+        self.quotas.insert(record);
+        rule.iter().for_each(|rule| self.update_caps(&rule.id.namespace));
+    }
+
+    fn update_caps(&mut self, namespace: &str) {
+        let rules = self.quotas.of(namespace).into_iter().flat_map(|rules| &rules.whole);
+        let lower = |one: Option<u64>, other| one.into_iter().chain(other).min();
+        let caps = rules.fold(Stored::default(), |caps, rule| caps.zip(rule.caps(), lower));
+        self.kv.caps.set(namespace, caps);
+    }
+
+    pub(crate) fn change_quota(
         &mut self,
         at: ApplyAt,
         QuotaChange { id, quota, is_confined }: QuotaChange,
@@ -327,7 +352,7 @@ impl Shard {
         check_plain_name("the quota's name", &id.name)?;
         let id = Arc::new(id);
         let old = self.quotas.rules.get(&id).cloned();
-        let new = quota.map(|quota| Arc::new(Rule { id, quota, shards }));
+        let new = quota.map(|quota| Arc::new(Rule { id: Arc::clone(&id), quota, shards }));
         if let Some(new) = &new {
             new.quota.check()?;
             new.quota.queue.as_deref().map_or(Ok(()), |queue| check_name("queue", queue))?;
@@ -348,6 +373,7 @@ impl Shard {
         if let Some(new) = &new {
             self.quotas.insert(QuotaRecord::Rule(Arc::clone(new)));
         }
+        self.update_caps(&id.namespace);
         self.keys.on_quota_changed(old.as_deref(), new.as_deref(), &self.quotas, at.now);
         Ok(Outcome::Done)
     }

@@ -148,8 +148,8 @@ impl Request {
 
             // Quotas.
             Self::Quota(QuotaRequest::List(..)) => op("a quota", QUOTAS, VIEWER, UNAUDITED, Read(Server)),
-            Self::Quota(QuotaRequest::Change(_)) => op("a quota", QUOTAS, OPERATOR, UNAUDITED, Other),
-            Self::Quota(QuotaRequest::ChangeIn(..)) => op("a quota", QUOTAS, NODE, UNAUDITED, Other),
+            Self::Quota(QuotaRequest::Change(change)) => op("a quota", change.level(), OPERATOR, UNAUDITED, Other),
+            Self::Quota(QuotaRequest::ChangeIn(_, change)) => op("a quota", change.level(), NODE, UNAUDITED, Other),
 
             // Agents.
             Self::Agents(..) | Self::AgentDetails(..) | Self::FindAgents(..) | Self::Agent(..) =>
