@@ -126,6 +126,9 @@ pub(crate) struct SimPlanArgs {
     /// Also run tasks with fairness keys, under quotas.
     #[arg(long)]
     pub(crate) quotas: bool,
+    /// Move completed tasks to disk after a few seconds, and read them back.
+    #[arg(long)]
+    pub(crate) archive: bool,
     /// Inject only the seed's faults with these numbers, or `none`.
     #[arg(long, value_parser = fault_numbers, value_name = "N,N,…")]
     pub(crate) only: Option<FaultNumbers>,

@@ -81,6 +81,8 @@ pub enum Invariant {
     Quota,
     /// A fairness key without a slot gets one, whatever the backlog of another.
     Fairness,
+    /// A completed task reads the same before and after it is archived, and every server has its pack.
+    Archive,
     /// After every healed fault, the nodes hold the same gossip keys. No concurrent write is lost,
     /// and no replaced value returns.
     Gossip,
@@ -146,6 +148,7 @@ impl fmt::Display for Invariant {
             Self::WorkflowResult => "workflow result",
             Self::Quota => "quota",
             Self::Fairness => "fairness",
+            Self::Archive => "archive",
             Self::Gossip => "gossip convergence",
             Self::LeaseTime => "lease time",
             Self::ReadYourWrites => "read your writes",

@@ -49,4 +49,6 @@ pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,
 };
 pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};
-pub use stats::{QUOTA_COUNTER, RARE_COUNTERS, Stats, WORKER_COUNTERS, WORKFLOW_COUNTERS};
+pub use stats::{
+    ARCHIVE_COUNTER, QUOTA_COUNTER, RARE_COUNTERS, Stats, WORKER_COUNTERS, WORKFLOW_COUNTERS,
+};

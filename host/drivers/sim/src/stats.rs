@@ -32,6 +32,9 @@ pub const WORKFLOW_COUNTERS: [&str; 6] = [
 /// The name of the counter that only seeds with quotas raise.
 pub const QUOTA_COUNTER: &str = "leases under quotas";
 
+/// The name of the counter that only seeds with an archive raise.
+pub const ARCHIVE_COUNTER: &str = "reads of archived tasks";
+
 /// Declares a struct of counters from `field: key` pairs.
 macro_rules! counters {
     ($(#[$meta:meta])* pub struct $ty:ident { $($(#[$doc:meta])* $field:ident: $key:expr,)* }) => {
@@ -145,6 +148,8 @@ counters! {
         stale_writes: WORKFLOW_COUNTERS[5],
         /// Leases that were checked against a quota or another key's turn.
         quota_leases: QUOTA_COUNTER,
+        /// Archived tasks that were read and compared with their records at completion.
+        archive_reads: ARCHIVE_COUNTER,
         /// Nodes whose corrupt log or snapshot was fetched from peers.
         repaired: RARE_COUNTERS[0],
         /// Nodes that were rejected because they had lost data.

@@ -266,6 +266,7 @@ impl World {
             let verdict = checkers.quotas.observe(event, view, &mut journal.stats);
             journal.record(verdict);
             checkers.primaries.observe(event);
+            checkers.archive.observe(event, view);
             let verdict = checkers.workflows.observe(event, view, &mut journal.stats);
             journal.record(verdict);
         }
@@ -290,6 +291,7 @@ impl World {
                 views.group(*group).map_or(Ok(()), |view| checker.check_final(node, view));
             state.journal.record_in(*group, verdict);
         }
+        let views = &state.checkers.archive.load_all(views);
         let verdict = state.checkers.tasks.end(|task| views.task(task), counted);
         state.journal.record(verdict);
         state.journal.record(state.checkers.workflows.end(views));

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
-    BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
-    PartitionScenario, Plan, Profile, QUOTA_COUNTER, RARE_COUNTERS, Summary, WORKER_COUNTERS,
-    WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch, run_failover, run_full_disk,
-    run_growth, run_hung_disk, run_partition, run_rolling_upgrade, run_seed, run_transfers,
-    run_wrong_clocks, shrink,
+    ARCHIVE_COUNTER, BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition,
+    PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER, RARE_COUNTERS, Summary,
+    WORKER_COUNTERS, WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch, run_failover,
+    run_full_disk, run_growth, run_hung_disk, run_partition, run_rolling_upgrade, run_seed,
+    run_transfers, run_wrong_clocks, shrink,
 };
 
 /// The allocator of the `quorate` binary.
@@ -71,6 +71,7 @@ sweeps! {
     workers_and_deployments_break_no_invariant,
     workflows_break_no_invariant,
     quotas_break_no_invariant,
+    archive_breaks_no_invariant,
     no_partition_leaves_a_connected_quorum_without_a_leader,
     killed_leader_is_replaced_without_an_election_timeout,
     graceful_leader_exit_barely_interrupts_writes,
@@ -112,7 +113,7 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     // Every range holds a multiple of 20, a seed that runs twice to check determinism.
     let mixed = run(tier.pick(17..21, 1..221), &Plan::default());
     for (name, count) in mixed.stats.counts() {
-        if WORKFLOW_COUNTERS.contains(&name) || name == QUOTA_COUNTER {
+        if WORKFLOW_COUNTERS.contains(&name) || [QUOTA_COUNTER, ARCHIVE_COUNTER].contains(&name) {
             assert_eq!(count, 0, "{name} without its workload");
             continue;
         }
@@ -349,6 +350,15 @@ fn workflows_break_no_invariant(tier: Tier) {
         let is_enough = count >= summary.seeds || !WORKFLOW_COUNTERS.contains(&name);
         assert!(is_enough, "too few {name} to mean anything: {summary}");
     }
+}
+
+fn archive_breaks_no_invariant(tier: Tier) {
+    let _serial = serialize();
+    let full = Plan { archive: true, ..Plan::default() };
+    let sample = Plan { seconds: 30, rate: Some(5), ..full.clone() };
+    let summary = run(tier.pick(1..4, 1..201), &tier.pick(sample, full));
+    let reads = summary.stats.counts().into_iter().find(|(name, _count)| *name == ARCHIVE_COUNTER);
+    assert!(reads.is_some_and(|(_name, count)| count >= 20 * summary.seeds), "{summary}");
 }
 
 fn quotas_break_no_invariant(tier: Tier) {

@@ -130,6 +130,7 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
         store_only: args.store_only,
         workflows: args.workflows,
         quotas: args.quotas,
+        archive: args.archive,
         only: args.only.as_ref().map(|numbers| numbers.0.clone()),
     })
 }

@@ -4,7 +4,7 @@ use imbl::ordmap::DiffItem;
 
 use quorate_types::doctor::Evictions;
 use quorate_types::recovery::TaskSelector;
-use quorate_types::{Digest, RequestError};
+use quorate_types::{Digest, RequestError, TaskId};
 
 use crate::command::ShardCommand;
 use crate::ledger::Ledger;
@@ -13,6 +13,11 @@ impl Ledger {
     /// The number of archived tasks.
     pub const fn archived_tasks(&self) -> u64 {
         self.shard.archive.shares().weight()
+    }
+
+    /// The ids of the archived tasks, pack by pack.
+    pub fn archived_ids(&self) -> impl Iterator<Item = TaskId> {
+        self.shard.archive.packs().values().flat_map(|pack| pack.tasks()).map(|(_queue, id)| id)
     }
 
     /// The blobs that have archived records.

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | a file is written, truncated, synced, renamed or removed, or a directory is synced | `entries`, on the node's log |
 //! | a frame is sent or delivered, or a peer connects or disconnects | `entries`, on the sender's or receiver's log |
-//! | entries are applied | `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks`, `primaries`, `priority`, `quotas`, `schedules`, `workflows` |
+//! | entries are applied | `archive`, `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks`, `primaries`, `priority`, `quotas`, `schedules`, `workflows` |
 //! | a snapshot is installed | `states`, `committed` |
 //! | the leader or term changes | `leaders`, `terms`; `committed`, on a new leader's log |
 //! | a node restarts | `committed`, on all logs before any message arrives; `terms` and `committed` once the node is up |
@@ -23,6 +23,7 @@
 //! An acknowledgement sent before its fsync is detected at the next power loss, when the recovered
 //! log lacks a committed entry.
 
+pub(crate) mod archive;
 mod blobs;
 mod calls;
 pub(crate) mod clocks;
@@ -78,4 +79,5 @@ pub(crate) struct Checkers {
     pub(crate) workers: workers::Workers,
     pub(crate) workflows: workflows::Workflows,
     pub(crate) quotas: quotas::Quotas,
+    pub(crate) archive: archive::Archive,
 }

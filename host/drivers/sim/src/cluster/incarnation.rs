@@ -245,7 +245,7 @@ impl NodeIncarnation {
                 remove_workers_after: self.env.knobs.remove_workers_after,
             },
             task_limits: Some(quorate_ledger::TaskLimits::DEFAULT),
-            archive: quorate_kernel::ArchiveLimits::DEFAULT,
+            archive: self.env.knobs.archive,
             records_decisions: true,
             signer: signer_of(self.id),
             secret_cipher: None,

@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 55] = [
+pub(crate) const FLAGS: [(&str, Flag); 57] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -68,6 +68,8 @@ pub(crate) const FLAGS: [(&str, Flag); 55] = [
     ("uncharged-rate", |faults| &mut faults.inject().rate_uncharged),
     ("ignored-order", |faults| &mut faults.inject().order_ignored),
     ("ignored-fairness", |faults| &mut faults.inject().fairness_ignored),
+    ("incomplete-pack", |faults| &mut faults.inject().pack_incomplete),
+    ("dropped-archived-key", |faults| &mut faults.inject().archived_key_dropped),
 ];
 
 type Count = fn(&mut Faults) -> &mut Option<u64>;

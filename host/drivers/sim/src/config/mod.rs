@@ -5,6 +5,7 @@ pub(crate) mod bug_names;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_kernel::ArchiveLimits;
 use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CLOCK};
 use quorate_raft::{Compaction, LogSize, Profile};
 use quorate_types::rng::Rng;
@@ -40,6 +41,8 @@ pub struct Plan {
     pub workflows: bool,
     /// Whether to run tasks with fairness keys and quotas as well.
     pub quotas: bool,
+    /// Whether completed tasks move to disk within seconds, and clients read them back.
+    pub archive: bool,
     /// The schedule indexes of the faults to inject. By default all are injected.
     pub only: Option<BTreeSet<usize>>,
 }
@@ -73,6 +76,7 @@ impl Default for Plan {
             store_only: false,
             workflows: false,
             quotas: false,
+            archive: false,
             only: None,
         }
     }
@@ -92,6 +96,7 @@ impl Plan {
             store_only,
             workflows,
             quotas,
+            archive,
             only,
         } = self;
         let mut command = format!("quorate sim replay {seed}");
@@ -130,9 +135,16 @@ impl Plan {
         if *quotas {
             command.push_str(" --quotas");
         }
+        if *archive {
+            command.push_str(" --archive");
+        }
         command
     }
 }
+
+/// Keeps about ten completed tasks in memory.
+const ARCHIVE_SOON: ArchiveLimits =
+    ArchiveLimits { memory_bytes: 10 << 10, ..ArchiveLimits::DEFAULT };
 
 /// The parameters of one run, drawn from its seed.
 #[derive(Clone, Copy, Debug)]
@@ -165,6 +177,7 @@ pub(crate) struct Knobs {
     pub(crate) older: Option<u32>,
     /// How many KV changes are retained. In half of the seeds, some watchers fall behind.
     pub(crate) changes_kept: Option<usize>,
+    pub(crate) archive: ArchiveLimits,
 }
 
 impl Knobs {
@@ -243,6 +256,7 @@ impl Knobs {
             auto_voters: None,
             older,
             changes_kept,
+            archive: if plan.archive { ARCHIVE_SOON } else { ArchiveLimits::DEFAULT },
         };
         let profile = if wan || slow { Profile::Wan } else { drawn.profile };
         let delay_us_max = if wan { WAN_US_MAX } else { drawn.delay_us_max };
@@ -272,6 +286,7 @@ impl Knobs {
             auto_voters: None,
             older: None,
             changes_kept: None,
+            archive: ArchiveLimits::DEFAULT,
         }
     }
 
@@ -310,11 +325,12 @@ mod tests {
             store_only,
             workflows,
             quotas: true,
+            archive: true,
             only,
         };
         let command = "quorate sim replay 7 --rate 100 --seconds 9 --nodes 5 --workers 2 --shards 3 \
                        --profile lan --only 3,12 --fault early-vote --store-only --workflows \
-                       --quotas";
+                       --quotas --archive";
         assert_eq!(plan.command(7), command);
     }
 }

@@ -36,6 +36,8 @@ pub struct Bug {
     pub workflows: bool,
     /// Whether the bug needs the quota workload.
     pub quotas: bool,
+    /// Whether the bug needs completed tasks to be archived.
+    pub archive: bool,
 }
 
 impl Bug {
@@ -53,8 +55,8 @@ impl Bug {
         let known = inject_bug(&mut faults, self.name);
         assert!(known.is_ok(), "{known:?}");
         let (rate, seconds, workers) = (self.rate, self.seconds, Some(self.workers));
-        let Self { workflows, quotas, .. } = *self;
-        Plan { faults, rate, seconds, workers, workflows, quotas, ..Plan::default() }
+        let Self { workflows, quotas, archive, .. } = *self;
+        Plan { faults, rate, seconds, workers, workflows, quotas, archive, ..Plan::default() }
     }
 }
 
@@ -110,19 +112,20 @@ impl Bug {
 }
 
 const fn bug(name: &'static str, invariants: &'static [Invariant]) -> Bug {
-    Bug { name, invariants, rate: None, seconds: 72, workers: 0, workflows: false, quotas: false }
-}
-
-const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
     Bug {
         name,
         invariants,
-        rate: Some(100),
-        seconds: 30,
+        rate: None,
+        seconds: 72,
         workers: 0,
         workflows: false,
         quotas: false,
+        archive: false,
     }
+}
+
+const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
+    Bug { rate: Some(100), seconds: 30, ..bug(name, invariants) }
 }
 
 const fn in_workflows(name: &'static str, invariants: &'static [Invariant]) -> Bug {
@@ -133,8 +136,12 @@ const fn in_quotas(name: &'static str, invariants: &'static [Invariant]) -> Bug 
     Bug { rate: Some(1), seconds: 15, quotas: true, ..bug(name, invariants) }
 }
 
+const fn in_archive(name: &'static str, invariants: &'static [Invariant]) -> Bug {
+    Bug { rate: Some(5), seconds: 15, archive: true, ..bug(name, invariants) }
+}
+
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 57] = [
+pub const BUGS: [Bug; 59] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -190,6 +197,8 @@ pub const BUGS: [Bug; 57] = [
     in_quotas("uncharged-rate", &[Invariant::Quota]),
     in_quotas("ignored-order", &[Invariant::Quota]),
     in_quotas("ignored-fairness", &[Invariant::Fairness]),
+    in_archive("incomplete-pack", &[Invariant::Archive]),
+    in_archive("dropped-archived-key", &[Invariant::Archive, Idempotency]),
     bug("drop-completion=20", &[Conservation, Fencing]),
     bug("double-completion=20", &[Conservation]),
 ];

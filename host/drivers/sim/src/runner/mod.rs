@@ -219,6 +219,9 @@ async fn run(seed: u64, plan: Plan, world: World) {
     if plan.quotas {
         workload::quotas::start(&api, &mut rng);
     }
+    if plan.archive {
+        workload::archive::start(&api, &mut rng);
+    }
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());
     let upgrade = knobs.older.map(|_| {
@@ -270,8 +273,12 @@ pub(crate) async fn settle(world: &World, cluster: &Cluster, api: &Api, rng: &mu
     SimRuntime::sleep(workload::watchers::CAUGHT_UP).await;
     world.record(world.inspect(|checkers| checkers.watches.end()));
     read_blobs(world, cluster).await;
-    await_settled(world, cluster, end).await;
     let workers = cluster.workers();
+    for (node, handle) in live_members(cluster).into_iter().filter(|(it, _)| !workers.contains(it))
+    {
+        workload::archive::read_packs(world, node, handle).await;
+    }
+    await_settled(world, cluster, end).await;
     for (node, handle) in live_members(cluster) {
         match handle {
             Some(_partial) if workers.contains(&node) => {}

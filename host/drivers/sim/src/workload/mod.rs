@@ -2,6 +2,7 @@
 //! watchers and operators. Each picks a random node, moves to another when that one fails, and
 //! checks that replies meet their deadline. A liveness probe checks recovery after each fault.
 
+pub(crate) mod archive;
 pub(crate) mod backlog;
 mod calls;
 mod deployments;
