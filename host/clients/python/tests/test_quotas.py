@@ -6,7 +6,7 @@ from unittest import mock
 
 from waiting import WAIT
 
-from quorate import GraphTask, NotFoundError, QuorateError, QuotaUsage
+from quorate import GraphTask, NotFoundError, QuorateError, QuotaUsage, Stored
 from quorate._transport import Transport
 from quorate.testing import LocalCluster
 
@@ -84,11 +84,43 @@ class Quotas(Case):
         self.assertRaises(NotFoundError, client.quota, "api")
         self.assertEqual([quota.name for quota in client.quotas()], ["tenants"])
 
+    def test_caps_are_read_back_with_their_usage(self):
+        client = self.client
+        caps = Stored(
+            keys=100,
+            key_bytes=4096,
+            leases=30,
+            locks=40,
+            idempotency_keys=500,
+            schedules=6,
+            swarms=7,
+        )
+        client.set_quota("caps", stored=caps)
+        self.assertEqual(client.quota("caps").stored, caps)
+
+        client.set_quota("caps", stored=Stored(keys=100, swarms=7))
+        client.put("a", "1")
+        self.assertEqual(client.quota("caps").usage.stored, Stored(keys=1, swarms=0))
+
+        client.set_quota("caps", running=1)
+        quota = client.quota("caps")
+        self.assertEqual((quota.stored, quota.usage.stored), (None, None))
+
+    def test_empty_caps_are_not_sent_because_older_nodes_reject_them(self):
+        with mock.patch.object(Transport, "command", autospec=True) as spy:
+            self.client.set_quota("a", running=1)
+            self.client.set_quota("a", running=1, stored=Stored())
+        self.assertEqual(["stored" in call.args[3] for call in spy.call_args_list], [False, False])
+
     def test_invalid_definition_is_explained(self):
         set_quota = self.client.set_quota
         self.assertRaisesRegex(QuorateError, "sets nothing", set_quota, "a")
         self.assertRaisesRegex(QuorateError, "`running` is 0", set_quota, "a", running=0)
         self.assertRaisesRegex(QuorateError, "20/s", set_quota, "a", rate="20")
+        with self.assertRaisesRegex(QuorateError, "`stored.locks` is 0"):
+            set_quota("a", stored=Stored(locks=0))
+        with self.assertRaisesRegex(QuorateError, "whole namespace"):
+            set_quota("a", queue="embed", stored=Stored(keys=1))
         self.assertEqual(self.client.quotas(), [])
 
 

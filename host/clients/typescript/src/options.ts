@@ -175,6 +175,27 @@ export interface QuotaOptions {
   weight?: number;
   /** Runs a key's tasks one at a time, in the order of their submission. */
   ordered?: boolean;
+  /** Caps on the records of a whole namespace, each at least 1. Requires feature level 22. */
+  stored?: StoredAmounts;
+}
+
+/**
+ * Amounts of the records that a namespace stores: its caps, or its usage under them. The names are
+ * those of the API, so that a definition that was read can be set again.
+ */
+export interface StoredAmounts {
+  /** Keys in the key-value store. */
+  keys?: number;
+  /** The bytes of those keys, of locks and elections, and of their values. */
+  key_bytes?: number;
+  /** Leases in the key-value store. */
+  leases?: number;
+  /** Locks and elections that are held. */
+  locks?: number;
+  /** The idempotency keys of recent writes, apart from those that tasks carry. */
+  idempotency_keys?: number;
+  schedules?: number;
+  swarms?: number;
 }
 
 export interface GossipDeleteOptions {

@@ -9,10 +9,12 @@ import { segment, type Transport } from "./transport.js";
 export const QUOTA: Shape = { name: "string", quota: {}, usage: { running: "number" } };
 
 export async function set(http: Transport, name: string, options: QuotaOptions): Promise<void> {
-  const { queue, key, running, waiting, rate, burst, weight, ordered, ...others } = options;
+  const { queue, key, running, waiting, rate, burst, weight, ordered, stored, ...others } = options;
   noOtherOptions("setQuota", others);
   const path = `/v1/quotas/${segment(name)}`;
-  const body = { queue, key, running, waiting, rate, burst, weight, ordered };
+  // Older nodes reject `stored`, even if it is empty.
+  const caps = Object.values(stored ?? {}).some((cap) => cap != null) ? stored : undefined;
+  const body = { queue, key, running, waiting, rate, burst, weight, ordered, stored: caps };
   await http.command({ method: "PUT", path, query: http.scope(), once: true }, body);
 }
 

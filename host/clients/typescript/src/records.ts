@@ -1,6 +1,6 @@
 /** The API's records, with its field names. Times are microseconds since 1970. */
 
-import type { QuotaOptions } from "./options.js";
+import type { QuotaOptions, StoredAmounts } from "./options.js";
 import type { Stored, TaskState, Waiting, WorkflowSummary } from "./values.js";
 
 /** Why a task waits, and where and why its attempts ran. */
@@ -79,7 +79,12 @@ export interface Quota {
   namespace: string;
   quota: QuotaOptions;
   /** The tasks that the quota covers now. For a pattern, the sums over all matching keys. */
-  usage: { running: number; waiting: number };
+  usage: {
+    running: number;
+    waiting: number;
+    /** The namespace's records of each capped kind. Absent without caps. */
+    stored?: StoredAmounts;
+  };
 }
 
 /**

@@ -167,6 +167,10 @@ is<q.Quota[]>(await client.quotas());
 is<{ name: string; namespace: string; quota: q.QuotaOptions }>(await client.quota(text));
 is<{ running: number; waiting: number }>(some<q.Quota>().usage);
 is<Promise<void>>(client.removeQuota(text));
+const caps = { keys: number, key_bytes: number, leases: number, locks: number, swarms: number };
+options<q.StoredAmounts>()({ ...caps, idempotency_keys: number, schedules: number }, {});
+options<q.QuotaOptions>()({ stored: some<q.StoredAmounts>() }, {});
+is<q.StoredAmounts | undefined>(some<q.Quota>().usage.stored);
 
 // Errors.
 const error = new q.QuorateError(text, text, number, text);

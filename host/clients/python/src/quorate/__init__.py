@@ -19,7 +19,7 @@ from ._gossip import GossipEntry, GossipWritten
 from ._job import Job, RetryLater
 from ._lease import Lease, Lock
 from ._queues import Queue
-from ._quotas import Quota, QuotaUsage
+from ._quotas import Quota, QuotaUsage, Stored
 from ._schedules import Schedule
 from ._streams import AsyncStream, Stream
 from ._swarms import Swarm, SwarmLeader, SwarmMember
@@ -75,6 +75,7 @@ __all__ = [
     "RetryLater",
     "Schedule",
     "StepFailed",
+    "Stored",
     "Stream",
     "SubmitManyError",
     "Swarm",

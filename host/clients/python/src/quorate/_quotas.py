@@ -1,6 +1,6 @@
 """Sets, reads and removes quotas."""
 
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Self
 
 from ._connection import Connection
@@ -8,12 +8,38 @@ from ._transport import segment
 from ._values import shaped, without_none
 
 
+@dataclass(frozen=True, kw_only=True)
+class Stored:
+    """Amounts of the records that a namespace stores: its caps, or its usage under them.
+
+    A kind without a cap is `None`. `key_bytes` counts the bytes of keys, locks and elections, and
+    of their values. `locks` includes elections. `idempotency_keys` excludes those of tasks.
+    """
+
+    keys: int | None = None
+    key_bytes: int | None = None
+    leases: int | None = None
+    locks: int | None = None
+    idempotency_keys: int | None = None
+    schedules: int | None = None
+    swarms: int | None = None
+
+    @classmethod
+    def _of(cls, parent: dict[str, Any]) -> Self | None:
+        it = parent.get("stored")
+        return cls(**{kind.name: it.get(kind.name) for kind in fields(cls)}) if it else None
+
+
 @dataclass(frozen=True)
 class QuotaUsage:
-    """The tasks that a quota covers now. For a pattern, the sums over all matching keys."""
+    """The tasks that a quota covers now. For a pattern, the sums over all matching keys.
+
+    `stored` has the namespace's records of each capped kind, or is `None` without caps.
+    """
 
     running: int
     waiting: int
+    stored: Stored | None = None
 
 
 @dataclass(frozen=True)
@@ -34,6 +60,7 @@ class Quota:
     ordered: bool
     usage: QuotaUsage
     record: dict[str, Any] = field(repr=False)
+    stored: Stored | None = None
 
     @classmethod
     def parse(cls, record: dict[str, Any]) -> Self:
@@ -44,8 +71,9 @@ class Quota:
             name=record["name"],
             **{name: definition.get(name) for name in optional},
             ordered=definition.get("ordered", False),
-            usage=QuotaUsage(usage["running"], usage["waiting"]),
+            usage=QuotaUsage(usage["running"], usage["waiting"], Stored._of(usage)),
             record=record,
+            stored=Stored._of(definition),
         )
 
 
@@ -62,6 +90,7 @@ class Quotas(Connection):
         burst: int | None = None,
         weight: int | None = None,
         ordered: bool = False,
+        stored: Stored | None = None,
     ) -> None:
         """Creates a quota, or replaces its whole definition. Requires feature level 21.
 
@@ -70,7 +99,10 @@ class Quotas(Connection):
         `waiting` the other unfinished ones. `rate`, such as `"20/s"`, limits the starts of
         attempts, of which `burst` may happen at once. `weight` is a key's share of the slots, and
         `ordered` runs a key's tasks one at a time, in the order of their submission.
+
+        `stored` caps the records of a whole namespace, and requires feature level 22.
         """
+        caps = without_none(**asdict(stored)) if stored else None
         body = without_none(
             queue=queue,
             key=key,
@@ -80,6 +112,7 @@ class Quotas(Connection):
             burst=burst,
             weight=weight,
             ordered=ordered,
+            stored=caps or None,
         )
         path = f"/v1/quotas/{segment(name)}"
         await self._http.command("PUT", path, body, query=self._scope(), once=True)

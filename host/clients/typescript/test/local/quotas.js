@@ -34,8 +34,9 @@ scenario("unset fields are not sent, because older nodes reject them", async ({ 
   const { client } = await proxy((_request, _response, body) => void bodies.push(body));
   await client.submit("work", "", { fairnessKey: null });
   await client.addSchedule("plain", "@daily", "work", "", { overlap: null });
+  for (const stored of [null, {}]) await client.setQuota("plain", { running: 1, stored });
   assert.match(bodies.join(), /@daily/);
-  assert.doesNotMatch(bodies.join(), /fairness_key|overlap/);
+  assert.doesNotMatch(bodies.join(), /fairness_key|overlap|stored/);
 });
 
 scenario("a quota is set, replaced and removed", async ({ client }) => {
@@ -59,6 +60,21 @@ scenario("a quota is set, replaced and removed", async ({ client }) => {
   await assert.rejects(client.setQuota("a", { runing: 1 }), /no option `runing`/);
   await assert.rejects(client.setQuota("a", { running: NaN, waiting: 1 }), /NaN/);
   assert.deepEqual(await definitions(), [tenants]);
+});
+
+scenario("caps are read back with their usage", async ({ client }) => {
+  const store = { keys: 100, key_bytes: 4096, leases: 30, locks: 40 };
+  const stored = { ...store, idempotency_keys: 500, schedules: 6, swarms: 7 };
+  await client.setQuota("caps", { stored });
+  assert.deepEqual((await client.quota("caps")).quota, { stored });
+
+  await client.setQuota("caps", { stored: { keys: 100, swarms: 7 } });
+  await client.put("a", "1");
+  assert.deepEqual((await client.quota("caps")).usage.stored, { keys: 1, swarms: 0 });
+
+  await assert.rejects(client.setQuota("a", { stored: { locks: 0 } }), /`stored.locks` is 0/);
+  await assert.rejects(client.setQuota("a", { stored: { keyBytes: 1 } }), /keyBytes/);
+  await assert.rejects(client.setQuota("a", { queue: "embed", stored }), /whole namespace/);
 });
 
 scenario("a schedule has an overlap rule and a fairness key", async ({ client }) => {
