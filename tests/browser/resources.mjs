@@ -62,6 +62,25 @@ export async function resources(t, { cluster, page, base, open, see, button }) {
     await request("POST", `/v1/tasks/${id}/cancel`);
   });
 
+  await t.test("a quota shows each cap with its usage", async () => {
+    const tag = (text) => row("caps").getByText(text, { exact: true }).waitFor();
+    const stored = { keys: 1000, key_bytes: 4096, swarms: 5 };
+    await request("PUT", "/v1/quotas/caps", { running: 8, stored });
+    await request("PUT", "/v1/kv/capped", Buffer.from("1"));
+    await open(`quotas${SCOPE}`);
+    await tag("running 8");
+    await tag("keys 1 / 1,000");
+    await tag("key bytes 7 / 4,096");
+    await tag("swarms 0 / 5");
+    assert.equal(await row("caps").locator(".tag").count(), 4);
+    await screenshot("caps");
+    await request("DELETE", "/v1/quotas/caps");
+    await request("DELETE", "/v1/kv/capped");
+    // The next test must load the quotas again.
+    await open(`keys${SCOPE}`);
+    await see(".empty", "This namespace has no keys.");
+  });
+
   await t.test("a feature level without quotas is explained, and is no error", async () => {
     const pattern = "**/v1/quotas?*";
     const json = { detail: "quotas need feature level 21" };

@@ -1,4 +1,4 @@
-// The quotas of a namespace, with the tasks that each covers.
+// The quotas of a namespace, with the tasks and stored records that each covers.
 
 import { get, isLimited, remove, segment } from "../api.js";
 import { count } from "../format.js";
@@ -24,7 +24,12 @@ function covers({ queue, key }, { namespace }) {
   return "The whole namespace";
 }
 
-const limits = ({ running, waiting, rate, burst, weight, ordered }) =>
+const caps = (stored = {}, used = {}) =>
+  Object.entries(stored).map(
+    ([kind, cap]) => `${kind.replaceAll("_", " ")} ${count(used[kind] ?? 0)} / ${count(cap)}`,
+  );
+
+const limits = ({ running, waiting, rate, burst, weight, ordered, stored }, usage) =>
   tags(
     [
       running && `running ${count(running)}`,
@@ -33,6 +38,7 @@ const limits = ({ running, waiting, rate, burst, weight, ordered }) =>
       burst && `burst ${count(burst)}`,
       weight && `weight ${count(weight)}`,
       ordered && "ordered",
+      ...caps(stored, usage.stored),
     ].filter(Boolean),
   );
 
@@ -60,7 +66,7 @@ export async function quotas(route) {
   const { namespace, params } = route;
   const title = heading(
     "Quotas",
-    `Limits on the tasks in namespace ${namespace}. A pattern's counts are sums over its keys.`,
+    `Limits on tasks and records in namespace ${namespace}. A pattern's counts are sums over its keys.`,
   );
   const listing = await get("/v1/quotas", { namespace }).catch((error) => {
     // The cluster's feature level is too low, which is normal during an upgrade.
@@ -80,7 +86,7 @@ export async function quotas(route) {
         [
           ["Quota", (row) => row.name],
           ["Covers", (row) => covers(row.quota, params)],
-          ["Limits", (row) => limits(row.quota)],
+          ["Limits", (row) => limits(row.quota, row.usage)],
           ["Running", (row) => usage(row, "running"), "number"],
           ["Waiting", (row) => usage(row, "waiting"), "number"],
           ["", removeButton, "control"],
