@@ -87,7 +87,8 @@ impl Input {
         namespace: &str,
         request: &impl Serialize,
     ) -> Option<Idempotency> {
-        Some(identity(namespace, self.key.as_ref()?, request))
+        let identity = identity(namespace, self.key.as_ref()?, request);
+        Some(Idempotency { owner: self.key_is_capped.then(|| KeyOwner::of(namespace)), ..identity })
     }
 
     /// Sends a request that writes, at most once per key and in the caller's name.
@@ -152,8 +153,7 @@ impl Input {
 }
 
 pub(crate) fn identity(namespace: &str, key: &str, request: &impl Serialize) -> Idempotency {
-    let identity = Idempotency::new(namespace, key, Digest::of(&cbor::encode(request)));
-    Idempotency { owner: Some(KeyOwner::of(namespace)), ..identity }
+    Idempotency::new(namespace, key, Digest::of(&cbor::encode(request)))
 }
 
 #[cfg(test)]

@@ -43,6 +43,8 @@ pub(crate) struct Input {
     pub(crate) preconditions: Preconditions,
     /// The `Idempotency-Key`, without quotes. Handlers use it through [`idempotency`].
     pub(crate) key: Option<String>,
+    /// Whether the key counts against its namespace's cap. An operator must be able to raise that.
+    pub(crate) key_is_capped: bool,
     /// The path's variable, or empty if it has none.
     pub(crate) segment: String,
     /// The path's second variable, or empty if it has none.
@@ -125,6 +127,7 @@ impl Input {
             trace,
             preconditions: Preconditions::of(route, headers)?,
             key: idempotency::key_of(route, headers)?,
+            key_is_capped: route.role < Some(quorate_types::access::Role::Operator),
             segment,
             subresource,
             deadline_ms: headers::one(headers, HEADER_DEADLINE_MS, deadline)?,

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use quorate_dispatch::{FailureControl, PolicySource};
 use quorate_ledger::{
-    ClockOffset, Command, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_REGISTRY, Ledger, Views,
+    ClockOffset, Command, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_REGISTRY, Ledger, NEEDS_UPGRADE,
+    Views,
 };
 use quorate_types::plugin::Trust;
 use quorate_types::worker::{WorkPoll, WorkerRequest};
@@ -303,8 +304,7 @@ pub(crate) fn disk_blocked() -> RequestError {
 
 pub(crate) fn needs_upgrade(feature: &str) -> RequestError {
     RequestError::Conflict(format!(
-        "{feature} requires a higher feature level; upgrade all nodes, then run: quorate cluster \
-         feature-level raise"
+        "{feature} {NEEDS_UPGRADE}; upgrade all nodes, then run: quorate cluster feature-level raise"
     ))
 }
 

@@ -3,7 +3,6 @@
 //! Every group has the quotas, and checks its own tables. Shards divide each cap equally, except
 //! that on swarms, which are all in the system group.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -11,7 +10,7 @@ use imbl::OrdMap;
 use quorate_types::RequestError;
 use quorate_types::idempotency::KeyOwner;
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::Stored;
+use quorate_types::quota::StoredAmounts;
 use quorate_types::swarm::SwarmChange;
 
 use crate::command::{Command, SystemCommand};
@@ -21,12 +20,12 @@ use crate::shard::Shard;
 /// Derived from the quotas: this group's part of the lowest cap on each table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Caps {
-    by_namespace: OrdMap<Arc<str>, Stored>,
+    by_namespace: OrdMap<Arc<str>, StoredAmounts>,
     by_owner: OrdMap<KeyOwner, u64>,
 }
 
 impl Caps {
-    pub(crate) fn of(&self, namespace: &str) -> Stored {
+    pub(crate) fn of(&self, namespace: &str) -> StoredAmounts {
         self.by_namespace.get(namespace).copied().unwrap_or_default()
     }
 
@@ -34,7 +33,7 @@ impl Caps {
         self.by_owner.get(&owner).copied()
     }
 
-    pub(crate) fn set(&mut self, namespace: &str, caps: Stored) {
+    pub(crate) fn set(&mut self, namespace: &str, caps: StoredAmounts) {
         let owner = KeyOwner::of(namespace);
         self.by_namespace.remove(namespace);
         self.by_owner.remove(&owner);
@@ -65,7 +64,7 @@ impl Shard {
 
 impl Ledger {
     /// A namespace's records in this group. Idempotency keys count only while they have a cap.
-    pub(crate) fn stored(&self, namespace: &str) -> Stored {
+    pub(crate) fn stored(&self, namespace: &str) -> StoredAmounts {
         let mut stored = self.shard.kv.stored(namespace);
         stored.schedules = Some(self.shard.schedule_count(namespace));
         stored.swarms = Some(self.system.swarms.names(namespace).count() as u64);
@@ -75,18 +74,22 @@ impl Ledger {
     /// Checks the swarms that a command would found.
     pub(crate) fn check_swarm_cap(&self, command: &Command) -> Result<(), RequestError> {
         let Command::System(command) = command.inner() else { return Ok(()) };
-        let (namespace, mut founded): (_, BTreeSet<&str>) = if let SystemCommand::Register(new) =
-            command
-        {
-            (&new.spec.namespace, new.options.swarms.iter().map(String::as_str).collect())
+        // A registration also returns an agent to the swarms that it had joined.
+        let (namespace, agent, named) = if let SystemCommand::Register(new) = command {
+            (&new.spec.namespace, Some(&new.spec.name), Vec::from_iter(&new.options.swarms))
+        } else if let SystemCommand::RegisterAgent(spec) = command {
+            (&spec.namespace, Some(&spec.name), Vec::new())
         } else if let SystemCommand::Swarm(SwarmChange::Join { namespace, swarm, .. }) = command {
-            (namespace, [swarm.as_str()].into())
+            (namespace, None, vec![swarm])
         } else {
             return Ok(());
         };
         let Some(cap) = self.shard.kv.caps.of(namespace).swarms else { return Ok(()) };
+        let agent = agent.and_then(|name| self.agent_named(namespace, name));
+        let mut founded = agent.map(|agent| self.system.joined(agent.id)).unwrap_or_default();
+        founded.extend(named.into_iter().cloned());
         let existing =
-            self.system.swarms.names(namespace).inspect(|name| _ = founded.remove(name)).count();
+            self.system.swarms.names(namespace).inspect(|name| _ = founded.remove(*name)).count();
         if founded.is_empty() || (existing + founded.len()) as u64 <= cap {
             return Ok(());
         }

@@ -93,7 +93,10 @@ impl Ledger {
         }
         // A worker has no idempotency keys, so it gets only the commands that execute.
         let entry = if let Command::Keyed(key, inner) = command {
-            matches!(self.shard.kv.recorded(key), Ok(None))
+            // Each lookup expires sessions, as it does in every release. The one that decides is the
+            // next, so a copy predicts it.
+            drop(self.shard.kv.recorded(key));
+            matches!(self.shard.kv.clone().recorded(key), Ok(None))
                 .then(|| encode_for_workers(inner, self.time))
         } else {
             Some(encode_for_workers(command, self.time))

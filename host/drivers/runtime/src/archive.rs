@@ -72,21 +72,25 @@ pub(crate) async fn load<RT: AsyncRuntime, D: Disk, W: Network>(
 async fn load_pack<RT: AsyncRuntime, D: Disk, W: Network>(
     blobs: &BlobExchange<RT, D, W>,
     read: ArchiveRead,
-    pack: WantedPack,
+    wanted: WantedPack,
 ) -> Result<ArchiveRead, RequestError> {
-    let WantedPack { digest, first, last, .. } = pack;
+    let WantedPack { digest, first, last, .. } = wanted;
+    // The whole digest would let a client of another namespace download the pack.
+    let pack = digest.short();
     // The task exists, so this must not be `NotFound`, and a retry would not help.
     let lost = |cause: &dyn std::fmt::Display| {
         RequestError::Conflict(format!(
-            "task {first} has completed, but its record cannot be read from pack {digest}, which \
+            "task {first} has completed, but its record cannot be read from pack {pack}, which \
              has tasks up to {last}: {cause}; run `quorate doctor`"
         ))
     };
-    let content =
-        blobs.get_or_lose(digest).await?.ok_or_else(|| lost(&"no server has a valid copy"))?;
+    let content = blobs
+        .get_existing(digest)
+        .await?
+        .ok_or_else(|| lost(&"no reachable server has a valid copy"))?;
     let loaded = blocking::<RT, _>(move || {
         let mut read = read.clone();
-        read.load(&pack, &content).map(|()| read)
+        read.load(&wanted, &content).map(|()| read)
     });
     loaded.await?.map_err(|error| lost(&error))
 }

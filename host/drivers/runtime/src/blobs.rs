@@ -278,13 +278,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         }
     }
 
-    /// Like `get`, but does not store a fetched blob.
+    /// Like `get`, but does not store a fetched blob. One without a valid copy is not found.
     pub async fn read(&self, digest: Digest) -> Result<Bytes, RequestError> {
-        Ok(self.find(digest).await?.0)
+        match self.read_local(digest).await {
+            Ok(Some(content)) => Ok(content),
+            Ok(None) | Err(_) => self.fetch(digest).await,
+        }
     }
 
     /// Returns a blob that is known to exist, or `None` if every copy is missing or corrupt.
-    pub(crate) async fn get_or_lose(&self, digest: Digest) -> Result<Option<Bytes>, RequestError> {
+    pub(crate) async fn get_existing(&self, digest: Digest) -> Result<Option<Bytes>, RequestError> {
         if let Ok(Some(content)) = self.read_local(digest).await {
             return Ok(Some(content));
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_types::feature_level::NEEDS_UPGRADE;
 use quorate_types::http::TaskResponse;
 use quorate_types::queue::TaskQuery;
 use quorate_types::service::{TaskFilter, op};
@@ -104,10 +105,10 @@ async fn workflow_fields(input: &Input, tasks: &[TaskView]) -> ApiResult<Vec<Wor
     Ok(all)
 }
 
-/// A read about workflows conflicts only with a feature level at which no task has one.
+/// Returns `None` at a feature level at which no task has a workflow.
 fn unless_too_old<T>(result: Result<T, RequestError>) -> Result<Option<T>, RequestError> {
     match result {
-        Err(RequestError::Conflict(_)) => Ok(None),
+        Err(RequestError::Conflict(reason)) if reason.contains(NEEDS_UPGRADE) => Ok(None),
         result => result.map(Some),
     }
 }

@@ -205,6 +205,10 @@ impl FakeState {
                 Ok(Reply::EncryptedSecret(SecretCipher::from_seed(&[1; 32]).encrypt(&id, &value)))
             }
             Request::FailureDecisions { .. } => Ok(Reply::FailureDecisions(Vec::new())),
+            Request::Workflow(_) => Err(RequestError::Conflict(format!(
+                "a workflow {}",
+                quorate_types::feature_level::NEEDS_UPGRADE
+            ))),
             _ => Err(RequestError::Conflict("this request is not supported here".to_owned())),
         }
     }

@@ -17,8 +17,8 @@ use super::Bench;
 use crate::load::{Outcome, POLL_WAIT, Sender, Worker, sent_at};
 use crate::output::warn;
 
-/// A short retention bounds the records of a long run, and removes those of a killed one. A full
-/// shard evicts the records that are closest to expiry, so these go before the users' do.
+/// A short retention bounds the records of a long run, and removes those of a killed one. This
+/// is the shortest with which they move to disk, so that they never fill the shard's memory.
 const RETENTION_MS: u64 = 60_000;
 
 struct Submitter {

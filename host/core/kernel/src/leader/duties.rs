@@ -290,11 +290,14 @@ impl LedGroup {
 
     /// Proposes an entry that only advances ledger time, when a ledger deadline has passed.
     fn sweep(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
-        let due = cx.view.group(group).and_then(|ledger| ledger.next_due());
+        let Some(ledger) = cx.view.group(group) else { return };
+        let (due, sweep) = if cx.supports(quorate_ledger::FEATURE_LEVEL_ARCHIVE) {
+            (ledger.next_due_by_namespace(), ShardCommand::SweepByNamespace)
+        } else {
+            (ledger.next_due(), ShardCommand::Sweep)
+        };
         if !self.sweeping && due.is_some_and(|time| time <= cx.ledger_time(group)) {
             self.sweeping = true;
-            let is_fair = cx.supports(quorate_ledger::FEATURE_LEVEL_ARCHIVE);
-            let sweep = if is_fair { ShardCommand::SweepFairly } else { ShardCommand::Sweep };
             self.propose(cx, group, sweep, Proposal::Sweep);
         }
     }

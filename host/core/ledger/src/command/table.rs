@@ -283,7 +283,7 @@ commands! {
         /// Sets or removes a quota in one of this many shards.
         ChangeQuota(change: Box<QuotaChange>, shards: u16) = 128 in Alone, change.level();
         /// Like `Sweep`, but a full table evicts from its largest namespace, and counts that.
-        SweepFairly = 129 in Shared, FEATURE_LEVEL_ARCHIVE;
+        SweepByNamespace = 129 in Shared, FEATURE_LEVEL_ARCHIVE;
         /// Drops completed tasks from memory, because this blob has their records. Each comes with
         /// the checksum of the record that was written.
         Archive(pack: Digest, tasks: Vec<(TaskId, u64)>) = 130 in Alone, FEATURE_LEVEL_ARCHIVE;

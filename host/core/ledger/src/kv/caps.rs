@@ -2,7 +2,7 @@
 
 use quorate_types::RequestError;
 use quorate_types::idempotency::KeyOwner;
-use quorate_types::quota::Stored;
+use quorate_types::quota::StoredAmounts;
 
 use super::Kv;
 use crate::caps::check_cap;
@@ -11,8 +11,8 @@ use crate::caps::check_cap;
 const KEYS_RETRY_MS: u64 = 5_000;
 
 impl Kv {
-    pub(crate) fn stored(&self, namespace: &str) -> Stored {
-        let (mut stored, space) = (Stored::default(), self.spaces.get(namespace));
+    pub(crate) fn stored(&self, namespace: &str) -> StoredAmounts {
+        let (mut stored, space) = (StoredAmounts::default(), self.spaces.get(namespace));
         stored.keys = Some(space.map_or(0, |it| it.keys.len() as u64));
         stored.key_bytes = Some(space.map_or(0, |it| it.bytes));
         stored.locks = Some(space.map_or(0, |it| it.locks.len() as u64));
@@ -25,7 +25,7 @@ impl Kv {
     pub(super) fn check_cap(
         &self,
         namespace: &str,
-        (what, amount): (&str, fn(Stored) -> Option<u64>),
+        (what, amount): (&str, fn(StoredAmounts) -> Option<u64>),
         added: u64,
     ) -> Result<(), RequestError> {
         let Some(cap) = amount(self.caps.of(namespace)) else { return Ok(()) };

@@ -10,6 +10,7 @@ use quorate_types::{AgentId, Requirements, TaskId, TaskState, Time};
 
 use crate::command::{AgentAdoption, LostAttempt};
 use crate::ledger::Ledger;
+use crate::shard::expiry::Eviction;
 use crate::shard::fairness::{Claims, FairOrder, Turn, Unkeyed};
 use crate::shard::schedules::Schedule;
 use crate::system::Agent;
@@ -256,6 +257,11 @@ impl Ledger {
 
     /// The earliest time at which `Sweep` has work to do.
     pub fn next_due(&self) -> Option<Time> {
-        self.shard.next_due(self.time)
+        self.shard.next_due(self.time, Eviction::Earliest)
+    }
+
+    /// The same for `SweepByNamespace`.
+    pub fn next_due_by_namespace(&self) -> Option<Time> {
+        self.shard.next_due(self.time, Eviction::FromLargest)
     }
 }

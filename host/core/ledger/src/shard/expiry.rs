@@ -17,7 +17,7 @@ use crate::outcome::{Events, Outcome};
 
 /// The finished task that goes first when there are too many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Eviction {
+pub(crate) enum Eviction {
     /// The one whose retention ends first. This is the rule below feature level 22.
     Earliest,
     /// The same, within the namespace that has the most.
@@ -64,10 +64,10 @@ impl Shard {
     }
 
     /// The earliest time at which a sweep has work to do.
-    pub(crate) fn next_due(&self, now: Time) -> Option<Time> {
+    pub(crate) fn next_due(&self, now: Time, rule: Eviction) -> Option<Time> {
         let due = self.indexes.due.get_min().map(|(due, _id)| *due);
         let expires = self.indexes.expires.first().map(|(expires, _id)| expires);
-        let over_limit = self.excess(Eviction::Earliest).map(|_task| now);
+        let over_limit = self.excess(rule).map(|_task| now);
         let others = [self.workflows.next_due(now), self.quotas.next_due(), self.keys.next_due()];
         [due, expires, over_limit, self.archive.next_due()]
             .into_iter()
@@ -89,19 +89,27 @@ impl Shard {
     fn excess(&self, rule: Eviction) -> Option<TaskId> {
         let (plain, journals) = (&self.indexes.expires, self.workflows.finished());
         let bytes_max = self.limits.finished_bytes_max;
-        // A last journal stays whatever its size, so that its owner can read the result.
-        let (table, measure, kept) = if plain.len() > self.limits.finished_max {
-            (plain, Measure::Records, 0)
+        let (table, measure) = if plain.len() > self.limits.finished_max {
+            (plain, Measure::Records)
         } else if plain.weight() > bytes_max {
-            (plain, Measure::Weight, 0)
+            (plain, Measure::Weight)
         } else if journals.weight() > bytes_max && journals.len() > 1 {
-            (journals, Measure::Weight, 1)
+            // A last journal stays whatever its size, so that its owner can read the result. So does
+            // a namespace's only one, while the others' fit.
+            let only = journals.largest(Measure::Weight).filter(|it| it.records.len() == 1);
+            let fits = only.is_some_and(|only| journals.weight() - only.weight <= bytes_max);
+            if fits && rule == Eviction::FromLargest {
+                return None;
+            }
+            (journals, Measure::Weight)
         } else {
             return None;
         };
-        let largest = table.largest(measure).map(|share| &share.records);
-        let largest = largest.filter(|it| rule == Eviction::FromLargest && it.len() > kept);
-        largest.and_then(|it| it.get_min().copied()).or(table.first()).map(|(_at, id)| id)
+        let first = match rule {
+            Eviction::Earliest => table.first(),
+            Eviction::FromLargest => table.largest(measure)?.records.get_min().copied(),
+        };
+        first.map(|(_at, id)| id)
     }
 
     pub(super) fn count_evictions(&mut self, latest: Evictions) {

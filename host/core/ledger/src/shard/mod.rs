@@ -13,7 +13,7 @@ mod adopt;
 pub(crate) mod archive;
 mod attestation;
 mod deferral;
-mod expiry;
+pub(crate) mod expiry;
 pub(crate) mod fairness;
 mod finish;
 mod identities;
@@ -266,7 +266,7 @@ impl Shard {
                 Ok(Outcome::Done)
             }
             ShardCommand::Sweep => Ok(self.sweep(at, Eviction::Earliest, events)),
-            ShardCommand::SweepFairly => Ok(self.sweep(at, Eviction::FromLargest, events)),
+            ShardCommand::SweepByNamespace => Ok(self.sweep(at, Eviction::FromLargest, events)),
             ShardCommand::Archive(pack, tasks) => Ok(self.archive_tasks(at, pack, tasks, events)),
             ShardCommand::TrimArchive(tasks_max) => Ok(self.trim_archive(at, tasks_max)),
             ShardCommand::RemoveListed { tasks, state, next } => {

@@ -131,7 +131,7 @@ impl System {
         }
     }
 
-    fn joined(&self, agent: AgentId) -> BTreeSet<String> {
+    pub(crate) fn joined(&self, agent: AgentId) -> BTreeSet<String> {
         self.tables.swarms_joined.get(&agent).map(Arc::as_ref).cloned().unwrap_or_default()
     }
 

@@ -6,7 +6,7 @@ use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::idempotency::{Idempotency, KeyOwner};
 use quorate_types::kv::{KvOperation, KvRequest, LockKind, LockOp, Op, OperationResult, RequestId};
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{Quota, QuotaChange, Stored};
+use quorate_types::quota::{Quota, QuotaChange, StoredAmounts};
 use quorate_types::schedule::ScheduleSpec;
 use quorate_types::swarm::SwarmChange;
 use quorate_types::{AgentSpec, Digest, RequestError, TaskSpec};
@@ -16,14 +16,14 @@ use crate::{
     ClusterCommand, ClusterMember, Command, Outcome, ScheduleCommand, ShardCommand, SystemCommand,
 };
 
-fn change(name: &str, edit: impl FnOnce(&mut Stored)) -> Box<QuotaChange> {
+fn change(name: &str, edit: impl FnOnce(&mut StoredAmounts)) -> Box<QuotaChange> {
     let mut quota = Quota::default();
     edit(&mut quota.stored);
     let quota = Some(quota).filter(|it| !it.stored.is_empty());
     Box::new(QuotaChange { id: ScopedName::new("team", name), quota, is_confined: false })
 }
 
-fn capped(edit: impl FnOnce(&mut Stored)) -> World {
+fn capped(edit: impl FnOnce(&mut StoredAmounts)) -> World {
     let mut world = World::newest();
     assert_eq!(world.outcome(ShardCommand::ChangeQuota(change("caps", edit), 1)), Outcome::Done);
     world
@@ -133,14 +133,8 @@ fn schedules_are_capped() {
     let mut world = capped(|it| it.schedules = Some(1));
     let added =
         [("team", "a"), ("team", "a"), ("team", "b"), ("teams", "b")].map(|(namespace, name)| {
-            let spec = ScheduleSpec {
-                name: name.into(),
-                cron: "* * * * *".into(),
-                time_zone: "UTC".into(),
-                paused: false,
-                counts_lost: false,
-                task: TaskSpec { namespace: namespace.into(), ..TaskSpec::default() },
-            };
+            let task = TaskSpec { namespace: namespace.into(), ..TaskSpec::default() };
+            let spec = ScheduleSpec::new(name, "* * * * *", task);
             world.outcome(ShardCommand::Schedule(ScheduleCommand::Add(Box::new(spec))))
                 == Outcome::Done
         });

@@ -234,7 +234,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "set-limits" => SetLimits(crate::TaskLimits { open_max: 7, open_bytes_max: 900 }),
         "write-journal" => WriteJournal(journal_write()),
         "change-quota" => ChangeQuota(quota_change(), 4),
-        "sweep-fairly" => SweepFairly,
+        "sweep-by-namespace" => SweepByNamespace,
         "archive" => Archive(DIGEST, vec![(task(), u64::MAX)]),
         "trim-archive" => TrimArchive(1000),
         "remove-listed" => RemoveListed {

@@ -14,7 +14,7 @@ use crate::shard::Shard;
 use crate::shard::archive::{Pack, PackError};
 use crate::shard::select;
 
-/// The packs of one shard that are wanted at once.
+/// The packs that are wanted at once. Shards divide them, and each gets at least one.
 const ROUND_PACKS_MAX: usize = 32;
 /// A page or a tree ends early once it has cost this many bytes of records.
 const COST_MAX: usize = 64 << 20;
@@ -113,12 +113,13 @@ impl ArchiveRead {
     /// The packs to load next, in the order in which the read needs them.
     pub fn wanted(&self) -> Vec<WantedPack> {
         let (mut wanted, mut per_shard) = (Vec::<WantedPack>::new(), BTreeMap::<u16, usize>::new());
+        let packs_max = (ROUND_PACKS_MAX / usize::from(self.views.layout.shard_count())).max(1);
         for task in self.next_tasks() {
             let Some(pack) = self.views.pack_of(task) else { continue };
             let packs = per_shard.entry(task.shard()).or_default();
             if let Some(known) = wanted.iter_mut().rfind(|known| known.digest == pack.digest) {
                 known.tasks.push(task);
-            } else if *packs < ROUND_PACKS_MAX {
+            } else if *packs < packs_max {
                 *packs += 1;
                 let last = pack.tasks().map(|(_queue, id)| id).max().unwrap_or(task);
                 wanted.push(WantedPack {

@@ -1,7 +1,7 @@
 //! Quotas and the dispatch order across all shards.
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{QuotaView, Stored};
+use quorate_types::quota::{QuotaView, StoredAmounts};
 use quorate_types::{Requirements, Time};
 
 use super::Views;
@@ -32,7 +32,7 @@ impl Views {
         for view in views.iter_mut().filter(|view| !view.quota.stored.is_empty()) {
             let parts = self.groups.iter().map(|group| group.stored(&view.namespace));
             let sum = |one: Option<u64>, other: Option<u64>| Some(one.unwrap_or(0) + other?);
-            let all = parts.fold(Stored::default(), |all, part| all.zip(part, sum));
+            let all = parts.fold(StoredAmounts::default(), |all, part| all.zip(part, sum));
             view.usage.stored = view.quota.stored.zip(all, Option::and);
         }
         views

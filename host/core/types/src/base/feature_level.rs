@@ -102,3 +102,6 @@ pub const FEATURE_LEVEL_ARCHIVE: u32 = 22;
 
 /// The level that adds caps on a namespace's records.
 pub const FEATURE_LEVEL_CAPS: u32 = 22;
+
+/// A part of the message with which every release refuses a request above the cluster's level.
+pub const NEEDS_UPGRADE: &str = "requires a higher feature level";

@@ -131,7 +131,7 @@ impl JsonSchema for Rate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
-pub struct Stored {
+pub struct StoredAmounts {
     /// Keys in the key-value store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<u64>,
@@ -155,7 +155,7 @@ pub struct Stored {
     pub swarms: Option<u64>,
 }
 
-impl Stored {
+impl StoredAmounts {
     /// Whether no amount is set.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -227,8 +227,8 @@ pub struct Quota {
     #[schemars(range(min = 1, max = WEIGHT_MAX))]
     pub weight: Option<u32>,
     /// The most records that the namespace may store, each at least 1. Requires feature level 22.
-    #[serde(skip_serializing_if = "Stored::is_empty")]
-    pub stored: Stored,
+    #[serde(skip_serializing_if = "StoredAmounts::is_empty")]
+    pub stored: StoredAmounts,
 }
 
 impl Quota {
@@ -311,8 +311,8 @@ pub struct QuotaUsage {
     /// Unfinished tasks without a lease, including suspended ones.
     pub waiting: u64,
     /// The namespace's records of each kind that the quota caps.
-    #[serde(default, skip_serializing_if = "Stored::is_empty")]
-    pub stored: Stored,
+    #[serde(default, skip_serializing_if = "StoredAmounts::is_empty")]
+    pub stored: StoredAmounts,
 }
 
 /// A quota and its usage.

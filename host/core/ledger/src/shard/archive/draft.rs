@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use quorate_types::{Digest, TaskId, TaskState, Time};
+use quorate_types::{Digest, TaskId, TaskState, Time, cbor};
 
 use super::file;
 use crate::command::ShardCommand;
@@ -19,7 +19,7 @@ use crate::shard::task::Task;
 const RECORD_BYTES: u64 = 800;
 /// A task with a shorter retention would expire soon after it was written.
 const RETENTION_MS_MIN: u64 = 60_000;
-/// A pack ends once its tasks have this much memory. Reading one record decompresses all of them.
+/// A pack ends once its records have this size. Reading one record decompresses all of them.
 const PACK_BYTES: u64 = 2 << 20;
 /// A task with a larger journal stays in memory.
 const TASK_BYTES_MAX: u64 = 4 << 20;
@@ -78,14 +78,17 @@ fn cut(mut tasks: Vec<Candidate<'_>>) -> Vec<Vec<Candidate<'_>>> {
     tasks.sort_by_key(|it| it.expires);
     let (mut packs, mut bytes, mut until) = (Vec::<Vec<_>>::new(), 0, Time::ZERO);
     for task in tasks {
+        // The estimate of a task's memory leaves out its labels and errors.
+        let size =
+            task.bytes - RECORD_BYTES + cbor::length(task.task) as u64 - task.task.inline_bytes();
         let fits = bytes < PACK_BYTES && task.expires <= until;
         match packs.last_mut().filter(|pack| fits && pack.len() < SWEEP_MAX) {
             Some(pack) => {
-                (bytes, until) = (bytes + task.bytes, until.min(task.expires_by()));
+                (bytes, until) = (bytes + size, until.min(task.expires_by()));
                 pack.push(task);
             }
             None => {
-                (bytes, until) = (task.bytes, task.expires_by());
+                (bytes, until) = (size, task.expires_by());
                 packs.push(vec![task]);
             }
         }
@@ -96,7 +99,7 @@ fn cut(mut tasks: Vec<Candidate<'_>>) -> Vec<Vec<Candidate<'_>>> {
 impl Shard {
     fn candidate<'a>(&self, task: &'a Task) -> Option<Candidate<'a>> {
         let bytes = memory_of(task)? + self.workflows.size(task.id).bytes;
-        let may_leave = bytes <= TASK_BYTES_MAX && !self.workflows.needs(task.id);
+        let may_leave = bytes <= TASK_BYTES_MAX && !self.workflows.pins_in_memory(task.id);
         may_leave.then_some(Candidate { task, expires: task.expires()?, bytes })
     }
 

@@ -17,7 +17,7 @@ use crate::shard::workflows::Record;
 
 const MAGIC: [u8; 4] = *b"QPAK";
 const VERSION: u16 = 1;
-/// Far above any body that is written, so that a wrong length cannot exhaust the memory.
+/// Keeps a wrong length from exhausting the memory. The largest body that is written has 7 MiB.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// A failure to read records from a pack.
@@ -53,6 +53,7 @@ pub(super) fn write(records: impl Iterator<Item = Packed>) -> Bytes {
         body.put_u32(length(encoded.len()));
         body.put_slice(&encoded);
     }
+    assert!(body.len() <= BODY_BYTES_MAX, "no node could read a pack of {} bytes", body.len());
     let (version, bytes) = (VERSION.to_be_bytes(), length(body.len()).to_be_bytes());
     [&MAGIC[..], &version, &bytes, &lz4_flex::block::compress(&body)].concat().into()
 }

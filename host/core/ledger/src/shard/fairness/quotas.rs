@@ -11,7 +11,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{Quota, QuotaChange, Stored};
+use quorate_types::quota::{Quota, QuotaChange, StoredAmounts};
 use quorate_types::{RequestError, Time};
 
 use crate::entry::ApplyAt;
@@ -68,7 +68,7 @@ impl Rule {
         self.quota.waiting.map(|limit| limit.div_ceil(self.divisor()))
     }
 
-    fn caps(&self) -> Stored {
+    fn caps(&self) -> StoredAmounts {
         let whole = self.quota.stored;
         let mut part = whole.zip(whole, |cap, _same| Some(cap?.div_ceil(self.divisor())));
         part.swarms = whole.swarms;
@@ -338,7 +338,7 @@ impl Shard {
     fn update_caps(&mut self, namespace: &str) {
         let rules = self.quotas.of(namespace).into_iter().flat_map(|rules| &rules.whole);
         let lower = |one: Option<u64>, other| one.into_iter().chain(other).min();
-        let caps = rules.fold(Stored::default(), |caps, rule| caps.zip(rule.caps(), lower));
+        let caps = rules.fold(StoredAmounts::default(), |caps, rule| caps.zip(rule.caps(), lower));
         self.kv.caps.set(namespace, caps);
     }
 

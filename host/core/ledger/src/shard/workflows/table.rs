@@ -324,7 +324,7 @@ impl WorkflowTable {
 
     /// Whether a completed task must stay in memory: its journal may still get the outcome of
     /// another task, or another journal its result.
-    pub(crate) fn needs(&self, task: TaskId) -> bool {
+    pub(crate) fn pins_in_memory(&self, task: TaskId) -> bool {
         let awaits_task = |entry: &Entry| entry.is_pending() && entry.content.task.is_some();
         let next = self.retriable.get_next(&(task, (TaskId(0), Arc::from(""))));
         next.is_some_and(|(linked, _key)| *linked == task)

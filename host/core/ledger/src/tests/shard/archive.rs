@@ -97,7 +97,7 @@ fn key_deduplicates_until_its_pack_expires() {
     let token = world.assign(later, worker);
     world.apply(complete(later, token, ""));
     world.archive();
-    world.wait(23 * HOUR).apply(ShardCommand::SweepFairly);
+    world.wait(23 * HOUR).apply(ShardCommand::SweepByNamespace);
     let again = world.submit_with_nonce(TaskSpec { trace: TraceId(9), ..keyed("a") }, 99);
     assert_eq!(again, Ok(Submitted { id, existed: true }));
     assert_eq!(world.try_submit(delayed), Ok(Submitted { id: later, existed: true }));
@@ -105,7 +105,7 @@ fn key_deduplicates_until_its_pack_expires() {
     assert!(matches!(other, Err(RequestError::Conflict(_))), "{other:?}");
     assert!(world.submit(TaskSpec { namespace: "other".into(), ..keyed("a") }) > id);
     assert!(world.ledger.next_due() <= Some(world.now + HOUR));
-    world.wait(HOUR).apply(ShardCommand::SweepFairly);
+    world.wait(HOUR).apply(ShardCommand::SweepByNamespace);
     assert!(world.ledger.was_purged(id) && world.submit(keyed("a")) > id);
     assert_eq!(world.ledger.shard.archive, Default::default());
     assert_eq!((world.ledger.blobs().count(), world.ledger.evictions()), (0, None));
@@ -116,10 +116,10 @@ fn nonce_deduplicates_while_a_node_may_repeat_it() {
     let (mut world, worker) = world();
     let id = run(&mut world, worker, task(&[]));
     world.archive();
-    world.wait(Duration::from_secs(300)).apply(ShardCommand::SweepFairly);
+    world.wait(Duration::from_secs(300)).apply(ShardCommand::SweepByNamespace);
     assert_eq!(world.submit_with_nonce(task(&[]), 1), Ok(Submitted { id, existed: false }));
     let with_stub = world.ledger.snapshot().len();
-    world.wait(HOUR).apply(ShardCommand::SweepFairly);
+    world.wait(HOUR).apply(ShardCommand::SweepByNamespace);
     world.restart();
     assert!(world.ledger.snapshot().len() < with_stub && world.views().is_archived(id));
 }
@@ -194,7 +194,7 @@ fn only_the_oldest_completed_tasks_with_a_long_retention_leave() {
     let cancelled = world.submit(task(&[]));
     world.apply(ShardCommand::Cancel(cancelled));
     let short = run(&mut world, worker, TaskSpec { retention_ms: 59_999, ..task(&[]) });
-    let ids = [(); 4].map(|()| run(&mut world.wait(2 * HOUR), worker, task(&[])));
+    let ids = [(); 4].map(|()| run(world.wait(2 * HOUR), worker, task(&[])));
     let drafts = world.ledger.draft_packs(world.ledger.completed_memory() / 2);
     assert_eq!(drafts.packs.len(), 2, "a pack adds at most an eighth to a retention");
     drafts.packs.into_iter().for_each(|it| _ = world.apply(it.into_command(Digest::default())));
@@ -245,4 +245,22 @@ fn damaged_pack_is_an_error_and_never_a_panic() {
         flipped[at] ^= 0x55;
         assert!(load(&flipped).is_err() || at >= 10, "flipped at {at}");
     }
+}
+
+#[test]
+fn labels_and_errors_count_towards_the_size_of_a_pack() {
+    let (mut world, worker) = world();
+    let mut spec = task(&[]);
+    (spec.retry.attempts_max, spec.retry.backoff_ms, spec.retry.backoff_max_ms) = (20, 1, 1);
+    for _task in 0..40 {
+        let task = world.submit(spec.clone());
+        for _attempt in 0..15 {
+            let (token, error) = (world.assign(task, worker), "x".repeat(4096));
+            world.apply(ShardCommand::Fail { task, token, error, retry: true });
+            world.wait(Duration::from_millis(5));
+        }
+        let token = world.assign(task, worker);
+        world.apply(complete(task, token, ""));
+    }
+    assert_eq!(world.pack().len(), 2, "2.5 MiB of errors");
 }

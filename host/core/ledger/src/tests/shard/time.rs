@@ -206,9 +206,9 @@ fn full_table_evicts_from_its_largest_namespace_and_counts_that() {
             world.wait(SECOND).apply(ShardCommand::Cancel(id));
             id
         });
-        assert_eq!(world.outcome(ShardCommand::SweepFairly), swept(0, 2));
+        assert_eq!(world.outcome(ShardCommand::SweepByNamespace), swept(0, 2));
         assert_eq!(all.map(|id| world.ledger.was_purged(id)), [false, true, true, false, false]);
-        world.wait(SECOND * 86_400).apply(ShardCommand::SweepFairly);
+        world.wait(SECOND * 86_400).apply(ShardCommand::SweepByNamespace);
         world.restart();
         let evictions = world.ledger.shard.counters.evictions.clone().expect("evictions");
         assert_eq!((evictions.tasks, evictions.namespace.as_str()), (2, "busy"), "not expiries");

@@ -84,7 +84,7 @@ fn certificate(&NodeFacts { node, time, resources, .. }: &NodeFacts) -> Option<F
 }
 
 fn packs(NodeFacts { node, unreadable_packs, .. }: &NodeFacts) -> Option<Finding> {
-    let (first, count) = (unreadable_packs.first()?, unreadable_packs.len());
+    let (first, count) = (unreadable_packs.first()?.short(), unreadable_packs.len());
     Some(Finding::new(
         "archive-unreadable",
         format!("{node} cannot get a valid copy of {count} of the packs that hold completed tasks"),

@@ -70,10 +70,10 @@ fn retried_child_stays_until_its_parent_has_the_result() {
     run.finish(a, None);
     run.finish(root, None);
     run.retry(a);
-    run.finish(a, Some("mended"));
+    run.finish(a, Some("fixed"));
     run.archive();
     run.retry(root);
-    assert_eq!(run.entry(root, "a").value, Some(text("mended")));
+    assert_eq!(run.entry(root, "a").value, Some(text("fixed")));
     run.archive();
     assert!(run.views().is_archived(a));
 }

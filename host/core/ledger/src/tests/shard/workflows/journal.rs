@@ -225,7 +225,26 @@ fn journals_are_evicted_from_the_namespace_that_has_the_most() {
         run.wait(Duration::from_millis(1)).apply(complete(id, lease.1, ""));
         id
     });
-    run.apply(ShardCommand::SweepFairly);
+    run.apply(ShardCommand::SweepByNamespace);
     run.restart();
     assert_eq!(all.map(|id| run.ledger.was_purged(id)), [false, true, false]);
+}
+
+#[test]
+fn one_huge_journal_evicts_no_other_namespace() {
+    let limits = crate::limits::Limits { finished_bytes_max: 3000, ..Default::default() };
+    let mut world = World::with(&quorate_types::Faults::none(), limits);
+    let mut run = Run { worker: world.with_agent(&["work"]), world };
+    let mut finish = |namespace: &str, bytes| {
+        let spec = crate::tests::fixture::task(&["work"]);
+        let id = run.submit(quorate_types::TaskSpec { namespace: namespace.into(), ..spec });
+        let lease = run.lease(id);
+        run.apply(ShardCommand::WriteJournal(adds(lease, [step("a", &"x".repeat(bytes))])));
+        run.wait(Duration::from_millis(1)).apply(complete(id, lease.1, ""));
+        run.apply(ShardCommand::SweepByNamespace);
+        assert!(run.ledger.next_due_by_namespace() > Some(run.now));
+        Vec::from_iter(run.ledger.task_ids().map(|id| id.0))
+    };
+    finish("quiet", 10);
+    assert_eq!([finish("huge", 9000), finish("huge", 9000)], [[0, 1], [0, 2]]);
 }
