@@ -104,7 +104,7 @@ fn counted(operations_max: usize) -> Plan {
 }
 
 /// Submits tasks until this many are unfinished. Refused tasks are submitted again.
-async fn fill(quorate: &Quorate, tasks: usize) -> anyhow::Result<()> {
+pub(crate) async fn fill(quorate: &Quorate, tasks: usize) -> anyhow::Result<()> {
     while let missing @ 1.. = tasks.saturating_sub(quorate.unfinished()) {
         let submitters = quorate.submitters(BULK_CLIENTS).await?;
         let Report { succeeded, error, .. } =
@@ -115,7 +115,7 @@ async fn fill(quorate: &Quorate, tasks: usize) -> anyhow::Result<()> {
 }
 
 /// Completes at least this many tasks. Fails if they do not arrive.
-async fn drain(quorate: &Quorate, tasks: usize) -> anyhow::Result<Report> {
+pub(crate) async fn drain(quorate: &Quorate, tasks: usize) -> anyhow::Result<Report> {
     let load =
         async move |workers: Vec<TaskWorker>| Run::start(counted(tasks)).drain(workers).await;
     quorate.with_workers(BULK_CLIENTS, SUBMIT_BATCH_MAX, load).await

@@ -1,9 +1,12 @@
-//! Memory and throughput of a default three-node cluster: idle, with a million queued tasks, and
-//! under five times the load that it sustains. It fails if an acknowledged task is lost.
+//! Memory and throughput of a default three-node cluster: idle, with a million queued tasks, with
+//! three million finished ones, with fairness keys, and under five times the load that it sustains.
+//! It fails if an acknowledged task is lost.
 //!
 //! `cargo bench -p quorate-cli --bench backlog`
 //!
-//! Options: `--only idle,backlog,overload`, `--tasks 1000000`, `--rounds 5` and `--seconds 2` of the
+//! Options: `--only idle,backlog,retention,fairness,overload`, `--tasks 1000000`,
+//! `--finished 3000000`, `--before OLD_BINARY` to compare with it in the fairness part,
+//! `--rounds 5` and `--seconds 2` of the
 //! throughput comparison, `--keys` to give the tasks idempotency keys, and for the overload
 //! `--loads external,hosted,calls,bursts`, `--factor 5`, `--connections 6000`,
 //! `--overload-seconds 20` and `--slots 64` of each hosted agent. `--settle-seconds 5` scales the
@@ -13,10 +16,12 @@
 
 #[path = "../cluster/mod.rs"]
 mod cluster;
+mod fairness;
 mod growth;
 mod overload;
 #[path = "../raw/quorate.rs"]
 mod quorate;
+mod retention;
 #[path = "../raw/socket.rs"]
 mod socket;
 
@@ -31,7 +36,7 @@ use quorate_cli::load::Plan;
 use serde_json::Value;
 use tokio::time::sleep;
 
-const PARTS: [&str; 3] = ["idle", "backlog", "overload"];
+const PARTS: [&str; 5] = ["idle", "backlog", "retention", "fairness", "overload"];
 const CLIENTS: usize = 64;
 
 /// The table of results.
@@ -50,6 +55,8 @@ fn main() -> anyhow::Result<()> {
         match part.as_str() {
             "idle" => runtime.block_on(idle(&results)),
             "backlog" => runtime.block_on(growth::run(&results))?,
+            "retention" => runtime.block_on(retention::run(&results))?,
+            "fairness" => runtime.block_on(fairness::run(&results))?,
             "overload" => runtime.block_on(overload::run(&results))?,
             other => anyhow::bail!("--only {other}: one of {PARTS:?}"),
         }

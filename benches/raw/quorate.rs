@@ -35,6 +35,10 @@ pub(crate) const CAPABILITY: &str = "bench";
 /// A cluster with the default settings, and the tasks that it has acknowledged.
 pub(crate) struct Quorate {
     pub(crate) cluster: BenchCluster,
+    /// Whether tasks carry idempotency keys, as they do when a client library submits them.
+    pub(crate) has_keys: bool,
+    /// The number of fairness keys that submitted tasks take in turn, or 0 for none.
+    pub(crate) fairness_keys: u64,
     tasks: Arc<Mutex<Acknowledged>>,
 }
 
@@ -64,7 +68,8 @@ impl Quorate {
             assert!(started.elapsed() < TIMEOUT, "the agents did not register");
             tokio::time::sleep(POLL_WAIT).await;
         }
-        Self { cluster, tasks: Arc::default() }
+        let has_keys = crate::cluster::args::has("--keys");
+        Self { cluster, has_keys, fairness_keys: 0, tasks: Arc::default() }
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
@@ -113,9 +118,10 @@ impl Quorate {
         capability: &'static str,
         count: usize,
     ) -> anyhow::Result<Vec<Submitter>> {
-        let has_keys = crate::cluster::args::has("--keys");
+        let Self { has_keys, fairness_keys, .. } = *self;
         let tasks = || Arc::clone(&self.tasks);
-        let submitter = |http| Submitter { http, capability, has_keys, tasks: tasks() };
+        let submitter =
+            |http| Submitter { http, capability, has_keys, fairness_keys, tasks: tasks() };
         Ok(self.connect(count).await?.into_iter().map(submitter).collect())
     }
 
@@ -349,8 +355,8 @@ impl Sender for Pipeline {
 pub(crate) struct Submitter {
     http: Http,
     capability: &'static str,
-    /// Whether tasks carry idempotency keys, as they do when a client library submits them.
     has_keys: bool,
+    fairness_keys: u64,
     tasks: Arc<Mutex<Acknowledged>>,
 }
 
@@ -369,12 +375,19 @@ enum TaskAnswer {
 impl Requester for Submitter {
     async fn request(&mut self, body: &str, count: usize) -> anyhow::Result<(Answers, Response)> {
         static KEYS: AtomicU64 = AtomicU64::new(0);
+        static TASKS: AtomicU64 = AtomicU64::new(0);
         let capability = self.capability;
-        let mut json =
-            format!(r#"{{"capabilities":["{capability}"],"input":{{"text":"{body}"}}}}"#);
-        if count > 1 {
-            json = format!(r#"{{"tasks":[{}]}}"#, vec![json.as_str(); count].join(","));
-        }
+        let task = || {
+            let turn = TASKS.fetch_add(1, Ordering::Relaxed).checked_rem(self.fairness_keys);
+            let key = turn.map(|key| format!(r#""fairness_key":"k{key}","#)).unwrap_or_default();
+            format!(r#"{{{key}"capabilities":["{capability}"],"input":{{"text":"{body}"}}}}"#)
+        };
+        let json = match count {
+            1 => task(),
+            _ => {
+                format!(r#"{{"tasks":[{}]}}"#, Vec::from_iter((0..count).map(|_| task())).join(","))
+            }
+        };
         let key = || format!("Idempotency-Key: {:032x}\r\n", KEYS.fetch_add(1, Ordering::Relaxed));
         let key = if self.has_keys { key() } else { String::new() };
         let response = self.http.post("/v1/tasks", &key, &json).await?;
