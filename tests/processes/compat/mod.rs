@@ -5,6 +5,7 @@ mod samples;
 #[path = "../../fixtures/values.rs"]
 mod values;
 
+mod archive;
 mod batches;
 mod clock;
 mod council;

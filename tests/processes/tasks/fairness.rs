@@ -103,6 +103,34 @@ async fn key_with_short_tasks_keeps_half_of_the_slots() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
+async fn keys_with_tasks_of_a_second_and_of_ten_milliseconds_share_the_slots() {
+    let cluster = TestCluster::of(3).await;
+    for (key, count) in [("long", 100), ("short", 10_000)] {
+        submit(&cluster.client, &keyed(key), count).await;
+    }
+    let worker = Worker::new(cluster.connect()).concurrency(8).task("work", async |job: Job| {
+        let is_long = job.labels.values().any(|key| key == "long");
+        tokio::time::sleep(Duration::from_millis(if is_long { 1000 } else { 10 })).await;
+        Ok(String::new())
+    });
+    let _running = tokio::spawn(worker.run_until(std::future::pending()));
+    let mut query = quorate_types::queue::TaskQuery::default();
+    query.filter.namespace = "default".into();
+    (query.filter.state, query.filter.limit) = (Some(TaskState::Leased), 100);
+    let (mut held, mut samples) = ([0, 0], tokio::time::interval(Duration::from_millis(97)));
+    for _sample in 0..100 {
+        samples.tick().await;
+        for task in cluster.client.find_tasks(&query, Linearizable).await.expect("a page").tasks {
+            held[usize::from(task.spec.fairness_key() == Some("short"))] += 1;
+        }
+    }
+    // A slot that a short task frees has no lease until the next assignment commits.
+    eprintln!("leases of 8 slots in 100 samples: {held:?}");
+    assert!((360..=400).contains(&held[0]) && held[1] > 0, "{held:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn quota_is_set_explained_and_lifted_while_tasks_wait() {
     let cluster = TestCluster::sharded(1, 2).await;
     let tasks = submit(&cluster.client, &keyed("tenant/1"), 4).await;

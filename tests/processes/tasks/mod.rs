@@ -1,5 +1,7 @@
 //! Tasks, queues and schedules.
 
+mod archive;
+mod caps;
 mod delivery;
 mod fairness;
 mod queues;
