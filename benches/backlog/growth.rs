@@ -98,7 +98,7 @@ async fn watch(client: Client, history: History) {
     }
 }
 
-fn counted(operations_max: usize) -> Plan {
+pub(crate) fn counted(operations_max: usize) -> Plan {
     let (duration, batch) = (Duration::MAX, SUBMIT_BATCH_MAX);
     Plan { duration, operations_max, batch, body_bytes: BODY_BYTES }
 }

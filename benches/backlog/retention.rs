@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use quorate_cli::load::Plan;
 use quorate_client::Client;
 use quorate_types::http::Registration;
 use quorate_types::queue::ScopedName;
@@ -14,12 +15,13 @@ use crate::cluster::percentile::median;
 use crate::cluster::program;
 use crate::cluster::table::digits;
 use crate::cluster::usage::mebibytes;
-use crate::growth::{drain, fill};
+use crate::growth::{counted, drain};
 use crate::quorate::{CAPABILITY, NODES, Quorate};
 use crate::{Results, peak_mib, settled_rss};
 
-/// The tasks that are submitted and then completed at a time.
-const WAVE: usize = 10_000;
+/// Submitters and workers, and the size of their batches.
+const CLIENTS: usize = 8;
+const BATCH: usize = 256;
 const READS: u64 = 200;
 const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -34,8 +36,12 @@ pub(crate) async fn run(results: &Results) -> anyhow::Result<()> {
     client.complete(first, grants[0].lease.token, result()).await?;
 
     let started = Instant::now();
-    for done in (0..tasks).step_by(WAVE) {
-        fill(&quorate, WAVE.min(tasks - done)).await?;
+    let mut done = 0;
+    while done < tasks {
+        let plan = Plan { batch: BATCH, ..counted(tasks - done) };
+        let report = quorate.run_tasks(CLIENTS, plan).await?;
+        ensure!(report.succeeded > 0, "no task finishes: {:?}", report.error);
+        done += report.succeeded;
         while let left @ 1.. = quorate.unfinished() {
             drain(&quorate, left).await?;
         }
