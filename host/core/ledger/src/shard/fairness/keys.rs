@@ -18,6 +18,7 @@ use super::order::Turn;
 use super::quotas::{QuotaTable, Rule};
 use crate::clock::ClockOffset;
 use crate::limits::SWEEP_MAX;
+use crate::set_hash::digest_of;
 use crate::shard::queues::count_down;
 use crate::shard::task::Task;
 
@@ -36,8 +37,18 @@ impl<T> PartialEq for Hint<T> {
 
 impl<T> Eq for Hint<T> {}
 
-/// A fairness key with its namespace.
-pub(super) type Key = Arc<ScopedName>;
+/// A hash of a fairness key and its namespace. The trees hold it instead of the name, because each
+/// change copies some of their nodes, and a name would cost a cache miss per copy and comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key([u64; 2]);
+
+impl Key {
+    pub(super) fn of(namespace: &str, name: &str) -> Self {
+        let digest = digest_of(namespace, name);
+        let (words, _rest) = digest.0.as_chunks();
+        Self([words[0], words[1]].map(u64::from_be_bytes))
+    }
+}
 
 /// The tasks that the same agents can take: their requirements, and the name of their queue.
 pub(super) type Part = (Arc<Requirements>, Arc<str>);
@@ -61,8 +72,9 @@ struct Waiting {
     place: Place,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyState {
+    pub(super) name: Arc<ScopedName>,
     pub(super) usage: QuotaUsage,
     /// The leased tasks among those in the key's line.
     pub(super) line_running: u64,
@@ -71,6 +83,26 @@ pub(super) struct KeyState {
     listed: Hint<Vec<(Part, Rank)>>,
     /// The time until which a rate holds the key back.
     asleep: Option<Time>,
+}
+
+/// The tasks of a key's line that may start.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Line {
+    Any,
+    /// The key is ordered.
+    Head,
+    /// The key is ordered, and a task of its line runs.
+    Blocked,
+}
+
+impl Line {
+    pub(super) const fn of(state: &KeyState, is_ordered: bool) -> Self {
+        match (is_ordered, state.line_running) {
+            (false, _) => Self::Any,
+            (true, 0) => Self::Head,
+            (true, _) => Self::Blocked,
+        }
+    }
 }
 
 /// The keys that have waiting tasks in one part.
@@ -83,7 +115,9 @@ pub(super) struct PartKeys {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyIndex {
-    pub(super) keys: OrdMap<Key, KeyState>,
+    pub(super) keys: OrdMap<Key, Arc<KeyState>>,
+    /// The same keys by name, for a search by namespace or prefix.
+    names: OrdMap<Arc<ScopedName>, Key>,
     pub(super) parts: OrdMap<Arc<Requirements>, OrdMap<Arc<str>, PartKeys>>,
     ready: OrdSet<Waiting>,
     delayed: OrdSet<(Time, Waiting)>,
@@ -109,8 +143,8 @@ impl KeyIndex {
     }
 
     pub(crate) fn has_keys_in(&self, namespace: &str) -> bool {
-        let first = || self.keys.get_next(&ScopedName::new(namespace, ""));
-        !self.is_empty() && first().is_some_and(|(key, _state)| key.namespace == namespace)
+        let first = || self.names.get_next(&ScopedName::new(namespace, ""));
+        !self.is_empty() && first().is_some_and(|(name, _key)| name.namespace == namespace)
     }
 
     pub(crate) fn running_in(&self, namespace: &str) -> u64 {
@@ -138,9 +172,9 @@ impl KeyIndex {
     }
 
     /// The oldest unfinished task of a key's line.
-    pub(super) fn head(&self, key: &Key) -> Option<TaskId> {
-        let ((of, id), _waiting) = self.lines.get_next(&(Arc::clone(key), TaskId(0)))?;
-        (of == key).then_some(*id)
+    pub(super) fn head(&self, key: Key) -> Option<TaskId> {
+        let ((of, id), _waiting) = self.lines.get_next(&(key, TaskId(0)))?;
+        (*of == key).then_some(*id)
     }
 
     /// Replaces a task's entries. Either record is absent if the task is new or is purged.
@@ -153,12 +187,12 @@ impl KeyIndex {
         let [before, after] = [before, after].map(|it| it.filter(|it| it.finished().is_none()));
         let Some(task) = before.or(after) else { return };
         let Some(name) = task.spec.fairness_key() else { return };
-        let key = ScopedName::new(&task.spec.namespace, name);
-        let known = self.keys.get_key_value(&key).map(|(key, _state)| Arc::clone(key));
+        let key = Key::of(&task.spec.namespace, name);
+        let known = self.keys.get(&key).map(|state| KeyState::clone(state));
         let is_served =
             known.is_none() || before.iter().chain(&after).any(|it| it.lease().is_some());
-        let key = known.unwrap_or_else(|| Arc::new(key));
-        let mut state = self.keys.get(&key).cloned().unwrap_or_default();
+        let mut state =
+            known.unwrap_or_else(|| self.new_key(key, ScopedName::new(&task.spec.namespace, name)));
         if is_served {
             state.served.0 = self.tick(now);
         }
@@ -170,14 +204,33 @@ impl KeyIndex {
                 state.line_running =
                     if is_added { state.line_running + 1 } else { state.line_running - 1 };
             }
-            self.count_totals(&key, quotas, is_running, is_added);
+            self.count_totals(&state.name, quotas, is_running, is_added);
             let waits = task.ready_from(offset);
-            if is_added { self.add(&key, task, waits, now) } else { self.remove(&key, task, waits) }
+            if is_added { self.add(key, task, waits, now) } else { self.remove(key, task, waits) }
         }
-        self.relist(&key, state, quotas, now);
+        self.relist(key, state, quotas, now);
     }
 
-    fn count_totals(&mut self, key: &Key, quotas: &QuotaTable, is_running: bool, is_added: bool) {
+    fn new_key(&mut self, key: Key, name: ScopedName) -> KeyState {
+        let name = Arc::new(name);
+        self.names.insert(Arc::clone(&name), key);
+        KeyState {
+            name,
+            usage: QuotaUsage::default(),
+            line_running: 0,
+            served: Hint::default(),
+            listed: Hint::default(),
+            asleep: None,
+        }
+    }
+
+    fn count_totals(
+        &mut self,
+        key: &ScopedName,
+        quotas: &QuotaTable,
+        is_running: bool,
+        is_added: bool,
+    ) {
         match (is_running, is_added) {
             (true, true) => *self.running.entry(key.namespace.clone()).or_default() += 1,
             (true, false) => count_down(&mut self.running, &key.namespace),
@@ -199,23 +252,23 @@ impl KeyIndex {
     }
 
     /// Shares the part's name with its other tasks.
-    fn waiting(&self, key: &Key, task: &Task) -> Waiting {
+    fn waiting(&self, key: Key, task: &Task) -> Waiting {
         let name = task.spec.queue.as_str();
         let known = self.parts.get(task.wanted()).and_then(|queues| queues.get_key_value(name));
         let queue = known.map_or_else(|| name.into(), |(name, _keys)| Arc::clone(name));
         Waiting {
-            key: Arc::clone(key),
+            key,
             part: (Arc::clone(task.wanted()), queue),
             in_line: !task.recovery().inherits_key,
             place: (Reverse(task.spec.priority), task.id),
         }
     }
 
-    fn add(&mut self, key: &Key, task: &Task, waits: Option<Time>, now: Time) {
+    fn add(&mut self, key: Key, task: &Task, waits: Option<Time>, now: Time) {
         let waiting = waits.map(|from| (from, self.waiting(key, task)));
         if !task.recovery().inherits_key {
             let entry = waiting.as_ref().map(|(_from, it)| (it.part.clone(), it.place.0));
-            self.lines.insert((Arc::clone(key), task.id), entry);
+            self.lines.insert((key, task.id), entry);
         }
         let Some((from, waiting)) = waiting else { return };
         let (wanted, queue) = waiting.part.clone();
@@ -227,8 +280,8 @@ impl KeyIndex {
         }
     }
 
-    fn remove(&mut self, key: &Key, task: &Task, waits: Option<Time>) {
-        self.lines.remove(&(Arc::clone(key), task.id));
+    fn remove(&mut self, key: Key, task: &Task, waits: Option<Time>) {
+        self.lines.remove(&(key, task.id));
         let Some(from) = waits else { return };
         let waiting = self.waiting(key, task);
         if let Some(part) = self.part_mut(&waiting.part) {
@@ -255,40 +308,41 @@ impl KeyIndex {
         }
     }
 
-    /// The first ready task of a key in a part that comes after `after`. Of an ordered key's line,
-    /// only the head counts, and only while no task of the line runs.
+    /// The first ready task of a key in a part that comes after `after`.
     pub(super) fn next_task(
         &self,
-        key: &Key,
+        key: Key,
         part: &Part,
         after: Option<Place>,
-        is_ordered: bool,
+        line: Line,
     ) -> Option<Place> {
         let first =
             after.map_or((Reverse(u8::MAX), TaskId(0)), |(rank, id)| (rank, TaskId(id.0 + 1)));
-        let at =
-            |in_line, place| Waiting { key: Arc::clone(key), part: part.clone(), in_line, place };
+        let at = |in_line, place| Waiting { key, part: part.clone(), in_line, place };
         let next = |in_line| {
             let next = self.ready.get_next(&at(in_line, first))?;
-            (next.key == *key && next.part == *part && next.in_line == in_line)
-                .then_some(next.place)
+            (next.key == key && next.part == *part && next.in_line == in_line).then_some(next.place)
         };
         let head = || {
-            self.keys.get(key).filter(|state| state.line_running == 0)?;
-            let ((of, id), waiting) = self.lines.get_next(&(Arc::clone(key), TaskId(0)))?;
-            let place = (waiting.as_ref().filter(|_waiting| of == key)?.1, *id);
+            let ((of, id), waiting) = self.lines.get_next(&(key, TaskId(0)))?;
+            let place = (waiting.as_ref().filter(|_waiting| *of == key)?.1, *id);
             (place >= first && self.ready.contains(&at(true, place))).then_some(place)
         };
-        next(false).into_iter().chain(if is_ordered { head() } else { next(true) }).min()
+        let in_line = match line {
+            Line::Any => next(true),
+            Line::Head => head(),
+            Line::Blocked => None,
+        };
+        next(false).into_iter().chain(in_line).min()
     }
 
     /// The parts in which a key has ready tasks.
-    fn ready_parts(&self, key: &Key) -> Vec<Part> {
-        let from = |part, in_line, place| Waiting { key: Arc::clone(key), part, in_line, place };
+    fn ready_parts(&self, key: Key) -> Vec<Part> {
+        let from = |part, in_line, place| Waiting { key, part, in_line, place };
         let lowest = (Arc::new(Requirements::default()), "".into());
         let (mut parts, mut start) =
             (Vec::new(), from(lowest, false, (Reverse(u8::MAX), TaskId(0))));
-        while let Some(next) = self.ready.get_next(&start).filter(|next| next.key == *key) {
+        while let Some(next) = self.ready.get_next(&start).filter(|next| next.key == key) {
             parts.push(next.part.clone());
             start = from(next.part.clone(), true, (Reverse(0), TaskId(u64::MAX)));
         }
@@ -296,49 +350,47 @@ impl KeyIndex {
     }
 
     /// Stores a key's state, and lists the key where it may start a task now.
-    fn relist(&mut self, key: &Key, mut state: KeyState, quotas: &QuotaTable, now: Time) {
+    fn relist(&mut self, key: Key, mut state: KeyState, quotas: &QuotaTable, now: Time) {
         for (part, rank) in std::mem::take(&mut state.listed.0) {
             if let Some(part) = self.part_mut(&part) {
-                part.listed.0.remove(&(rank, Arc::clone(key)));
+                part.listed.0.remove(&(rank, key));
             }
         }
         if let Some(until) = state.asleep.take() {
-            self.asleep.remove(&(until, Arc::clone(key)));
+            self.asleep.remove(&(until, key));
         }
         if state.usage == QuotaUsage::default() {
-            self.keys.remove(key);
+            self.keys.remove(&key);
+            self.names.remove(&state.name);
             return;
         }
         let (mut is_full, mut is_ordered, mut allowed_at) = (false, false, Time::ZERO);
-        for rule in quotas.of_key(key) {
+        for rule in quotas.of_key(&state.name) {
             is_full |= rule.running().is_some_and(|limit| state.usage.running >= limit);
             is_ordered |= rule.quota.ordered;
-            allowed_at = allowed_at.max(quotas.allows_at(rule, &key.name, 0, now));
+            allowed_at = allowed_at.max(quotas.allows_at(rule, &state.name.name, 0, now));
         }
         if allowed_at > now {
             state.asleep = Some(allowed_at);
-            self.asleep.insert((allowed_at, Arc::clone(key)));
+            self.asleep.insert((allowed_at, key));
         }
         let may_start = !is_full && allowed_at <= now && state.usage.waiting > 0;
-        let turn = Turn::new(state.usage.running, quotas.weight(key), state.served.0);
-        self.keys.insert(Arc::clone(key), state);
-        let mut listed = Vec::new();
+        let turn = Turn::new(state.usage.running, quotas.weight(&state.name), state.served.0);
+        let line = Line::of(&state, is_ordered);
         for part in if may_start { self.ready_parts(key) } else { Vec::new() } {
-            let Some((priority, _id)) = self.next_task(key, &part, None, is_ordered) else {
+            let Some((priority, _id)) = self.next_task(key, &part, None, line) else {
                 continue;
             };
             if let Some(keys) = self.part_mut(&part) {
-                keys.listed.0.insert(((priority, turn), Arc::clone(key)));
+                keys.listed.0.insert(((priority, turn), key));
             }
-            listed.push((part, (priority, turn)));
+            state.listed.0.push((part, (priority, turn)));
         }
-        if let Some(state) = self.keys.get_mut(key) {
-            state.listed.0 = listed;
-        }
+        self.keys.insert(key, Arc::new(state));
     }
 
-    fn refresh(&mut self, key: &Key, quotas: &QuotaTable, now: Time) {
-        if let Some(state) = self.keys.get(key).cloned() {
+    fn refresh(&mut self, key: Key, quotas: &QuotaTable, now: Time) {
+        if let Some(state) = self.keys.get(&key).map(|state| KeyState::clone(state)) {
             self.relist(key, state, quotas, now);
         }
     }
@@ -358,16 +410,18 @@ impl KeyIndex {
             };
             let first =
                 Arc::new(ScopedName::new(&rule.id.namespace, rule.prefix().unwrap_or(pattern)));
-            let matches = |key: &Key| {
+            let matches = |key: &ScopedName| {
                 key.namespace == first.namespace
                     && rule.prefix().map_or(key.name == pattern, |it| key.name.starts_with(it))
             };
-            let (keys, mut total) = (self.keys.clone(), QuotaUsage::default());
-            for (key, state) in keys.range(Arc::clone(&first)..).take_while(|(key, _)| matches(key))
+            let (names, mut total) = (self.names.clone(), QuotaUsage::default());
+            for (_name, key) in
+                names.range(Arc::clone(&first)..).take_while(|(name, _)| matches(name))
             {
-                total.running += state.usage.running;
-                total.waiting += state.usage.waiting;
-                self.refresh(key, quotas, now);
+                let usage = self.keys.get(key).map(|state| state.usage).unwrap_or_default();
+                total.running += usage.running;
+                total.waiting += usage.waiting;
+                self.refresh(*key, quotas, now);
             }
             self.store_total(rule, if is_new { total } else { QuotaUsage::default() });
         }
@@ -394,11 +448,11 @@ impl KeyIndex {
                 break;
             };
             self.delayed.remove(&due);
-            woken.insert(Arc::clone(&due.1.key));
+            woken.insert(due.1.key);
             self.ready.insert(due.1);
         }
         let due = self.asleep.iter().take_while(|(until, _key)| *until <= now).take(SWEEP_MAX);
-        woken.extend(due.map(|(_until, key)| Arc::clone(key)));
-        woken.iter().for_each(|key| self.refresh(key, quotas, now));
+        woken.extend(due.map(|(_until, key)| *key));
+        woken.into_iter().for_each(|key| self.refresh(key, quotas, now));
     }
 }

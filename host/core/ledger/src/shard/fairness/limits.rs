@@ -1,12 +1,12 @@
 //! The checks of quotas: whether a task may start, and whether another may wait.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaUsage;
 use quorate_types::{RequestError, TaskId, TaskSpec, TaskState, Time};
 
+use super::keys::Key;
 use super::quotas::Rule;
 use crate::limits::BUSY_RETRY_MS;
 use crate::shard::Shard;
@@ -112,7 +112,7 @@ impl Shard {
                 self.indexes.by_queue.get(namespace, queue).map(|it| usage_of(it.by_state()))
             }
             (None, Some(_pattern)) => {
-                self.keys.keys.get(&ScopedName::new(namespace, key)).map(|it| it.usage)
+                self.keys.keys.get(&Key::of(namespace, key)).map(|it| it.usage)
             }
             (None, None) => self.indexes.by_state.get(namespace).map(|tasks| {
                 usage_of(TaskState::ALL.into_iter().map(|state| (state, tasks.of(state).len())))
@@ -161,8 +161,8 @@ impl Shard {
         let member = Member::of(task);
         let behind = || {
             let (rule, key) = self.rules_of(member).find(|(rule, _key)| rule.quota.ordered)?;
-            let key = Arc::new(ScopedName::new(member.namespace, key));
-            let ahead = self.keys.head(&key).filter(|head| *head != task.id);
+            let key = Key::of(member.namespace, key);
+            let ahead = self.keys.head(key).filter(|head| *head != task.id);
             let is_busy = self.keys.keys.get(&key).is_some_and(|state| state.line_running > 0);
             (ahead.is_some() || is_busy).then_some((&*rule.id, Hold::Behind(ahead)))
         };

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quorate_types::{Requirements, TaskId, Time};
 
-use super::keys::{Key, KeyIndex, Part, Place, Rank};
+use super::keys::{Key, KeyIndex, Line, Part, Place, Rank};
 use super::limits::{Claims, Member};
 use crate::shard::Shard;
 use crate::shard::task::Task;
@@ -113,23 +113,23 @@ impl<'a> FairOrder<'a> {
             names.into_iter().filter(|(name, _keys)| totals(name).is_none_or(|it| !it.paused));
         let firsts = firsts.filter_map(|(name, keys)| {
             let part = (Arc::clone(&self.wanted), Arc::clone(name));
-            Some(Source::Keys(part, keys.listed.0.get_min()?.clone()))
+            Some(Source::Keys(part, *keys.listed.0.get_min()?))
         });
         firsts.collect::<Vec<_>>().into_iter().for_each(|source| self.push(source));
     }
 
     /// The rank and the id of a source's next task. Further claims can only raise the rank.
     fn head(&self, source: &Source<'_>) -> (Rank, TaskId) {
-        let claimed = |key| self.claims.of_key(&self.wanted.namespace, key);
+        let claimed = |key: &str| self.claims.of_key(&self.wanted.namespace, key);
         let is_unfair = self.shard.faults.injected().fairness_ignored;
         let (priority, turn, id) = match source {
             Source::Keys(_part, ((priority, turn), _key)) => (*priority, *turn, TaskId(0)),
             Source::Key(_part, key, (priority, id)) => {
-                let state = self.keys.keys.get(key);
-                let (running, served) =
-                    state.map_or((0, Time::ZERO), |it| (it.usage.running, it.served.0));
-                let weight = self.shard.quotas.weight(key);
-                (*priority, Turn::new(running + claimed(&key.name), weight, served), *id)
+                let turn = self.keys.keys.get(key).map(|state| {
+                    let running = state.usage.running + claimed(&state.name.name);
+                    Turn::new(running, self.shard.quotas.weight(&state.name), state.served.0)
+                });
+                (*priority, turn.unwrap_or_default(), *id)
             }
             Source::Unkeyed(task, _rest) => {
                 let turn = self.unkeyed.map(|it| Turn::new(it.running + claimed(""), 1, it.served));
@@ -146,9 +146,10 @@ impl<'a> FairOrder<'a> {
     }
 
     fn push_key(&mut self, part: Part, key: Key, after: Option<Place>) {
-        let is_ordered = self.shard.quotas.of_key(&key).any(|rule| rule.quota.ordered)
+        let Some(state) = self.keys.keys.get(&key) else { return };
+        let is_ordered = self.shard.quotas.of_key(&state.name).any(|rule| rule.quota.ordered)
             && !self.shard.faults.injected().order_ignored;
-        if let Some(place) = self.keys.next_task(&key, &part, after, is_ordered) {
+        if let Some(place) = self.keys.next_task(key, &part, after, Line::of(state, is_ordered)) {
             self.push(Source::Key(part, key, place));
         }
     }
@@ -162,11 +163,11 @@ impl<'a> FairOrder<'a> {
         let keys = self.keys.parts.get(&part.0).and_then(|parts| parts.get(&part.1));
         let later = (Bound::Excluded(listed), Bound::Unbounded);
         let next =
-            keys.and_then(|keys| keys.listed.0.range::<_, (Rank, Key)>(later).next().cloned());
+            keys.and_then(|keys| keys.listed.0.range::<_, (Rank, Key)>(later).next().copied());
         if let Some(next) = next {
             self.push(Source::Keys(part.clone(), next));
         }
-        self.push_key(part, Arc::clone(&listed.1), None);
+        self.push_key(part, listed.1, None);
     }
 }
 
