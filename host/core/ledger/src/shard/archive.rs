@@ -11,6 +11,7 @@
 
 mod draft;
 mod file;
+mod prefixes;
 mod stubs;
 mod table;
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::{Digest, TaskId, TaskSpec, Time};
 
+use super::prefixes::Prefixes;
 use super::stubs::{Fingerprint, Name, Stubs};
 use crate::set_hash::{RecordHash, SetHash, canonical};
 use crate::shard::queues::slot;
@@ -127,8 +128,7 @@ pub(crate) struct Archive {
     by_namespace: OrdMap<Arc<str>, TaskSet>,
     /// Packs by their expiry, weighed by their tasks.
     shares: Shares<u32>,
-    /// The first bytes of each stub, with the number of its pack.
-    prefixes: [OrdSet<(u32, u32)>; 2],
+    prefixes: [Prefixes; 2],
     nonces_until: OrdSet<(Time, u32)>,
 }
 
@@ -174,9 +174,8 @@ impl Archive {
         let key = spec.idempotency_key.as_deref();
         let name =
             key.map_or_else(|| Name::of_nonce(nonce), |key| Name::of_key(&spec.namespace, key));
-        let mut packs = self.prefixes[kind].range((name.prefix(), 0)..=(name.prefix(), u32::MAX));
-        packs.find_map(|(_prefix, number)| {
-            let pack = self.packs.get(number).filter(|pack| pack.namespace == spec.namespace)?;
+        self.prefixes[kind].packs(name.prefix()).find_map(|number| {
+            let pack = self.packs.get(&number).filter(|pack| pack.namespace == spec.namespace)?;
             let (sequence, body) = pack.stubs()[kind].find(name)?;
             let id = TaskId::new(shard, sequence);
             pack.queue_of(id).map(|_queue| (id, body))
@@ -251,17 +250,12 @@ impl Archive {
         }
         for (kind, stubs) in pack.stubs().into_iter().enumerate() {
             if other.is_none_or(|other| other.stubs()[kind] != stubs) {
-                stubs
-                    .prefixes()
-                    .for_each(|it| toggle(&mut self.prefixes[kind], (it, number), present));
+                stubs.prefixes().for_each(|it| self.prefixes[kind].set(it, number, present));
             }
         }
         if let Some(until) = pack.nonces_until {
-            toggle(&mut self.nonces_until, (until, number), present);
+            let (set, key) = (&mut self.nonces_until, (until, number));
+            _ = if present { set.insert(key) } else { set.remove(&key) };
         }
     }
-}
-
-fn toggle<K: Ord + Clone>(set: &mut OrdSet<K>, key: K, present: bool) {
-    _ = if present { set.insert(key) } else { set.remove(&key) };
 }
