@@ -6,6 +6,7 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::agent::Registration;
 use quorate_types::attestation::AttemptResult;
+use quorate_types::feature_level::NEEDS_UPGRADE;
 use quorate_types::rng::Rng;
 use quorate_types::worker::{OutputPart, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
 use quorate_types::{Payload, Reply, Request, RequestError};
@@ -70,9 +71,10 @@ async fn answer(api: Api, mut rng: Rng, call: WorkerCall) {
     if !api.is_over() && rng.bernoulli(100_000) {
         let (delay_ms, reason) = (rng.below(3) * 100, String::new());
         let defer = WorkerRequest::DeferCall { call: call.id, delay_ms, reason };
-        // Below the feature level, the worker runs the call instead.
+        // Below the feature level, the worker runs the call instead. Any other conflict may answer
+        // the resend of a deferral that took effect, and the call then comes again.
         let reply = api.request_any(&mut rng, "defer", Request::Worker(defer)).await;
-        if !matches!(reply, Some(Err(RequestError::Conflict(_)))) {
+        if !matches!(reply, Some(Err(RequestError::Conflict(it))) if it.contains(NEEDS_UPGRADE)) {
             return;
         }
     }
