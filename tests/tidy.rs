@@ -106,6 +106,7 @@ const KERNEL_MODULES: &[&str] = &[
     "proposals",
     "message",
     "context",
+    "screen",
     "calendar",
     // The subsystems.
     "request",

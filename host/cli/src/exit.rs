@@ -150,7 +150,9 @@ fn classify_client_error(error: &ClientError, list_hint: &str) -> (Exit, String)
         ClientError::Timeout { .. } => (Exit::NoQuorum, CHECK_NODES.to_owned()),
         ClientError::Address(_) => (Exit::Usage, CHECK_URL.to_owned()),
         ClientError::Gap { .. } => {
-            (Exit::NoQuorum, "resume with --after and the last revision printed".to_owned())
+            let hint = "resume with --after and the last revision printed, or with --initial for \
+                        gossip keys";
+            (Exit::NoQuorum, hint.to_owned())
         }
         ClientError::Garbled { .. } if error.is_too_large_for_proxy() => (
             Exit::Failed,
@@ -181,6 +183,9 @@ const fn exit_for(kind: ProblemKind) -> Exit {
 fn hint(Problem { kind, detail, next, .. }: &Problem, list_hint: &str) -> String {
     if detail.contains("no such route") || detail.contains("no such method") {
         return "check that --url is a Quorate node, and that it is not older than this CLI".into();
+    }
+    if detail.contains("send the request to a server") {
+        return "pass the address of a server with --url".into();
     }
     if detail.starts_with("permission denied") {
         return "pass a namespace that the token may use with -n, or ask an admin for another token; \

@@ -1,6 +1,8 @@
 //! `quorate node start` on loopback: creating, joining and restarting servers and workers, and bad
 //! join tokens.
 
+mod restricted;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -80,11 +82,15 @@ impl Machine {
         assert!(error.contains(cause), "no `{cause}` in: {error}");
     }
 
-    /// Runs a command with the saved context, and returns its JSON if it succeeds.
-    fn try_run(&self, line: &str) -> Result<Value, String> {
+    fn output(&self, line: &str) -> std::process::Output {
         let mut command = Command::new(QUORATE);
         command.env_clear().env("XDG_STATE_HOME", self.0.path()).args(line.split(' '));
-        let output = command.args(["-o", "json", "--timeout", "60"]).output().expect("spawned");
+        command.args(["-o", "json", "--timeout", "60"]).output().expect("spawned")
+    }
+
+    /// Runs a command with the saved context, and returns its JSON if it succeeds.
+    fn try_run(&self, line: &str) -> Result<Value, String> {
+        let output = self.output(line);
         if output.status.success() {
             return Ok(serde_json::from_slice(&output.stdout).unwrap_or_default());
         }

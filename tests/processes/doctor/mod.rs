@@ -77,6 +77,8 @@ impl Operator {
             findings.retain(|it| {
                 it.check != "disk-low" || checks.contains(&"disk-low") || !own_disk_is_low()
             });
+            // The workers of a local cluster are not restricted.
+            findings.retain(|it| it.check != "worker-unrestricted");
             if findings != last {
                 eprintln!("waiting for {checks:?}, found {findings:#?}");
                 last.clone_from(&findings);

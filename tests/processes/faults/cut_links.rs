@@ -179,3 +179,29 @@ async fn server_that_cannot_hear_a_leader_serves_every_shard_also_after_a_restar
     deaf.await_ready().await;
     deaf.await_completion(deaf.submit("echo").await).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_that_reaches_only_another_worker_rejects_a_revoked_token() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let workers = [worker(&[], Vec::new()), worker(&[], Vec::new())];
+    let Some(switched) = SwitchedCluster::start(dir.path(), 1, &workers).await else { return };
+    let (urls, admin) = (switched.cluster.urls(), switched.cluster.token());
+    let server = client([urls[0].clone()], admin);
+    let http = crate::harness::http();
+    let put = async |token: &str| {
+        let request = http.put(format!("{}/v1/gossip/key", urls[WORKER])).bearer_auth(token);
+        request.body("value").send().await.expect("an answer").status().is_success()
+    };
+    let mut tokens = Vec::new();
+    for name in ["kept", "revoked"] {
+        let issued =
+            server.create_token(name, quorate_types::access::Role::Worker, &[], None).await;
+        let token = issued.expect("issued").token;
+        assert!(put(&token).await);
+        tokens.push(token);
+    }
+    (0..WORKER).for_each(|server| switched.cut(server, WORKER));
+    server.revoke_token("revoked").await.expect("revoked");
+    until_async("the token is rejected", async || (!put(&tokens[1]).await).then_some(())).await;
+    assert!(put(&tokens[0]).await, "gossip keys stay writable");
+}

@@ -44,6 +44,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct JoinRequest {
     /// The sender's peer id.
     pub peer: String,
+    /// The address from which the sender has connected.
+    pub host: IpAddr,
     /// The request's bytes, which may contain a secret.
     pub body: Vec<u8>,
     /// Takes the response. Dropping it closes the connection.
@@ -93,7 +95,7 @@ impl JoinServer {
         }
         drop(tokio::spawn(async move {
             let earliest_end = Instant::now() + JOIN_TIME_MIN;
-            let served = timeout(JOIN_TIMEOUT, self.serve(stream)).await;
+            let served = timeout(JOIN_TIMEOUT, self.serve(stream, host)).await;
             if let Err(error) = served.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 tracing::debug!(%host, %error, "a join request failed");
             }
@@ -119,7 +121,7 @@ impl JoinServer {
         running.retain(|_host, count| *count > 0);
     }
 
-    async fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
+    async fn serve(&self, mut stream: TcpStream, host: IpAddr) -> io::Result<()> {
         let request = async {
             stream.read_exact(&mut [0]).await?;
             let handshake = self.noise.clone().upgrade_inbound(stream, NOISE);
@@ -130,7 +132,7 @@ impl JoinServer {
         let (peer, body, mut stream) = timeout(REQUEST_TIMEOUT, request).await??;
         let Some(requests) = self.requests.get() else { return write(&mut stream, &[]).await };
         let (response, answer) = oneshot::channel();
-        let sent = requests.try_send(JoinRequest { peer, body, response });
+        let sent = requests.try_send(JoinRequest { peer, host, body, response });
         sent.map_err(|_full| io::Error::other("the node takes no join requests now"))?;
         write(&mut stream, &answer.await.map_err(io::Error::other)?).await
     }

@@ -2,7 +2,7 @@
 
 pub(super) mod policies;
 
-use quorate_types::access::{ADMIN_ACTOR, AuditRecord, Role};
+use quorate_types::access::{ADMIN_ACTOR, AuditDetail, Role};
 use quorate_types::plugin::{Manifest, PluginRegistry, RegistryChange, Release};
 use quorate_types::service::op;
 use quorate_types::{Request, RequestError};
@@ -56,7 +56,7 @@ fn check(release: &Release, component: &[u8]) -> Result<(), RequestError> {
 /// Recent changes and denials, newest first.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Audit {
-    entries: Vec<AuditRecord>,
+    entries: Vec<AuditDetail>,
 }
 
 pub(crate) async fn audit(input: &Input) -> ApiResult<Json<Audit>> {
@@ -66,7 +66,8 @@ pub(crate) async fn audit(input: &Input) -> ApiResult<Json<Audit>> {
     let mut entries = input.request(request).await?;
     // Clients from before tokens reject the field, and must work until a token has been used.
     for entry in &mut entries {
-        entry.actor.take_if(|actor| !all_actors && actor == ADMIN_ACTOR);
+        entry.record.actor.take_if(|actor| !all_actors && actor == ADMIN_ACTOR);
+        entry.node.take_if(|_node| !all_actors && entry.record.actor.is_none());
     }
     Ok(Json(Audit { entries }))
 }

@@ -271,6 +271,9 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Delete "/v1/cluster/members/{id}/drain", OPERATOR, Cluster, membership::drain(false),
         "let a drained node lead and work again")
         .variable::<NodeId>(),
+    route!(Put "/v1/cluster/members/{id}/restriction", ADMIN, Cluster, membership::restrict(body),
+        "limit a worker node to the role worker: optional {namespaces, labels, hosts}")
+        .variable::<NodeId>(),
     route!(Post "/v1/cluster/invitations", ADMIN, Cluster, tokens::invite(body),
         "issue a join token: {role, uses, ttl_ms}"),
     route!(Get "/v1/cluster/invitations", ADMIN, Cluster, tokens::invitations(), "list invitations")

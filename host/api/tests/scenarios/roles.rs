@@ -2,15 +2,17 @@
 
 use quorate_api::ApiOptions;
 use quorate_types::access::Role;
+use quorate_types::agent::Registration;
 use quorate_types::http::Exchange;
 use quorate_types::kv::{KvOperation, KvRead, KvRequest, KvWatch, LeaseId, Op, WatchTarget};
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::service::Consistency;
+use quorate_types::restriction::Restriction;
+use quorate_types::service::{Consistency, WorkflowRequest};
 use quorate_types::stream_protocol::{
     ClientFrame, PROTOCOL, ServerFrame, put_frame, read_frame, take_frame,
 };
 use quorate_types::view::CallSpec;
-use quorate_types::{AgentId, Incarnation, Request, TaskSpec, Time, TraceId};
+use quorate_types::{AgentId, Incarnation, NodeId, Request, TaskSpec, Time, TraceId};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -68,6 +70,65 @@ async fn every_route_admits_exactly_the_roles_of_its_row() {
             seen(&server);
         }
     }
+}
+
+/// Whether a member with this restriction may send the request, with the id that its kernel gives to
+/// registrations, nonces and idempotency keys. `populate` creates all resources in `team`.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other requests name no node")]
+fn member_may_send(restriction: &Restriction, request: &Request) -> bool {
+    let mut request = request.clone();
+    while let Request::As(_, inner) | Request::Keyed(_, inner) = request {
+        request = *inner;
+    }
+    let member = match &request {
+        Request::ClaimKey(_) | Request::RecordKey(..) => return true,
+        Request::Register(spec) | Request::RegisterAgent(Registration { spec, .. }) => spec.node,
+        Request::Submit(batch) => NodeId(batch[0].nonce.0),
+        Request::Workflow(WorkflowRequest::SubmitGraph(tasks)) => {
+            NodeId(tasks[0].submission.nonce.0)
+        }
+        _ => NodeId(9),
+    };
+    restriction
+        .permits(member, &request)
+        .is_ok_and(|found| found.is_empty() || restriction.allows("team"))
+}
+
+/// An admin uses every route at a restricted member. The requests that this takes must all be
+/// permitted exactly if a `worker` token with the member's namespaces may use the route.
+#[tokio::test]
+async fn restricted_member_has_the_permissions_of_a_worker_token() {
+    let mut differences = Vec::new();
+    for namespaces in [&[][..], &["team"], &["other"]] {
+        let (restriction, mut compared) = (Restriction::new(namespaces.to_vec()), 0);
+        for route in routes(&Server::open().await).await {
+            let (server, token) = populated(Role::Worker, namespaces).await;
+            let (line, body) =
+                route.sample(if route.scope == "cluster" { "" } else { "namespace=team" });
+            server.send(&line, &[], &body).await;
+            let asked = server.toy.inside().asked.clone();
+            let sent: Vec<_> = asked.iter().map(|(request, _deadline)| request).collect();
+            // Calls, blobs, streams, gossip keys and the council have checks of their own.
+            let is_key =
+                |it: &&Request| matches!(it, Request::ClaimKey(_) | Request::RecordKey(..));
+            if sent.iter().all(is_key) {
+                continue;
+            }
+            let as_member = sent.iter().all(|request| member_may_send(&restriction, request));
+            let response = server.send_as(&token, &line, &[], &body).await;
+            let as_token = if route.path == "/v1/tasks:journal" {
+                !response.text().await.expect("a body").contains("permission denied")
+            } else {
+                response.status() != 403
+            };
+            differences.extend(
+                (as_member != as_token).then(|| format!("{line} in {restriction}: {sent:?}")),
+            );
+            compared += 1;
+        }
+        assert!(compared >= 70, "only {compared} routes made a request");
+    }
+    assert!(differences.is_empty(), "{differences:#?}");
 }
 
 /// The matrix follows the table, so this pins the rows that must never be relaxed.

@@ -51,6 +51,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
         "",
         r#"{"id": 2, "name": "n", "peer": "PEER", "address": "127.0.0.1:1"}"#,
     ),
+    ("PUT /v1/cluster/members/{id}/restriction", "", r#"{"namespaces": ["team"]}"#),
     ("PUT /v1/cluster/voters", "", r#"{"group": 0, "voters": [1]}"#),
     ("POST /v1/cluster/invitations", "", "{}"),
     ("POST /v1/tokens", "", r#"{"name": "new", "role": "viewer"}"#),

@@ -7,8 +7,9 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use quorate_types::address::Address;
-use quorate_types::member::NodeRole;
+use quorate_types::member::{NodeRole, parse_label};
 use quorate_types::parse::{self, ParseError};
+use quorate_types::restriction::Restriction;
 use quorate_types::{Generation, GroupId, NodeId};
 
 use super::value::{self, HOUR, MILLISECOND, SECOND};
@@ -80,7 +81,7 @@ Examples, on the stopped survivors:
 #[command(after_help = "\
 Examples:
   quorate cluster invite --uses 2
-  quorate cluster invite --role worker --uses 50
+  quorate cluster invite --role worker --restricted --namespace builds --uses 50
   quorate cluster invite --ttl 10m -o json
   quorate cluster invite ls")]
 pub(crate) struct InviteArgs {
@@ -90,6 +91,12 @@ pub(crate) struct InviteArgs {
     /// and never votes.
     #[arg(long, default_value = "server", value_parser = node_role())]
     pub(crate) role: NodeRole,
+    /// Limit the workers to the rights of a `worker` token. Without this, anyone who controls one is
+    /// an administrator.
+    #[arg(long)]
+    pub(crate) restricted: bool,
+    #[command(flatten)]
+    pub(crate) restriction: RestrictionArgs,
     /// Number of nodes that may join with the token: up to 64 servers, or 256 workers.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) uses: u32,
@@ -99,6 +106,30 @@ pub(crate) struct InviteArgs {
         value_parser = value::duration(SECOND, MILLISECOND..=30 * 24 * HOUR)
     )]
     pub(crate) ttl: Duration,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RestrictionArgs {
+    /// Namespace that a restricted worker may use. Repeatable. By default, it can use all.
+    // This replaces the global flag of the same name, which takes only one value.
+    #[arg(short, long, value_delimiter = ',')]
+    namespace: Vec<String>,
+    /// Label of a restricted worker, which cannot choose its own. Repeatable.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
+    label: Vec<(String, String)>,
+    /// Name for a restricted worker's certificate that does not resolve to the worker's address, or
+    /// `*.suffix`. Repeatable.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    host: Vec<String>,
+}
+
+impl RestrictionArgs {
+    pub(crate) fn restriction(&self) -> Restriction {
+        let mut restriction = Restriction::new(&self.namespace);
+        restriction.labels.extend(self.label.iter().cloned());
+        restriction.hosts.extend(self.host.iter().cloned());
+        restriction
+    }
 }
 
 fn node_role() -> impl TypedValueParser<Value = NodeRole> {
@@ -281,6 +312,20 @@ in its config file. To make it a voter: quorate cluster voters set …")]
         /// Role of the node. A worker's config file needs `role = "worker"` under `[node]`.
         #[arg(long, default_value = "server", value_parser = node_role())]
         role: NodeRole,
+    },
+    /// Limit a worker node to the rights of a `worker` token, or change its restriction.
+    ///
+    /// The node keeps the namespaces, labels or hosts for which no flag is given. It can lose
+    /// namespaces, but never gain one. Its agents in the others are retired.
+    #[command(after_help = "\
+Examples:
+  quorate member restrict 7
+  quorate member restrict 7 --namespace builds --label gpu=a100")]
+    Restrict {
+        /// Node id.
+        node: NodeId,
+        #[command(flatten)]
+        restriction: RestrictionArgs,
     },
     /// Remove a member that does not vote, or a voter that is down. Its id is never reused.
     #[command(after_help = "Example:\n  quorate cluster member remove 4")]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::access::{ContextCommand, TokenCommand};
 use super::bft::BftCommand;
-use super::cluster::ClusterCommand;
+use super::cluster::{ClusterCommand, MemberCommand};
 use super::gossip::GossipCommand;
 use super::kv::{ElectCommand, KvCommand, LeaseCommand, LockCommand};
 use super::plugin::PluginCommand;
@@ -109,6 +109,13 @@ impl Command {
             }
             Self::Token(_) => global(Request, "`quorate token ls`"),
             Self::Context(_) => global(Local, "`quorate context ls`"),
+            Self::Cluster(ClusterCommand::Invite(args)) if args.subcommand.is_none() => {
+                namespaced(Request, "`quorate cluster invite ls`")
+            }
+            Self::Member(MemberCommand::Restrict { .. })
+            | Self::Cluster(ClusterCommand::Member(MemberCommand::Restrict { .. })) => {
+                namespaced(Request, "`quorate member ls`")
+            }
             Self::Cluster(ClusterCommand::Invite(_)) => {
                 global(Request, "`quorate cluster invite ls`")
             }

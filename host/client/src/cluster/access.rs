@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_types::access::{InvitationInfo, Role, TokenInfo};
 use quorate_types::http::{Invitations, IssuedInvitation, IssuedToken, Tokens};
+use quorate_types::restriction::{Restriction, WithRestriction};
 use reqwest::Method;
 use serde_json::json;
 
@@ -62,8 +63,27 @@ impl Client {
         self.send(self.once(request)).await
     }
 
+    /// Like [`Self::invite_workers`], for worker nodes with this restriction.
+    pub async fn invite_restricted(
+        &self,
+        uses: u32,
+        ttl: Duration,
+        restriction: &Restriction,
+    ) -> Result<IssuedInvitation, ClientError> {
+        let body = json!({ "uses": uses, "ttl_ms": millis(ttl), "role": "worker", "restriction": restriction });
+        let request = HttpRequest::post(&["v1", "cluster", "invitations"]).json(&body)?;
+        self.send(self.once(request)).await
+    }
+
     /// Lists the invitations, without their secrets.
     pub async fn invitations(&self) -> Result<Vec<InvitationInfo>, ClientError> {
+        Ok(self.invitations_with_restrictions().await?.into_iter().map(|it| it.record).collect())
+    }
+
+    /// Like [`Self::invitations`], with the restriction of each.
+    pub async fn invitations_with_restrictions(
+        &self,
+    ) -> Result<Vec<WithRestriction<InvitationInfo>>, ClientError> {
         let request = HttpRequest::get(&["v1", "cluster", "invitations"]);
         Ok(self.send::<Invitations>(request).await?.invitations)
     }

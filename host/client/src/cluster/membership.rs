@@ -9,6 +9,7 @@ use quorate_types::member::{
     MemberDetail, MemberDetails, NewLeader, NewLevel, NewMember, NewVoters,
 };
 use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::restriction::{Restriction, WithRestriction};
 use quorate_types::view::{GroupView, NodeView};
 use quorate_types::{GroupId, NodeId, RequestError};
 use reqwest::Method;
@@ -33,7 +34,25 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn member_details(&self) -> Result<Vec<MemberDetail>, ClientError> {
+        Ok(self.members_with_restrictions().await?.into_iter().map(|it| it.record).collect())
+    }
+
+    /// Like [`Self::member_details`], with each member's restriction.
+    pub async fn members_with_restrictions(
+        &self,
+    ) -> Result<Vec<WithRestriction<MemberDetail>>, ClientError> {
         Ok(self.send::<MemberDetails>(HttpRequest::get(&["v1", "members"])).await?.members)
+    }
+
+    /// Restricts a worker node, or replaces its restriction by one with no further namespace.
+    pub async fn restrict_member(
+        &self,
+        node: NodeId,
+        restriction: &Restriction,
+    ) -> Result<(), ClientError> {
+        let path = ["v1", "cluster", "members", &node.0.to_string(), "restriction"];
+        self.send_discarding(self.once(HttpRequest::new(Method::PUT, &path).json(restriction)?))
+            .await
     }
 
     /// Admits a worker node that has a hand-written config file, or updates its address.

@@ -1,6 +1,6 @@
 //! Client methods for the plugin registry and the audit log.
 
-use quorate_types::access::AuditRecord;
+use quorate_types::access::{AuditDetail, AuditRecord};
 use quorate_types::plugin::{AuditEntry, PluginRegistry, RegistryChange};
 use quorate_types::problem::ProblemKind;
 use quorate_types::query::Consistency;
@@ -38,9 +38,14 @@ impl Client {
 
     /// Like [`Self::audit`], with the name of the token that made each request, if it is known.
     pub async fn audit_records(&self, limit: u32) -> Result<Vec<AuditRecord>, ClientError> {
+        Ok(self.audit_details(limit).await?.into_iter().map(|detail| detail.record).collect())
+    }
+
+    /// Like [`Self::audit_records`], with the node through which each change came.
+    pub async fn audit_details(&self, limit: u32) -> Result<Vec<AuditDetail>, ClientError> {
         #[derive(Deserialize)]
         struct Listed {
-            entries: Vec<AuditRecord>,
+            entries: Vec<AuditDetail>,
         }
         let request = HttpRequest::get(&["v1", "audit"]).query("limit", limit);
         let listed: Listed = match self.send(request.clone().query("actors", true)).await {

@@ -1,6 +1,7 @@
 //! One node's gossip keys: client operations and frames go in, and frames come out.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_types::error::check_size;
@@ -11,6 +12,7 @@ use quorate_types::gossip::{
 use quorate_types::idempotency::{ANSWER_BYTES_MAX, Idempotency};
 use quorate_types::kv::key::{check_key, check_namespace};
 use quorate_types::limits::KEY_BYTES_MAX;
+use quorate_types::restriction::Restrictions;
 use quorate_types::rng::Rng;
 use quorate_types::service::GossipResults;
 use quorate_types::{Digest, Faults, NodeId, RequestError, Time, cbor};
@@ -19,6 +21,7 @@ use crate::config::GossipConfig;
 use crate::entry::Entry;
 use crate::frame::{COUNTER_MAX, Encoder, Frame, Page, Push, decode_entries};
 use crate::repair::{self, Repair};
+use crate::scope::Scope;
 use crate::store::{Lagged, Store, Usage, is_receipt, path, view};
 use crate::write;
 
@@ -58,6 +61,7 @@ pub struct Gossip {
     store: Store,
     repair: Repair,
     peers: BTreeSet<NodeId>,
+    restrictions: Arc<Restrictions>,
     /// The entries that this node has written after its counter `pushed`.
     unpushed: Encoder,
     pushed: u64,
@@ -79,6 +83,7 @@ impl Gossip {
             store: Store::default(),
             repair: Repair::default(),
             peers: BTreeSet::new(),
+            restrictions: Arc::default(),
             unpushed: Encoder::default(),
             pushed: 0,
             outbox: VecDeque::new(),
@@ -212,12 +217,36 @@ impl Gossip {
         // Starting after this node spreads the relaying of different writers over the nodes.
         targets.sort_unstable_by_key(|node| node.0.wrapping_sub(self.writer.node.0));
         targets.dedup();
+        self.push_to_leaves(&mut targets, &push);
         let (count, groups) = (targets.len(), self.config.fanout.min(targets.len()));
         for group in 0..groups {
             let members = &targets[group * count / groups..(group + 1) * count / groups];
             let Some((first, rest)) = members.split_first() else { continue };
             let relay = if hops == 0 { Vec::new() } else { rest.to_vec() };
             self.outbox.push_back((*first, Frame::Push(Push { hops, relay, ..push }).encode()));
+        }
+    }
+
+    /// Sends a push directly to the targets that cannot relay it, and removes those. A push that has
+    /// no key for a leaf still goes there, or the gap in its counters would start a repair.
+    fn push_to_leaves(&mut self, targets: &mut Vec<NodeId>, push: &Push<'_>) {
+        let (node, restrictions) = (self.writer.node, &self.restrictions);
+        let is_leaf = |node: &NodeId| restrictions.contains_key(node);
+        let leaves: Vec<_> =
+            targets.extract_if(.., |peer| is_leaf(&node) || is_leaf(peer)).collect();
+        if leaves.is_empty() {
+            return;
+        }
+        // Decoding and encoding at the same time preserves the time that a value has left.
+        let entries = decode_entries(Time::ZERO, push.entries).unwrap_or_default();
+        for peer in leaves {
+            let (is_shared, mut shared) =
+                (Scope::new(restrictions, node, peer).filter(), Encoder::default());
+            for (path, entry) in entries.iter().filter(|(path, _entry)| is_shared(path)) {
+                shared.entry(Time::ZERO, path, entry, &Clock::default());
+            }
+            let push = Push { hops: 0, relay: Vec::new(), entries: &shared.0, ..*push };
+            self.outbox.push_back((peer, Frame::Push(push).encode()));
         }
     }
 
@@ -274,6 +303,11 @@ impl Gossip {
         }
     }
 
+    /// Replaces the restrictions of the members, which may include this node.
+    pub fn set_restrictions(&mut self, restrictions: Arc<Restrictions>) {
+        self.restrictions = restrictions;
+    }
+
     /// Handles a peer's frame.
     pub fn receive(&mut self, now: Time, from: NodeId, frame: &[u8]) {
         self.store.expire(now, self.config.bytes_max);
@@ -283,34 +317,52 @@ impl Gossip {
     }
 
     fn try_receive(&mut self, now: Time, from: NodeId, frame: &[u8]) -> Option<()> {
+        let restrictions = Arc::clone(&self.restrictions);
+        let scope = Scope::new(&restrictions, self.writer.node, from);
+        let decode = |entries| {
+            let (mut entries, is_shared) = (decode_entries(now, entries)?, scope.filter());
+            entries.retain(|(path, _entry)| is_shared(path));
+            Some(entries)
+        };
         match Frame::decode(frame)? {
             Frame::Push(push) => {
-                let entries = decode_entries(now, push.entries)?;
+                let entries = decode(push.entries)?;
                 let Push { writer, after, upto, .. } = push;
-                self.relay(push);
-                if self.merge(now, entries, &Clock::default()) {
+                let counts = !scope.is_leaf() || scope.vouches_for(writer, &self.store.knowledge);
+                if !scope.is_leaf() {
+                    self.relay(push);
+                }
+                if self.merge(now, entries, &Clock::default()) && counts {
                     self.store.knowledge.advance(writer, after, upto);
                 }
             }
-            Frame::Digest(digest) => {
+            Frame::Digest(mut digest) => {
                 self.outbox.extend(self.repair.reply_to(&digest).map(|reply| (from, reply)));
+                scope.project(&mut digest.seen, &self.store.knowledge);
                 let pull = self.repair.start(now, (from, &digest), &self.store, &mut self.rng);
                 self.outbox.extend(pull);
             }
             Frame::Pull(pull) => {
-                self.outbox.push_back((from, repair::page(now, &self.store, &pull)))
+                self.outbox.push_back((from, repair::page(now, &self.store, &pull, scope)))
             }
-            Frame::Page(page) => self.on_page(now, from, &page, decode_entries(now, page.entries)?),
+            Frame::Page(page) => self.on_page(now, (from, scope), &page, decode(page.entries)?),
         }
         Some(())
     }
 
-    fn on_page(&mut self, now: Time, from: NodeId, page: &Page<'_>, entries: Vec<(&str, Entry)>) {
+    fn on_page(
+        &mut self,
+        now: Time,
+        (from, scope): (NodeId, Scope<'_>),
+        page: &Page<'_>,
+        entries: Vec<(&str, Entry)>,
+    ) {
         let Some(mut session) = self.repair.take_session(from, page) else { return };
         let mut stopped_at = None;
-        if let Some(collected) = &page.collected {
-            stopped_at = session.remove_unlisted(now, &mut self.store, page, &entries);
-            self.store.knowledge.adopt_collected(collected);
+        if let Some(mut collected) = page.collected.clone() {
+            stopped_at = session.remove_unlisted(now, &mut self.store, page, &entries, scope);
+            scope.project(&mut collected, &self.store.knowledge);
+            self.store.knowledge.adopt_collected(&collected);
         }
         if !self.faults.injected().gossip_repair_skipped {
             session.has_refused |= !self.merge(now, entries, &session.seen);
@@ -319,7 +371,7 @@ impl Gossip {
             self.outbox.push_back(self.repair.resume(now, session, until));
         } else {
             self.counts.repairs += 1;
-            self.repair.finish(now, session, &mut self.store);
+            self.repair.finish(now, session, &mut self.store, scope);
         }
     }
 

@@ -7,6 +7,7 @@
 //!   Tombstones therefore only make repairs cheaper, and collecting them resurrects nothing.
 //! * A write is pushed along a tree of the connected peers ([`Gossip`]). Anti-entropy (`repair`)
 //!   compares the nodes' clocks and fetches whatever the pushes missed.
+//! * A restricted worker node exchanges only the keys of its namespaces (`scope`).
 
 #![forbid(unsafe_code)]
 
@@ -16,6 +17,7 @@ mod frame;
 mod gossip;
 mod knowledge;
 mod repair;
+mod scope;
 mod store;
 #[cfg(test)]
 mod tests;

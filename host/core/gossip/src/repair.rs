@@ -12,6 +12,7 @@ use quorate_types::{NodeId, Time};
 
 use crate::entry::Entry;
 use crate::frame::{Digest, Encoder, Frame, Page, Pull};
+use crate::scope::Scope;
 use crate::store::{STEP_KEYS, Store};
 
 /// Size of the entries at which a page ends.
@@ -64,13 +65,16 @@ impl Session {
         store: &mut Store,
         page: &Page<'_>,
         listed: &[(&str, Entry)],
+        scope: Scope<'_>,
     ) -> Option<String> {
+        let prefixes = scope.prefixes().unwrap_or_else(|| vec![String::new()]);
         let listed: BTreeMap<&str, &Entry> = listed.iter().map(|(path, it)| (*path, it)).collect();
         let survives = |path: &str, dot| {
             !page.seen.covers(dot) || listed.get(path).is_some_and(|it| it.sibling(dot).is_some())
         };
         let in_range = |path: &str| page.until.is_none_or(|until| path <= until);
-        let local = store.after(&self.after).take_while(|(path, _entry)| in_range(path));
+        let local =
+            store.after_in(&self.after, &prefixes).take_while(|(path, _entry)| in_range(path));
         let (mut stale, mut stopped_at) = (Vec::new(), None);
         for (index, (path, entry)) in local.enumerate() {
             if !entry.siblings.iter().all(|sibling| survives(path, sibling.dot)) {
@@ -189,22 +193,31 @@ impl Repair {
         self.session.insert(Session { after: until, attempts: 0, ..session }).pull(now)
     }
 
-    pub(crate) fn finish(&mut self, now: Time, session: Session, store: &mut Store) {
+    pub(crate) fn finish(
+        &mut self,
+        now: Time,
+        session: Session,
+        store: &mut Store,
+        scope: Scope<'_>,
+    ) {
         if session.has_refused {
             self.not_before = now + REFUSED_PAUSE;
         } else {
-            store.knowledge.advance_to(&session.target.unwrap_or_default());
+            let mut target = session.target.unwrap_or_default();
+            scope.project(&mut target, &store.knowledge);
+            store.knowledge.advance_to(&target);
             self.fetched.insert(session.peer, session.unsettled);
         }
     }
 }
 
 /// Answers a pull.
-pub(crate) fn page(now: Time, store: &Store, pull: &Pull<'_>) -> Bytes {
+pub(crate) fn page(now: Time, store: &Store, pull: &Pull<'_>, scope: Scope<'_>) -> Bytes {
+    let prefixes = scope.prefixes().unwrap_or_else(|| vec![String::new()]);
     let collected = store.knowledge.collected();
     let is_complete = !pull.seen.dominates(collected);
     let (mut entries, mut until) = (Encoder::default(), None);
-    for (index, (path, entry)) in store.after(pull.after).enumerate() {
+    for (index, (path, entry)) in store.after_in(pull.after, &prefixes).enumerate() {
         if is_complete && !entry.siblings.is_empty() || !pull.seen.dominates(&entry.clock) {
             entries.entry(now, path, entry, &pull.seen);
         }

@@ -136,6 +136,18 @@ impl Store {
         self.slots_from(Bound::Excluded(after)).map(|slot| (&slot.path, &slot.entry))
     }
 
+    /// Like [`Self::after`], for the paths that start with one of these ordered prefixes.
+    pub(crate) fn after_in<'a>(
+        &'a self,
+        after: &'a str,
+        prefixes: &'a [String],
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Entry)> {
+        prefixes.iter().flat_map(move |prefix| {
+            let entries = self.after(after.max(prefix));
+            entries.take_while(move |(path, _entry)| path.starts_with(prefix))
+        })
+    }
+
     fn slots_from(&self, from: Bound<&str>) -> impl Iterator<Item = &Slot> {
         let range = (from.map(str::as_bytes), Bound::Unbounded);
         self.slots.range::<[u8], _>(range).map(|(_key, slot)| slot)

@@ -5,6 +5,7 @@ mod compat;
 mod limits;
 mod merge;
 mod mesh;
+mod restricted;
 
 use quorate_types::gossip::{Clock, GossipWrite};
 

@@ -1,5 +1,5 @@
 //! Cluster management: liveness, health, membership, automatic voters, draining, the feature level,
-//! status, leader balancing and worker nodes.
+//! status, leader balancing, worker nodes and revocations.
 
 mod autopilot;
 mod clock_repair;
@@ -12,6 +12,7 @@ mod lease_clock;
 mod liveness;
 mod membership;
 mod mirror;
+mod revocations;
 mod status;
 mod vitals;
 mod voter_reservation;
@@ -34,6 +35,7 @@ use self::leader_balance::LeaderBalance;
 use self::liveness::Sweep;
 use self::membership::Members;
 use self::mirror::Mirror;
+use self::revocations::Revocations;
 use self::status::StatusQuery;
 use self::vitals::Vitals;
 pub use self::workers::Upstream;
@@ -63,6 +65,7 @@ pub(crate) struct Cluster {
     /// The members whose status is down, which a leader asks about in every step.
     down: BTreeSet<NodeId>,
     feed: Feed,
+    pub(crate) revocations: Revocations,
     /// Present on a worker node.
     mirror: Option<Mirror>,
 }
@@ -86,6 +89,7 @@ impl Cluster {
             status_queries: BTreeMap::new(),
             down: BTreeSet::new(),
             feed: Feed::default(),
+            revocations: Revocations::default(),
             mirror: config.member.role.is_worker().then(|| Mirror::new(config)),
         }
     }
@@ -102,6 +106,7 @@ impl Cluster {
             self.drains.poll_timeout(),
             self.vitals.poll_timeout(),
             self.feed.poll_timeout(),
+            self.revocations.poll_timeout(),
             self.mirror.as_ref().and_then(Mirror::poll_timeout),
         ]
         .into_iter()

@@ -16,6 +16,7 @@ use quorate_ledger::{
     Views,
 };
 use quorate_types::plugin::Trust;
+use quorate_types::restriction::{Restriction, Restrictions};
 use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{
     AgentId, GroupId, Incarnation, Index, Lane, NodeId, Reply, Request, RequestError, Term, Time,
@@ -49,6 +50,8 @@ pub(crate) struct NodeState {
     pub(crate) clock: ClusterClock,
     pub(crate) disk: DiskHealth,
     pub(crate) connected: BTreeSet<NodeId>,
+    /// From the member list by which peers are admitted, which may be newer than the view.
+    pub(crate) restrictions: Arc<Restrictions>,
 }
 
 impl NodeState {
@@ -132,6 +135,19 @@ impl<'a> Ctx<'a> {
 
     pub(crate) const fn is_worker(&self) -> bool {
         self.config.member.role.is_worker()
+    }
+
+    /// Whether another node is a worker node.
+    pub(crate) fn is_worker_node(&self, node: NodeId) -> bool {
+        self.view.member_list().is_worker(node) || self.restriction(node).is_some()
+    }
+
+    /// A node's restriction, if it has one.
+    pub(crate) fn restriction(&self, node: NodeId) -> Option<&'a Restriction> {
+        let (state, view) = (self.state, self.view);
+        let listed = || view.member_list().restrictions().get(&node);
+        let found = state.restrictions.get(&node).or_else(listed).map(Arc::as_ref);
+        found.filter(|_restriction| !self.config.faults.injected().restriction_ignored)
     }
 
     /// The connected peers that are not worker nodes.

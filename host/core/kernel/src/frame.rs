@@ -5,6 +5,7 @@ pub(crate) mod swarm;
 
 use bytes::Bytes;
 use quorate_dispatch::Delivery;
+use quorate_signing::revocation::SignedRevocation;
 use quorate_types::kv::LeaseId;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::member::MemberRequest;
@@ -134,6 +135,15 @@ pub(crate) enum ControlFrame {
     Mirror(MirrorFrame),
     /// Between a member and a voter, if both binaries support feature level 17.
     Vitals(VitalsFrame),
+    /// Between any two members, once a token has been revoked at feature level 23 or above.
+    Revocation(RevocationFrame),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum RevocationFrame {
+    /// The sender holds the list of the revocation at this index.
+    Have(Index),
+    List(Box<SignedRevocation>),
 }
 
 /// One of a leader's timers.

@@ -258,6 +258,9 @@ pub enum Input {
         /// The time allowed for a response.
         timeout: Duration,
     },
+    /// The restrictions in the newest member list. They precede the frames of the peers that this
+    /// list admits.
+    Restrictions(Arc<quorate_types::restriction::Restrictions>),
     /// The client stopped waiting for a request.
     CancelRequest(ApiRequestId),
     /// A call from this node's API.

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use quorate_dispatch::{FailureControl, PolicySource};
 use quorate_ledger::{ClockOffset, Command, FEATURE_LEVEL_CLOCK, Ledger, Views};
+use quorate_types::access::ValidTokens;
 use quorate_types::rng::Rng;
-use quorate_types::{
-    DisconnectReason, EventKind, GroupId, Index, NetworkEvent, NodeId, Request, Time,
-};
+use quorate_types::{DisconnectReason, EventKind, GroupId, Index, NetworkEvent, NodeId, Time};
 
 use self::deliver::{
-    deliver, forget_departed_agents, on_call_effect, on_failure_event, on_frame, on_proposed,
+    deliver, forget_departed_agents, on_call, on_call_effect, on_failure_event, on_frame,
+    on_proposed, on_request,
 };
 use crate::agents::Agents;
 use crate::clock::{ClusterClock, LedgerClock};
@@ -113,6 +113,7 @@ impl Kernel {
             clock: ClusterClock::default(),
             disk: DiskHealth::default(),
             connected: BTreeSet::new(),
+            restrictions: Arc::default(),
         };
         let mut kernel = Self { state, failures, outbox: Outbox::default(), subsystems };
         kernel.run(now, |s, cx| s.agents.register_node(cx));
@@ -123,25 +124,18 @@ impl Kernel {
     pub fn handle(&mut self, now: Now, input: Input) {
         self.update_clocks(now);
         match input {
-            Input::Request { id, request: Request::Swarm(request, consistency), timeout } => {
-                let request = (request, consistency);
-                self.run(now, |s, cx| s.swarms.on_request(cx, &s.cluster, id, request, timeout));
+            Input::Request { id, request, timeout } => {
+                self.run(now, |s, cx| on_request(s, cx, id, request, timeout));
             }
-            Input::Request { id, request, timeout } => self.run(now, |s, cx| {
-                s.swarms.observe_request(cx, id, &request);
-                match s.agents.complete_request(cx, request) {
-                    Ok(request) => s.requests.on_client_request(cx, id, request, timeout),
-                    Err(error) => cx.emit(Effect::Respond(id, Err(error))),
-                }
-            }),
+            Input::Restrictions(restrictions) => {
+                self.subsystems.cluster.set_restricted(restrictions.keys().copied().collect());
+                self.state.restrictions = restrictions;
+            }
             Input::CancelRequest(id) => self.run(now, |s, cx| {
                 s.swarms.cancel(cx, id);
                 s.requests.cancel(cx, id);
             }),
-            Input::Call { id, spec } => self.run(now, |s, cx| {
-                s.routing.refresh(cx, &s.cluster);
-                s.routing.start(cx, id, *spec);
-            }),
+            Input::Call { id, spec } => self.run(now, |s, cx| on_call(s, cx, id, *spec)),
             Input::CancelCall(id) => self.run(now, |s, cx| s.routing.cancel(cx, id)),
             Input::Network(NetworkEvent::PeerUp(peer)) => self.on_peer_up(now, peer),
             Input::Network(NetworkEvent::PeerDown(peer, how)) => self.on_peer_gone(now, peer, how),
@@ -302,6 +296,11 @@ impl Kernel {
     /// The servers as a worker node knows them, or `None` on a server.
     pub fn upstream(&self) -> Option<&crate::Upstream> {
         self.subsystems.cluster.upstream()
+    }
+
+    /// The tokens that remain after the latest revocation that this node has heard of.
+    pub fn valid_tokens(&self) -> Option<&Arc<ValidTokens>> {
+        self.subsystems.cluster.revocations.valid_tokens()
     }
 
     /// This node's id.

@@ -19,7 +19,7 @@
 //!
 //! Subsystems borrow a `context`, which also lends them the failure policy, and request work with a
 //! `message`. Only `kernel` knows them all. Imports run one way, in the order that `tests/tidy.rs`
-//! lists: `io`, `frame`, `message` and `context` are below every subsystem.
+//! lists: `io`, `frame`, `message`, `context` and `screen` are below every subsystem.
 
 #![forbid(unsafe_code)]
 
@@ -39,6 +39,7 @@ mod plugins;
 mod proposals;
 mod request;
 mod routing;
+mod screen;
 mod swarms;
 
 pub use cluster::{HealthGauges, Upstream};

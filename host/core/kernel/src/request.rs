@@ -46,6 +46,7 @@ use crate::frame::{
 };
 use crate::io::{ApiRequestId, Effect, LogFailure, ProposalResult, Ticket};
 use crate::message::{Message, PendingId, Purpose, Target, ToAgents, ToRequests};
+use crate::screen;
 
 /// Requests beyond this number are rejected as busy. The API bounds their size; the worst case is
 /// a batch of 1,024 submissions of 64 KiB. Internal requests are exempt because their sources bound
@@ -274,11 +275,12 @@ impl Requests {
         cx: &mut Ctx<'_>,
         from: NodeId,
         id: PendingId,
-        result: OpResult,
+        mut result: OpResult,
     ) {
         let Some(pending) = self.pending.get_mut(id).filter(|one| one.is_sent_to(from)) else {
             return;
         };
+        screen::response(cx, from, &pending.operation, &mut result);
         if matches!(result, Err(OperationError::NotLeader(_))) {
             // This attempt moved no leadership, though an earlier, unanswered one may have.
             pending.step_down.take_if(|step_down| !step_down.unanswered);

@@ -1,6 +1,7 @@
 //! The commands that can be proposed to a group, and the bodies of the system commands. A released
 //! encoding never changes without a new version (see [`crate::entry`]).
 
+mod actor;
 mod shard;
 mod table;
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::access::AccessChange;
 use quorate_types::feature_level::{
-    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK,
+    FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK,
 };
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::PluginOrigin;
@@ -21,6 +22,7 @@ use quorate_types::{
     AgentId, CapabilitySet, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, Time,
 };
 
+pub use self::actor::Actor;
 pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
 pub use self::table::{CommandKind, ShardCommand, SystemCommand};
 
@@ -44,8 +46,8 @@ pub enum Command {
     ClaimKey(Idempotency),
     /// Records the answer to a request of several steps. Returns `Outcome::Recorded`.
     RecordKey(Idempotency, Bytes),
-    /// Applies a system command on behalf of the named token.
-    As(String, Box<Command>),
+    /// Applies a system command on behalf of an actor.
+    As(Actor, Box<Command>),
     /// Applies shard commands, which may be keyed, in order and independently of each other.
     /// Returns `Outcome::Batch`.
     Batch(Vec<Command>),
@@ -76,9 +78,9 @@ impl Command {
         }
     }
 
-    /// Names the token on whose behalf a system command is applied. Other commands have no actor.
+    /// Names the actor on whose behalf a system command is applied. Other commands have none.
     #[must_use]
-    pub fn by(self, actor: Option<String>) -> Self {
+    pub fn by(self, actor: Option<Actor>) -> Self {
         let Some(actor) = actor else { return self };
         match self {
             Self::System(_) => Self::As(actor, Box::new(self)),
@@ -101,7 +103,7 @@ impl Command {
             Self::Keyed(key, inner) => inner.level().max(key.level()),
             Self::ClaimKey(key) | Self::RecordKey(key, _) => key.level(),
             Self::ChangeCaps(..) => FEATURE_LEVEL_CAPS,
-            Self::As(_actor, inner) => inner.level().max(FEATURE_LEVEL_ACCESS),
+            Self::As(actor, inner) => inner.level().max(actor.level()),
             Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
             Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
         }
@@ -173,6 +175,8 @@ pub enum ClusterCommand {
     AdmitWorker(ClusterMember),
     /// Replaces a member's labels.
     SetLabels(NodeId, quorate_types::member::Labels),
+    /// Restricts a worker, and retires its agents in the namespaces that it loses.
+    Restrict(NodeId, quorate_types::restriction::Restriction),
 }
 
 /// A member of the cluster.

@@ -159,7 +159,11 @@ impl Ledger {
     ) -> StepResult {
         if let Some(answer) = self.shard.kv.recorded(key)? {
             // An answer that is no outcome comes from `RecordKey`, and so from another request.
-            return cbor::decode(&answer, answer.len()).map_err(|_other| crate::kv::key_reused());
+            // So does the outcome of a batch, which takes no key.
+            let outcome = cbor::decode(&answer, answer.len()).ok();
+            return outcome
+                .filter(|outcome| !matches!(outcome, Outcome::Batch(_)))
+                .ok_or_else(crate::kv::key_reused);
         }
         let outcome = self.execute(at, command, events)?;
         // A request that found no capacity has done nothing, and its retry should execute.

@@ -44,10 +44,10 @@ pub use adoptions::Adoptions;
 pub use agent_set::AgentSet;
 pub use clock::{CLOCK_STEP_MIN, ClockOffset};
 pub use command::{
-    Activate, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote, Batching,
-    ClusterCommand, ClusterMember, Command, CommandKind, LostAttempt, NodeDown, NodeUp, Offer,
-    PolicyAdoption, Reservation, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, SetCapabilities,
-    ShardCommand, SystemCommand,
+    Activate, Actor, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote,
+    Batching, ClusterCommand, ClusterMember, Command, CommandKind, LostAttempt, NodeDown, NodeUp,
+    Offer, PolicyAdoption, Reservation, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE,
+    SetCapabilities, ShardCommand, SystemCommand,
 };
 pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
 pub use generation_reset::GenerationReset;

@@ -3,12 +3,16 @@
 //! A worker has the whole system state. It starts from a snapshot without tasks and keys, and then
 //! applies the same system commands as the servers, which retain the recent ones in [`RecentCommands`].
 //! Of a shard it has single tasks, which arrive as whole records. Neither the snapshot nor the
-//! commands carry the ciphertext of secrets.
+//! commands carry the ciphertext of secrets. A worker that is restricted to some namespaces gets
+//! the variables of the other namespaces' deployments without their values, on which no command's
+//! outcome depends.
 
 use bytes::Bytes;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use quorate_types::deployment::DeploymentSpec;
+use quorate_types::restriction::Restriction;
 use quorate_types::{Digest, EventKind, Faults, GroupId, Index, TaskId, Time};
 
 use crate::command::{Command, SystemCommand};
@@ -17,6 +21,7 @@ use crate::limits::Limits;
 use crate::outcome::{ApplyError, RestoreError};
 use crate::shard::Shard;
 use crate::shard::task::{Phase, Task};
+use crate::system::deployments::{Deployment, DeploymentCommand};
 
 /// Bytes of retained commands: about 20,000 registrations. A worker that has missed more gets a
 /// snapshot.
@@ -61,6 +66,24 @@ fn encode_for_workers(command: &Command, time: Time) -> Bytes {
     let actor = if let Command::As(actor, _inner) = command { Some(actor.clone()) } else { None };
     let stripped = SystemCommand::SetSecret(id.clone(), value.without_ciphertext());
     Command::from(stripped).by(actor).encode(time)
+}
+
+fn clear_values(spec: &mut DeploymentSpec) {
+    spec.env.values_mut().for_each(String::clear);
+}
+
+/// Clears the variables of a retained command that deploys outside the restriction's namespaces.
+fn redact(entry: Bytes, restriction: &Restriction) -> Bytes {
+    let Ok((mut command, time)) = Command::decode(&entry) else { return entry };
+    let inner =
+        if let Command::As(_actor, inner) = &mut command { &mut **inner } else { &mut command };
+    if let Command::System(SystemCommand::Deployment(DeploymentCommand::Deploy(new))) = inner
+        && !restriction.allows(&new.id.namespace)
+    {
+        clear_values(&mut new.spec);
+        return command.encode(time);
+    }
+    entry
 }
 
 /// A task as it is sent to a worker.
@@ -112,6 +135,27 @@ impl Ledger {
         let later = self.recent.entries.range(Index(index.0.saturating_add(1))..);
         (index >= self.recent.start)
             .then(|| later.map(|(at, entry)| (*at, entry.clone())).collect())
+    }
+
+    /// Like [`Self::system_entries_after`], for a restricted worker.
+    pub fn restricted_entries_after(
+        &self,
+        index: Index,
+        restriction: &Restriction,
+    ) -> Option<Vec<(Index, Bytes)>> {
+        let entries = self.system_entries_after(index)?.into_iter();
+        Some(entries.map(|(at, entry)| (at, redact(entry, restriction))).collect())
+    }
+
+    /// Like [`Self::system_snapshot`], for a restricted worker.
+    pub fn restricted_snapshot(&self, restriction: &Restriction) -> Bytes {
+        let mut redacted = self.clone();
+        for foreign in self.deployments().filter(|it| !restriction.allows(&it.id.namespace)) {
+            let mut deployment = Deployment::clone(foreign);
+            clear_values(&mut deployment.spec);
+            redacted.system.tables_mut().deployments.insert(foreign.id.clone(), deployment);
+        }
+        redacted.system_snapshot()
     }
 
     /// An index after which the system state has not changed.

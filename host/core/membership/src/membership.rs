@@ -12,7 +12,7 @@ use crate::gossip::{Changes, Gossip};
 use crate::io::{Effect, Input, Link, Silence, Status};
 use crate::load::{LoadSamples, ReadingView};
 use crate::record::{self, Key, Presence, PublishError, Subject, Version};
-use crate::table::Table;
+use crate::table::{Table, owner};
 
 /// A member as this node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +40,7 @@ pub struct Membership {
     detector: Option<Detector>,
     gossip: Gossip,
     workers: BTreeSet<NodeId>,
+    restricted: BTreeSet<NodeId>,
     presences: BTreeMap<NodeId, Presence>,
     readings: LoadSamples,
     /// Emptied after each step; a step adds at most what one frame or one tick causes.
@@ -57,6 +58,7 @@ impl Membership {
             now: Time::ZERO,
             detector: None,
             workers: BTreeSet::new(),
+            restricted: BTreeSet::new(),
             presences: BTreeMap::new(),
             readings: LoadSamples::default(),
             effects: VecDeque::new(),
@@ -96,7 +98,9 @@ impl Membership {
     pub fn is_ejected(&self, agent: AgentId) -> bool {
         let mut ejectors =
             self.config.members.iter().filter(|node| self.has_flag(**node, Key::ejected(agent)));
-        ejectors.any(|node| self.status(*node) == Some(Status::Alive))
+        ejectors.any(|node| {
+            self.status(*node) == Some(Status::Alive) && !self.restricted.contains(node)
+        })
     }
 
     fn has_flag(&self, owner: NodeId, key: Key) -> bool {
@@ -210,6 +214,17 @@ impl Membership {
             detector.set_workers(workers.clone());
         }
         self.workers = workers;
+    }
+
+    /// Names the members that are believed only about themselves. Their accusations, ejections,
+    /// indirect probes and copies of other members' records are ignored.
+    pub fn set_restricted(&mut self, restricted: BTreeSet<NodeId>) {
+        self.restricted = restricted;
+    }
+
+    /// Discards a member's latest load sample of an agent.
+    pub fn discard_reading(&mut self, agent: AgentId, node: NodeId) {
+        self.readings.set(self.now, agent, node, None);
     }
 
     /// Counts a message of another protocol as a sign that its sender is alive.
@@ -330,6 +345,7 @@ impl Membership {
             Message::Ping(ping) => self.detector(now).ping(from, ping.nonce),
             Message::Ack(ack) => self.detector(now).ack(now, from, ack.nonce),
             Message::PingReq(request) => self.detector(now).on_ping_req(now, from, request),
+            Message::PingReqReply(_) if self.restricted.contains(&from) => {}
             Message::PingReqReply(reply) => self.detector(now).on_ping_req_reply(now, from, reply),
             Message::Digest(digest) => self.gossip.digest(now, from, &digest),
             Message::Push(deltas) => {
@@ -337,7 +353,10 @@ impl Membership {
                 self.apply_changes(now, changes);
                 return result;
             }
-            Message::Relay(deltas) => {
+            Message::Relay(mut deltas) => {
+                if self.restricted.contains(&from) {
+                    deltas.deltas.retain(|delta| owner(delta) == from);
+                }
                 let (changes, result) = self.gossip.deltas(now, from, &deltas, false);
                 self.apply_changes(now, changes);
                 return result;
@@ -371,6 +390,7 @@ impl Membership {
                 let reading = value.and_then(record::decode_reading);
                 self.record_sample(agent, owner, reading);
             }
+            Subject::Verdict(_) if self.restricted.contains(&owner) => {}
             Subject::Verdict(accused) => {
                 let at = value.and_then(record::decode_verdict);
                 if accused == self.config.node {

@@ -6,6 +6,7 @@
 //! * [`attestation`]: task results signed by the node that produced them.
 //! * [`frame_auth`]: authentication of frames between two validators.
 //! * [`plugin_signature`]: a signed manifest embedded in a component.
+//! * [`revocation`]: the API tokens that remain after a revocation.
 //! * [`secret_cipher`]: encryption of agents' secrets.
 //!
 //! All signatures are ed25519 (RFC 8032). Plugin signatures are verified strictly, which rejects
@@ -19,5 +20,6 @@ pub mod decision;
 pub mod frame_auth;
 pub mod members;
 pub mod plugin_signature;
+pub mod revocation;
 pub mod secret_cipher;
 pub use plugin_signature::{SignatureError, publisher_of, sign_plugin, verify_plugin};

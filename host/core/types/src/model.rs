@@ -19,6 +19,7 @@ pub mod progress;
 pub mod query;
 pub mod recovery;
 pub mod replay;
+pub mod restriction;
 pub mod revision;
 pub mod rollout;
 pub mod sharding;

@@ -1,5 +1,6 @@
 //! Connects the runtime to the libp2p transport.
 
+mod certificate_names;
 mod check_in;
 mod join;
 mod removal;

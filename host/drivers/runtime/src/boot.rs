@@ -35,6 +35,7 @@ use crate::recovery::repair::{
     ClusterIdentity, RepairClient, RepairError, RepairFilter, RepairInbox, RepairServer,
 };
 use crate::relay::{Relay, RelayFilter};
+use crate::worker_filter::WorkerFilter;
 
 /// The segment size of a worker's log, to which nothing is appended.
 const WORKER_SEGMENT_BYTES: u32 = 64 << 10;
@@ -217,16 +218,20 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         let (wal, listed) = (log.clone(), discovery.clone());
         let position = Box::new(move || wal.counts().position);
         let voters = Box::new(move || listed.voters());
+        let own = generation.clone();
         let local_node =
             LocalNode { node, cluster, directory, boot_count, boot, generation, position, voters };
         let admission = Admission::new(local_node, directories);
         let (role, listed) = (connector.role(), discovery.clone());
         admission.set_roles(role, Box::new(move || listed.workers()));
         let mailbox = Mailbox::default();
+        let (rights, told) = (discovery.rights(), mailbox.clone());
+        rights.on_change(Box::new(move |restrictions| told.set_restrictions(restrictions)));
         let router = Router::new(mailbox.clone());
         let inner = RepairFilter { server: server.clone(), inner: router.clone() };
         let inner = AdmissionFilter { admission: admission.clone(), inner };
         let inner = DiscoveryFilter { discovery: discovery.clone(), inner };
+        let inner = WorkerFilter { rights, generation: own, inner };
         let listed = discovery.clone();
         let roles = Box::new(move |node| listed.role(node));
         let filter = RelayFilter::<RT, _, _>::new(node, boot, roles, mailbox.clone(), inner);
@@ -305,6 +310,8 @@ impl<RT: AsyncRuntime, D: Disk, N: Connector> RepairSession<RT, D, N> {
             Discovery::new(own.node, own.generation.into(), connector.configured_members());
         let inbox = RepairInbox::default();
         let filter = DiscoveryFilter { discovery: discovery.clone(), inner: inbox.clone() };
+        let (rights, generation) = (discovery.rights(), own.generation.into());
+        let filter = WorkerFilter { rights, generation, inner: filter };
         let connected = connector.connect(filter, Box::new(drop)).await;
         let (network, dial) = connected.map_err(OpenDirError::Network)?;
         discovery.open::<RT, _>(network.clone(), dial, disk.clone()).await;

@@ -20,7 +20,9 @@ mod compat_tests;
 mod filter;
 mod known_servers;
 mod observer;
+mod peer_list;
 pub(crate) mod saved;
+pub(crate) mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,8 +38,10 @@ use quorate_storage::{load_members, save_members};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::member::NodeRole;
 use quorate_types::{Disk, Generation, Index, Lane, Network, NodeId, cbor};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
+use self::peer_list::PeerList;
+use self::workers::{Rights, WorkerRights};
 use crate::generation::LocalGeneration;
 pub use filter::DiscoveryFilter;
 pub use known_servers::{KnownServers, ServerSource};
@@ -78,28 +82,6 @@ pub struct Contact {
 pub type Dial = Box<dyn Fn(BTreeMap<NodeId, Contact>) + Send + Sync>;
 type OnMembers = Box<dyn Fn(&MemberList) + Send + Sync>;
 
-/// A member list as sent and persisted, with the generation and log index that it reflects.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct PeerList {
-    #[serde(rename = "era")]
-    generation: Option<Generation>,
-    at: Index,
-    members: Vec<ClusterMember>,
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    workers: BTreeSet<NodeId>,
-}
-
-impl PeerList {
-    fn of(generation: Option<Generation>, at: Index, list: &MemberList) -> Self {
-        Self {
-            generation,
-            at,
-            members: list.members().cloned().collect(),
-            workers: list.workers().clone(),
-        }
-    }
-}
-
 /// The status of a node's key in the newest known member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Listing {
@@ -123,6 +105,7 @@ struct DiscoveryShared<W> {
     network: OnceLock<(W, Dial)>,
     on_members: OnceLock<OnMembers>,
     has_unlisted: AtomicBool,
+    rights: Arc<WorkerRights>,
 }
 
 #[derive(Default)]
@@ -194,9 +177,17 @@ impl<W: Network> Discovery<W> {
     pub fn new(node: NodeId, generation: LocalGeneration, file: BTreeMap<NodeId, Contact>) -> Self {
         let state = DiscoveryState { listed: file.clone(), ..DiscoveryState::default() };
         let (state, network, on_members) = (Mutex::new(state), OnceLock::new(), OnceLock::new());
-        let has_unlisted = AtomicBool::new(false);
-        let shared =
-            DiscoveryShared { node, generation, file, state, network, on_members, has_unlisted };
+        let (has_unlisted, rights) = (AtomicBool::new(false), Arc::default());
+        let shared = DiscoveryShared {
+            node,
+            generation,
+            file,
+            state,
+            network,
+            on_members,
+            has_unlisted,
+            rights,
+        };
         Self(Arc::new(shared))
     }
 
@@ -229,6 +220,10 @@ impl<W: Network> Discovery<W> {
     pub fn listed(&self) -> BTreeSet<NodeId> {
         let state = self.0.state();
         state.listed.keys().filter(|node| !state.workers.contains(node)).copied().collect()
+    }
+
+    pub(crate) fn rights(&self) -> Arc<WorkerRights> {
+        Arc::clone(&self.0.rights)
     }
 
     /// Returns the known members that are workers.
@@ -283,7 +278,7 @@ impl<W: Network> Discovery<W> {
             passed
         };
         if passed {
-            self.0.connect(applied.members(), applied.workers(), BTreeMap::new());
+            self.0.connect(&PeerList::of(None, view.index(), applied), BTreeMap::new());
         }
         if let Some(callback) = self.0.on_members.get() {
             callback(applied);
@@ -296,17 +291,14 @@ impl<W: Network> DiscoveryShared<W> {
         self.state.lock()
     }
 
-    fn connect<'m>(
-        &self,
-        members: impl Iterator<Item = &'m ClusterMember>,
-        workers: &BTreeSet<NodeId>,
-        mut list: BTreeMap<NodeId, Contact>,
-    ) {
+    fn connect(&self, new: &PeerList, mut list: BTreeMap<NodeId, Contact>) {
+        let PeerList { members, workers, restrictions, .. } = new;
         let contact = |member: &ClusterMember| Contact {
             peer: member.peer.clone(),
             address: member.address.clone(),
         };
-        list.extend(members.map(|member| (member.id, contact(member))));
+        list.extend(members.iter().map(|member| (member.id, contact(member))));
+        self.rights.update(|node| list.contains_key(node), workers, restrictions);
         self.state().workers = Arc::new(workers.clone());
         self.state().listed = list;
         self.dial();
@@ -348,7 +340,7 @@ impl<W: Network> DiscoveryShared<W> {
         // A joining node may see a foreign list first, so it retains the configured members.
         let is_joining = self.generation.get().is_none();
         let retained = if is_joining { self.file.clone() } else { BTreeMap::new() };
-        self.connect(list.members.iter(), &list.workers, retained);
+        self.connect(list, retained);
     }
 
     /// Records a connection. Returns whether the peer is an unlisted one, dialled as a fallback.
@@ -401,6 +393,8 @@ impl<W: Network> DiscoveryShared<W> {
         let received = match kind {
             REQUEST => cbor::decode(body, body.len())
                 .map(|(generation, than)| self.respond(from, generation, than)),
+            // A list decides who is a server.
+            LIST if self.rights.of(from) == Rights::Restricted => return,
             LIST => cbor::decode(body, FRAME_BYTES_MAX).map(|list| self.take(list)),
             _unknown => return,
         };
@@ -427,7 +421,9 @@ impl<W: Network> DiscoveryShared<W> {
         let before = self.state().newest_list(&self.generation);
         self.apply_list(&list);
         // A node that lags by an entry receives the same members again, which is not worth a sync.
-        if before.is_none_or(|before| before.members != list.members) {
+        if before
+            .is_none_or(|it| it.members != list.members || it.restrictions != list.restrictions)
+        {
             self.state().unsaved = Some(list);
         }
     }

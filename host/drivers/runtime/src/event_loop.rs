@@ -85,7 +85,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             tunnel.start_ids_at((parts.wall)().0);
         } else {
             let (network, service) = (parts.network.clone(), Arc::new(handle.clone()));
-            drop(RT::spawn(crate::tunnel::serve::<RT, W>(tunnel, network, service, events)));
+            let groups = parts.groups.clone();
+            let denial = move |node, restriction: &_, reason: &_| {
+                groups.view(GroupId::SYSTEM).denial(node, restriction, reason)
+            };
+            drop(RT::spawn(crate::tunnel::serve::<RT, W>(
+                tunnel, network, service, events, denial,
+            )));
         }
         let running_work = BTreeMap::new();
         let backlog = Backlog::default();
@@ -349,6 +355,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         let (counts, health) = (self.kernel.metrics(), self.kernel.health());
         let callers = self.with_waiters(|waiters| {
             waiters.clock_correction = self.kernel.clock_correction();
+            waiters.valid_tokens = self.kernel.valid_tokens().cloned();
             waiters.publish(ready, counts, health)
         });
         callers.into_iter().for_each(Waker::wake);

@@ -5,6 +5,7 @@
 //! lane for bulk data. So no amount of gossip delays a heartbeat.
 
 mod inbox;
+mod limited;
 mod watch;
 
 use std::sync::{Arc, OnceLock};
@@ -22,6 +23,7 @@ use quorate_types::service::{GossipKeys, GossipResults, Source};
 use quorate_types::{Disk, Faults, GroupId, Lane, Network, NodeId, RequestError, Time};
 
 use self::inbox::{Event, GossipInbox};
+use self::limited::LimitedKeys;
 use self::watch::GossipWatch;
 use crate::groups::Groups;
 use crate::handle::Handle;
@@ -68,7 +70,15 @@ impl GossipPort {
                     .to_owned(),
             ));
         }
-        Ok(Arc::clone(keys) as Arc<dyn GossipKeys>)
+        let (node, keys) = (keys.0.node, Arc::clone(keys) as Arc<dyn GossipKeys>);
+        if !groups.is_worker() {
+            return Ok(keys);
+        }
+        let system = groups.view(GroupId::SYSTEM);
+        Ok(match system.member_list().restrictions().get(&node).cloned() {
+            Some(restriction) => Arc::new(LimitedKeys { keys, node, restriction, system }),
+            None => keys,
+        })
     }
 
     /// Ends the task and the watches.
@@ -107,6 +117,7 @@ impl GossipPort {
 
 /// The state that the task, the clients and the watches share.
 struct Replica {
+    node: NodeId,
     gossip: Mutex<Gossip>,
     changed: Notifier,
     now: Box<dyn Fn() -> Time + Send + Sync>,
@@ -186,6 +197,7 @@ pub fn start<RT: AsyncRuntime, D: Disk, W: Network>(
     let (parts, origin) = (handle.parts(), <RT::Instant as Instant>::now());
     let network = parts.network.clone();
     let replica = Arc::new(Replica {
+        node,
         gossip: Mutex::new(Gossip::new(config, node, (parts.wall)(), seed, faults)),
         changed: Notifier::default(),
         now: Box::new(move || Time::ZERO + (<RT::Instant as Instant>::now() - origin)),
@@ -217,6 +229,7 @@ async fn run<RT: AsyncRuntime>(replica: &Replica, inbox: &GossipInbox) {
             match event.take() {
                 Some(Event::Frame(from, frame)) => gossip.receive(now, from, &frame),
                 Some(Event::Peer(peer, is_up)) => gossip.set_peer(peer, is_up),
+                Some(Event::Restrictions(restrictions)) => gossip.set_restrictions(restrictions),
                 None => {}
             }
             gossip.tick(now);

@@ -7,52 +7,44 @@ mod health;
 mod kv_watch;
 mod metrics;
 mod submitter;
+mod waiters;
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
+use openraft_rt::{AsyncRuntime, Oneshot};
 use parking_lot::{Mutex, MutexGuard};
-use quorate_kernel::{ApiRequestId, HealthGauges, KernelMetrics};
-use quorate_ledger::{ClockOffset, Views};
+use quorate_ledger::Views;
 use quorate_types::access::TokenInfo;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::ClusterEvent;
 use quorate_types::kv::{self, Changes, KvWatch};
 use quorate_types::limits::FEATURE_LEVEL_TRACING;
 use quorate_types::metrics::Page;
+use quorate_types::restriction::Restrictions;
 use quorate_types::service::{GossipKeys, ReplyFuture, Source};
 use quorate_types::span::{ActiveSpan, Tracer};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    CallId, Digest, Disk, Event, EventRevision, GroupId, Network, NodeId, NodeService, Reply,
-    Request, RequestError, ShardLayout, TaskId, Time,
+    Digest, Disk, Event, EventRevision, GroupId, Network, NodeId, NodeService, Reply, Request,
+    RequestError, ShardLayout, TaskId, Time,
 };
 
 use crate::groups::Groups;
 use crate::parts::Parts;
-use crate::queue::Queue;
 use crate::telemetry::{Telemetry, spans};
 use crate::tunnel::Client;
 use backup::Backup;
 pub use backup::Origin;
 use call_stream::CallStream;
 use kv_watch::KvWatchStream;
-use submitter::{Submitter, stopping};
+use submitter::Submitter;
+pub(crate) use waiters::Waiters;
 
 type Response = Result<Reply, RequestError>;
 type ResponseSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Response>;
 type CallItem = Result<CallEvent, RequestError>;
-
-/// Reply chunks buffered for one slow caller. A reply is at most 64 MiB; the count is high enough
-/// for an agent that streams a token at a time.
-const CALL_EVENTS_MAX: usize = 4096;
-/// Limit on the reply bytes buffered for all callers together.
-const UNREAD_BYTES_MAX: usize = 512 << 20;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -66,120 +58,6 @@ pub type OriginFn = Box<dyn Fn() -> Origin + Send + Sync>;
 pub type CouncilFn = Box<
     dyn Fn(CouncilRequest, u64) -> ReplyFuture<Result<CouncilReply, RequestError>> + Send + Sync,
 >;
-
-/// The reply bytes that callers have not read yet. Clones share the count.
-#[derive(Clone, Debug, Default)]
-struct Unread(Arc<AtomicUsize>);
-
-impl Unread {
-    /// Queues a reply chunk. Returns false if the caller's limit or the shared limit is reached.
-    fn queue(&self, queue: &Queue<CallItem>, event: CallItem) -> bool {
-        let bytes = chunk_bytes(&event);
-        let fits = self.0.load(Ordering::Relaxed) + bytes <= UNREAD_BYTES_MAX;
-        let taken = fits && queue.push(event).is_ok();
-        if taken {
-            // A fast reader may already have subtracted this; the wrapping sum still ends up right.
-            self.0.fetch_add(bytes, Ordering::Relaxed);
-        }
-        taken
-    }
-
-    fn read(&self, event: &CallItem) {
-        self.0.fetch_sub(chunk_bytes(event), Ordering::Relaxed);
-    }
-}
-
-fn chunk_bytes(event: &CallItem) -> usize {
-    if let Ok(CallEvent::Chunk(bytes)) = event { bytes.len() } else { 0 }
-}
-
-/// The requests and calls that wait for the kernel, and the status that the kernel last published.
-pub(crate) struct Waiters<RT: AsyncRuntime> {
-    requests: BTreeMap<ApiRequestId, ResponseSender<RT>>,
-    calls: BTreeMap<CallId, Queue<CallItem>>,
-    /// The callers that have got events in this step. Each is woken once, after the step, and then
-    /// finds a short reply complete.
-    callers: Vec<Waker>,
-    unread: Unread,
-    next: u64,
-    ended: bool,
-    ready: Result<(), String>,
-    /// None before the kernel's first step.
-    counts: Option<KernelMetrics>,
-    /// The offset from this machine's wall clock to the cluster's time.
-    pub(crate) clock_correction: ClockOffset,
-    health: Arc<HealthGauges>,
-}
-
-impl<RT: AsyncRuntime> Default for Waiters<RT> {
-    fn default() -> Self {
-        Self {
-            requests: BTreeMap::new(),
-            calls: BTreeMap::new(),
-            callers: Vec::new(),
-            unread: Unread::default(),
-            next: 0,
-            ended: false,
-            ready: Err("the node is starting".to_owned()),
-            counts: None,
-            clock_correction: ClockOffset::default(),
-            health: Arc::default(),
-        }
-    }
-}
-
-impl<RT: AsyncRuntime> Waiters<RT> {
-    pub(crate) fn requester(&mut self, id: ApiRequestId) -> Option<ResponseSender<RT>> {
-        self.requests.remove(&id)
-    }
-
-    /// Forwards a call event. Returns false if the caller was cut off for reading too slowly.
-    pub(crate) fn send_event(&mut self, id: CallId, event: CallItem) -> bool {
-        let last = !matches!(event, Ok(CallEvent::Chunk(_)));
-        let Some(queue) = self.calls.get(&id) else { return true };
-        self.callers.extend(queue.take_reader());
-        let taken = self.unread.queue(queue, event);
-        if !taken {
-            queue.push_always(Err(RequestError::Timeout("the caller reads too slowly".to_owned())));
-        }
-        if last || !taken {
-            queue.close();
-            self.calls.remove(&id);
-        }
-        taken || last
-    }
-
-    /// Ends a step. Returns the callers to wake, which should happen outside the lock.
-    pub(crate) fn publish(
-        &mut self,
-        ready: Result<(), String>,
-        counts: KernelMetrics,
-        health: Arc<HealthGauges>,
-    ) -> Vec<Waker> {
-        self.ready = ready;
-        self.counts = Some(counts);
-        self.health = health;
-        std::mem::take(&mut self.callers)
-    }
-
-    pub(crate) fn end(&mut self) {
-        self.ended = true;
-        self.callers.drain(..).for_each(Waker::wake);
-        self.ready = Err("the node is stopping".to_owned());
-        for (_id, sender) in std::mem::take(&mut self.requests) {
-            drop(sender.send(Err(stopping())));
-        }
-        for (_id, queue) in std::mem::take(&mut self.calls) {
-            queue.push_always(Err(stopping()));
-            queue.close();
-        }
-    }
-
-    fn next_id(&mut self) -> u64 {
-        self.next += 1;
-        self.next
-    }
-}
 
 /// A handle to a running node. Clones share the node, and `stop` ends it.
 pub struct Handle<RT: AsyncRuntime, D: Disk, W: Network> {
@@ -384,7 +262,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
     }
 
     fn token(&self, hash: &Digest) -> Option<TokenInfo> {
-        self.parts.groups.view(GroupId::SYSTEM).token(hash)
+        let system = self.parts.groups.view(GroupId::SYSTEM);
+        let is_revoked =
+            self.lock().valid_tokens.as_ref().is_some_and(|it| it.revokes(hash, system.index()));
+        system.token(hash).filter(|_token| !is_revoked)
+    }
+
+    fn restrictions(&self) -> Restrictions {
+        self.parts.groups.view(GroupId::SYSTEM).member_list().restrictions().clone()
     }
 
     fn cluster_time(&self, wall: Time) -> Time {
@@ -432,60 +317,5 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
 
     fn tracer(&self) -> Option<&Arc<dyn Tracer>> {
         self.telemetry.tracer()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use openraft_rt_sim::SimRuntime;
-
-    use super::*;
-
-    #[test]
-    fn caller_is_woken_once_after_the_step_or_when_the_node_stops() {
-        struct Caller(AtomicUsize);
-        impl std::task::Wake for Caller {
-            fn wake(self: Arc<Self>) {
-                self.0.fetch_add(1, Ordering::Relaxed);
-            }
-        }
-        let (mut waiters, queue) = (Waiters::<SimRuntime>::default(), Queue::new(CALL_EVENTS_MAX));
-        waiters.calls.insert(CallId(1), queue.clone());
-        let caller = Arc::new(Caller(AtomicUsize::new(0)));
-        let waker = Waker::from(Arc::clone(&caller));
-        let mut context = std::task::Context::from_waker(&waker);
-        assert!(std::pin::pin!(queue.pop()).poll(&mut context).is_pending());
-        waiters.send_event(CallId(1), Ok(CallEvent::Chunk("reply".into())));
-        waiters.send_event(CallId(1), Err(RequestError::Agent("failed".to_owned())));
-        assert_eq!((caller.0.load(Ordering::Relaxed), waiters.callers.len()), (0, 1));
-        waiters.end();
-        assert_eq!((caller.0.load(Ordering::Relaxed), queue.len()), (1, 2));
-    }
-
-    #[test]
-    fn unread_reply_bytes_are_bounded_across_callers() {
-        let mut waiters = Waiters::<SimRuntime>::default();
-        let part = Bytes::from(vec![7; 64 << 20]);
-        let mut send_event = |caller| {
-            let queue = Queue::new(CALL_EVENTS_MAX);
-            waiters.calls.insert(CallId(caller), queue.clone());
-            (waiters.send_event(CallId(caller), Ok(CallEvent::Chunk(part.clone()))), queue)
-        };
-        let queues: Vec<_> = (0..8).map(&mut send_event).collect();
-        assert!(queues.iter().all(|(taken, _queue)| *taken));
-        let (taken, queue) = send_event(8);
-        assert!(!taken);
-        assert!(
-            matches!(queue.try_pop(), Some(Err(RequestError::Timeout(_)))),
-            "the caller gets an error"
-        );
-        let read = queues[0].1.try_pop().expect("a part");
-        waiters.unread.read(&read);
-        let queue = Queue::new(1);
-        waiters.calls.insert(CallId(9), queue);
-        assert!(
-            waiters.send_event(CallId(9), Ok(CallEvent::Chunk(part))),
-            "reading frees capacity"
-        );
     }
 }

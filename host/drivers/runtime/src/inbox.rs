@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::io::Input;
 use quorate_ledger::Ledger;
 use quorate_raft::Observer;
+use quorate_types::restriction::Restrictions;
 use quorate_types::{
     Disk, EventKind, GroupId, Inbox, Index, Lane, Network, NetworkEvent, NodeId, Term,
 };
@@ -65,6 +66,13 @@ impl Mailbox {
     /// Returns the fatal error that stopped the log or the kernel, if any.
     pub fn failure(&self) -> Option<&str> {
         self.failed.get().map(String::as_str)
+    }
+
+    /// Passes the members' restrictions to everything that receives their frames.
+    pub(crate) fn set_restrictions(&self, restrictions: Arc<Restrictions>) {
+        self.tunnel.set_restrictions(Arc::clone(&restrictions));
+        self.gossip.inbox.set_restrictions(Arc::clone(&restrictions));
+        self.inputs.push_always(Input::Restrictions(restrictions));
     }
 
     /// Records a fatal error and stops the event loop.

@@ -7,7 +7,7 @@
 //! * [`inbox`]: routes incoming frames and applied entries to their consumers.
 //! * [`recovery`]: admission of data directories, and repair of corrupt logs and snapshots.
 //! * [`discovery`]: the peers to connect to. [`generation`]: the cluster generation.
-//! * [`relay`]: detours around cut links.
+//! * [`relay`]: detours around cut links. `worker_filter`: drops what no worker node may send.
 //! * [`blobs`]: blob transfer, replication and garbage collection.
 //! * `archive`: stores, reads and repairs the packs of completed tasks.
 //! * [`gossip`]: the gossip keys, which run beside the kernel.
@@ -39,6 +39,7 @@ pub mod relay;
 mod samples;
 mod telemetry;
 mod tunnel;
+mod worker_filter;
 
 pub use blobs::BlobExchange;
 pub use discovery::{Contact, Dial, DiscoveryObserver};

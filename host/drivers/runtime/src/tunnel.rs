@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::restriction::{Restriction, Restrictions};
 use quorate_types::{Lane, Network, NodeId, SendError, cbor};
 use serde::{Deserialize, Serialize};
 
@@ -82,6 +83,7 @@ struct Streams {
     last_id: u64,
     opened: BTreeMap<u64, Opened>,
     served: BTreeMap<(NodeId, u64), Queue<u64>>,
+    restrictions: Arc<Restrictions>,
 }
 
 /// A node's open streams, in both directions. Closing a stream's queue ends it. Clones share state.
@@ -114,6 +116,19 @@ impl Tunnel {
         let has_moved =
             |one: &&Opened| one.is_movable && server.is_some_and(|new| new != one.server);
         streams.opened.values().filter(has_moved).for_each(|one| one.parts.close());
+    }
+
+    /// Ends the streams of the workers whose restriction has changed. A watch is then opened again.
+    pub(crate) fn set_restrictions(&self, new: Arc<Restrictions>) {
+        let mut streams = self.streams.lock();
+        let old = std::mem::replace(&mut streams.restrictions, Arc::clone(&new));
+        let changed =
+            streams.served.iter().filter(|((node, _id), _)| old.get(node) != new.get(node));
+        changed.for_each(|(_key, pulls)| pulls.abandon());
+    }
+
+    fn restriction(&self, worker: NodeId) -> Option<Arc<Restriction>> {
+        self.streams.lock().restrictions.get(&worker).cloned()
     }
 
     pub(crate) fn peer_gone(&self, peer: NodeId) {

@@ -58,5 +58,7 @@ async fn gather(input: &Input) -> ApiResult<Facts> {
     let examine = |node| input.api.request_raw(op::examine(Some(node)), EXAMINE_MS);
     let (views, peers) = join(input.request(op::cluster()), join_all(peers.map(examine))).await;
     let peers = peers.into_iter().flatten();
-    Ok(Facts { own, peers: peers.collect(), members, views: views?, expected: BTreeMap::new() })
+    let (restricted, expected) =
+        (input.api.node.restrictions().into_keys().collect(), BTreeMap::new());
+    Ok(Facts { own, peers: peers.collect(), members, restricted, views: views?, expected })
 }

@@ -30,6 +30,12 @@ pub(crate) async fn logged(input: &Input) -> ApiResult<Events<EventKind>> {
         namespace: input.named_namespace().map(str::to_owned),
         agents: BTreeMap::new(),
     });
+    if let Some(namespace) = input.named_namespace() {
+        // A restricted node refuses this if it would never get the events of the namespace.
+        let (namespace, limit) = (Some(namespace.to_owned()), Some(1));
+        let query = AgentQuery { namespace, limit, ..AgentQuery::default() };
+        input.api.request(op::find_agents(query, Consistency::Stale), DEADLINE_MS_DEFAULT).await?;
+    }
     let feed = SseSource::open(&input.api, after.is_some(), |node| node.events(after)).await?;
     if let Some(filter) = &mut filter {
         filter.list_agents().await?;

@@ -7,11 +7,13 @@ use quorate_types::member::{
     MemberDetails, MemberRequest, NewLeader, NewLevel, NewMember, NewVoters, NodeRequest, NodeRole,
     check_peer_id,
 };
+use quorate_types::restriction::{Restriction, WithRestriction};
 use quorate_types::service::op;
 use quorate_types::{NodeId, Request};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use super::tokens::has_spread;
 use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiError, ApiResult, Input};
 
@@ -34,7 +36,12 @@ pub(crate) struct MemberBody {
 
 pub(crate) async fn members(input: &Input) -> ApiResult<Json<MemberDetails>> {
     let members = input.request(op::member_details()).await?;
-    Ok(Json(MemberDetails { members }))
+    let restrictions = input.api.node.restrictions();
+    let members = members.into_iter().map(|record| WithRestriction {
+        restriction: restrictions.get(&record.member.node).map(|it| Restriction::clone(it)),
+        record,
+    });
+    Ok(Json(MemberDetails { members: members.collect() }))
 }
 
 pub(crate) async fn cluster(input: &Input) -> ApiResult<Json<Cluster>> {
@@ -74,6 +81,15 @@ pub(crate) async fn add(input: &Input, member: MemberBody) -> ApiResult<NoConten
 pub(crate) async fn drain(input: &Input, drained: bool) -> ApiResult<NoContent> {
     let request = Request::Drain(input.id()?, drained);
     input.write(request, input.deadline_or(DRAIN_MS_DEFAULT)).await.map(|()| NoContent)
+}
+
+pub(crate) async fn restrict(input: &Input, restriction: Restriction) -> ApiResult<NoContent> {
+    let response =
+        input.commit(Request::Nodes(NodeRequest::Restrict(input.id()?, restriction))).await?;
+    if !has_spread(input).await {
+        input.warn("a node that is cut off trusts the worker until it has caught up".to_owned());
+    }
+    Ok(response)
 }
 
 pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {

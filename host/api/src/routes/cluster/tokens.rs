@@ -11,6 +11,7 @@ use quorate_types::http::{Invitations, Issued, NewInvitation, NewToken, Tokens};
 use quorate_types::join::{JoinToken, TokenError};
 use quorate_types::member::{NodeRequest, NodeRole};
 use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::restriction::WithRestriction;
 use quorate_types::service::op;
 use quorate_types::view::NodeView;
 use quorate_types::{Digest, GroupId, Request};
@@ -93,11 +94,15 @@ pub(crate) async fn revoke(input: &Input) -> ApiResult<NoContent> {
     check_not_secret(&input.segment, "a token's name", "find the name with `quorate token ls`")?;
     let change = AccessChange::RevokeToken(input.segment.clone());
     let response = input.commit(Request::ChangeAccess(change)).await?;
-    let spread = tokio::time::timeout(SPREAD_TIMEOUT, await_other_nodes(input)).await;
-    if !matches!(spread, Ok(Ok(()))) {
+    if !has_spread(input).await {
         input.warn("a node that is cut off accepts the token until it has caught up".to_owned());
     }
     Ok(response)
+}
+
+/// Whether the reachable nodes apply a change of rights within a short time.
+pub(super) async fn has_spread(input: &Input) -> bool {
+    matches!(tokio::time::timeout(SPREAD_TIMEOUT, await_other_nodes(input)).await, Ok(Ok(())))
 }
 
 /// Waits until the reachable nodes have applied what any has now. Each checks tokens by itself.
@@ -125,6 +130,12 @@ pub(crate) async fn invite(
     input: &Input,
     body: NewInvitation,
 ) -> ApiResult<NewSecret<InvitationInfo>> {
+    if body.restriction.is_some() && body.role != Some(NodeRole::Worker) {
+        return Err(ApiError::invalid(
+            "only a worker node can be restricted",
+            "set the role `worker`",
+        ));
+    }
     let members = input.request(op::member_details()).await?;
     // Only servers admit new nodes.
     let servers = members.into_iter().filter(|it| it.role.is_server()).map(|it| it.member);
@@ -135,9 +146,10 @@ pub(crate) async fn invite(
         uses: body.uses.unwrap_or(1),
         ttl_ms: body.ttl_ms.unwrap_or(INVITATION_MS_DEFAULT),
     };
-    let request = match body.role.unwrap_or_default() {
-        NodeRole::Server => op::invite_servers(invitation),
-        NodeRole::Worker => op::invite_workers(invitation),
+    let request = match (body.role.unwrap_or_default(), body.restriction) {
+        (_, Some(restriction)) => op::invite_restricted(invitation, restriction),
+        (NodeRole::Server, None) => op::invite_servers(invitation),
+        (NodeRole::Worker, None) => op::invite_workers(invitation),
     };
     let info = input.write(request, input.deadline()).await?;
     let token = JoinToken::new(input.api.options.cluster.clone(), secret, &members).encode();
@@ -145,8 +157,11 @@ pub(crate) async fn invite(
 }
 
 pub(crate) async fn invitations(input: &Input) -> ApiResult<Json<Invitations>> {
-    let all = input.request(op::access(input.params.consistency()?)).await?;
-    Ok(Json(Invitations { invitations: all.invitations }))
+    let mut all = input.request(op::access(input.params.consistency()?)).await?;
+    let invitations = all.invitations.into_iter();
+    let listed = invitations
+        .map(|record| WithRestriction { restriction: all.restrictions.remove(&record.id), record });
+    Ok(Json(Invitations { invitations: listed.collect() }))
 }
 
 pub(crate) async fn revoke_invitation(input: &Input) -> ApiResult<NoContent> {

@@ -1,5 +1,8 @@
 //! `/v1/gossip`: gossip keys. Every handler runs on this node alone, so none needs a quorum.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use quorate_types::error::check_size;
 use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite, GossipWritten, VALUE_BYTES_MAX};
 use quorate_types::http::{GossipBatch, GossipOutcome, GossipOutcomes, key_warning};
@@ -10,7 +13,7 @@ use quorate_types::{RequestError, parse};
 
 use crate::server::answer::Json;
 use crate::server::sse::{EventData, Events, Item, SseSource, sse};
-use crate::server::{ApiError, ApiResult, Input, only};
+use crate::server::{ApiError, ApiResult, Input, Shared, only};
 
 pub(crate) async fn one(input: &Input) -> ApiResult<Json<GossipEntry>> {
     let found = input.api.node.gossip()?.get(&input.namespace(), &input.segment)?;
@@ -79,7 +82,8 @@ pub(crate) async fn watch(input: &Input) -> ApiResult<Events<GossipEntry>> {
     let (keys, namespace) = (input.api.node.gossip()?, input.namespace());
     let feed = SseSource::open(&input.api, false, |_node| keys.watch(&namespace, prefix, initial));
     let feed = feed.await?;
-    Ok(sse(futures::stream::unfold(Some(feed), step)))
+    let watch = Watch { feed, api: Arc::clone(&input.api), namespace };
+    Ok(sse(futures::stream::unfold(Some(watch), step)))
 }
 
 impl EventData for GossipEntry {
@@ -90,12 +94,31 @@ impl EventData for GossipEntry {
     }
 }
 
-type Feed = Option<SseSource<GossipEntry>>;
+struct Watch {
+    feed: SseSource<GossipEntry>,
+    api: Shared,
+    namespace: String,
+}
 
-async fn step(feed: Feed) -> Option<(Item<GossipEntry>, Feed)> {
-    let mut feed = feed?;
-    Some(match feed.next().await? {
-        Ok(entry) => (Ok((None, entry)), Some(feed)),
+/// Waits until a new restriction takes the namespace from this node, which then gets no more keys.
+async fn refusal(api: &Shared, namespace: &str) -> RequestError {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let read = api.node.gossip().and_then(|keys| keys.get(namespace, "any"));
+        if let Err(error @ RequestError::Denied(_)) = read {
+            return error;
+        }
+    }
+}
+
+async fn step(watch: Option<Watch>) -> Option<(Item<GossipEntry>, Option<Watch>)> {
+    let mut watch = watch?;
+    let next = tokio::select! {
+        next = watch.feed.next() => next?,
+        error = refusal(&watch.api, &watch.namespace) => Err(error),
+    };
+    Some(match next {
+        Ok(entry) => (Ok((None, entry)), Some(watch)),
         Err(error) => (Err(error.into()), None),
     })
 }

@@ -3,19 +3,27 @@
 use quorate_types::access::InvitationInfo;
 use quorate_types::http::Invitations;
 use quorate_types::member::NodeRole;
+use quorate_types::restriction::{Restriction, WithRestriction};
 use serde_json::json;
 
+use super::restrict;
 use crate::args::cluster::{InviteArgs, InviteCommand};
 use crate::commands::{Session, now, or_dash, time_text};
-use crate::output::{Table, comma_list, notice};
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, comma_list, notice, warn};
 
 impl Session<'_> {
     pub(super) async fn invite(&self, args: &InviteArgs) -> anyhow::Result<()> {
         match &args.subcommand {
             None => {
-                let issued = match args.role {
-                    NodeRole::Server => self.client.invite(args.uses, args.ttl).await?,
-                    NodeRole::Worker => self.client.invite_workers(args.uses, args.ttl).await?,
+                let issued = match (args.role, restriction_of(args)?) {
+                    (_, Some(it)) => {
+                        self.client.invite_restricted(args.uses, args.ttl, &it).await?
+                    }
+                    (NodeRole::Server, None) => self.client.invite(args.uses, args.ttl).await?,
+                    (NodeRole::Worker, None) => {
+                        self.client.invite_workers(args.uses, args.ttl).await?
+                    }
                 };
                 // Print only the join token, for use in shell substitutions.
                 self.output.emit(&issued, |issued| issued.token.clone())?;
@@ -24,11 +32,17 @@ impl Session<'_> {
                 notice(&format!(
                     "note: invitation {id} admits {uses} {role}{plural} until {expires}; keep it secret"
                 ));
+                if role.is_worker() && !args.restricted {
+                    notice(
+                        "note: these workers have an administrator's rights; prefer --restricted",
+                    );
+                }
                 notice("next, on each new machine: quorate node start --dir DIR --join TOKEN");
                 Ok(())
             }
             Some(InviteCommand::Ls) => {
-                let all = Invitations { invitations: self.client.invitations().await? };
+                let all =
+                    Invitations { invitations: self.client.invitations_with_restrictions().await? };
                 self.output.list(&all, &all.invitations, rows)
             }
             Some(InviteCommand::Revoke { id }) => {
@@ -40,9 +54,31 @@ impl Session<'_> {
     }
 }
 
-fn rows(invitations: &[InvitationInfo]) -> Table {
-    let mut table = Table::new(&["ID", "ROLE", "STATE", "USED", "JOINED", "EXPIRES"]);
-    for InvitationInfo { id, uses, joined, expires, revoked, role, .. } in invitations {
+fn restriction_of(args: &InviteArgs) -> anyhow::Result<Option<Restriction>> {
+    let restriction = args.restriction.restriction();
+    if args.restricted && args.role.is_server() {
+        return Err(fatal(
+            Exit::Usage,
+            "only a worker node can be restricted",
+            "add --role worker",
+        ));
+    }
+    let has_details = !restriction.labels.is_empty() || !restriction.hosts.is_empty();
+    if has_details && !args.restricted {
+        let cause = "--label and --host are for restricted workers";
+        return Err(fatal(Exit::Usage, cause, "add --role worker --restricted"));
+    }
+    // An alias may pass --namespace to every command, so it is no error.
+    if !args.restricted && restriction.is_limited() {
+        warn("--namespace has no effect without --restricted: the nodes can use all namespaces");
+    }
+    Ok(args.restricted.then_some(restriction))
+}
+
+fn rows(invitations: &[WithRestriction<InvitationInfo>]) -> Table {
+    let mut table = Table::new(&["ID", "ROLE", "STATE", "USED", "JOINED", "EXPIRES", "RESTRICTED"]);
+    for WithRestriction { record, restriction } in invitations {
+        let InvitationInfo { id, uses, joined, expires, revoked, role, .. } = record;
         let state = if *revoked {
             "revoked"
         } else if joined.len() as u64 >= u64::from(*uses) {
@@ -59,6 +95,7 @@ fn rows(invitations: &[InvitationInfo]) -> Table {
             format!("{}/{uses}", joined.len()),
             or_dash((!joined.is_empty()).then(|| comma_list(joined))),
             time_text(*expires),
+            restrict::cell(restriction.as_ref()),
         ]);
     }
     table

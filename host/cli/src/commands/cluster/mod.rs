@@ -5,6 +5,7 @@ mod drain;
 mod invite;
 pub(crate) mod membership;
 pub(crate) mod restore;
+mod restrict;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use quorate_types::NodeId;
 use quorate_types::health::{ClusterEvent, GroupFault};
 use quorate_types::http::Cluster;
 use quorate_types::member::{MemberDetail, MemberDetails};
+use quorate_types::restriction::WithRestriction;
 use quorate_types::view::NodeView;
 
 use super::{Session, or_dash, time_text};
@@ -52,10 +54,14 @@ impl Session<'_> {
     pub(super) async fn member(&self, cmd: &MemberCommand) -> anyhow::Result<()> {
         match cmd {
             MemberCommand::Ls => {
-                let response = MemberDetails { members: self.client.member_details().await? };
+                let response =
+                    MemberDetails { members: self.client.members_with_restrictions().await? };
                 self.output.list(&response, &response.members, members)
             }
             MemberCommand::Add { new, role } => self.add_member(new, *role).await,
+            MemberCommand::Restrict { node, restriction } => {
+                self.restrict_member(*node, restriction.restriction()).await
+            }
             MemberCommand::Remove { node } => self.remove_member(*node).await,
             MemberCommand::Replace { old, new } => self.replace_member(*old, new).await,
         }
@@ -118,11 +124,21 @@ fn groups(nodes: &[NodeView], members: &[MemberDetail]) -> Table {
     table
 }
 
-fn members(members: &[MemberDetail]) -> Table {
-    let headers =
-        ["NODE", "NAME", "STATUS", "INCARNATION", "ADDRESS", "HTTP", "PEER", "ROLE", "LABELS"];
+fn members(members: &[WithRestriction<MemberDetail>]) -> Table {
+    let headers = [
+        "NODE",
+        "NAME",
+        "STATUS",
+        "INCARNATION",
+        "ADDRESS",
+        "HTTP",
+        "PEER",
+        "ROLE",
+        "LABELS",
+        "RESTRICTED",
+    ];
     let mut table = Table::new(&headers);
-    for MemberDetail { member, role, labels } in members {
+    for WithRestriction { record: MemberDetail { member, role, labels }, restriction } in members {
         let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         table.row([
             member.node.to_string(),
@@ -134,6 +150,7 @@ fn members(members: &[MemberDetail]) -> Table {
             member.peer.clone(),
             role.to_string(),
             or_dash((!labels.is_empty()).then(|| labels.join(","))),
+            restrict::cell(restriction.as_ref()),
         ]);
     }
     table

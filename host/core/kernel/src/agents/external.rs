@@ -24,7 +24,7 @@ use super::calls::{CallAttempt, CallKey};
 use super::{Starts, attested, unsigned};
 use crate::cluster::Cluster;
 use crate::context::{Ctx, poller_of};
-use crate::frame::{CallUpdate, RelayFrame, Sighting};
+use crate::frame::{RelayFrame, Sighting};
 use crate::message::{CallReport, PendingId};
 
 #[derive(Debug, Default)]
@@ -131,7 +131,7 @@ impl ExternalWorkers {
                 }
             }
             RelayFrame::Taken(ids) => {
-                ids.iter().for_each(|id| calls.end(cx, id.nonce, Some(CallUpdate::Done(0))));
+                ids.iter().for_each(|id| calls.on_taken(cx, from, *id));
             }
             RelayFrame::Return(ids) => calls.on_returned(cx, from, &ids),
         }

@@ -27,6 +27,7 @@ pub(super) struct Attempts {
     in_flight: usize,
     paused_until: Option<Time>,
     has_unlisted_labels: bool,
+    has_ignored_labels: bool,
     /// The time from which each worker has been down, as far as this node could tell.
     down_since: BTreeMap<NodeId, Time>,
     sweep_at: Time,
@@ -67,7 +68,17 @@ impl Cluster {
     pub(crate) fn tick_autopilot(&mut self, cx: &mut Ctx<'_>) {
         self.autopilot.paused_until.take_if(|until| *until <= cx.now.mono);
         let (list, labels) = (cx.view.member_list(), &cx.config.member.labels);
-        self.autopilot.has_unlisted_labels = list.labels(cx.config.node) != labels
+        let differ = list.labels(cx.config.node) != labels;
+        let are_fixed = list.restrictions().contains_key(&cx.config.node);
+        let are_ignored = differ && are_fixed && !labels.is_empty();
+        if !std::mem::replace(&mut self.autopilot.has_ignored_labels, are_ignored) && are_ignored {
+            tracing::warn!(
+                "ignoring this node's own labels, because it is restricted; set them with `quorate \
+                 member restrict`"
+            );
+        }
+        self.autopilot.has_unlisted_labels = differ
+            && !are_fixed
             && cx.supports(FEATURE_LEVEL_WORKERS)
             && list.get(cx.config.node).is_some();
         let overdue = self.overdue_workers(cx);

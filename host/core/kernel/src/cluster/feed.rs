@@ -102,12 +102,20 @@ impl Follower {
         }
         let system = cx.view.system();
         let from = self.indexes.first().filter(|_index| self.has_system);
-        match from.and_then(|index| system.system_entries_after(*index)) {
-            Some(entries) => update.entries = entries,
-            None if may_snapshot => update.snapshot = Some(system.system_snapshot()),
-            None => return None,
+        let limit = cx.restriction(node).filter(|restriction| restriction.is_limited());
+        let entries = from.and_then(|index| match limit {
+            Some(restriction) => system.restricted_entries_after(*index, restriction),
+            None => system.system_entries_after(*index),
+        });
+        match (entries, limit) {
+            (Some(entries), _) => update.entries = entries,
+            (None, _) if !may_snapshot => return None,
+            (None, Some(it)) => update.snapshot = Some(system.restricted_snapshot(it)),
+            (None, None) => update.snapshot = Some(system.system_snapshot()),
         }
-        update.digest = (!update.entries.is_empty()).then(|| system.system_digest());
+        // A copy without the variables of other namespaces has another digest.
+        let is_comparable = !update.entries.is_empty() && limit.is_none();
+        update.digest = is_comparable.then(|| system.system_digest());
         if !std::mem::replace(&mut self.has_leaders, true) {
             update.leaders = leaders.to_vec();
         }
@@ -132,8 +140,11 @@ impl Follower {
         self.changed.extend(heads.difference(&self.held));
         for task in std::mem::take(&mut self.changed) {
             let holder = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
-            let is_wanted =
-                heads.contains(&task) || holder.is_some_and(|agent| self.hosts(node, agent));
+            let is_allowed = cx.restriction(node).is_none_or(|restriction| {
+                cx.view.namespace_of(task).is_some_and(|namespace| restriction.allows(namespace))
+            });
+            let is_wanted = is_allowed
+                && (heads.contains(&task) || holder.is_some_and(|agent| self.hosts(node, agent)));
             let shard = cx.config.layout.group_of_task(task).and_then(|group| cx.view.group(group));
             let record = shard.filter(|_shard| is_wanted).and_then(|shard| shard.task_record(task));
             if record.is_some() {

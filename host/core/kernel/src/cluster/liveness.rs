@@ -15,6 +15,7 @@ use super::Cluster;
 use crate::context::Ctx;
 use crate::io::{Effect, KernelConfig, Now, WEIGHT_DEFAULT};
 use crate::message::Message;
+use crate::screen;
 
 /// The load assumed for an agent without a sample: idle and healthy.
 const IDLE: LoadSample =
@@ -68,6 +69,7 @@ impl Cluster {
         cx.post(Message::ReachabilityChanged);
         self.health.invalidate(cx.now.mono);
         self.gossip.peer_up(cx.now.mono, peer);
+        self.revocations.on_peer_up(cx, peer);
     }
 
     pub(crate) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId, how: DisconnectReason) {
@@ -75,11 +77,16 @@ impl Cluster {
             self.balance.on_change(cx.now.mono);
         }
         self.feed.on_peer_gone(peer);
+        self.revocations.on_peer_gone(peer);
         self.mirror.iter_mut().for_each(|mirror| mirror.on_peer_gone(peer));
         cx.post(Message::ReachabilityChanged);
         self.health.invalidate(cx.now.mono);
         self.gossip.peer_gone(cx.now.mono, peer, how);
         self.drain_gossip(cx);
+    }
+
+    pub(crate) fn set_restricted(&mut self, nodes: BTreeSet<NodeId>) {
+        self.gossip.set_restricted(nodes);
     }
 
     pub(crate) fn on_relayed(&mut self, now: Now, peer: NodeId, is_relayed: bool) {
@@ -110,6 +117,7 @@ impl Cluster {
         self.drain_gossip(cx);
         self.tick_health(cx);
         self.tick_workers(cx);
+        self.revocations.tick(cx);
         self.sweep_records(cx);
     }
 
@@ -149,7 +157,10 @@ impl Cluster {
                         cx.emit(Effect::Relay(node, via));
                     }
                 }
-                gossip::Effect::ReadingChanged { agent, .. } => {
+                gossip::Effect::ReadingChanged { agent, node } => {
+                    if cx.restriction(node).is_some_and(|it| !screen::allows_agent(cx, it, agent)) {
+                        self.gossip.discard_reading(agent, node);
+                    }
                     cx.post(Message::LoadChanged(agent))
                 }
                 gossip::Effect::WeightChanged(agent) => cx.post(Message::WeightChanged(agent)),

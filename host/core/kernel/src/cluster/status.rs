@@ -58,7 +58,10 @@ impl Cluster {
                 name: info.name.clone(),
                 peer: info.peer.clone(),
                 address: info.address.clone(),
-                api: record.and_then(|record| record.api.clone()),
+                // Clients fail over to these addresses, and would bring their tokens along.
+                api: record
+                    .filter(|_| cx.restriction(node).is_none())
+                    .and_then(|it| it.api.clone()),
                 status: if is_drained { "drained" } else { status.as_str() }.to_owned(),
                 incarnation: record.map_or(Incarnation(0), |record| record.incarnation),
             }

@@ -1,18 +1,19 @@
-//! Hands messages, frames and failure events to the subsystems that they are for.
+//! Hands requests, calls, messages, frames and failure events to the subsystems that they are for.
 
 use std::time::Duration;
 
 use quorate_dispatch::{CallEffect, FailureEvent};
 use quorate_ledger::Agent;
-use quorate_types::view::NodeView;
-use quorate_types::{Lane, NodeId, Reply};
+use quorate_types::view::{CallSpec, NodeView};
+use quorate_types::{CallId, Lane, NodeId, Reply, Request};
 
 use super::Subsystems;
 use crate::agents::{CallAttempt, CallKey};
 use crate::context::Ctx;
 use crate::frame::{self, CallFrame, CallUpdate, ControlFrame, FEATURE_LEVEL_COMPACT_CALLS};
-use crate::io::{Effect, ProposalResult, Ticket};
+use crate::io::{ApiRequestId, Effect, ProposalResult, Ticket};
 use crate::message::{Message, PolicySlot, ToAgents};
+use crate::screen;
 use crate::swarms::Swarms;
 
 /// Hands a message to its recipient, and lends it the subsystems that it depends on.
@@ -78,6 +79,36 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
     }
 }
 
+/// Starts a request of this node's API.
+pub(super) fn on_request(
+    s: &mut Subsystems,
+    cx: &mut Ctx<'_>,
+    id: ApiRequestId,
+    request: Request,
+    timeout: Duration,
+) {
+    if !matches!(request, Request::Swarm(..)) {
+        s.swarms.observe_request(cx, id, &request);
+    }
+    let request = s.agents.complete_request(cx, request);
+    match request.and_then(|request| screen::own_request(cx, request)) {
+        Ok(Request::Swarm(request, consistency)) => {
+            s.swarms.on_request(cx, &s.cluster, id, (request, consistency), timeout);
+        }
+        Ok(request) => s.requests.on_client_request(cx, id, request, timeout),
+        Err(error) => cx.emit(Effect::Respond(id, Err(error))),
+    }
+}
+
+/// Starts a call of this node's API.
+pub(super) fn on_call(s: &mut Subsystems, cx: &mut Ctx<'_>, id: CallId, spec: CallSpec) {
+    if let Err(error) = screen::check_own(cx, |it| it.permits_namespace(&spec.namespace)) {
+        return cx.emit(Effect::CallEvent(id, Err(error)));
+    }
+    s.routing.refresh(cx, &s.cluster);
+    s.routing.start(cx, id, spec);
+}
+
 /// Hands the result of a command to the subsystem that proposed it.
 pub(super) fn on_proposed(
     s: &mut Subsystems,
@@ -122,11 +153,19 @@ pub(super) fn on_frame(
     match lane {
         Lane::Gossip => s.cluster.on_gossip(cx, from, bytes),
         Lane::Control => match frame::decode(bytes) {
-            Ok(frame) => on_control_frame(s, cx, from, frame),
+            Ok(frame) => {
+                if let Some(frame) = screen::control(cx, from, frame) {
+                    on_control_frame(s, cx, from, frame);
+                }
+            }
             Err(error) => tracing::warn!(%from, error, "dropping a malformed control frame"),
         },
         Lane::Call => match frame::decode(bytes) {
-            Ok(frame) => on_call_frame(s, cx, from, frame),
+            Ok(frame) => {
+                if let Some(frame) = screen::call(cx, from, frame) {
+                    on_call_frame(s, cx, from, frame);
+                }
+            }
             Err(error) => tracing::warn!(%from, error, "dropping a malformed call frame"),
         },
         Lane::Append | Lane::Vote | Lane::Snapshot | Lane::Blob => {
@@ -148,6 +187,7 @@ fn on_control_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: C
         }
         ControlFrame::Mirror(frame) => s.cluster.on_mirror_frame(cx, from, frame),
         ControlFrame::Vitals(frame) => s.cluster.on_vitals(cx, from, frame),
+        ControlFrame::Revocation(frame) => s.cluster.revocations.on_frame(cx, from, frame),
         ControlFrame::Pin(group) => s.cluster.pin_leadership(cx, group),
         ControlFrame::LeaseTimes(times) => s.leader.on_lease_times(cx, times),
         ControlFrame::Seen(workers) => s.agents.external.on_seen(cx, from, &workers),

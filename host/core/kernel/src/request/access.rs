@@ -1,6 +1,8 @@
 //! The actor of a request, and requests to join the cluster.
 
-use quorate_ledger::{ClusterCommand, FEATURE_LEVEL_ACCESS, Ledger, SystemCommand};
+use quorate_ledger::{
+    Actor, ClusterCommand, FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_RESTRICTIONS, Ledger, SystemCommand,
+};
 use quorate_types::access::Joiner;
 use quorate_types::service::Consistency;
 use quorate_types::{Digest, GroupId, Request, RequestError, Time};
@@ -13,8 +15,19 @@ use crate::frame::Operation;
 
 impl Pending {
     /// The actor, from the feature level at which every node can decode it.
-    pub(super) fn actor(&self, cx: &Ctx<'_>) -> Option<String> {
+    fn actor(&self, cx: &Ctx<'_>) -> Option<String> {
         self.actor.clone().filter(|_actor| cx.supports(FEATURE_LEVEL_ACCESS))
+    }
+
+    /// The actor and the node to record with the request's command. A worker node is recorded even
+    /// if it names no actor, because it cannot be relied on to name one.
+    pub(super) fn audited_actor(&self, cx: &Ctx<'_>) -> Option<Actor> {
+        let token = self.actor(cx);
+        let node = if let Origin::Peer(peer, _id) = self.origin { peer } else { cx.config.node };
+        let is_audited = || self.operation.as_request().is_some_and(|it| it.spec().audited);
+        let is_recorded = token.is_some() || cx.is_worker_node(node) && is_audited();
+        let node = (is_recorded && cx.supports(FEATURE_LEVEL_RESTRICTIONS)).then_some(node);
+        (token.is_some() || node.is_some()).then_some(Actor { token, node })
     }
 
     /// The operation as it is sent to another node.

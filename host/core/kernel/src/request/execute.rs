@@ -14,9 +14,32 @@ use crate::context::Ctx;
 use crate::frame::{Operation, OperationError, Response, reject, reply};
 use crate::io::{Effect, GroupChange};
 use crate::message::{AttemptReport, PendingId, Target, ToCluster, ToLeader, ToPlugins, ToWorkers};
+use crate::screen::{self, Refusal};
 
 impl Requests {
     pub(super) fn execute(&mut self, cx: &mut Ctx<'_>, id: PendingId) {
+        self.screen_and_execute(cx, id, false);
+    }
+
+    /// `is_current` says whether the view has everything that was committed before the request.
+    fn screen_and_execute(&mut self, cx: &mut Ctx<'_>, id: PendingId, is_current: bool) {
+        let Some(pending) = self.pending.get(id) else { return };
+        let Origin::Peer(from, _id) = pending.origin else { return self.execute_permitted(cx, id) };
+        match screen::check_operation(cx, from, pending.target.group(), &pending.operation) {
+            Ok(()) => self.execute_permitted(cx, id),
+            Err(Refusal::Unknown(_)) if !is_current => {
+                let again = Action::Run(Box::new(|requests, cx, id| {
+                    requests.screen_and_execute(cx, id, true);
+                }));
+                self.reads.enqueue(id, cx.config.layout.groups(), again);
+            }
+            Err(Refusal::Unknown(error) | Refusal::Denied(error)) => {
+                self.finish(cx, id, reject(error))
+            }
+        }
+    }
+
+    fn execute_permitted(&mut self, cx: &mut Ctx<'_>, id: PendingId) {
         let Some(pending) = self.pending.get(id) else { return };
         let group = pending.target.group();
         let from = self.sender_of(cx, id);
@@ -32,7 +55,10 @@ impl Requests {
             return;
         }
         // KV writes are the hot path, so they skip the clone below.
-        if let (Some(Request::Kv(_)), Some(group)) = (pending.operation.as_request(), group) {
+        if let (Some(Request::Kv(writes)), Some(group)) = (pending.operation.as_request(), group) {
+            if cx.is_worker_node(from) && kv::only_group(cx, writes) != Ok(Some(group)) {
+                return self.finish(cx, id, reject(misrouted(group)));
+            }
             return self.kv.enqueue(group, id);
         }
         match (pending.operation.clone(), group) {
@@ -53,13 +79,15 @@ impl Requests {
                 self.reads.enqueue(id, cx.config.layout.groups(), blob_gc::confirm(blobs));
             }
             (Operation::Api(request), group) => self.execute_request(cx, id, group, *request),
-            (Operation::NodeUp { .. }, Some(group)) => {
-                self.finish(cx, id, reject(misrouted(group)))
-            }
-            (Operation::Abort { task, token, reason, cause }, Some(group)) => {
+            (Operation::Abort { task, token, reason, cause }, Some(group))
+                if cx.config.layout.group_of_task(task) == Some(group) =>
+            {
                 let (lease, retry, abort) = ((group, task, token), Some(true), Some(cause));
                 let report = AttemptReport { id, key: None, lease, reason, retry, abort };
                 cx.post(ToLeader::EndAttempt(report));
+            }
+            (Operation::NodeUp { .. } | Operation::Abort { .. }, Some(group)) => {
+                self.finish(cx, id, reject(misrouted(group)))
             }
             (Operation::Leave, _) => {
                 self.tickets.insert(cx.change_group(GroupId::SYSTEM, GroupChange::Leave), id);
@@ -77,7 +105,7 @@ impl Requests {
         group: GroupId,
         command: impl Into<Command>,
     ) {
-        let actor = self.pending.get(id).and_then(|pending| pending.actor(cx));
+        let actor = self.pending.get(id).and_then(|pending| pending.audited_actor(cx));
         let command = command.into().by(actor).keyed(self.key_of(id));
         self.tickets.insert(cx.propose(group, command), id);
     }
@@ -191,8 +219,9 @@ impl Requests {
                 kv::truncate_values(&mut responses);
                 reply(Reply::Kv(responses))
             }
+            // No request has these outcomes, unless a worker node has recorded one under its key.
             Outcome::Assigned(_) | Outcome::Swept { .. } | Outcome::Batch(_) => {
-                unreachable!("leader commands and whole batches are not bound to a request")
+                reject(RequestError::Conflict("the idempotency key has another answer".to_owned()))
             }
         };
         self.finish(cx, id, result);

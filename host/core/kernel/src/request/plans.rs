@@ -196,7 +196,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             Plan::deliver(|id| ToPlugins::AuditDenial { id, subject, reason }).at(Target::SYSTEM)
         }
         Request::AuditLog(limit, consistency) => read_system(consistency, move |system| {
-            Reply::AuditLog(system.audit_records(size(limit)))
+            Reply::AuditLog(system.audit_details(size(limit)))
         }),
 
         // Members and access.

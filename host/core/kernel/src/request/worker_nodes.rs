@@ -124,6 +124,7 @@ pub(super) fn plan(request: NodeRequest) -> Plan {
         NodeRequest::Admit(id, Joiner { name, peer, address }) => {
             ClusterCommand::AdmitWorker(ClusterMember { id, name, peer, address })
         }
+        NodeRequest::Restrict(node, restriction) => ClusterCommand::Restrict(node, restriction),
         NodeRequest::SetLabels(node, labels) => ClusterCommand::SetLabels(node, labels),
     };
     Plan::propose(GroupId::SYSTEM, SystemCommand::Cluster(command))

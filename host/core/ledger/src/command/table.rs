@@ -323,7 +323,7 @@ fn registry_level(change: &RegistryChange) -> u32 {
 }
 
 fn cluster_level(command: &ClusterCommand) -> u32 {
-    use AccessChange::{CreateToken, Invite, InviteWorkers, RevokeInvitation, RevokeToken};
+    use AccessChange::*;
     use ClusterCommand::*;
     match command {
         ChangeAccess(CreateToken(_) | RevokeToken(_) | Invite(_) | RevokeInvitation(_))
@@ -334,6 +334,7 @@ fn cluster_level(command: &ClusterCommand) -> u32 {
         ChangeAccess(InviteWorkers(_)) | JoinWorker(_) | AdmitWorker(_) | SetLabels(..) => {
             FEATURE_LEVEL_WORKERS
         }
+        ChangeAccess(InviteRestricted(..)) | Restrict(..) => FEATURE_LEVEL_RESTRICTIONS,
     }
 }
 

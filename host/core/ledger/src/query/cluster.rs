@@ -1,7 +1,9 @@
-//! Queries on tokens, invitations, and nodes that join or are drained.
+//! Queries on tokens, invitations, and nodes that join, are restricted or are drained.
 
-use quorate_types::access::{AccessList, AuditRecord, Joiner, TokenInfo};
-use quorate_types::{Digest, GroupId, NodeId, RequestError, Time};
+use quorate_types::access::{AccessList, AuditDetail, AuditRecord, Joiner, TokenInfo, ValidTokens};
+use quorate_types::problem::PERMISSION_DENIED;
+use quorate_types::restriction::Restriction;
+use quorate_types::{Digest, GroupId, Index, NodeId, RequestError, Time};
 
 use crate::command::ClusterCommand;
 use crate::ledger::Ledger;
@@ -21,6 +23,35 @@ impl Ledger {
     /// Returns the latest audit entries with their actors, newest first.
     pub fn audit_records(&self, most: usize) -> Vec<AuditRecord> {
         self.audit(most).into_iter().map(|entry| self.system.with_actor(entry)).collect()
+    }
+
+    /// Like [`Self::audit_records`], with the node through which each change came.
+    pub fn audit_details(&self, most: usize) -> Vec<AuditDetail> {
+        self.audit_records(most).into_iter().map(|record| self.system.with_node(record)).collect()
+    }
+
+    /// The log index at which a token was last revoked, from feature level 23 on.
+    pub fn last_revocation(&self) -> Option<Index> {
+        self.system.tables.last_revocation.get(&()).copied()
+    }
+
+    /// The present tokens, if any token has been revoked.
+    pub fn valid_tokens(&self) -> Option<ValidTokens> {
+        self.system.valid_tokens()
+    }
+
+    /// The error for a restricted node that exceeds its rights. It names a server to ask instead.
+    pub fn denial(&self, node: NodeId, restriction: &Restriction, reason: &str) -> RequestError {
+        let records = self.member_list().servers().filter_map(|server| self.node(server.id));
+        let example = records.min_by_key(|record| record.down.is_some()).map(|record| {
+            let address = record.api.as_ref().map(|url| format!(" at {url}")).unwrap_or_default();
+            format!(", such as {}{address}", record.id)
+        });
+        RequestError::Denied(format!(
+            "{PERMISSION_DENIED}node {node} is restricted to the role worker in {restriction}, but \
+             {reason}; send the request to a server{}",
+            example.unwrap_or_default()
+        ))
     }
 
     /// Returns the command that admits a node. A leader checks this first, so that a peer without a

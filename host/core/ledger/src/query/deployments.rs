@@ -169,6 +169,9 @@ fn no_host(
 ) -> String {
     let causes = nodes.iter().filter_map(|(node, obstacle)| match obstacle {
         Some(Obstacle::Labels) => None,
+        Some(Obstacle::Restricted) => {
+            Some(format!("node {node} is restricted to other namespaces"))
+        }
         Some(Obstacle::Down) => Some(format!("node {node} is down")),
         Some(Obstacle::Drained) => Some(format!("node {node} is drained")),
         Some(Obstacle::Refused(reason)) => Some(format!("node {node} refuses it ({reason})")),

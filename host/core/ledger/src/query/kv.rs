@@ -52,6 +52,11 @@ impl Ledger {
         self.shard.kv.leases.len()
     }
 
+    /// A lease's namespace.
+    pub fn kv_lease_namespace(&self, lease: LeaseId) -> Option<&str> {
+        self.shard.kv.leases.get(&lease).map(|lease| &*lease.namespace)
+    }
+
     /// A lease's TTL in milliseconds.
     pub fn kv_lease_ttl(&self, lease: LeaseId) -> Option<u64> {
         self.shard.kv.leases.get(&lease).map(|lease| lease.ttl_ms)

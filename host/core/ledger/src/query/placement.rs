@@ -30,6 +30,7 @@ const CHANGES_MAX: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle<'a> {
     Labels,
+    Restricted,
     Down,
     Drained,
     Refused(&'a str),
@@ -165,6 +166,8 @@ impl Ledger {
         };
         if !deployment.spec.on.iter().all(has) {
             Some(Obstacle::Labels)
+        } else if !list.allows(node, &deployment.id.namespace) {
+            Some(Obstacle::Restricted)
         } else if self.node(node).is_none_or(|record| record.down.is_some()) {
             Some(Obstacle::Down)
         } else if self.is_drained(node) {

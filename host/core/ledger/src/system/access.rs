@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use quorate_types::access::{
     ADMIN_ACTOR, AccessChange, AccessList, InvitationInfo, NewInvitation, NewToken, TokenInfo,
+    ValidTokens,
 };
+use quorate_types::feature_level::FEATURE_LEVEL_REVOCATIONS;
 use quorate_types::member::NodeRole;
+use quorate_types::restriction::Restriction;
 use quorate_types::{Digest, NodeId, RequestError, Time};
 
 use super::System;
+use crate::entry::ApplyAt;
 use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
 
@@ -57,19 +61,40 @@ impl System {
         tokens.sort_by(|one, other| one.name.cmp(&other.name));
         let mut invitations: Vec<_> = self.invitations().map(|(_hash, one)| one.clone()).collect();
         invitations.sort_by_key(|invitation| invitation.created);
-        AccessList { tokens, invitations }
+        let restricted = self.tables.restricted_invitations.iter();
+        let restrictions = restricted.map(|(hash, it)| (hash.short(), Restriction::clone(it)));
+        AccessList { tokens, invitations, restrictions: restrictions.collect() }
     }
 
-    pub(super) fn change_access(&mut self, now: Time, change: AccessChange) -> StepResult {
+    /// The tokens that the latest revocation has left, and those created since.
+    pub(crate) fn valid_tokens(&self) -> Option<ValidTokens> {
+        let revoked_at = *self.tables.last_revocation.get(&())?;
+        Some(ValidTokens { revoked_at, hashes: self.tables.tokens.keys().copied().collect() })
+    }
+
+    pub(super) fn change_access(&mut self, at: ApplyAt, change: AccessChange) -> StepResult {
+        let now = at.civil;
         match change {
             AccessChange::CreateToken(token) => return self.create_token(now, token),
             AccessChange::Invite(new) => return self.invite(now, new, NodeRole::Server),
             AccessChange::InviteWorkers(new) => return self.invite(now, new, NodeRole::Worker),
+            AccessChange::InviteRestricted(new, restriction) => {
+                restriction.check().map_err(RequestError::Invalid)?;
+                let is_new = self.invitation(new.hash).is_none();
+                let invited = self.invite(now, new, NodeRole::Worker)?;
+                if is_new {
+                    self.tables_mut().restricted_invitations.insert(new.hash, restriction);
+                }
+                return Ok(invited);
+            }
             AccessChange::RevokeToken(name) => {
                 let found = self.tokens().find(|(_hash, token)| token.name == name);
                 let (hash, _token) =
                     found.ok_or_else(|| RequestError::NotFound(format!("token `{name}`")))?;
                 self.tables_mut().tokens.remove(&hash);
+                if self.counters.feature_level >= FEATURE_LEVEL_REVOCATIONS {
+                    self.tables_mut().last_revocation.insert((), at.index);
+                }
             }
             AccessChange::RevokeInvitation(id) => {
                 let found = self.invitations().find(|(_hash, one)| one.id == id);
@@ -137,6 +162,7 @@ impl System {
             let oldest = ended.min_by_key(|(_hash, one)| one.created);
             let (oldest, _one) = oldest.ok_or_else(|| full("invitations", INVITATIONS_MAX))?;
             self.tables_mut().invitations.remove(&oldest);
+            self.tables_mut().restricted_invitations.remove(&oldest);
         }
         let expires = now + Duration::from_millis(ttl_ms);
         let invitation = InvitationInfo {

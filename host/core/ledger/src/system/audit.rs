@@ -1,13 +1,13 @@
 //! The audit log, and the commands that it records. The log is replicated state, so readers see
 //! what a quorum has committed. Its oldest entries are evicted first.
 
-use quorate_types::access::AuditRecord;
+use quorate_types::access::{AuditDetail, AuditRecord};
 use quorate_types::agent::Promote;
 use quorate_types::plugin::{AuditEntry, RegistryChange};
 use quorate_types::text::printable;
 
 use super::{System, council};
-use crate::command::{AuditNote, SystemCommand};
+use crate::command::{Actor, AuditNote, SystemCommand};
 use crate::entry::ApplyAt;
 use crate::limits::clip;
 
@@ -33,15 +33,27 @@ impl System {
         if let Some(oldest) = oldest.map(|entry| entry.index) {
             tables.audit.remove(&oldest);
             tables.actors.remove(&oldest);
+            tables.audit_nodes.remove(&oldest);
         }
         tables.audit.insert(index, AuditEntry { index, at, act, subject, denied });
     }
 
     /// Records the actor of the entry being applied, if that entry was audited.
-    pub(crate) fn name_actor(&mut self, at: ApplyAt, actor: String) {
-        if self.tables.audit.contains_key(&at.index) {
-            self.tables_mut().actors.insert(at.index, printable(&clip(actor)));
+    pub(crate) fn name_actor(&mut self, at: ApplyAt, Actor { token, node }: Actor) {
+        if !self.tables.audit.contains_key(&at.index) {
+            return;
         }
+        if let Some(token) = token {
+            self.tables_mut().actors.insert(at.index, printable(&clip(token)));
+        }
+        if let Some(node) = node {
+            self.tables_mut().audit_nodes.insert(at.index, node);
+        }
+    }
+
+    pub(crate) fn with_node(&self, record: AuditRecord) -> AuditDetail {
+        let node = self.tables.audit_nodes.get(&record.entry.index).copied();
+        AuditDetail::new(record, node)
     }
 
     pub(crate) fn with_actor(&self, entry: AuditEntry) -> AuditRecord {

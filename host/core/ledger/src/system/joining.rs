@@ -1,15 +1,22 @@
-//! Nodes that join by invitation, correct their address or labels, are drained, or may become voters.
+//! Nodes that join by invitation, correct their address or labels, are restricted or drained, or may
+//! become voters.
+
+use std::sync::Arc;
 
 use quorate_types::access::{AccessChange, Joiner};
 use quorate_types::member::NodeRole;
+use quorate_types::recovery::Loss;
+use quorate_types::restriction::Restriction;
 use quorate_types::{Digest, GroupId, NodeId, RequestError, Time};
 
+use super::agent_index::Tag;
 use super::members::MemberList;
 use super::{Agent, System};
 use crate::command::{ClusterCommand, ClusterMember};
+use crate::entry::ApplyAt;
 use crate::ledger::Ledger;
 use crate::limits::BUSY_RETRY_MS;
-use crate::outcome::{Outcome, StepResult};
+use crate::outcome::{Events, Outcome, StepResult};
 
 impl Ledger {
     /// Like [`Ledger::join`], for a node that must become a worker.
@@ -31,9 +38,15 @@ impl Ledger {
 }
 
 impl System {
-    pub(super) fn change_cluster(&mut self, now: Time, command: ClusterCommand) -> StepResult {
+    pub(super) fn change_cluster(
+        &mut self,
+        at: ApplyAt,
+        command: ClusterCommand,
+        events: &mut Events,
+    ) -> StepResult {
+        let now = at.civil;
         match command {
-            ClusterCommand::ChangeAccess(change) => return self.change_access(now, change),
+            ClusterCommand::ChangeAccess(change) => return self.change_access(at, change),
             ClusterCommand::Join(invitation, member) => {
                 return self.join(now, (invitation, self.invited_role(invitation)), member);
             }
@@ -44,6 +57,9 @@ impl System {
             ClusterCommand::SetLabels(node, labels) => {
                 let list = self.member_list.with_labels(node, labels)?;
                 self.store_member_list(list);
+            }
+            ClusterCommand::Restrict(node, restriction) => {
+                self.restrict(at, node, restriction, events)?
             }
             ClusterCommand::SetAddress(node, address) => {
                 let list = self.member_list.with_address(node, address)?;
@@ -61,6 +77,25 @@ impl System {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    fn restrict(
+        &mut self,
+        at: ApplyAt,
+        node: NodeId,
+        restriction: Restriction,
+        events: &mut Events,
+    ) -> Result<(), RequestError> {
+        let mut list = MemberList::clone(&self.member_list);
+        list.restrict(node, Arc::new(restriction))?;
+        let mut agents: Vec<_> = self.find_agents(&[Tag::Node(node)]).cloned().collect();
+        agents.retain(|agent| agent.retired.is_none() && !list.allows(node, &agent.spec.namespace));
+        self.store_member_list(list);
+        for agent in agents {
+            let reason = "its node was restricted to other namespaces".to_owned();
+            self.retire(at, &agent, Loss::Released, reason, events);
+        }
+        Ok(())
     }
 
     /// Checks a join without applying it. Returns the member, which keeps its id if it already is
@@ -106,6 +141,11 @@ impl System {
             ClusterMember { id: known.unwrap_or(self.member_list.next_id()), name, peer, address };
         let mut list = MemberList::clone(&self.member_list);
         list.admit(member.clone(), role)?;
+        // A member that joins again keeps its rights, whatever its invitation.
+        let hash = invitation.filter(|_hash| known.is_none());
+        if let Some(restriction) = hash.and_then(|it| self.tables.restricted_invitations.get(&it)) {
+            list.restrict(member.id, Arc::clone(restriction))?;
+        }
         Ok((member, list))
     }
 
@@ -157,6 +197,7 @@ impl System {
     /// Drops what refers to the members of an earlier generation. Tokens stay.
     pub(crate) fn forget_membership(&mut self) {
         self.tables_mut().invitations.clear();
+        self.tables_mut().restricted_invitations.clear();
         self.tables_mut().chosen.clear();
         self.tables.drained.clone().keys().for_each(|node| self.set_drained(*node, false));
     }
@@ -177,6 +218,16 @@ impl System {
             }
             ClusterCommand::ChangeAccess(AccessChange::InviteWorkers(new)) => {
                 ("create invitation", format!("{} (workers, uses: {})", new.hash.short(), new.uses))
+            }
+            ClusterCommand::ChangeAccess(AccessChange::InviteRestricted(new, restriction)) => {
+                let (id, uses) = (new.hash.short(), new.uses);
+                (
+                    "create invitation",
+                    format!("{id} (workers restricted to {restriction}, uses: {uses})"),
+                )
+            }
+            ClusterCommand::Restrict(node, restriction) => {
+                ("restrict member", format!("{node} to {restriction}"))
             }
             ClusterCommand::JoinWorker(ClusterMember { id, name, peer, address })
             | ClusterCommand::AdmitWorker(ClusterMember { id, name, peer, address })

@@ -9,7 +9,8 @@
 //! ones afterwards. A reserved node cannot be removed and a removed node cannot be reserved, so
 //! whichever is logged second is rejected.
 //!
-//! A worker is a member that is in no group. A member's role never changes.
+//! A worker is a member that is in no group. A member's role never changes, and a restricted worker
+//! never gains a namespace: other nodes rely on that when they decide what to send it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::member::{Labels, NodeRole, check_labels};
-use quorate_types::{GroupId, NodeId, RequestError};
+use quorate_types::restriction::{Restriction, Restrictions};
+use quorate_types::{Digest, GroupId, NodeId, RequestError, cbor};
 
 use super::{Node, System};
 use crate::command::{ClusterMember, Reservation};
@@ -52,14 +54,17 @@ pub struct MemberList {
     workers: BTreeSet<NodeId>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     labels: BTreeMap<NodeId, Labels>,
+    /// Empty below feature level 23.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    restrictions: Restrictions,
 }
 
 canonical!(ClusterMember { id, name, peer, address });
 
-/// Excludes the reservations, which are hashed separately.
+/// Excludes the reservations and the restrictions, which are hashed separately.
 impl Canonical for MemberList {
     fn write(&self, out: &mut HashWriter) {
-        let Self { members, last_id, reserved: _, workers, labels } = self;
+        let Self { members, last_id, reserved: _, workers, labels, restrictions: _ } = self;
         members.write(out);
         last_id.write(out);
         // Empty sets add nothing, so the digest matches that of older feature levels.
@@ -125,6 +130,16 @@ impl MemberList {
         self.labels.get(&id).unwrap_or(&NO_LABELS)
     }
 
+    /// The restricted workers.
+    pub const fn restrictions(&self) -> &Restrictions {
+        &self.restrictions
+    }
+
+    /// Returns false if the node is restricted to other namespaces.
+    pub fn allows(&self, id: NodeId, namespace: &str) -> bool {
+        self.restrictions.get(&id).is_none_or(|restriction| restriction.allows(namespace))
+    }
+
     /// The reserved voters of a group, if its voters have ever changed.
     pub fn reserved(&self, group: GroupId) -> Option<&BTreeSet<NodeId>> {
         self.reserved.get(&group)
@@ -146,7 +161,11 @@ impl MemberList {
         let reserved = self.reserved.iter().map(|(group, voters)| {
             RecordHash::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))
         });
-        let hashes = self.is_seeded().then(|| reserved.chain([RecordHash::of("roster", self)]));
+        let restricted = self.restrictions.iter();
+        let restricted =
+            restricted.map(|it| RecordHash::of("restricted", &Digest::of(&cbor::encode(&it))));
+        let records = reserved.chain(restricted);
+        let hashes = self.is_seeded().then(|| records.chain([RecordHash::of("roster", self)]));
         hashes.into_iter().flatten()
     }
 
@@ -172,10 +191,36 @@ impl MemberList {
     pub(super) fn with_labels(&self, id: NodeId, labels: Labels) -> Result<Self, RequestError> {
         check_labels(&labels).map_err(RequestError::Invalid)?;
         self.get(id).ok_or_else(|| RequestError::NotFound(format!("node {id}")))?;
+        if self.restrictions.contains_key(&id) {
+            return Err(RequestError::Conflict(format!("the labels of node {id} are restricted")));
+        }
         let mut list = self.clone();
         list.labels.insert(id, labels);
         list.labels.retain(|_id, labels| !labels.is_empty());
         Ok(list)
+    }
+
+    pub(super) fn restrict(
+        &mut self,
+        id: NodeId,
+        new: Arc<Restriction>,
+    ) -> Result<(), RequestError> {
+        new.check().map_err(RequestError::Invalid)?;
+        if self.role(id).ok_or_else(|| RequestError::NotFound(format!("node {id}")))?.is_server() {
+            return Err(RequestError::Conflict(format!(
+                "node {id} is a server, which holds all data; only a worker node can be restricted"
+            )));
+        }
+        if let Some(old) = self.restrictions.get(&id).filter(|old| !old.includes(&new)) {
+            return Err(RequestError::Conflict(format!(
+                "node {id} is restricted to {old}, and cannot gain another; name only those, or \
+                 remove the member and let it join with a new invitation"
+            )));
+        }
+        self.labels.insert(id, new.labels.clone());
+        self.labels.retain(|_id, labels| !labels.is_empty());
+        self.restrictions.insert(id, new);
+        Ok(())
     }
 
     fn server_count(&self) -> usize {
@@ -328,6 +373,7 @@ impl System {
         list.members.remove(&id);
         list.workers.remove(&id);
         list.labels.remove(&id);
+        list.restrictions.remove(&id);
         self.store_member_list(list);
         self.set_drained(id, false);
         let up = self.nodes.get(&id).filter(|node| node.down.is_none()).cloned();

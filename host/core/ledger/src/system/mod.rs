@@ -236,7 +236,7 @@ impl System {
             SystemCommand::AdvancePolicy(advance) => self.advance(at, advance, events),
             SystemCommand::RevertPolicy(revert) => self.revert(at, revert, events),
             SystemCommand::ChangeRegistry(change) => self.change_registry(at, change, events),
-            SystemCommand::Cluster(command) => self.change_cluster(at.civil, command),
+            SystemCommand::Cluster(command) => self.change_cluster(at, command, events),
             SystemCommand::Deployment(command) => self.change_deployments(at, command, events),
             SystemCommand::SetSecret(id, value) => self.set_secret(at, id, value),
             SystemCommand::RemoveSecret(id) => self.remove_secret(&id),

@@ -103,6 +103,7 @@ impl System {
             if let Some(agent) = self.agents.get(&id).cloned()
                 && agent.incarnation == incarnation
                 && self.is_detached(&agent)
+                && self.member_list.allows(node, &agent.spec.namespace)
                 && let Some(target) = self.nodes.get(&node).filter(|target| target.down.is_none())
             {
                 let node_incarnation = target.incarnation;
@@ -151,6 +152,12 @@ impl System {
         check_options(&options)?;
         plugin.as_deref().map_or(Ok(()), |plugin| check_name("plugin", plugin))?;
         self.check_node_is_up(&spec)?;
+        if !self.member_list.allows(spec.node, &spec.namespace) {
+            let (node, namespace) = (spec.node, &spec.namespace);
+            return Err(RequestError::Denied(format!(
+                "node {node} may not use namespace `{namespace}`"
+            )));
+        }
         let options = self.with_joined_swarms(&spec, options)?;
         let before = self.named(&spec.namespace, &spec.name).cloned();
         if let Some(before) = &before

@@ -16,6 +16,7 @@ use quorate_types::access::{InvitationInfo, TokenInfo};
 use quorate_types::deployment::DeploymentName;
 use quorate_types::plugin::{AuditEntry, PluginOrigin, Publisher, PublisherKey, Release, Version};
 use quorate_types::queue::ScopedName;
+use quorate_types::restriction::Restriction;
 use quorate_types::swarm::SwarmLeader;
 use quorate_types::{AgentId, Digest, GroupId, Index, NodeId, cbor};
 
@@ -129,6 +130,12 @@ tables! {
     swarms_joined: AgentId => Arc<BTreeSet<String>> = Item::SwarmsJoined;
     deployments: DeploymentName => Arc<Deployment> = |_id, deployment| Item::Deployment(deployment);
     secrets: ScopedName => Arc<Secret> = Item::Secret;
+    /// The node through which the change of an audit entry came.
+    audit_nodes: Index => NodeId = Item::AuditNode;
+    /// The restrictions of invitations, under the same keys.
+    restricted_invitations: Digest => Arc<Restriction> = Item::RestrictedInvitation;
+    /// The log index at which a token was last revoked.
+    last_revocation: () => Index = |(), index| Item::LastRevocation(index);
 }
 
 impl Tables {
@@ -169,6 +176,9 @@ impl Tables {
             Item::SwarmsJoined(agent, swarms) => self.swarms_joined.insert(agent, swarms),
             Item::Deployment(it) => self.deployments.insert(it.id.clone(), it),
             Item::Secret(id, secret) => self.secrets.insert(id, secret),
+            Item::AuditNode(index, node) => self.audit_nodes.insert(index, node),
+            Item::RestrictedInvitation(hash, it) => self.restricted_invitations.insert(hash, it),
+            Item::LastRevocation(index) => self.last_revocation.insert((), index),
         }
     }
 }
@@ -190,6 +200,9 @@ pub(crate) enum Item {
     SwarmsJoined(AgentId, Arc<BTreeSet<String>>),
     Deployment(Arc<Deployment>),
     Secret(ScopedName, Arc<Secret>),
+    AuditNode(Index, NodeId),
+    RestrictedInvitation(Digest, Arc<Restriction>),
+    LastRevocation(Index),
 }
 
 impl Item {
@@ -224,6 +237,9 @@ impl Canonical for Item {
             | Self::Drained(_)
             | Self::SwarmLeader(..)
             | Self::SwarmsJoined(..)
+            | Self::AuditNode(..)
+            | Self::RestrictedInvitation(..)
+            | Self::LastRevocation(_)
             | Self::Chosen(..) => {
                 (5_u8, Digest::of(&cbor::encode(self))).write(out);
             }

@@ -111,6 +111,7 @@ fn system_commands() -> Samples<SystemCommand> {
         "join-worker" => JoinWorker(member()),
         "admit-worker" => AdmitWorker(member()),
         "set-labels" => SetLabels(NODE, [("zone".into(), "a".into())].into()),
+        "restrict" => Restrict(NODE, restriction()),
         "reserve-chosen" => ReserveChosen(Reservation { group: GROUP, voters: [NODE].into() }),
     );
     cluster.extend(wrap("change-access", access_changes(), ClusterCommand::ChangeAccess));
@@ -283,6 +284,10 @@ fn log_commands_match_frozen_samples() {
             ShardCommand::Sweep.into(),
             Command::from(ShardCommand::Cancel(task())).keyed(Some(idempotency())),
         ]),
+        "as-with-node" => As(
+            crate::Actor { token: Some("deploy".into()), node: Some(NODE) },
+            Box::new(SystemCommand::RemoveMember(NODE).into()),
+        ),
         "change-caps" => ChangeCaps(quota_with_caps(), 4),
         "owned-key" => ClaimKey(quorate_types::idempotency::Idempotency {
             owner: Some(quorate_types::idempotency::KeyOwner::of("team")),

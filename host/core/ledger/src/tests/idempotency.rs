@@ -124,3 +124,12 @@ fn keyed_command_keeps_the_level_role_and_meaning_of_its_content() {
     let nested = Command::Keyed(key("outer", ""), Box::new(admit()));
     assert!(matches!(apply(system(), nested), Err(ApplyError::Body { .. })));
 }
+
+#[test]
+fn recorded_answer_cannot_pose_as_the_outcome_of_a_batch() {
+    let (mut world, key) = (World::newest(), key("k", ""));
+    let forged = quorate_types::cbor::encode(&Outcome::Batch(Vec::new()));
+    world.apply(Command::RecordKey(key, forged.into()));
+    let outcome = world.outcome(keyed(key, SystemCommand::RegisterAgent(worker("w"))));
+    assert!(is_conflict(&outcome, "another request"), "{outcome:?}");
+}

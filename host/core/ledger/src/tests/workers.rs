@@ -125,7 +125,7 @@ fn replayed_commands_give_the_same_system_state_and_nothing_else() {
     let mut expected = world.apply(register.clone()).events;
     assert_eq!(world.apply(register).events, [], "a repetition");
     world.submit(task(&["work"]));
-    expected.extend(world.apply(Command::from(activation("p")).by(Some("ci".to_owned()))).events);
+    expected.extend(world.apply(Command::from(activation("p")).by(Some("ci".into()))).events);
 
     let entries = world.ledger.system_entries_after(copy.index()).expect("retained");
     assert_eq!(entries.len(), 2);

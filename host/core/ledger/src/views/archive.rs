@@ -76,6 +76,12 @@ impl Views {
         self.pack_of(task).is_some()
     }
 
+    /// A task's namespace, whether or not the task is archived.
+    pub fn namespace_of(&self, task: TaskId) -> Option<&str> {
+        let in_memory = self.shard_of(task)?.shard.task(task).map(|task| &*task.spec.namespace);
+        in_memory.or_else(|| self.pack_of(task).map(|pack| &*pack.namespace))
+    }
+
     fn has_archived_workflow(&self, task: TaskId) -> bool {
         self.pack_of(task).is_some_and(|pack| pack.has_workflows)
     }

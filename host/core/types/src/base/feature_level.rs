@@ -29,7 +29,8 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 20 | workflows: journals, children, signals, dependencies, and cancelling by filter or with a grace period |
 /// | 21 | fairness keys, quotas, and the overlap rule of schedules |
 /// | 22 | the archive of completed tasks, eviction from the largest namespace, and caps on a namespace's records |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 22;
+/// | 23 | restricted worker nodes, signed revocations, and the node in the audit log |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 23;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -103,5 +104,11 @@ pub const FEATURE_LEVEL_ARCHIVE: u32 = 22;
 /// The level that adds caps on a namespace's records.
 pub const FEATURE_LEVEL_CAPS: u32 = 22;
 
-/// A part of the message with which every release refuses a request above the cluster's level.
+/// The level that adds restricted worker nodes, and the node in the audit log.
+pub const FEATURE_LEVEL_RESTRICTIONS: u32 = 23;
+
+/// The level from which servers sign revocations, and every node passes them on.
+pub const FEATURE_LEVEL_REVOCATIONS: u32 = 23;
+
+/// A part of the message with which this release refuses a request above the cluster's level.
 pub const NEEDS_UPGRADE: &str = "requires a higher feature level";

@@ -1,16 +1,17 @@
 //! Access to a cluster: API tokens for clients, and invitations for new nodes. The log stores only
 //! the hashes of their secrets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Digest, NodeId};
+use crate::id::{Digest, Index, NodeId};
 use crate::member::NodeRole;
 use crate::plugin::AuditEntry;
+use crate::restriction::Restriction;
 use crate::time::Time;
 
 /// The name under which the audit log lists the token in a node's config. No other token has it.
@@ -154,6 +155,8 @@ pub enum AccessChange {
     RevokeInvitation(String),
     /// Creates an invitation for workers. Requires feature level 13.
     InviteWorkers(NewInvitation),
+    /// Creates an invitation for restricted workers. Requires feature level 23.
+    InviteRestricted(NewInvitation, Restriction),
 }
 
 /// All tokens by name, and all invitations by age.
@@ -163,6 +166,9 @@ pub struct AccessList {
     pub tokens: Vec<TokenInfo>,
     /// The invitations, including those that have ended.
     pub invitations: Vec<InvitationInfo>,
+    /// The restrictions of invitations, by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub restrictions: BTreeMap<String, Restriction>,
 }
 
 /// A node that asks to become a member.
@@ -186,4 +192,40 @@ pub struct AuditRecord {
     /// The token's name. Absent for the cluster's own operations, and below feature level 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
+}
+
+/// An audit record with the node through which its change came.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AuditDetail {
+    /// The entry and its actor.
+    #[serde(flatten)]
+    pub record: AuditRecord,
+    /// The node that received the request and named the actor. Absent for the cluster's own
+    /// operations, and below feature level 23.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+}
+
+impl AuditDetail {
+    /// Adds a node to a record.
+    pub const fn new(record: AuditRecord, node: Option<NodeId>) -> Self {
+        Self { record, node }
+    }
+}
+
+/// The tokens that were valid after a revocation. Nodes whose own state is older reject all others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ValidTokens {
+    /// The log index of the revocation.
+    pub revoked_at: Index,
+    /// The [`hash_secret`] of each token.
+    pub hashes: BTreeSet<Digest>,
+}
+
+impl ValidTokens {
+    /// Whether a token that a node has at the log index `applied` has been revoked since.
+    pub fn revokes(&self, hash: &Digest, applied: Index) -> bool {
+        applied < self.revoked_at && !self.hashes.contains(hash)
+    }
 }

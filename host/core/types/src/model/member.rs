@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Joiner;
 use crate::id::{Digest, GroupId, NodeId};
+use crate::restriction::{Restriction, WithRestriction};
 use crate::view::MemberView;
 
 const LABELS_MAX: usize = 32;
@@ -111,7 +112,7 @@ pub struct MemberDetail {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberDetails {
     /// The members, ordered by id.
-    pub members: Vec<MemberDetail>,
+    pub members: Vec<WithRestriction<MemberDetail>>,
 }
 
 /// A request about worker nodes or labels.
@@ -127,6 +128,8 @@ pub enum NodeRequest {
     SetLabels(NodeId, Labels),
     /// Waits until every reachable worker has the writes that were acknowledged so far.
     Sync,
+    /// Restricts a worker, or replaces its restriction by one with no further namespace.
+    Restrict(NodeId, Restriction),
 }
 
 /// A node to add to the cluster, or a member's new address.

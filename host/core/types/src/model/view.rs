@@ -170,7 +170,7 @@ pub struct MemberView {
     pub peer: String,
     /// The address on which the node listens for peers.
     pub address: String,
-    /// The HTTP API address that the node advertises.
+    /// The HTTP API address that the node advertises. Absent for a restricted worker node.
     pub api: Option<String>,
     /// `alive`, `suspect` or `down`.
     pub status: String,

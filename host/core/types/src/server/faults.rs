@@ -133,6 +133,8 @@ pub struct Bugs {
     pub gossip_repair_skipped: bool,
     /// kernel: no frames are relayed around a cut link.
     pub link_not_relayed: bool,
+    /// kernel: the requests and frames of a restricted worker node are not checked.
+    pub restriction_ignored: bool,
 }
 
 impl Faults {

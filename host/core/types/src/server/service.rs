@@ -6,6 +6,7 @@
 
 mod gossip;
 pub mod op;
+mod permits;
 mod request;
 mod spec;
 mod workflow;
@@ -18,6 +19,7 @@ use bytes::Bytes;
 
 pub use self::gossip::{GossipKeys, GossipResults};
 pub use self::op::TypedRequest;
+pub use self::permits::Resource;
 pub use self::request::{Reply, Request};
 pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
 pub use self::workflow::WorkflowRequest;
@@ -29,6 +31,7 @@ use crate::health::ClusterEvent;
 use crate::id::{Digest, TaskId};
 use crate::kv::{Changes, KvWatch};
 pub use crate::query::{AgentFilter, Consistency, TaskFilter};
+use crate::restriction::Restrictions;
 use crate::revision::EventRevision;
 pub use crate::rollout::RolloutAction;
 use crate::sharding::ShardLayout;
@@ -121,6 +124,11 @@ pub trait NodeService: Send + Sync + 'static {
     /// have expired.
     fn token(&self, _hash: &Digest) -> Option<TokenInfo> {
         None
+    }
+
+    /// The restrictions of the members, in this node's applied state.
+    fn restrictions(&self) -> Restrictions {
+        Restrictions::new()
     }
 
     /// Converts a reading of this machine's wall clock to the time that the voters agree on.

@@ -32,6 +32,25 @@ pub(crate) struct Grant {
     admin_token_sha256: Digest,
     /// The CA's certificate and the worker's, unless the cluster has no CA.
     certificates: Option<(String, String)>,
+    /// The requested names that the worker's certificate lacks.
+    #[serde(default)]
+    omitted: Vec<String>,
+}
+
+impl Grant {
+    pub(crate) fn omitting(self, omitted: Vec<String>) -> Self {
+        Self { omitted, ..self }
+    }
+
+    pub(crate) fn warn_of_omissions(&self) {
+        if !self.omitted.is_empty() {
+            tracing::warn!(
+                names = self.omitted.join(", "),
+                "the API's certificate lacks names that belong to another member or are outside \
+                 this worker's restriction; allow a name with `quorate member restrict --host`"
+            );
+        }
+    }
 }
 
 /// The server's side.
@@ -54,7 +73,8 @@ impl Issuer {
         now: SystemTime,
     ) -> Result<Grant, rcgen::Error> {
         let signed = self.ca_seed.map(|seed| sign_worker(&seed, public_key, names, now));
-        Ok(Grant { admin_token_sha256: self.admin_token_sha256, certificates: signed.transpose()? })
+        let (certificates, omitted) = (signed.transpose()?, Vec::new());
+        Ok(Grant { admin_token_sha256: self.admin_token_sha256, certificates, omitted })
     }
 }
 

@@ -5,6 +5,7 @@
 //! from its config, its member list or a join token.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
@@ -18,6 +19,7 @@ use quorate_types::{GroupId, NodeId, NodeService, Request, RequestError, cbor};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::certificate_names::Requester;
 use super::{StartupState, removal};
 use crate::certificates::{generate_key, is_due, since_epoch};
 use crate::config::NodeConfig;
@@ -95,10 +97,10 @@ pub(super) async fn current_members(
 }
 
 impl CheckIn {
-    /// Answers as a server. The transport has proved that `peer` sent the request.
+    /// Answers as a server. The transport has proved that `peer` sent the request from `host`.
     pub(super) async fn answer(
         self,
-        peer: &str,
+        (peer, host): (&str, IpAddr),
         service: &dyn NodeService,
         (issuer, is_former): (&Issuer, &IsFormer),
     ) -> Answer {
@@ -115,11 +117,17 @@ impl CheckIn {
                 self.worker
             )),
             Some(NodeRole::Worker) => {
-                let grant = self.certificate.map(|it| issuer.grant(&it, SystemTime::now()));
-                grant.transpose().map_or_else(
-                    |error| Answer::Refused(format!("cannot sign the API's certificate: {error}")),
-                    Answer::Member,
-                )
+                let Some(request) = self.certificate else { return Answer::Member(None) };
+                let restriction = service.restrictions().remove(&self.worker);
+                let worker =
+                    Requester { node: self.worker, host, restriction: restriction.as_deref() };
+                let (names, omitted) = worker.choose(request.names, &members).await;
+                match issuer.grant(&CertificateRequest { names, ..request }, SystemTime::now()) {
+                    Ok(grant) => Answer::Member(Some(grant.omitting(omitted))),
+                    Err(error) => {
+                        Answer::Refused(format!("cannot sign the API's certificate: {error}"))
+                    }
+                }
             }
         }
     }
@@ -257,6 +265,7 @@ async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInEr
         match ask(&node_key, &address, servers, &request).await {
             Ok(Answer::Member(grant)) => {
                 if let Some((file, grant)) = file.as_deref().zip(grant) {
+                    grant.warn_of_omissions();
                     WorkerCredentials::new(grant, &tls_key, SystemTime::now()).write(file)?;
                 }
                 return Ok(());

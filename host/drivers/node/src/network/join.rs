@@ -333,12 +333,12 @@ pub(crate) fn serve_joins(
     let member =
         Arc::new(Sponsor { own: transport.peer_id().to_owned(), service, offer, is_former });
     drop(tokio::spawn(async move {
-        while let Some(JoinRequest { peer, body, response }) = requests.recv().await {
+        while let Some(JoinRequest { peer, host, body, response }) = requests.recv().await {
             let member = Arc::clone(&member);
             drop(tokio::spawn(async move {
                 let answer = if let Ok(check_in) = cbor::decode::<CheckIn>(&body, body.len()) {
                     let server = (&member.offer.issuer, &member.is_former);
-                    cbor::encode(&check_in.answer(&peer, &*member.service, server).await)
+                    cbor::encode(&check_in.answer((&peer, host), &*member.service, server).await)
                 } else if let Ok(query) = cbor::decode::<RemovalQuery>(&body, body.len()) {
                     cbor::encode(&query.answer(
                         &member.offer.cluster,

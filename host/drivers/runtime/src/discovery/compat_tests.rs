@@ -1,6 +1,7 @@
 //! The frames that exchange member lists keep the encoding of their frozen samples.
 
 use quorate_ledger::ClusterMember;
+use quorate_types::restriction::Restriction;
 use quorate_types::{Generation, Index, NodeId, cbor};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -33,7 +34,11 @@ fn frames_match_frozen_samples() {
         at: Index(70_000),
         members: vec![member],
         workers: [].into(),
+        restrictions: [].into(),
     };
     check_frame("member-list", LIST, list.clone());
-    check_frame("member-list-with-workers", LIST, PeerList { workers: [NodeId(3)].into(), ..list });
+    let list = PeerList { workers: [NodeId(3)].into(), ..list };
+    check_frame("member-list-with-workers", LIST, list.clone());
+    let restrictions = [(NodeId(3), Restriction::new(["team"]).into())].into();
+    check_frame("member-list-with-restrictions", LIST, PeerList { restrictions, ..list });
 }

@@ -8,6 +8,7 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_types::restriction::Restrictions;
 use quorate_types::{Lane, NetworkEvent, NodeId};
 
 /// Queued bytes of one peer: a tenth of a second of merging. Further frames are dropped, and
@@ -22,6 +23,7 @@ const FRAME_OVERHEAD: usize = 128;
 pub(super) enum Event {
     Frame(NodeId, Bytes),
     Peer(NodeId, bool),
+    Restrictions(Arc<Restrictions>),
 }
 
 #[derive(Default)]
@@ -32,6 +34,8 @@ struct PeerQueue {
 
 #[derive(Default)]
 struct State {
+    /// A change that the task has not taken yet. It precedes everything else.
+    restrictions: Option<Arc<Restrictions>>,
     /// The latest change of each peer's connection.
     changes: BTreeMap<NodeId, bool>,
     queues: BTreeMap<NodeId, PeerQueue>,
@@ -64,6 +68,9 @@ impl State {
     }
 
     fn pop(&mut self) -> Option<Event> {
+        if let Some(restrictions) = self.restrictions.take() {
+            return Some(Event::Restrictions(restrictions));
+        }
         if let Some((peer, is_up)) = self.changes.pop_first() {
             return Some(Event::Peer(peer, is_up));
         }
@@ -101,6 +108,10 @@ impl GossipInbox {
             NetworkEvent::PeerDown(peer, _reason) => self.set_peer(*peer, false),
         }
         false
+    }
+
+    pub(crate) fn set_restrictions(&self, restrictions: Arc<Restrictions>) {
+        self.change(|state| state.restrictions = Some(restrictions));
     }
 
     fn set_peer(&self, peer: NodeId, is_up: bool) {

@@ -7,8 +7,9 @@ use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::span::ActiveSpan;
 use quorate_types::view::{CallEvent, CallSpec};
 
+use super::CallItem;
 use super::submitter::{Submitter, stopping};
-use super::{CALL_EVENTS_MAX, CallItem, Unread};
+use super::waiters::{CALL_EVENTS_MAX, Unread};
 use crate::queue::Queue;
 use crate::telemetry::spans;
 

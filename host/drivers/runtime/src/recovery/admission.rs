@@ -49,6 +49,7 @@ use crate::queue::Queue;
 pub use error::AdmissionError;
 pub use fence::{AdmissionFilter, Fence};
 use foreign_cluster::ForeignPeers;
+pub(crate) use message::is_harmless;
 use message::{Envelope, Message};
 
 /// Retry interval for claims that a peer has not answered.

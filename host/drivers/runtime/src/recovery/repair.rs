@@ -45,6 +45,11 @@ pub use server::{RepairFilter, RepairServer, Replicas};
 
 /// Magic prefix and version.
 const MAGIC: [u8; 4] = *b"fix2";
+
+/// Whether a frame of the blob lane is a repair message.
+pub(crate) fn is_frame(frame: &[u8]) -> bool {
+    frame.starts_with(&MAGIC)
+}
 /// Bytes of entries or snapshot data per response: a quarter of a frame.
 const CHUNK_BYTES: usize = 1 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

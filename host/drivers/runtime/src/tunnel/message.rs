@@ -7,6 +7,7 @@ use quorate_types::council::{
     CouncilReply, CouncilRequest, CouncilStatus, Decided, Decisions, Proposal,
 };
 use quorate_types::kv::{Changes, KvWatch};
+use quorate_types::restriction::Restriction;
 use quorate_types::revision::EventPosition;
 use quorate_types::{
     AgentId, Event, EventKind, EventRevision, GroupId, Incarnation, NodeId, Payload, PolicyEpoch,
@@ -41,6 +42,16 @@ pub(super) enum Open {
 }
 
 impl Open {
+    /// Checks the stream against a worker's restriction. Events are filtered instead.
+    pub(super) fn check(&self, restriction: &Restriction) -> Result<(), String> {
+        match self {
+            Self::Events { .. } => Ok(()),
+            Self::Keys(watch) => restriction.permits_namespace(&watch.namespace),
+            Self::Backup { .. } => Err("a backup needs the role admin".to_owned()),
+            Self::Council { request, .. } => restriction.permits_council(request),
+        }
+    }
+
     /// Moves a watch's start past a message, so that it can be opened again without a gap.
     pub(super) fn advance(&mut self, message: &Message) {
         match (self, message) {

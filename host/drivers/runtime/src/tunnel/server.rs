@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use openraft_rt::{AsyncRuntime, Select2};
 use quorate_types::council::CouncilReply;
 use quorate_types::kv::Changes;
+use quorate_types::restriction::Restriction;
 use quorate_types::service::{ReplyFuture, Source};
 use quorate_types::{
     EventKind, Network, NodeId, NodeService, RequestError, SendError, TaskId, cbor,
@@ -27,8 +28,23 @@ const FULL_PAUSE: Duration = Duration::from_millis(5);
 
 type Items<T> = Box<dyn Source<Result<T, RequestError>>>;
 
+/// The events that a stream carries.
+struct Selection {
+    task: Option<TaskId>,
+    restriction: Option<Arc<Restriction>>,
+}
+
+impl Selection {
+    /// Events that are not about a task show only what a worker has in its copy of the state.
+    fn includes(&self, event: &EventKind) -> bool {
+        let EventKind::Task { task, namespace, .. } = event else { return self.task.is_none() };
+        self.task.is_none_or(|only| only == *task)
+            && self.restriction.as_ref().is_none_or(|restriction| restriction.allows(namespace))
+    }
+}
+
 enum Producer {
-    Events(Watch, Option<TaskId>),
+    Events(Watch, Selection),
     Keys(Items<Changes>),
     Backup(Items<Bytes>),
     Council(ReplyFuture<Result<CouncilReply, RequestError>>),
@@ -44,12 +60,17 @@ fn message<T>(item: Option<Result<T, RequestError>>, wrap: fn(T) -> Message) -> 
 
 impl Producer {
     /// Starts the source. A watch also returns its first message, which must not wait for a change.
-    fn open(open: Open, service: &dyn NodeService, events: &EventLog) -> (Self, Option<Message>) {
+    fn open(
+        open: Open,
+        restriction: Option<Arc<Restriction>>,
+        service: &dyn NodeService,
+        events: &EventLog,
+    ) -> (Self, Option<Message>) {
         match open {
             Open::Events { after, task } => {
                 let watch = events.watch(after.map(revision));
                 let start = Message::Opened(watch.position().positions().collect());
-                (Self::Events(watch, task), Some(start))
+                (Self::Events(watch, Selection { task, restriction }), Some(start))
             }
             Open::Keys(watch) => {
                 let mut source = service.kv_watch(watch);
@@ -72,7 +93,7 @@ impl Producer {
             Self::Council(reply) => {
                 (message(Some(reply.await), |reply| Message::Council(reply.into())), None)
             }
-            Self::Events(watch, task) => match events(watch, *task).await {
+            Self::Events(watch, selection) => match events(watch, selection).await {
                 (batch, None) => return Message::Events(batch),
                 (batch, Some(end)) => (Message::Events(batch), end),
             },
@@ -85,7 +106,7 @@ impl Producer {
 /// Waits for an event, and adds those that are ready. Also returns the stream's end, if it came.
 async fn events(
     watch: &mut Watch,
-    only: Option<TaskId>,
+    selection: &Selection,
 ) -> (Vec<WireEvent>, Option<Option<RequestError>>) {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while bytes < PART_BYTES {
@@ -97,9 +118,7 @@ async fn events(
             Some(Some(Err(error))) => return (batch, Some(Some(error))),
             Some(Some(Ok(event))) => event,
         };
-        if only
-            .is_none_or(|only| matches!(event.kind, EventKind::Task { task, .. } if task == only))
-        {
+        if selection.includes(&event.kind) {
             let event = WireEvent::from(event);
             bytes += cbor::length(&event);
             batch.push(event);
@@ -108,19 +127,27 @@ async fn events(
     (batch, None)
 }
 
-/// Starts a task for each stream that a worker opens, until the tunnel is closed.
+/// Starts a task for each stream that a worker opens, until the tunnel is closed. `denial` makes the
+/// error for a restricted worker.
 pub(crate) async fn serve<RT: AsyncRuntime, W: Network>(
     tunnel: Tunnel,
     network: W,
     service: Arc<dyn NodeService>,
     events: EventLog,
+    denial: impl Fn(NodeId, &Restriction, &str) -> RequestError,
 ) {
     while let Some((worker, id, stream)) = tunnel.accepted.pop().await {
         let Some((open, pulls)) = stream else {
             send(&network, worker, &Frame::Gone { id }).ok();
             continue;
         };
-        let (producer, first) = Producer::open(open, &*service, &events);
+        let restriction = tunnel.restriction(worker);
+        let check =
+            |it: &Restriction| open.check(it).err().map(|reason| denial(worker, it, &reason));
+        let (producer, first) = match restriction.as_deref().and_then(check) {
+            Some(error) => (Producer::Ended(Some(error)), None),
+            None => Producer::open(open, restriction, &*service, &events),
+        };
         let mut sender = Sender { network: network.clone(), worker, id, pulls, last: None };
         let tunnel = tunnel.clone();
         drop(RT::spawn(async move {

@@ -191,6 +191,7 @@ fn run(scenario: impl AsyncFnOnce(Nodes)) {
                 network,
                 Arc::new(Server(server)),
                 nodes.log.clone(),
+                |_node, _restriction: &_, reason: &str| RequestError::Denied(reason.to_owned()),
             );
             drop(SimRuntime::spawn(task));
         }
@@ -303,5 +304,30 @@ fn frames_match_frozen_samples() {
     );
     check("tunnel-messages", &messages, cbor::encode, |bytes| {
         cbor::decode(bytes, bytes.len()).expect("a message")
+    });
+}
+
+#[test]
+fn restricted_worker_loses_its_foreign_watch_and_gets_no_backup() {
+    run(async |nodes| {
+        let mut watch = nodes.client().kv_watch(key_watch());
+        item(&mut watch).await;
+        let restrictions =
+            Arc::new(Restrictions::from([(WORKER, Restriction::new(["other"]).into())]));
+        let server = nodes.links.lock().nodes[&SERVERS[0]].clone();
+        server.set_restrictions(restrictions);
+        assert!(matches!(watch.next().await, Some(Err(RequestError::Denied(_)))));
+        assert!(matches!(
+            nodes.client().backup(true).next().await,
+            Some(Err(RequestError::Denied(_)))
+        ));
+        let proposed =
+            nodes.client().council(SERVERS.to_vec(), CouncilRequest::Decide(proposal()), 5_000);
+        assert!(matches!(proposed.await, Err(RequestError::Denied(_))));
+
+        let mut events = nodes.client().events(None, None);
+        events.opened().await;
+        nodes.append(1);
+        assert!(SimRuntime::timeout(Duration::from_secs(5), events.next()).await.is_err());
     });
 }

@@ -4,10 +4,11 @@ mod machines;
 mod replication;
 mod work;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 
 use quorate_types::doctor::{Diagnosis, FEATURE_LEVEL_DOCTOR, Finding, NodeFacts};
+use quorate_types::feature_level::FEATURE_LEVEL_RESTRICTIONS;
 use quorate_types::member::MemberDetail;
 use quorate_types::view::{GroupView, NodeView};
 use quorate_types::{GroupId, Index, NodeId};
@@ -22,6 +23,7 @@ pub(super) struct Facts {
     pub(super) peers: Vec<NodeFacts>,
     /// The members as the examining node sees them.
     pub(super) members: Vec<MemberDetail>,
+    pub(super) restricted: BTreeSet<NodeId>,
     /// The status of each node that answered. Every release can give it.
     pub(super) views: Vec<NodeView>,
     /// The index of each group that every server should have applied by now.
@@ -46,6 +48,7 @@ impl Facts {
         findings.extend(replication::lag(self));
         findings.extend(replication::voters(self));
         findings.extend(replication::feature_level(self));
+        findings.extend(self.trusted_workers());
         findings.extend(self.views.iter().flat_map(work::policies));
         if has_leader {
             let unexplained = replication::readiness(self, &findings);
@@ -72,6 +75,19 @@ impl Facts {
         }
         diagnosis.findings = findings;
         diagnosis
+    }
+
+    fn trusted_workers(&self) -> Option<Finding> {
+        let workers = self.members.iter().filter(|it| it.role.is_worker()).map(|it| it.member.node);
+        let trusted: Vec<_> = workers.filter(|node| !self.restricted.contains(node)).collect();
+        let first = trusted.first().filter(|_first| self.level() >= FEATURE_LEVEL_RESTRICTIONS)?;
+        let summary = format!("worker nodes without a restriction: {}", list(&trusted));
+        let cause = "anyone who controls such a node can act as an administrator";
+        let repair = format!(
+            "run `quorate member restrict {}` for each, and invite new ones with `--restricted`",
+            first.0
+        );
+        Some(Finding::new("worker-unrestricted", summary, cause, repair).notice_if(true))
     }
 
     pub(super) fn highest_indexes(&self) -> BTreeMap<GroupId, Index> {

@@ -49,6 +49,7 @@ fn healthy(servers: u64) -> Facts {
         own: facts(NodeId(1)),
         peers: ids().skip(1).map(facts).collect(),
         members: ids().map(member).collect(),
+        restricted: [].into(),
         views: ids().map(view).collect(),
         expected: [(GroupId::SYSTEM, Index(9))].into(),
     }
@@ -124,4 +125,20 @@ fn repair_quotes_names_for_the_shell() {
     let finding = facts.diagnose().findings.remove(0);
     assert!(finding.summary.ends_with("has waited for 17 minutes"), "{finding:?}");
     assert!(finding.repair.contains(r"`quorate agent ls -n 'a'\''; b'`"), "{finding:?}");
+}
+
+#[test]
+fn worker_without_a_restriction_is_a_notice_once_it_can_have_one() {
+    let found = |level, is_restricted: bool| {
+        checks(|facts| {
+            facts
+                .views
+                .iter_mut()
+                .for_each(|it| (it.feature_level, it.knows_level) = (level, level));
+            facts.members[2].role = NodeRole::Worker;
+            facts.restricted.extend(is_restricted.then_some(NodeId(3)));
+        })
+        .contains("worker-unrestricted")
+    };
+    assert_eq!([found(23, false), found(23, true), found(22, false)], [true, false, false]);
 }

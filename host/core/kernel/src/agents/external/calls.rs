@@ -293,6 +293,13 @@ impl WorkerCalls {
         }
     }
 
+    /// Ends a call that needs no reply, if it was handed to `from`.
+    pub(super) fn on_taken(&mut self, cx: &mut Ctx<'_>, from: NodeId, id: WorkerCallId) {
+        if self.table.get(&id.nonce).is_some_and(|call| call.taken_by == Some(from)) {
+            self.end(cx, id.nonce, Some(CallUpdate::Done(0)));
+        }
+    }
+
     /// Puts calls back at the front of their queue.
     pub(super) fn on_returned(&mut self, cx: &mut Ctx<'_>, from: NodeId, ids: &[WorkerCallId]) {
         let mut returned = None;

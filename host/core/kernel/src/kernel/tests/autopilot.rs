@@ -65,7 +65,8 @@ fn bad_invitation_is_refused_without_a_log_entry_and_a_good_one_names_its_actor(
     assert_eq!(env.reply(Request::Join(Some(hash), joiner(2))), Reply::Joined(NodeId(2)));
     env.reply(by("several", Request::Membership(MemberRequest::Remove(NodeId(2)))));
     let log = env.ask(op::audit_log(3, Consistency::Linearizable));
-    let actors: Vec<_> = log.iter().map(|one| (&*one.entry.act, one.actor.as_deref())).collect();
+    let actors: Vec<_> =
+        log.iter().map(|one| (&*one.record.entry.act, one.record.actor.as_deref())).collect();
     assert_eq!(
         actors,
         [

@@ -7,7 +7,8 @@ mod values;
 #[path = "../../../../../../tests/fixtures/workflow_values.rs"]
 mod workflow_values;
 
-use quorate_types::access::{AccessList, AuditRecord};
+use quorate_signing::revocation::SignedRevocation;
+use quorate_types::access::{AccessList, AuditDetail, AuditRecord, ValidTokens};
 use quorate_types::agent::{AgentDetail, AgentStatus, Promote as Promotion};
 use quorate_types::attestation::Attestation;
 use quorate_types::council::{FollowedCouncil, PolicyPin};
@@ -36,7 +37,7 @@ use self::workflow_values::*;
 use crate::frame::swarm::{Content, MemberOutcome, Refusal, SwarmFrame};
 use crate::frame::{
     Abort, CallFrame, CallUpdate, ControlFrame, LeaseTimes, MirrorFrame, Operation, OperationError,
-    Pull, RelayFrame, Response, Sighting, Timer, VitalsFrame, decode, encode,
+    Pull, RelayFrame, Response, RevocationFrame, Sighting, Timer, VitalsFrame, decode, encode,
 };
 use quorate_types::deployment::{DeploymentRequest, Replicas};
 use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
@@ -357,6 +358,7 @@ fn requests() -> Samples<Request> {
         "list-nodes" => Nodes(quorate_types::member::NodeRequest::List),
         "join-worker" => Nodes(quorate_types::member::NodeRequest::Join(Some(DIGEST), joiner())),
         "admit-worker" => Nodes(quorate_types::member::NodeRequest::Admit(NODE, joiner())),
+        "restrict" => Nodes(quorate_types::member::NodeRequest::Restrict(NODE, restriction())),
         "set-labels" => Nodes(quorate_types::member::NodeRequest::SetLabels(NODE, [("zone".into(), "a".into())].into())),
         "deploy" => Deployment(DeploymentRequest::Deploy(deployment_name(), DIGEST, Box::new(deployment_spec()))),
         "scale" => Deployment(DeploymentRequest::Scale(deployment_name(), Replicas::EveryNode)),
@@ -643,10 +645,10 @@ fn replies() -> Samples<Reply> {
         "decisions" => Decisions(routing_decisions()),
         "library" => Registry(library),
         "audit" => Audit(vec![audit.clone()]),
-        "audit-log" => AuditLog(vec![AuditRecord { entry: audit, actor: Some("deploy".into()) }]),
+        "audit-log" => AuditLog(vec![AuditDetail::new(AuditRecord { entry: audit, actor: Some("deploy".into()) }, None)]),
         "token" => Token(token_info()),
         "invitation" => Invitation(invitation_info()),
-        "access" => Access(AccessList { tokens: vec![token_info()], invitations: vec![invitation_info()] }),
+        "access" => Access(AccessList { tokens: vec![token_info()], invitations: vec![invitation_info()], restrictions: [].into() }),
         "node-facts" => NodeFacts(Box::new(node_facts())),
         "joined" => Joined(NODE),
         "member-details" => MemberDetails(Vec::new()),
@@ -725,6 +727,10 @@ fn control_frames_match_frozen_samples() {
         },
         "vitals-probe" => Vitals(VitalsFrame::Probe { sent: TIME, disk }),
         "vitals-answer" => Vitals(VitalsFrame::Answer { sent: TIME, wall: TIME, disk }),
+        "revocation-have" => Revocation(RevocationFrame::Have(INDEX)),
+        "revocation-list" => Revocation(RevocationFrame::List(Box::new(SignedRevocation::new(
+            ValidTokens { revoked_at: INDEX, hashes: [DIGEST].into() }, NODE, &super::signer(NODE),
+        )))),
         "leader-pinned" => Pin(GROUP),
         "mirror" => Mirror(MirrorFrame::Ping(TIME)),
         "lease-times" => LeaseTimes(LeaseTimes { group: GROUP, term: Term(4), left_ms }),

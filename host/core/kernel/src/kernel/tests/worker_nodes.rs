@@ -1,5 +1,7 @@
 //! Worker nodes: the kernels of two servers and several workers, over a log that commits at once.
 
+mod restricted;
+
 use quorate_types::agent::AgentQuery;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -29,6 +31,8 @@ struct Nodes {
     queue: VecDeque<(NodeId, Input)>,
     /// Nodes whose frames are lost, in both directions.
     cut: BTreeSet<NodeId>,
+    /// Pairs of nodes between which frames are lost, the lower id first.
+    cut_links: BTreeSet<(NodeId, NodeId)>,
     last_id: u64,
     responses: BTreeMap<ApiRequestId, Result<Reply, RequestError>>,
     work: Vec<(NodeId, WorkId, WorkOrder)>,
@@ -48,6 +52,7 @@ impl Nodes {
             now: Time::from_millis(1_000),
             queue: VecDeque::new(),
             cut: BTreeSet::new(),
+            cut_links: BTreeSet::new(),
             last_id: 0,
             responses: BTreeMap::new(),
             work: Vec::new(),
@@ -164,7 +169,9 @@ impl Nodes {
                     .push_back((node, Input::Barrier(ticket, Ok(self.ledgers[&group].index()))));
             }
             Effect::Send(to, lane, frame)
-                if !self.cut.contains(&node) && !self.cut.contains(&to) =>
+                if !self.cut.contains(&node)
+                    && !self.cut.contains(&to)
+                    && !self.cut_links.contains(&(node.min(to), node.max(to))) =>
             {
                 *self.frames.entry((node, to)).or_default() += 1;
                 self.queue.push_back((

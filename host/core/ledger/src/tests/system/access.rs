@@ -127,7 +127,7 @@ fn ended_invitations_make_way_and_none_survives_a_restore() {
 #[test]
 fn audit_entry_names_its_actor() {
     let mut world = world();
-    let by = |command: SystemCommand| Command::from(command).by(Some("deploy".to_owned()));
+    let by = |command: SystemCommand| Command::from(command).by(Some("deploy".into()));
     let key = quorate_types::idempotency::Idempotency::new("", "k", Digest::default());
     world.apply(by(create("ci", "one", None)).keyed(Some(key)));
     world.apply(by(SystemCommand::RegisterAgent(worker("not audited"))));

@@ -6,6 +6,7 @@ pub(super) mod deployments;
 mod members;
 mod plugin_registry;
 mod registration;
+mod restrictions;
 mod rollouts;
 mod secrets;
 mod standby;

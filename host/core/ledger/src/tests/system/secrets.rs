@@ -135,7 +135,7 @@ fn worker_node_gets_no_ciphertext_and_has_the_same_digest() {
     copy.mirror_snapshot(copy.clone(), &snapshot).expect("a valid snapshot");
 
     let key = Idempotency { key: Digest::of(b"key"), request: Digest::of(b"request"), owner: None };
-    world.apply(Command::from(set("NEW", 1)).by(Some("ci".to_owned())).keyed(Some(key)));
+    world.apply(Command::from(set("NEW", 1)).by(Some("ci".into())).keyed(Some(key)));
     world.apply(deploy("a", &["OLD", "NEW"]));
     world.apply(set("OLD", 2));
     for (index, entry) in world.ledger.system_entries_after(copy.index()).expect("retained") {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{InvitationInfo, Role, TokenInfo};
 use crate::member::NodeRole;
+use crate::restriction::{Restriction, WithRestriction};
 
 /// A request for an API token: `POST /v1/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -28,7 +29,7 @@ pub struct NewToken {
 }
 
 /// A request for a join token: `POST /v1/cluster/invitations`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewInvitation {
     /// The number of nodes that may join. The default is 1.
@@ -40,6 +41,9 @@ pub struct NewInvitation {
     /// The role of the nodes that join. The default is `server`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<NodeRole>,
+    /// Restricts the nodes that join. Needs the role `worker`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restriction: Option<Restriction>,
 }
 
 /// A new secret with its record. The cluster stores only the secret's hash. `Debug` omits it.
@@ -76,5 +80,5 @@ pub struct Tokens {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Invitations {
     /// The invitations, without their secrets.
-    pub invitations: Vec<InvitationInfo>,
+    pub invitations: Vec<WithRestriction<InvitationInfo>>,
 }

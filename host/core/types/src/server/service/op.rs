@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{Reply, Request, WorkflowRequest};
 use crate::access::{
-    self, AccessChange, AccessList, AuditRecord, InvitationInfo, Joiner, TokenInfo,
+    self, AccessChange, AccessList, AuditDetail, InvitationInfo, Joiner, TokenInfo,
 };
 use crate::agent::{
     AgentDetail, AgentPage, AgentQuery, AgentSpec, Promote, Promoted, Registration,
@@ -29,6 +29,7 @@ use crate::queue::{Listing, QueuePage, QueueRequest, ScopedName, TaskQuery};
 use crate::quota::{QuotaList, QuotaRequest};
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use crate::replay::{FailureDecision, RecordedDecision};
+use crate::restriction::Restriction;
 use crate::rollout::{Plan, VersionStats};
 use crate::schedule::{SchedulePage, ScheduleRequest};
 use crate::secret::{EncryptedSecret, SecretRequest, SecretValue, SecretValues, Secrets};
@@ -189,7 +190,7 @@ table! {
     canary_stats() -> BTreeMap<PolicyEpoch, VersionStats> = Request::CanaryStats, Reply::PolicyStats(it) => it;
     failure_canary_stats() -> BTreeMap<PolicyEpoch, VersionStats> = Request::FailureTrial, Reply::PolicyStats(it) => it;
     plugin_registry(read: Consistency) -> PluginRegistry = Request::Registry(read), Reply::Registry(it) => it;
-    audit_log(limit: u32, read: Consistency) -> Vec<AuditRecord> = Request::AuditLog(limit, read), Reply::AuditLog(it) => it;
+    audit_log(limit: u32, read: Consistency) -> Vec<AuditDetail> = Request::AuditLog(limit, read), Reply::AuditLog(it) => it;
 
     // Members and access.
     members() -> Vec<MemberView> = Request::Members, Reply::Members(it) => it;
@@ -205,6 +206,8 @@ table! {
         Request::ChangeAccess(AccessChange::Invite(invitation)), Reply::Invitation(it) => it;
     invite_workers(invitation: access::NewInvitation) -> InvitationInfo =
         Request::ChangeAccess(AccessChange::InviteWorkers(invitation)), Reply::Invitation(it) => it;
+    invite_restricted(invitation: access::NewInvitation, restriction: Restriction) -> InvitationInfo =
+        Request::ChangeAccess(AccessChange::InviteRestricted(invitation, restriction)), Reply::Invitation(it) => it;
 }
 
 /// Leaves the reply wrapped. A poll needs this: its reply is `Leases` or `Work`, depending on

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{AccessChange, AccessList, AuditRecord, InvitationInfo, Joiner, TokenInfo};
+use crate::access::{AccessChange, AccessList, AuditDetail, InvitationInfo, Joiner, TokenInfo};
 use crate::agent::{
     AgentDetail, AgentSpec, CapabilitySet, LivenessChange, LoadSample, Promote, Promoted,
     Registration,
@@ -346,7 +346,7 @@ pub enum Reply {
     /// To `FailureDecisions`.
     FailureDecisions(Vec<FailureDecision>),
     /// To `AuditLog`, the newest first.
-    AuditLog(Vec<AuditRecord>),
+    AuditLog(Vec<AuditDetail>),
     /// To the creation of a token.
     Token(TokenInfo),
     /// To the creation of an invitation.

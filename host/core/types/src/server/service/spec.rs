@@ -8,9 +8,9 @@ use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
 use crate::feature_level::{
     FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
     FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
-    FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_SECRETS as SECRETS,
-    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_WORKERS as WORKERS,
-    FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
+    FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS,
+    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SWARMS as SWARMS,
+    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
@@ -246,6 +246,8 @@ impl Request {
                 | AccessChange::Invite(_)
                 | AccessChange::RevokeInvitation(_),
             ) => op("a token or an invitation", ACCESS, ADMIN, AUDITED, Command),
+            Self::ChangeAccess(AccessChange::InviteRestricted(..)) | Self::Nodes(NodeRequest::Restrict(..)) =>
+                op("restricting a worker node", RESTRICTIONS, ADMIN, AUDITED, Command),
             Self::Nodes(NodeRequest::Sync) => op("a read barrier", 1, ADMIN, UNAUDITED, Other),
 
             // Members.

@@ -28,6 +28,18 @@ pub(super) fn decode_cluster(frame: &[u8]) -> Option<&str> {
     std::str::from_utf8(frame.strip_prefix(&CLUSTER_PREFIX)?).ok()
 }
 
+/// Whether a control frame can neither stop nor fence a node of generation `own`. It then only
+/// presents its sender or accepts this node, or is no admission message.
+pub(crate) fn is_harmless(frame: &[u8], own: Option<Generation>) -> bool {
+    Envelope::read(frame).is_none_or(|Envelope { generation, message }| {
+        (generation.is_none() || generation == own)
+            && matches!(
+                message,
+                Message::Claim(_) | Message::Response { verdict: ClaimVerdict::Valid, .. }
+            )
+    })
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Message {
     /// The sender's claim about its data directory.
@@ -172,6 +184,9 @@ mod tests {
             let frame = envelope.write();
             assert!(frame.len() <= MESSAGE_BYTES_MAX);
             assert_eq!(Envelope::read(&frame), Some(envelope));
+            let is_greeting = [Message::Claim(known), responses[0]].contains(&envelope.message);
+            let is_local = envelope.generation.is_none_or(|it| it == Generation::FIRST);
+            assert_eq!(is_harmless(&frame, Some(Generation::FIRST)), is_greeting && is_local);
             assert_eq!(Envelope::read(&frame[1..]), None);
             assert_eq!(Envelope::read(&frame[..frame.len() - 1]), None);
             assert!(
