@@ -56,6 +56,9 @@ pub enum Invariant {
     /// A worker node is in no Raft group and stores no log entries. After all faults are
     /// healed, its copy of the system state equals that of the servers.
     Worker,
+    /// A restricted worker node changes nothing outside its namespaces, receives no payload of
+    /// another, and moves no term or vote, whatever it sends.
+    Restriction,
     /// Work goes only to replicas that their node hosts. After all faults are healed, every
     /// deployment has exactly its replicas.
     Deployment,
@@ -138,6 +141,7 @@ impl fmt::Display for Invariant {
             Self::Join => "join",
             Self::Drain => "drain",
             Self::Worker => "worker node",
+            Self::Restriction => "restriction",
             Self::Deployment => "deployment",
             Self::Swarm => "swarm",
             Self::Schedule => "schedule",

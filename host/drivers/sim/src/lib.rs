@@ -13,7 +13,8 @@
 //! * `world`: routes observations to the `trace` and the `checkers`.
 //! * `runner`: [`run_seed`] and [`run_batch`]. A seed that violates an invariant, panics or hangs
 //!   is reported with the command that replays it.
-//! * `scenarios`: scripted partitions, failovers, leader transfers, backlogs and upgrades.
+//! * `scenarios`: scripted partitions, failovers, leader transfers, backlogs, upgrades and a rogue
+//!   worker node.
 
 #![forbid(unsafe_code)]
 
@@ -48,6 +49,7 @@ pub use scenarios::ordering::{run_backlog, run_transfers};
 pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,
 };
+pub use scenarios::rogue_worker::run_rogue_worker;
 pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};
 pub use stats::{
     ARCHIVE_COUNTER, QUOTA_COUNTER, RARE_COUNTERS, Stats, WORKER_COUNTERS, WORKFLOW_COUNTERS,

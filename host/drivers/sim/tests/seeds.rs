@@ -11,15 +11,17 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
-    ARCHIVE_COUNTER, BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition,
+    ARCHIVE_COUNTER, BUGS, Budget, Bug, Failover, Invariant, LEADERLESS_MAX, LeaderExit, Partition,
     PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER, RARE_COUNTERS, Summary,
     WORKER_COUNTERS, WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch, run_failover,
-    run_full_disk, run_growth, run_hung_disk, run_partition, run_rolling_upgrade, run_seed,
-    run_transfers, run_wrong_clocks, shrink,
+    run_full_disk, run_growth, run_hung_disk, run_partition, run_rogue_worker, run_rolling_upgrade,
+    run_seed, run_transfers, run_wrong_clocks, shrink,
 };
+use quorate_types::{Faults, Lane};
 
 /// The allocator of the `quorate` binary.
 #[global_allocator]
@@ -82,6 +84,7 @@ sweeps! {
     time_follows_the_majority_of_the_clocks,
     full_or_hung_disk_of_the_leader_stops_no_work,
     invited_nodes_become_voters_and_a_drained_node_stays_idle,
+    restricted_worker_gains_nothing_by_arbitrary_frames,
 }
 
 /// Held by each test, so that they run one after another.
@@ -404,5 +407,56 @@ fn invited_nodes_become_voters_and_a_drained_node_stays_idle(tier: Tier) {
     let _serial = serialize();
     for (seed, shards) in (1..=tier.pick(2, 30)).zip([1, 2].into_iter().cycle()) {
         assert_eq!(run_growth(seed, shards).violations, [], "seed {seed}");
+    }
+}
+
+/// The frozen sample of every kind of frame, except those of admission, which the scenario omits.
+#[expect(clippy::expect_used, reason = "a missing sample fails the test")]
+fn sample_frames() -> Vec<(Lane, Bytes)> {
+    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fixtures");
+    let files: [(&str, &[Lane]); 11] = [
+        ("raft-frames", &[Lane::Append, Lane::Vote, Lane::Snapshot]),
+        ("control-frames", &[Lane::Control]),
+        ("member-list", &[Lane::Control]),
+        ("member-list-with-workers", &[Lane::Control]),
+        ("relay-frames", &[Lane::Control]),
+        ("call-frames", &[Lane::Call]),
+        ("gossip-frames", &[Lane::Gossip]),
+        ("blob-frames", &[Lane::Blob]),
+        ("repair-frames", &[Lane::Blob]),
+        ("tunnel-frames", &[Lane::Blob]),
+        ("gossip-key-frames", &[Lane::Blob]),
+    ];
+    let mut frames = Vec::new();
+    for (file, lanes) in files {
+        let read =
+            |version| std::fs::read_to_string(format!("{fixtures}/{version}/samples/{file}.txt"));
+        let text = ["v1", "v2"].map(|version| read(version).unwrap_or_default()).concat();
+        assert!(!text.is_empty(), "no samples in {file}");
+        for (_name, hex) in text.lines().filter_map(|line| line.split_once(' ')) {
+            let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
+            let frame: Bytes = (0..hex.len()).step_by(2).map(byte).collect();
+            frames.extend(lanes.iter().map(|lane| (*lane, frame.clone())));
+        }
+    }
+    frames
+}
+
+fn restricted_worker_gains_nothing_by_arbitrary_frames(tier: Tier) {
+    let (_serial, frames) = (serialize(), sample_frames());
+    for (seed, shards) in (1..=tier.pick(2, 40)).zip([1, 3].into_iter().cycle()) {
+        let outcome = run_rogue_worker(seed, shards, &Faults::none(), &frames);
+        assert_eq!(outcome.violations, [], "seed {seed}");
+    }
+}
+
+#[test]
+fn skipped_check_of_a_restriction_is_detected() {
+    let (_serial, mut faults) = (serialize(), Faults::none());
+    faults.inject().restriction_ignored = true;
+    let violations = run_rogue_worker(1, 1, &faults, &[]).violations;
+    for breach in ["a foreign payload", "changed tasks", "changed keys", "changed tokens"] {
+        let mut found = violations.iter().filter(|it| it.invariant == Invariant::Restriction);
+        assert!(found.any(|it| it.message.contains(breach)), "not {breach}: {violations:#?}");
     }
 }

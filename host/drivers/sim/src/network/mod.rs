@@ -55,11 +55,39 @@ const REDIALLED_LATE: Duration = Duration::from_secs(15);
 pub(crate) struct SimNetwork {
     world: World,
     state: Arc<Mutex<Links>>,
+    /// Every frame that was sent, once a scenario has asked for them.
+    recording: Arc<Mutex<Option<Vec<SentFrame>>>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct SentFrame {
+    pub(crate) from: NodeId,
+    pub(crate) to: NodeId,
+    pub(crate) lane: Lane,
+    pub(crate) frame: Bytes,
 }
 
 impl SimNetwork {
     pub(crate) fn new(world: World, seed: u64, knobs: &Knobs) -> Self {
-        Self { world, state: Arc::new(Mutex::new(Links::new(seed, knobs))) }
+        Self {
+            world,
+            state: Arc::new(Mutex::new(Links::new(seed, knobs))),
+            recording: Arc::default(),
+        }
+    }
+
+    pub(crate) fn start_recording(&self) {
+        *self.recording.lock() = Some(Vec::new());
+    }
+
+    pub(crate) fn recorded(&self) -> Vec<SentFrame> {
+        self.recording.lock().clone().unwrap_or_default()
+    }
+
+    /// Returns a second transport of a running node, as an intruder on its machine would have.
+    pub(crate) fn impersonate(&self, node: NodeId) -> SimTransport {
+        let incarnation = self.state.lock().ports.entry(node).or_default().incarnation;
+        SimTransport { network: self.clone(), node, incarnation }
     }
 
     /// Creates the transport for a new incarnation of `node`.
@@ -277,6 +305,9 @@ impl SimNetwork {
         lane: Lane,
         frame: Bytes,
     ) -> Result<(), SendError> {
+        if let Some(recording) = &mut *self.recording.lock() {
+            recording.push(SentFrame { from: from.node, to, lane, frame: frame.clone() });
+        }
         let lane_id = (from.node, to, lane);
         let mut state = self.state.lock();
         let Some((at, connection, copies)) = state.send(lane_id, from.incarnation)? else {

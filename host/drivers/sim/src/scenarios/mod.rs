@@ -5,6 +5,7 @@ pub(crate) mod growth;
 pub(crate) mod machines;
 pub(crate) mod ordering;
 pub(crate) mod partition;
+pub(crate) mod rogue_worker;
 pub(crate) mod rolling_upgrade;
 
 use std::collections::BTreeSet;
@@ -42,6 +43,17 @@ impl Fixture {
         levels: &[Option<u32>],
         knobs: Knobs,
     ) -> Self {
+        Self::start_with(world, rng, levels, knobs, Faults::none()).await
+    }
+
+    /// Like `start`, with injected bugs.
+    pub(crate) async fn start_with(
+        world: World,
+        rng: &mut Rng,
+        levels: &[Option<u32>],
+        knobs: Knobs,
+        faults: Faults,
+    ) -> Self {
         let network = SimNetwork::new(world.clone(), rng.next_u64(), &knobs);
         let voters: BTreeSet<NodeId> = (1..).map(NodeId).take(levels.len()).collect();
         let env = ClusterEnv {
@@ -49,7 +61,7 @@ impl Fixture {
             network,
             handles: Handles::default(),
             all_handles: Handles::default(),
-            faults: Faults::none(),
+            faults,
             knobs,
             initial_voters: voters.clone(),
         };
