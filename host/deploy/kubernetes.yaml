@@ -1,4 +1,5 @@
 # A cluster of three nodes. Create its secret first; docs/operate/deployment.md has the commands.
+# Give worker nodes no secret, but a token from `quorate cluster invite --role worker --restricted`.
 
 # The headless service, whose DNS name lists the nodes as seeds, and leads to unready nodes too.
 apiVersion: v1
