@@ -17,6 +17,7 @@ mod plugins;
 mod queues;
 mod quotas;
 mod recovery;
+mod restrictions;
 mod rolling_upgrade;
 mod secrets;
 mod stream;
