@@ -396,6 +396,14 @@ async fn administration(walk: &mut Walk, silent: &TcpListener) {
         walk.write(route, &format!("{route} {body}"), change).await;
     }
     walk.write("DELETE /v1/cluster/members/{id}", "DELETE /v1/cluster/members/9", ["9", "4"]).await;
+
+    let peer = "12D3KooWEFzN5fuQxYqiY52q2GiXiKgq2AJCJDKJCTTVmPE96V3D";
+    let add = json!({ "id": 10, "name": "w", "peer": peer, "address": address, "role": "worker" });
+    walk.plain(&format!("POST /v1/cluster/members {add}")).await;
+    let restrict = r#"PUT /v1/cluster/members/10/restriction {"namespaces": ["one", "two"]}"#;
+    walk.write("PUT /v1/cluster/members/{id}/restriction", restrict, ["two", "six"]).await;
+    // A repeat that took effect would now be refused, because a node cannot gain a namespace.
+    walk.plain(&restrict.replace(r#", "two""#, "")).await;
 }
 
 /// Issues a token at one node, uses it at the others at once, and revokes it.

@@ -323,7 +323,10 @@ async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
         (is_over && states == [TaskState::Completed].into()).then_some(())
     })
     .await;
-    let [(first, _), (second, _), (third, 1)] = deliveries[..] else { panic!("{deliveries:?}") };
+    // Two shards can each lease a suspect to the idle worker at once. That loss spares them both.
+    let [(first, _), (second, _), .., (third, 1)] = deliveries[..] else {
+        panic!("{deliveries:?}")
+    };
     assert!(
         second - first >= Duration::from_millis(490)
             && third - second >= Duration::from_millis(990)
