@@ -134,7 +134,7 @@ pub(super) fn open_as_node<W: PolicyWorld>(
             return Err(SmokeTestError::ContractViolation(why));
         }
     };
-    match restored {
+    let opened = match restored {
         Some(restored) => Ok(restored),
         None => component.open(config, SEED).map_err(|error| match error {
             OpenError::Open(Fault::Invalid(why)) => SmokeTestError::Configuration(why),
@@ -144,7 +144,8 @@ pub(super) fn open_as_node<W: PolicyWorld>(
                 SmokeTestError::ContractViolation(error_chain(&other))
             }
         }),
-    }
+    };
+    opened.map(PolicyInstance::on_own_thread)
 }
 
 pub(super) fn check_fuel(message: &str, used: u64, allowed: u64) -> CheckResult {

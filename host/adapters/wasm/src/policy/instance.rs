@@ -91,6 +91,12 @@ impl<W: World> PolicyInstance<W> {
         self.given.saturating_sub(self.sandbox.store.get_fuel().unwrap_or(0))
     }
 
+    /// Exempts the instance from the component's share of the event loop. A smoke test makes its
+    /// calls back to back on another thread, and would use up that share on a busy machine.
+    pub(crate) fn on_own_thread(self) -> Self {
+        Self { share: None, ..self }
+    }
+
     /// Returns the total size of the instance's linear memories.
     pub fn memory_bytes(&self) -> usize {
         self.sandbox.store.data().limiter.memory_bytes()
