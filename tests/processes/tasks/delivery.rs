@@ -292,7 +292,13 @@ async fn hosted_standby_takes_over_the_durable_keys_of_its_primary() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
-    let env = TestCluster::sharded(3, 2).await;
+    for shards in [1, 2] {
+        poison_task_dies_alone(shards).await;
+    }
+}
+
+async fn poison_task_dies_alone(shards: u16) {
+    let env = TestCluster::sharded(3, shards).await;
     let retry = json!({"attempts_max": 3, "backoff_ms": 500, "jitter_ppm": 0});
     let one = |nth: u8| json!({"capabilities": ["work"], "retry": retry, "idempotency_key": nth.to_string()});
     let mut tasks = Vec::new();
@@ -323,10 +329,11 @@ async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
         (is_over && states == [TaskState::Completed].into()).then_some(())
     })
     .await;
-    // Two shards can each lease a suspect to the idle worker at once. That loss spares them both.
-    let [(first, _), (second, _), .., (third, 1)] = deliveries[..] else {
-        panic!("{deliveries:?}")
-    };
+    // Two shards can each lease a suspect to the idle worker at once. Neither loses an attempt.
+    while shards == 2 && deliveries.get(2).is_some_and(|(_at, leases)| *leases == 2) {
+        deliveries.remove(2);
+    }
+    let [(first, _), (second, _), (third, 1)] = deliveries[..] else { panic!("{deliveries:?}") };
     assert!(
         second - first >= Duration::from_millis(490)
             && third - second >= Duration::from_millis(990)

@@ -140,6 +140,7 @@ pub(super) fn request_frame(
     let group = pick(rng, &groups).flatten();
     // The head of a CBOR array of two items, and of a map of one pair and of four.
     let (pair, variant, fields) = (vec![0x82], vec![0xa1], vec![0xa4]);
+    // The kernel's frame types are private, so this spells out their names on the wire.
     let text = |name: &str| cbor::encode(&name);
     let head =
         [pair, cbor::encode(&quorate_kernel::FRAME_VERSION), variant.clone(), text("Ask"), fields];
