@@ -184,7 +184,7 @@ fn hint(Problem { kind, detail, next, .. }: &Problem, list_hint: &str) -> String
     if detail.contains("no such route") || detail.contains("no such method") {
         return "check that --url is a Quorate node, and that it is not older than this CLI".into();
     }
-    if detail.contains("send the request to a server") {
+    if detail.contains(quorate_types::problem::ASK_A_SERVER) {
         return "pass the address of a server with --url".into();
     }
     if detail.starts_with("permission denied") {

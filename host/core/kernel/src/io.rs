@@ -9,10 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_ledger::{ArchiveRead, Ledger, Outcome, ShardCommand, Views};
 use quorate_policy::Snapshot;
+use quorate_signing::secret_cipher::SecretKeys;
 use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::health::ClusterEventKind;
 use quorate_types::plugin::{PluginOrigin, Trust};
 use quorate_types::progress::AgentUpdate;
+use quorate_types::rotation::SecretReport;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     AgentId, CallId, CapabilitySet, Digest, EventKind, GroupId, Incarnation, Index, Lane,
@@ -331,6 +333,8 @@ pub enum Input {
     UnreadablePacks(Vec<Digest>),
     /// A new sample of the machine, which the kernel only reports.
     Resources(quorate_types::doctor::Resources),
+    /// The node's cluster secrets have changed: the ciphers of all, and the account to report.
+    Secrets(SecretKeys, Box<SecretReport>),
 }
 
 /// An action for the event loop to execute, in order. No effect waits for a disk: state that must

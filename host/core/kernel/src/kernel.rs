@@ -178,6 +178,10 @@ impl Kernel {
             }
             Input::UnreadablePacks(packs) => self.subsystems.cluster.on_unreadable_packs(packs),
             Input::Resources(resources) => self.subsystems.cluster.on_resources(resources),
+            Input::Secrets(keys, report) => {
+                self.state.config.secret_keys = keys;
+                self.subsystems.cluster.on_secret_report(*report);
+            }
             Input::WorkUpdate(work, update) => {
                 self.run(now, |s, cx| s.agents.on_work_update(cx, work, update));
             }

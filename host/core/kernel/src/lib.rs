@@ -55,3 +55,4 @@ pub use io::{
 pub use kernel::Kernel;
 pub use metrics::{KernelMetric, KernelMetrics};
 pub use quorate_membership::FRAME_VERSION as GOSSIP_VERSION;
+pub use quorate_signing::secret_cipher::SecretKeys;

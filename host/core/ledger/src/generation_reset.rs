@@ -50,6 +50,8 @@ impl System {
         let GenerationReset { members, max_node_id, reason } = reset;
         self.store_member_list(MemberList::of(members.clone(), *max_node_id));
         self.forget_membership();
+        // The servers keep the secret that they have. An old record would revive a retired one.
+        self.tables_mut().rotation.clear();
         self.counters.agents += GENERATION_GAP;
         // The council may be lost or belong to another cluster. Dropping it gives away nothing,
         // because an operator who can reset the generation already controls the cluster.

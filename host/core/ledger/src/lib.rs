@@ -72,6 +72,7 @@ pub use system::deployments::{
 };
 pub use system::members::MemberList;
 pub use system::rollout::{Rollout, SlotHistory};
+pub use system::secrets::Reencrypted;
 pub use system::standby::Role;
 pub use system::{Agent, Node, Policy, Retired};
 pub use views::{ArchiveRead, TaskRead, Views, WantedPack};

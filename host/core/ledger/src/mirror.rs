@@ -59,12 +59,20 @@ impl RecentCommands {
 }
 
 /// Encodes a command that has no idempotency key, without the ciphertext of a secret.
+#[expect(clippy::wildcard_enum_match_arm, reason = "only these commands hold ciphertext")]
 fn encode_for_workers(command: &Command, time: Time) -> Bytes {
-    let Command::System(SystemCommand::SetSecret(id, value)) = command.inner() else {
-        return command.encode(time);
+    let stripped = match command.inner() {
+        Command::System(SystemCommand::SetSecret(id, value)) => {
+            SystemCommand::SetSecret(id.clone(), value.without_ciphertext())
+        }
+        Command::System(SystemCommand::ReencryptSecrets(values)) => {
+            let mut values = values.clone();
+            values.iter_mut().for_each(|it| it.value = it.value.without_ciphertext());
+            SystemCommand::ReencryptSecrets(values)
+        }
+        _without_secrets => return command.encode(time),
     };
     let actor = if let Command::As(actor, _inner) = command { Some(actor.clone()) } else { None };
-    let stripped = SystemCommand::SetSecret(id.clone(), value.without_ciphertext());
     Command::from(stripped).by(actor).encode(time)
 }
 

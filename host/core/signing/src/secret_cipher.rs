@@ -88,6 +88,37 @@ impl SecretCipher {
     }
 }
 
+/// The ciphers of every cluster secret that a server has. The first is that of its current secret.
+#[derive(Clone, Debug, Default)]
+pub struct SecretKeys(Vec<SecretCipher>);
+
+impl FromIterator<SecretCipher> for SecretKeys {
+    fn from_iter<I: IntoIterator<Item = SecretCipher>>(ciphers: I) -> Self {
+        Self(ciphers.into_iter().collect())
+    }
+}
+
+impl SecretKeys {
+    /// The cipher of the current secret, unless the node has no secret.
+    pub fn current(&self) -> Option<&SecretCipher> {
+        self.0.first()
+    }
+
+    /// Looks up a cipher by its key id.
+    pub fn get(&self, key_id: u64) -> Option<&SecretCipher> {
+        self.0.iter().find(|cipher| cipher.key_id == key_id)
+    }
+
+    /// Decrypts the value of the secret `id` with the key that it names.
+    pub fn decrypt(
+        &self,
+        id: &ScopedName,
+        value: &EncryptedSecret,
+    ) -> Result<SecretValue, DecryptError> {
+        self.get(value.key_id).ok_or(DecryptError::OtherKey)?.decrypt(id, value)
+    }
+}
+
 fn associated_data(ScopedName { namespace, name }: &ScopedName) -> String {
     format!("{}:{namespace}{}:{name}", namespace.len(), name.len())
 }

@@ -7,6 +7,7 @@ pub mod http;
 pub mod problem;
 pub mod queue;
 pub mod quota;
+pub mod rotation;
 pub mod schedule;
 pub mod secret;
 pub mod stream_protocol;

@@ -458,7 +458,7 @@ fn kernel_config(
         archive: config.archive_limits(),
         records_decisions: config.plugins.record,
         signer,
-        secret_cipher: crate::credentials::secret_cipher(config)?,
+        secret_keys: crate::credentials::secret_cipher(config)?.into_iter().collect(),
         policy_state: components.policy_state.read(),
         faults,
     })

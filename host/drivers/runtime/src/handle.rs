@@ -9,6 +9,7 @@ mod metrics;
 mod submitter;
 mod waiters;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ use quorate_types::kv::{self, Changes, KvWatch};
 use quorate_types::limits::FEATURE_LEVEL_TRACING;
 use quorate_types::metrics::Page;
 use quorate_types::restriction::Restrictions;
-use quorate_types::service::{GossipKeys, ReplyFuture, Source};
+use quorate_types::rotation::{Rotation, SecretId};
+use quorate_types::service::{GossipKeys, Keyring, ReplyFuture, Source};
 use quorate_types::span::{ActiveSpan, Tracer};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
@@ -67,6 +69,7 @@ pub struct Handle<RT: AsyncRuntime, D: Disk, W: Network> {
     more_metrics: Arc<OnceLock<MetricsFn>>,
     origin: Arc<OnceLock<OriginFn>>,
     council: Arc<OnceLock<CouncilFn>>,
+    keyring: Arc<OnceLock<Arc<dyn Keyring>>>,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> Clone for Handle<RT, D, W> {
@@ -78,6 +81,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Clone for Handle<RT, D, W> {
             more_metrics: Arc::clone(&self.more_metrics),
             origin: Arc::clone(&self.origin),
             council: Arc::clone(&self.council),
+            keyring: Arc::clone(&self.keyring),
         }
     }
 }
@@ -94,8 +98,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
         waiters: Arc<Mutex<Waiters<RT>>>,
         telemetry: Arc<Telemetry>,
     ) -> Self {
-        let (more_metrics, origin, council) = <_>::default();
-        Self { parts, waiters, telemetry, more_metrics, origin, council }
+        let (more_metrics, origin, council, keyring) = <_>::default();
+        Self { parts, waiters, telemetry, more_metrics, origin, council, keyring }
     }
 
     /// Starts recording trace spans.
@@ -121,6 +125,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
     /// Attaches the node's council. Without one, council requests fail.
     pub fn join_council(&self, council: CouncilFn) {
         assert!(self.council.set(council).is_ok(), "the council is attached only once");
+    }
+
+    /// Attaches a server's cluster secrets. Without them, it cannot start a rotation.
+    pub fn set_keyring(&self, keyring: Arc<dyn Keyring>) {
+        assert!(self.keyring.set(keyring).is_ok(), "the keyring is attached only once");
     }
 
     pub(crate) fn origin(&self) -> Option<Origin> {
@@ -270,6 +279,22 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
 
     fn restrictions(&self) -> Restrictions {
         self.parts.groups.view(GroupId::SYSTEM).member_list().restrictions().clone()
+    }
+
+    fn rotation(&self) -> Option<Rotation> {
+        self.parts.groups.view(GroupId::SYSTEM).rotation().cloned()
+    }
+
+    fn secrets_by_key(&self) -> BTreeMap<SecretId, usize> {
+        let mut counts = BTreeMap::new();
+        for (_id, value) in self.parts.groups.view(GroupId::SYSTEM).secrets() {
+            *counts.entry(SecretId(value.key_id)).or_default() += 1;
+        }
+        counts
+    }
+
+    fn keyring(&self) -> Option<Arc<dyn Keyring>> {
+        self.keyring.get().cloned()
     }
 
     fn cluster_time(&self, wall: Time) -> Time {

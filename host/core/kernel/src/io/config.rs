@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_signing::council::Signer;
-use quorate_signing::secret_cipher::SecretCipher;
+use quorate_signing::secret_cipher::SecretKeys;
 use quorate_types::member::{Labels, NodeRole};
 use quorate_types::plugin::SignatureStatus;
 use quorate_types::{CapabilitySet, Faults, NodeId, ShardLayout};
@@ -130,8 +130,8 @@ pub struct KernelConfig {
     pub records_decisions: bool,
     /// Signs attested results with the key behind this node's peer id.
     pub signer: Signer,
-    /// Encrypts agents' secrets. `None` on a node that lacks the cluster secret.
-    pub secret_cipher: Option<SecretCipher>,
+    /// Encrypts agents' secrets. Empty on a node that lacks the cluster secret.
+    pub secret_keys: SecretKeys,
     /// The last `Effect::SavePolicyState` of the previous run, or empty.
     pub policy_state: Vec<u8>,
     /// The ledgers' injected bugs: a node reports its feature level before it applies any entry.

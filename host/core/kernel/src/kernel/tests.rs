@@ -55,7 +55,6 @@ use quorate_ledger::{
 };
 use quorate_membership::Membership;
 use quorate_signing::council::Signer;
-use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::agent::Registration;
 use quorate_types::health::ClusterEventKind;
 use quorate_types::member::peer_of_key;
@@ -208,7 +207,7 @@ impl Harness {
             archive: crate::ArchiveLimits::DEFAULT,
             records_decisions: true,
             signer: signer(NODE),
-            secret_cipher: Some(SecretCipher::from_seed(&[1; 32])),
+            secret_keys: secrets::keys(&[1]),
             policy_state: Vec::new(),
             faults: Faults::none(),
         };

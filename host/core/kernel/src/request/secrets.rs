@@ -1,10 +1,11 @@
 //! Requests about secrets. The system group's leader encrypts and decrypts, so servers and worker
 //! nodes take the same path.
 
-use quorate_ledger::SystemCommand;
+use quorate_ledger::{Command, Reencrypted, SystemCommand};
 use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::deployment::DeploymentName;
 use quorate_types::queue::ScopedName;
+use quorate_types::rotation::{SecretId, SecretsInUse};
 use quorate_types::secret::{
     EncryptedSecret, SecretRequest, SecretValue, Secrets, check_variable_name,
 };
@@ -17,6 +18,8 @@ use crate::frame::{reject, reply};
 use crate::message::Target;
 
 const SYSTEM: GroupId = GroupId::SYSTEM;
+/// Secrets that one command encrypts again: at most 512 KiB.
+const REENCRYPTED_MAX: usize = 32;
 
 /// A malformed name may contain a value, so it is refused before it reaches the log.
 pub(super) fn plan(request: SecretRequest) -> Planned {
@@ -29,9 +32,9 @@ pub(super) fn plan(request: SecretRequest) -> Planned {
         }
         SecretRequest::Set(id, value) => {
             check_variable_name(&id.name)?;
-            // The ledger cannot check the ciphertext, and the leader may have changed.
-            Plan::propose_with(SYSTEM, |cx| {
-                decrypt(cx, &id, &value)?;
+            // The ledger cannot check the ciphertext, and the leader or the key may have changed.
+            Plan::propose_with(SYSTEM, move |cx| {
+                let value = cipher(cx)?.encrypt(&id, &decrypt(cx, &id, &value)?);
                 Ok(SystemCommand::SetSecret(id, value).into())
             })
         }
@@ -41,8 +44,8 @@ pub(super) fn plan(request: SecretRequest) -> Planned {
         }
         SecretRequest::List(namespace, consistency) => {
             Plan::read(consistency, [SYSTEM], move |cx, stale| {
-                let key_id = cx.config.secret_cipher.as_ref().map(SecretCipher::key_id);
-                let secrets = cx.view.system().secret_views(&namespace, key_id);
+                let has_key = |key_id| cx.config.secret_keys.get(key_id).is_some();
+                let secrets = cx.view.system().secret_views(&namespace, has_key);
                 Ok(Reply::Secrets(Secrets { secrets, stale }))
             })
         }
@@ -54,7 +57,23 @@ pub(super) fn plan(request: SecretRequest) -> Planned {
             // Without the barrier, a node could load a new revision with the old values.
             plan.at(Target::SYSTEM).after(Consistency::Linearizable, [SYSTEM])
         }
+        SecretRequest::Rotate(step) => Plan::propose(SYSTEM, SystemCommand::RotateSecret(step)),
+        SecretRequest::Reencrypt => Plan::propose_with(SYSTEM, reencrypt),
     })
+}
+
+fn reencrypt(cx: &Ctx<'_>) -> Result<Command, RequestError> {
+    let cipher = cipher(cx)?;
+    let earlier = cx.view.system().secrets().filter(|(_id, old)| old.key_id != cipher.key_id());
+    let values = earlier.filter_map(|(id, old)| {
+        let value = cipher.encrypt(id, &cx.config.secret_keys.decrypt(id, old).ok()?);
+        Some(Reencrypted { id: id.clone(), replaces: old.without_ciphertext(), value })
+    });
+    let values: Vec<_> = values.take(REENCRYPTED_MAX).collect();
+    if values.is_empty() {
+        return Err(RequestError::NotFound("a secret to encrypt again".to_owned()));
+    }
+    Ok(SystemCommand::ReencryptSecrets(values).into())
 }
 
 /// Whether the request's reply holds plaintext.
@@ -84,7 +103,8 @@ fn decrypt(
     id: &ScopedName,
     value: &EncryptedSecret,
 ) -> Result<SecretValue, RequestError> {
-    cipher(cx)?.decrypt(id, value).map_err(|error| {
+    cipher(cx)?;
+    cx.config.secret_keys.decrypt(id, value).map_err(|error| {
         let (node, name) = (cx.config.node, &id.name);
         RequestError::Conflict(format!(
             "node {node} cannot decrypt secret `{name}`: {error}; set it again with `quorate secret \
@@ -93,12 +113,19 @@ fn decrypt(
     })
 }
 
+/// The cipher for new values. The log decides, because the node follows a rotation with a delay.
 fn cipher<'a>(cx: &'a Ctx<'_>) -> Result<&'a SecretCipher, RequestError> {
-    cx.config.secret_cipher.as_ref().ok_or_else(|| {
+    let (node, keys) = (cx.config.node, &cx.config.secret_keys);
+    let current = keys.current().ok_or_else(|| {
         RequestError::Conflict(format!(
-            "secrets need a cluster secret, and node {} has none; set cluster.secret_file on every \
-             server",
-            cx.config.node
+            "secrets need a cluster secret, and node {node} has none; set cluster.secret_file on \
+             every server"
+        ))
+    })?;
+    let wanted = SecretsInUse::only(SecretId(current.key_id())).wanted(cx.view.system().rotation());
+    keys.get(wanted.current.0).ok_or_else(|| {
+        RequestError::Unavailable(format!(
+            "node {node} has not received the new cluster secret yet"
         ))
     })
 }

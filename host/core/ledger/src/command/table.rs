@@ -13,6 +13,7 @@ use quorate_types::plugin::RegistryChange;
 use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaChange;
 use quorate_types::recovery::{RecoveryPlan, TaskSelector};
+use quorate_types::rotation::RotationStep;
 use quorate_types::secret::EncryptedSecret;
 use quorate_types::swarm::SwarmChange;
 use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS};
@@ -28,6 +29,7 @@ use crate::limits::TaskLimits;
 use crate::outcome::ApplyError;
 use crate::shard::schedules::ScheduleCommand;
 use crate::system::deployments::DeploymentCommand;
+use crate::system::secrets::Reencrypted;
 
 macro_rules! commands {
     (
@@ -162,6 +164,10 @@ commands! {
         SetSecret(id: ScopedName, value: EncryptedSecret) = 31, FEATURE_LEVEL_SECRETS;
         /// Removes a secret, unless a deployment names it.
         RemoveSecret(id: ScopedName) = 32, FEATURE_LEVEL_SECRETS;
+        /// Starts or advances a rotation of the cluster secret. Its last phase ends open invitations.
+        RotateSecret(step: RotationStep) = 33, FEATURE_LEVEL_ROTATION;
+        /// Replaces the ciphertexts of secrets, skipping those that have changed meanwhile.
+        ReencryptSecrets(values: Vec<Reencrypted>) = 34, FEATURE_LEVEL_ROTATION;
     }
 
     /// A change to the tasks, leases or keys of one shard.

@@ -1,7 +1,7 @@
 //! Queries on tokens, invitations, and nodes that join, are restricted or are drained.
 
 use quorate_types::access::{AccessList, AuditDetail, AuditRecord, Joiner, TokenInfo, ValidTokens};
-use quorate_types::problem::PERMISSION_DENIED;
+use quorate_types::problem::{ASK_A_SERVER, PERMISSION_DENIED};
 use quorate_types::restriction::Restriction;
 use quorate_types::{Digest, GroupId, Index, NodeId, RequestError, Time};
 
@@ -49,7 +49,7 @@ impl Ledger {
         });
         RequestError::Denied(format!(
             "{PERMISSION_DENIED}node {node} is restricted to the role worker in {restriction}, but \
-             {reason}; send the request to a server{}",
+             {reason}; {ASK_A_SERVER}{}",
             example.unwrap_or_default()
         ))
     }

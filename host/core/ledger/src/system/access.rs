@@ -200,6 +200,15 @@ impl System {
         )))
     }
 
+    pub(super) fn revoke_open_invitations(&mut self, now: Time) {
+        for (hash, one) in self.tables.invitations.clone().iter() {
+            if end_of(one, now).is_none() {
+                let revoked = InvitationInfo { revoked: true, ..InvitationInfo::clone(one) };
+                self.tables_mut().invitations.insert(*hash, revoked);
+            }
+        }
+    }
+
     pub(super) fn use_invitation(&mut self, hash: Digest, node: NodeId) {
         if let Some(mut invitation) = self.invitation(hash).cloned() {
             invitation.joined.push(node);

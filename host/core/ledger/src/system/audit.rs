@@ -4,6 +4,7 @@
 use quorate_types::access::{AuditDetail, AuditRecord};
 use quorate_types::agent::Promote;
 use quorate_types::plugin::{AuditEntry, RegistryChange};
+use quorate_types::rotation::{Phase, RotationStep};
 use quorate_types::text::printable;
 
 use super::{System, council};
@@ -109,6 +110,13 @@ pub(super) fn audit_note(system: &System, command: &SystemCommand) -> Option<Aud
         SystemCommand::RemoveSecret(id) => {
             ("remove secret", format!("{}/{}", id.namespace, id.name))
         }
+        SystemCommand::RotateSecret(step) if system.has_rotated(*step) => return None,
+        SystemCommand::RotateSecret(RotationStep::Start { old, new }) => {
+            ("rotate cluster secret", format!("{old} to {new}: {}", Phase::Trust))
+        }
+        SystemCommand::RotateSecret(RotationStep::Enter(new, phase)) => {
+            ("rotate cluster secret", format!("{} to {new}: {phase}", system.rotation()?.old))
+        }
         SystemCommand::RemoveMember(node) => ("remove member", node.to_string()),
         SystemCommand::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
         SystemCommand::Promote(Promote::Standby(agent), _) => {
@@ -119,6 +127,7 @@ pub(super) fn audit_note(system: &System, command: &SystemCommand) -> Option<Aud
         | SystemCommand::SetLiveness(_)
         | SystemCommand::MoveAgents(_)
         | SystemCommand::Swarm(_)
+        | SystemCommand::ReencryptSecrets(_)
         | SystemCommand::RemoveAgents { .. }
         | SystemCommand::NodeUp(_)
         | SystemCommand::NodeDown(_)

@@ -14,7 +14,8 @@ pub(crate) mod members;
 mod plugin_registry;
 mod registration;
 pub(crate) mod rollout;
-mod secrets;
+mod rotation;
+pub(crate) mod secrets;
 pub(crate) mod standby;
 mod swarms;
 pub(crate) mod tables;
@@ -240,6 +241,8 @@ impl System {
             SystemCommand::Deployment(command) => self.change_deployments(at, command, events),
             SystemCommand::SetSecret(id, value) => self.set_secret(at, id, value),
             SystemCommand::RemoveSecret(id) => self.remove_secret(&id),
+            SystemCommand::RotateSecret(step) => self.rotate_secret(at.civil, step),
+            SystemCommand::ReencryptSecrets(values) => Ok(self.reencrypt_secrets(values)),
             SystemCommand::Audit(note) => {
                 self.audit(at, note);
                 Ok(Outcome::Done)

@@ -36,6 +36,18 @@ impl Secret {
     }
 }
 
+/// A secret's value under a new key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Reencrypted {
+    /// The secret.
+    pub id: ScopedName,
+    /// The value that was decrypted, without its ciphertext. The secret must still have it.
+    pub replaces: EncryptedSecret,
+    /// The same plaintext under the new key.
+    pub value: EncryptedSecret,
+}
+
 impl System {
     /// The deployments that name a secret, except those that are being removed.
     fn deployments_with_secret(&self, id: &ScopedName) -> impl Iterator<Item = &Arc<Deployment>> {
@@ -73,6 +85,19 @@ impl System {
         self.reload_deployments(at, self.deployments_with_secret(&id).cloned().collect());
         self.tables_mut().secrets.insert(id, Secret { value, updated: at.civil });
         Ok(Outcome::Done)
+    }
+
+    /// The plaintexts stay the same, so no deployment is reloaded.
+    pub(super) fn reencrypt_secrets(&mut self, values: Vec<Reencrypted>) -> Outcome {
+        for Reencrypted { id, replaces, value } in values {
+            if let Some(old) = self.tables.secrets.get(&id)
+                && old.value.without_ciphertext() == replaces
+            {
+                let secret = Secret { value, updated: old.updated };
+                self.tables_mut().secrets.insert(id, secret);
+            }
+        }
+        Outcome::Done
     }
 
     pub(super) fn remove_secret(&mut self, id: &ScopedName) -> StepResult {

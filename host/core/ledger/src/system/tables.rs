@@ -17,6 +17,7 @@ use quorate_types::deployment::DeploymentName;
 use quorate_types::plugin::{AuditEntry, PluginOrigin, Publisher, PublisherKey, Release, Version};
 use quorate_types::queue::ScopedName;
 use quorate_types::restriction::Restriction;
+use quorate_types::rotation::Rotation;
 use quorate_types::swarm::SwarmLeader;
 use quorate_types::{AgentId, Digest, GroupId, Index, NodeId, cbor};
 
@@ -136,6 +137,8 @@ tables! {
     restricted_invitations: Digest => Arc<Restriction> = Item::RestrictedInvitation;
     /// The log index at which a token was last revoked.
     last_revocation: () => Index = |(), index| Item::LastRevocation(index);
+    /// The latest rotation of the cluster secret.
+    rotation: () => Arc<Rotation> = |(), rotation| Item::Rotation(rotation);
 }
 
 impl Tables {
@@ -179,6 +182,7 @@ impl Tables {
             Item::AuditNode(index, node) => self.audit_nodes.insert(index, node),
             Item::RestrictedInvitation(hash, it) => self.restricted_invitations.insert(hash, it),
             Item::LastRevocation(index) => self.last_revocation.insert((), index),
+            Item::Rotation(rotation) => self.rotation.insert((), rotation),
         }
     }
 }
@@ -203,6 +207,7 @@ pub(crate) enum Item {
     AuditNode(Index, NodeId),
     RestrictedInvitation(Digest, Arc<Restriction>),
     LastRevocation(Index),
+    Rotation(Arc<Rotation>),
 }
 
 impl Item {
@@ -240,6 +245,7 @@ impl Canonical for Item {
             | Self::AuditNode(..)
             | Self::RestrictedInvitation(..)
             | Self::LastRevocation(_)
+            | Self::Rotation(_)
             | Self::Chosen(..) => {
                 (5_u8, Digest::of(&cbor::encode(self))).write(out);
             }

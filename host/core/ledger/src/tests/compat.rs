@@ -11,6 +11,7 @@ use quorate_types::agent::Promote;
 use quorate_types::kv::KvRequest;
 use quorate_types::plugin::PluginOrigin;
 use quorate_types::recovery::{Loss, NextAttempt, TaskSelector};
+use quorate_types::rotation::{RotationStep, SecretId};
 use quorate_types::view::Submitted;
 use quorate_types::{RequestError, Submission, cbor};
 
@@ -83,6 +84,12 @@ fn system_commands() -> Samples<SystemCommand> {
         "deployment" => Deployment(crate::DeploymentCommand::Place(Vec::new())),
         "set-secret" => SetSecret(scoped_name(), encrypted_secret()),
         "remove-secret" => RemoveSecret(scoped_name()),
+        "rotate-secret" => RotateSecret(RotationStep::Start { old: SecretId(7), new: SecretId(8) }),
+        "reencrypt-secrets" => ReencryptSecrets(vec![crate::Reencrypted {
+            id: scoped_name(),
+            replaces: encrypted_secret().without_ciphertext(),
+            value: encrypted_secret(),
+        }]),
         "register" => Register(registration()),
         "register-with-options" => Register(quorate_types::agent::Registration {
             options: agent_options(),

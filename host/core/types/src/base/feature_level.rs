@@ -30,7 +30,8 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 21 | fairness keys, quotas, and the overlap rule of schedules |
 /// | 22 | the archive of completed tasks, eviction from the largest namespace, and caps on a namespace's records |
 /// | 23 | restricted worker nodes, signed revocations, and the node in the audit log |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 23;
+/// | 24 | rotation of the cluster secret |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 24;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -109,6 +110,9 @@ pub const FEATURE_LEVEL_RESTRICTIONS: u32 = 23;
 
 /// The level from which servers sign revocations, and every node passes them on.
 pub const FEATURE_LEVEL_REVOCATIONS: u32 = 23;
+
+/// The level that adds rotation of the cluster secret.
+pub const FEATURE_LEVEL_ROTATION: u32 = 24;
 
 /// A part of the message with which this release refuses a request above the cluster's level.
 pub const NEEDS_UPGRADE: &str = "requires a higher feature level";

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Digest, NodeId, TaskId};
 use crate::queue::ScopedName;
+use crate::rotation::SecretReport;
 use crate::time::Time;
 
 /// The feature level from which a node can ask another for its [`NodeFacts`].
@@ -138,6 +139,9 @@ pub struct NodeFacts {
     /// Up to 100 packs of archived tasks of which the node cannot get a valid copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreadable_packs: Vec<Digest>,
+    /// The cluster secrets that the node uses, once its API has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<SecretReport>,
 }
 
 /// The work that cannot proceed, by one server's applied state. Each list is bounded.

@@ -11,6 +11,9 @@ use crate::limits::{INLINE_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 /// The start of a [`RequestError::Denied`] that concerns the caller's token, not its content.
 pub const PERMISSION_DENIED: &str = "permission denied: ";
 
+/// A part of the message with which a worker node refuses a request that only a server may serve.
+pub const ASK_A_SERVER: &str = "send the request to a server";
+
 /// The start of a [`RequestError::Agent`] in which a hosted agent blames the caller's input.
 pub const INPUT_REFUSED: &str = "the agent refused its input: ";
 
@@ -197,7 +200,10 @@ impl From<RequestError> for Problem {
                 "split the request by partition key (a key's first segment), or use one partition key",
             ),
             RequestError::Denied(reason) if reason.starts_with(PERMISSION_DENIED) => {
-                let next = "check the namespace, or ask an admin for a token that allows this";
+                let next = match reason.contains(ASK_A_SERVER) {
+                    true => "send the request to a server; GET /v1/members lists their addresses",
+                    false => "check the namespace, or ask an admin for a token that allows this",
+                };
                 Self::new(ProblemKind::Forbidden, detail, next)
                     .with_status(403, "Permission denied")
             }

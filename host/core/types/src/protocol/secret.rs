@@ -13,6 +13,7 @@ use crate::deployment::DeploymentName;
 use crate::error::{RequestError, check_size};
 use crate::query::Consistency;
 use crate::queue::ScopedName;
+use crate::rotation::RotationStep;
 use crate::time::Time;
 
 /// Maximum value of a secret, bytes. A private key with its certificate chain fits.
@@ -133,6 +134,11 @@ pub enum SecretRequest {
     List(String, Consistency),
     /// Reads the secrets that a deployment names. Only a node with one of its replicas gets them.
     Fetch(DeploymentName),
+    /// Starts or advances a rotation of the cluster secret.
+    Rotate(RotationStep),
+    /// Encrypts some of the secrets that are under an earlier key again. Fails with `NotFound` if
+    /// the leader can decrypt none of them.
+    Reencrypt,
 }
 
 /// A secret, without its value.

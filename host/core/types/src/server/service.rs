@@ -5,12 +5,14 @@
 //! Writes are idempotent, so a node can retry them with a new leader.
 
 mod gossip;
+mod keyring;
 pub mod op;
 mod permits;
 mod request;
 mod spec;
 mod workflow;
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::gossip::{GossipKeys, GossipResults};
+pub use self::keyring::Keyring;
 pub use self::op::TypedRequest;
 pub use self::permits::Resource;
 pub use self::request::{Reply, Request};
@@ -34,6 +37,7 @@ pub use crate::query::{AgentFilter, Consistency, TaskFilter};
 use crate::restriction::Restrictions;
 use crate::revision::EventRevision;
 pub use crate::rollout::RolloutAction;
+use crate::rotation::{Rotation, SecretId};
 use crate::sharding::ShardLayout;
 use crate::view::{CallEvent, CallSpec};
 
@@ -129,6 +133,21 @@ pub trait NodeService: Send + Sync + 'static {
     /// The restrictions of the members, in this node's applied state.
     fn restrictions(&self) -> Restrictions {
         Restrictions::new()
+    }
+
+    /// The latest rotation of the cluster secret, in this node's applied state.
+    fn rotation(&self) -> Option<Rotation> {
+        None
+    }
+
+    /// Counts the agents' secrets by the cluster secret that encrypts them, in the same state.
+    fn secrets_by_key(&self) -> BTreeMap<SecretId, usize> {
+        BTreeMap::new()
+    }
+
+    /// This node's cluster secrets, if it is a server with a `cluster.secret_file`.
+    fn keyring(&self) -> Option<Arc<dyn Keyring>> {
+        None
     }
 
     /// Converts a reading of this machine's wall clock to the time that the voters agree on.

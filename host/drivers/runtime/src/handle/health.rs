@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use openraft_rt::AsyncRuntime;
+use quorate_kernel::SecretKeys;
 use quorate_kernel::{HealthGauges, Input};
 use quorate_types::doctor::{DiskSpace, Resources, StuckWork};
 use quorate_types::metrics::Page;
+use quorate_types::rotation::SecretReport;
 use quorate_types::{Disk, GroupId, Network, NodeService as _};
 
 use super::Handle;
@@ -14,6 +16,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
     /// Gives the kernel a sample of the machine, unless the kernel is too busy to take it.
     pub fn report_resources(&self, resources: Resources) {
         self.parts.mailbox.inputs.push(Input::Resources(resources)).ok();
+    }
+
+    /// Gives the kernel the ciphers of the node's cluster secrets, and the account to report.
+    /// Returns false if its queue is full or closed.
+    pub fn report_secrets(&self, keys: SecretKeys, report: SecretReport) -> bool {
+        self.parts.mailbox.inputs.push(Input::Secrets(keys, Box::new(report))).is_ok()
     }
 
     fn health(&self) -> Arc<HealthGauges> {

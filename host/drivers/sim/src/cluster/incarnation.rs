@@ -248,7 +248,7 @@ impl NodeIncarnation {
             archive: self.env.knobs.archive,
             records_decisions: true,
             signer: signer_of(self.id),
-            secret_cipher: None,
+            secret_keys: Default::default(),
             policy_state: Vec::new(),
             faults: self.faults.clone(),
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_membership::Link;
 use quorate_types::doctor::{NodeFacts, Resources};
+use quorate_types::rotation::SecretReport;
 use quorate_types::{Digest, GroupId, NodeId};
 
 use crate::cluster::Cluster;
@@ -31,6 +32,8 @@ pub struct HealthGauges {
     pub resources: Resources,
     /// The packs of which this server cannot get a valid copy.
     pub unreadable_packs: Vec<Digest>,
+    /// The cluster secrets that the node uses.
+    pub secret: Option<SecretReport>,
 }
 
 /// Without a configured number, a cluster that has the servers to tolerate a failure should do so.
@@ -48,6 +51,10 @@ impl Cluster {
         Arc::make_mut(&mut self.health.gauges).resources = resources;
     }
 
+    pub(crate) fn on_secret_report(&mut self, report: SecretReport) {
+        Arc::make_mut(&mut self.health.gauges).secret = Some(report);
+    }
+
     pub(crate) fn on_unreadable_packs(&mut self, packs: Vec<Digest>) {
         Arc::make_mut(&mut self.health.gauges).unreadable_packs = packs;
     }
@@ -61,6 +68,7 @@ impl Cluster {
             down.clear();
         }
         self.health.gauges = Arc::new(HealthGauges {
+            secret: self.health.gauges.secret.clone(),
             leaders: groups().map(|group| (group, self.live_leader(cx, group))).collect(),
             voters: voters.filter(|(_group, count)| *count > 0).collect(),
             voters_wanted: voters_wanted(cx),
@@ -81,6 +89,7 @@ impl Cluster {
             disk_slow: cx.state.disk.slow,
             resources: self.health.gauges.resources,
             unreadable_packs: self.health.gauges.unreadable_packs.clone(),
+            secret: self.health.gauges.secret.clone(),
             not_ready: ready.err(),
             unreachable: self.unreachable(cx).collect(),
             voters_wanted: voters_wanted(cx),

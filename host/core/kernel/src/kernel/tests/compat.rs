@@ -42,6 +42,7 @@ use crate::frame::{
 use quorate_types::deployment::{DeploymentRequest, Replicas};
 use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
 use quorate_types::quota::QuotaRequest;
+use quorate_types::rotation::{Phase, RotationStep, SecretId};
 use quorate_types::schedule::{SchedulePage, ScheduleRequest, ScheduleView};
 use quorate_types::secret::{SecretRequest, SecretValue, SecretView, Secrets};
 use quorate_types::swarm::{SwarmChange, SwarmReply, SwarmRequest};
@@ -216,6 +217,8 @@ fn secret_requests() -> Samples<SecretRequest> {
         "remove" => Remove(scoped_name()),
         "list" => List("team".into(), Consistency::Stale),
         "fetch" => Fetch(deployment_name()),
+        "rotate" => Rotate(RotationStep::Enter(SecretId(7), Phase::Issue)),
+        "reencrypt" => Reencrypt,
     )
 }
 
@@ -508,6 +511,7 @@ fn node_facts() -> doctor::NodeFacts {
         is_alone: false,
         work: Some(work),
         unreadable_packs: Vec::new(),
+        secret: None,
     }
 }
 

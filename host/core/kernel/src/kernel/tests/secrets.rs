@@ -1,13 +1,19 @@
 //! Secrets on one server. `worker_nodes` tests their delivery to other nodes.
 
-use quorate_ledger::FEATURE_LEVEL_SECRETS;
+use quorate_ledger::{FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SUPPORTED};
+use quorate_signing::secret_cipher::{SecretCipher, SecretKeys};
 use quorate_types::deployment::{DeploymentName, DeploymentRequest, DeploymentSpec};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::queue::ScopedName;
+use quorate_types::rotation::{Phase, RotationStep, SecretId};
 use quorate_types::secret::{EncryptedSecret, SecretRequest, SecretValue, SecretValues};
 
 use super::*;
 use crate::Hosting;
+
+pub(super) fn keys(seeds: &[u8]) -> SecretKeys {
+    seeds.iter().map(|seed| SecretCipher::from_seed(&[*seed; 32])).collect()
+}
 
 fn deployment() -> DeploymentName {
     DeploymentName::new("default", "cry")
@@ -38,7 +44,7 @@ fn deploy_with_setting(value: &str) -> Request {
 
 /// A node with one replica, which names the secret `KEY`.
 fn node() -> Harness {
-    let mut env = Harness::at_level(FEATURE_LEVEL_SECRETS, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
     env.group(&[1], &[]);
     let value = env.ask(encrypt("KEY", "first"));
     env.reply(set("KEY", value));
@@ -81,9 +87,9 @@ fn changed_variables_replace_instances_without_ending_work() {
 #[test]
 fn secret_under_another_key_must_be_set_again() {
     let mut env = node();
-    env.kernel.state.config.secret_cipher = None;
+    env.kernel.state.config.secret_keys = keys(&[]);
     assert!(env.error(encrypt("KEY", "second").request).to_string().contains("secret_file"));
-    env.kernel.state.config.secret_cipher = Some(SecretCipher::from_seed(&[2; 32]));
+    env.kernel.state.config.secret_keys = keys(&[2]);
     assert!(env.error(fetch().request).to_string().contains("another cluster secret"));
     let value = env.ask(encrypt("KEY", "second"));
     env.reply(set("KEY", value));
@@ -106,4 +112,37 @@ fn requests_that_could_log_plaintext_or_garbage_are_refused() {
         assert!(!env.error(request).to_string().contains("hunter2"));
     }
     assert_eq!(env.index(GroupId::SYSTEM), index);
+}
+
+#[test]
+fn rotation_reencrypts_every_secret_without_replacing_instances() {
+    let mut env = node();
+    let [old, new] = [1, 2].map(|seed| SecretId(SecretCipher::from_seed(&[seed; 32]).key_id()));
+    let rotate = |step| Request::Secret(SecretRequest::Rotate(step));
+    let reencrypt = || Request::Secret(SecretRequest::Reencrypt);
+    for name in (0..40).map(|number| format!("OTHER_{number}")) {
+        let value = env.ask(encrypt(&name, "other"));
+        env.reply(set(&name, value));
+    }
+    let late = env.ask(encrypt("LATE", "late"));
+    env.hosting.clear();
+    env.reply(rotate(RotationStep::Start { old, new }));
+    assert!(matches!(env.error(reencrypt()), RequestError::NotFound(_)));
+    env.reply(rotate(RotationStep::Enter(new, Phase::Issue)));
+    // A server that was offline can become the leader before it has the new secret.
+    assert!(matches!(env.error(fetch().request), RequestError::Unavailable(_)));
+
+    env.kernel.state.config.secret_keys = keys(&[1, 2]);
+    env.reply(reencrypt());
+    let retire = || rotate(RotationStep::Enter(new, Phase::Retire));
+    assert!(env.error(retire()).to_string().contains("still uses the old key"));
+    env.reply(reencrypt());
+    env.reply(retire());
+    env.reply(set("LATE", late));
+    assert!(env.ledger().secrets().all(|(_id, value)| value.key_id == new.0));
+
+    env.kernel.state.config.secret_keys = keys(&[2]);
+    env.advance(SECOND);
+    assert_eq!(env.ask(fetch())["KEY"].expose(), "first");
+    assert!(env.hosting.is_empty());
 }

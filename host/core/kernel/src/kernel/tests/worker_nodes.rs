@@ -100,7 +100,7 @@ impl Nodes {
             boot,
             seed: node.0,
             signer: signer(node),
-            secret_cipher: base.secret_cipher.filter(|_cipher| SERVERS.contains(&node)),
+            secret_keys: secrets::keys(if SERVERS.contains(&node) { &[1] } else { &[] }),
             balance_leaders: false,
             ..base
         }

@@ -8,6 +8,7 @@ mod plugin_registry;
 mod registration;
 mod restrictions;
 mod rollouts;
+mod rotation;
 mod secrets;
 mod standby;
 mod swarms;

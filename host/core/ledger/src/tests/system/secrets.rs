@@ -26,6 +26,12 @@ fn set(name: &str, version: u8) -> SystemCommand {
     SystemCommand::SetSecret(id(name), value(version))
 }
 
+fn reencrypt(name: &str, version: u8) -> SystemCommand {
+    let (replaces, new) = (value(version).without_ciphertext(), value(version + 100));
+    let value = EncryptedSecret { key_id: 8, ..new };
+    SystemCommand::ReencryptSecrets(vec![crate::Reencrypted { id: id(name), replaces, value }])
+}
+
 fn deploy_spec(name: &str, spec: DeploymentSpec) -> SystemCommand {
     let (id, plugin) = (DeploymentName::new("default", name), name.to_owned());
     let new = NewDeployment { id, plugin, digest: Digest::of(b"code"), origin: None, spec };
@@ -94,11 +100,22 @@ fn new_value_revises_only_the_deployments_that_name_the_secret() {
 
     world.restart();
     assert_eq!(world.ledger.secret(&id("KEY")), Some(&value(2)));
-    let views = world.ledger.secret_views("default", Some(7));
+    let views = world.ledger.secret_views("default", |key| key == 7);
     assert!(matches!(&views[..], [view] if view.decryptable && view.deployments == ["a"]));
-    assert!(!world.ledger.secret_views("default", Some(8))[0].decryptable);
+    assert!(!world.ledger.secret_views("default", |key| key == 8)[0].decryptable);
     let entry = world.ledger.audit_records(1).remove(0).entry;
     assert_eq!((&*entry.act, &*entry.subject), ("set secret", "default/KEY"));
+}
+
+#[test]
+fn reencryption_never_undoes_a_later_change() {
+    let mut world = World::newest();
+    for command in [set("KEY", 1), set("KEY", 2), reencrypt("KEY", 1), reencrypt("GONE", 1)] {
+        world.apply(command);
+    }
+    assert_eq!(world.ledger.secrets().collect::<Vec<_>>(), [(&id("KEY"), &value(2))]);
+    world.apply(reencrypt("KEY", 2));
+    assert_eq!(world.ledger.secret(&id("KEY")).map(|it| it.key_id), Some(8));
 }
 
 #[test]
@@ -138,6 +155,7 @@ fn worker_node_gets_no_ciphertext_and_has_the_same_digest() {
     world.apply(Command::from(set("NEW", 1)).by(Some("ci".into())).keyed(Some(key)));
     world.apply(deploy("a", &["OLD", "NEW"]));
     world.apply(set("OLD", 2));
+    world.apply(reencrypt("OLD", 2));
     for (index, entry) in world.ledger.system_entries_after(copy.index()).expect("retained") {
         assert!(!has_ciphertext(&entry));
         copy.mirror_entry(index, &entry).expect("valid");

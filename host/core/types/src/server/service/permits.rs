@@ -224,6 +224,7 @@ impl Check<'_> {
             | Request::SetLiveness(_) | Request::Promote(Promote::Standby(_), _) | Request::AuditDenial { .. }
             | Request::Deployment(DeploymentRequest::Deploy(..) | DeploymentRequest::Scale(..) | DeploymentRequest::Undeploy(_))
             | Request::Secret(SecretRequest::Encrypt(..) | SecretRequest::Set(..) | SecretRequest::Remove(_))
+            | Request::Secret(SecretRequest::Rotate(_) | SecretRequest::Reencrypt)
             | Request::ApplyPolicy { .. } | Request::ControlRollout { .. } | Request::PreparePolicy { .. }
             | Request::PolicyStats | Request::FailureStats | Request::ChangeRegistry(_)
             | Request::ChangeAccess(_) | Request::Access(_) | Request::Membership(_) | Request::Join(..)

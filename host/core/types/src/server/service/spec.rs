@@ -9,8 +9,9 @@ use crate::feature_level::{
     FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
     FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
     FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS,
-    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SWARMS as SWARMS,
-    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
+    FEATURE_LEVEL_ROTATION as ROTATION, FEATURE_LEVEL_SECRETS as SECRETS,
+    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_WORKERS as WORKERS,
+    FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
@@ -192,6 +193,10 @@ impl Request {
             Self::Secret(SecretRequest::List(..)) =>
                 op("a secret", SECRETS, VIEWER, UNAUDITED, Read(Server)),
             Self::Secret(SecretRequest::Fetch(_)) => op("a secret", SECRETS, NODE, UNAUDITED, Other),
+            Self::Secret(SecretRequest::Rotate(_)) =>
+                op("rotating the cluster secret", ROTATION, ADMIN, AUDITED, Command),
+            Self::Secret(SecretRequest::Reencrypt) =>
+                op("re-encrypting secrets", ROTATION, NODE, UNAUDITED, Other),
 
             // External workers.
             Self::Heartbeat(..) | Self::Take { .. } =>
