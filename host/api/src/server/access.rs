@@ -21,6 +21,8 @@ use crate::server::{Api, ApiError, Shared};
 /// The start of every token that the cluster issues.
 pub(crate) const TOKEN_PREFIX: &str = "qtok1-";
 
+const REPLACED: &str = "the admin token was replaced by a rotation of the cluster secret";
+
 /// Time to learn of a token that another node has just issued.
 const CATCH_UP_MS: u64 = 2_000;
 
@@ -33,8 +35,8 @@ pub(crate) enum Access {
     /// A health probe without a valid token, or a request for a file of the dashboard.
     #[default]
     Anonymous,
-    /// The holder of the token in the node's config, which cannot be revoked.
-    Admin,
+    /// The holder of the admin token with this SHA-256, which only a rotation ends.
+    Admin(Digest),
     /// The holder of an issued token, with the token's hash.
     Token(Arc<(Digest, TokenInfo)>),
 }
@@ -64,11 +66,23 @@ fn check_unexpired(api: &Api, token: &TokenInfo) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// Whether the cluster may have an admin token that this node has not received yet.
+async fn is_behind_rotation(api: &Api) -> bool {
+    let Some(known) = api.options.token.secrets() else { return false };
+    let barrier = api.request_raw(Request::ReadBarrier(vec![GroupId::SYSTEM]), CATCH_UP_MS);
+    barrier.await.is_err()
+        || api.node.rotation().is_some_and(|it| {
+            let applies = it.is_open() || known.iter().all(|id| it.retired.contains(id));
+            applies && it.secrets().iter().any(|id| !known.contains(&id))
+        })
+}
+
 impl Access {
     /// Identifies the caller by this node's own state. `None` if the token is not known here.
     pub(crate) fn look_up(api: &Api, token: &str) -> Result<Option<Self>, ApiError> {
-        if api.options.token.is(token.as_bytes()) {
-            return Ok(Some(Self::Admin));
+        let hash = Digest::of(token.as_bytes());
+        if api.options.token.accepts(&hash) {
+            return Ok(Some(Self::Admin(hash)));
         }
         let hash = hash_secret(token.as_bytes());
         let Some(info) = api.node.token(&hash) else { return Ok(None) };
@@ -82,7 +96,12 @@ impl Access {
             return Ok(access);
         }
         if !token.starts_with(TOKEN_PREFIX) {
-            return Err(unauthorized("invalid bearer token"));
+            // A node that was offline may not know the new admin token yet.
+            if token.parse::<Digest>().is_ok() && is_behind_rotation(api).await {
+                let cause = "this node cannot check the bearer token until it has caught up";
+                return Err(RequestError::Unavailable(cause.to_owned()).into());
+            }
+            return Self::look_up(api, token)?.ok_or_else(|| unauthorized("invalid bearer token"));
         }
         // The cause may name nodes, and the caller is not authenticated yet.
         let barrier = api.request_raw(Request::ReadBarrier(vec![GroupId::SYSTEM]), CATCH_UP_MS);
@@ -119,7 +138,7 @@ impl Access {
     pub(crate) fn check_role(&self, needed: Role, what: &str) -> Result<(), RequestError> {
         let role = match self {
             Self::Anonymous => return Err(denied(&format!("{what} needs a token"))),
-            Self::Admin => Role::Admin,
+            Self::Admin(_) => Role::Admin,
             Self::Token(token) => token.1.role,
         };
         // Each role includes those before it.
@@ -154,9 +173,32 @@ impl Access {
         Ok(())
     }
 
-    /// Fails if the token has been revoked or has expired since the caller was authenticated.
+    /// Fails if a rotation has retired the caller's admin token, even one that this node missed while
+    /// it was offline. Otherwise the token could create lasting credentials during the catch-up.
+    pub(crate) async fn check_not_retired(
+        &self,
+        api: &Api,
+        deadline_ms: u64,
+    ) -> Result<(), ApiError> {
+        let Self::Admin(hash) = self else { return Ok(()) };
+        if let Some(secret) = api.options.token.secret_of(hash) {
+            api.request(Request::ReadBarrier(vec![GroupId::SYSTEM]), deadline_ms).await?;
+            if api.node.rotation().is_some_and(|it| it.retired.contains(&secret)) {
+                return Err(unauthorized(REPLACED));
+            }
+        }
+        self.check_valid(api)
+    }
+
+    /// Fails if the token has been revoked, replaced or has expired since the caller was authenticated.
     pub(crate) fn check_valid(&self, api: &Api) -> Result<(), ApiError> {
-        let Self::Token(token) = self else { return Ok(()) };
+        let token = match self {
+            Self::Admin(hash) if !api.options.token.accepts(hash) => {
+                return Err(unauthorized(REPLACED));
+            }
+            Self::Anonymous | Self::Admin(_) => return Ok(()),
+            Self::Token(token) => token,
+        };
         let revoked = || unauthorized(format!("token `{}` was revoked", token.1.name));
         check_unexpired(api, &api.node.token(&token.0).ok_or_else(revoked)?)
     }
@@ -167,7 +209,7 @@ impl Access {
         api: &Api,
         work: impl Future<Output = T>,
     ) -> Result<T, ApiError> {
-        if self.token().is_none() {
+        if matches!(self, Self::Anonymous) {
             return Ok(work.await);
         }
         let mut work = std::pin::pin!(work);
@@ -183,7 +225,7 @@ impl Access {
     /// Makes a streamed response end when the token does: an event stream with a `problem` event,
     /// and any other by aborting.
     pub(crate) fn guard(self, api: Shared, response: Response) -> Response {
-        if self.token().is_none() || response.body().size_hint().exact().is_some() {
+        if matches!(self, Self::Anonymous) || response.body().size_hint().exact().is_some() {
             return response;
         }
         let is_sse =

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http_body::Body as _;
 use parking_lot::Mutex;
 use quorate_types::TraceId;
+use quorate_types::access::Role;
 use quorate_types::http::{
     DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_WARNING, capability_warning, name_of_segment,
 };
@@ -127,7 +128,7 @@ impl Input {
             trace,
             preconditions: Preconditions::of(route, headers)?,
             key: idempotency::key_of(route, headers)?,
-            key_is_capped: route.role < Some(quorate_types::access::Role::Operator),
+            key_is_capped: route.role < Some(Role::Operator),
             segment,
             subresource,
             deadline_ms: headers::one(headers, HEADER_DEADLINE_MS, deadline)?,
@@ -148,6 +149,9 @@ impl Input {
         idempotency::warn_if_ineffective(route, self);
         if route.body == BodyKind::None {
             body::check_absent(&self.api, &self.parts.headers, self.take_body()).await?;
+        }
+        if route.effect == Effect::Write && route.role >= Some(Role::Operator) {
+            self.access.check_not_retired(&self.api, self.deadline()).await?;
         }
         ownership::check(route.scope, self).await?;
         let work = (route.handler)(self);

@@ -3,33 +3,54 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
+use quorate_types::rotation::SecretId;
 use quorate_types::{Digest, parse};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::Semaphore;
 
 use crate::serve::Tls;
 
-/// The bearer token, stored as its SHA-256.
+/// The admin tokens, stored as their SHA-256. There are two during a rotation. Clones share them.
 #[derive(Clone)]
-pub struct Secret(Digest);
+pub struct Secret(Arc<RwLock<AdminTokens>>);
+
+/// The hash of each token, and the cluster secret that it derives from.
+type AdminTokens = Vec<(Option<SecretId>, Digest)>;
 
 impl Secret {
     /// Hashes `token`, without the blanks and byte order mark around it.
     pub fn new(token: &str) -> Self {
-        Self(Digest::of(parse::trim(token).as_bytes()))
+        Self::from_sha256(vec![(None, Digest::of(parse::trim(token).as_bytes()))])
     }
 
-    /// A token that is known only by its SHA-256.
-    pub const fn from_sha256(hash: Digest) -> Self {
-        Self(hash)
+    /// Tokens that are known only by their SHA-256.
+    pub fn from_sha256(hashes: AdminTokens) -> Self {
+        Self(Arc::new(RwLock::new(hashes)))
+    }
+
+    /// Accepts these tokens from now on. The streams of any other end.
+    pub fn replace(&self, hashes: AdminTokens) {
+        *self.0.write() = hashes;
     }
 
     /// Compares whole digests, so that timing reveals neither the length nor a common prefix.
-    pub(crate) fn is(&self, token: &[u8]) -> bool {
-        self.0.0.ct_eq(&Digest::of(token).0).into()
+    pub(crate) fn accepts(&self, hash: &Digest) -> bool {
+        self.0.read().iter().any(|(_secret, known)| known.0.ct_eq(&hash.0).into())
+    }
+
+    /// The cluster secret that an accepted token derives from.
+    pub(crate) fn secret_of(&self, hash: &Digest) -> Option<SecretId> {
+        self.0.read().iter().find(|(_secret, known)| known == hash)?.0
+    }
+
+    /// The secrets of all tokens, or `None` if a token is the operator's own.
+    pub(crate) fn secrets(&self) -> Option<Vec<SecretId>> {
+        self.0.read().iter().map(|(secret, _hash)| *secret).collect()
     }
 }
 
@@ -158,9 +179,9 @@ mod tests {
     #[test]
     fn only_exact_token_matches() {
         let secret = Secret::new("correct horse");
-        assert!(secret.is(b"correct horse"));
+        assert!(secret.accepts(&Digest::of(b"correct horse")));
         for other in ["", "correct", "correct horse ", "correct hors"] {
-            assert!(!secret.is(other.as_bytes()), "{other:?}");
+            assert!(!secret.accepts(&Digest::of(other.as_bytes())), "{other:?}");
         }
         assert_eq!(format!("{secret:?}"), "Secret", "a token never reaches a log");
     }

@@ -202,6 +202,39 @@ async fn wait_until_ready(node: &Node, startup: &StartupState) {
     tokio::time::timeout(FIRST_READY_TIMEOUT, ready).await.ok();
 }
 
+/// Writes `ca.pem` for a node that has no directory of `quorate node start`.
+fn export_roots(config: &NodeConfig, ca_pem: Option<String>) {
+    let (file, new) =
+        (config.node.data_dir.join("ca.pem"), config.node.data_dir.join("ca.pem.new"));
+    // A client may read the file during a rotation.
+    let replace = |pem| std::fs::write(&new, pem).and_then(|()| std::fs::rename(&new, file));
+    if let Some(Err(error)) = ca_pem.map(replace) {
+        tracing::warn!(%error, "cannot write ca.pem into the data directory");
+    }
+}
+
+/// Replaces the credentials of a running node, and the copies for its clients.
+fn apply_credentials(
+    config: &NodeConfig,
+    dir: Option<&NodeDirectory>,
+    server: &ApiServer,
+    credentials: Credentials,
+) -> anyhow::Result<()> {
+    let mut exported = Ok(());
+    match dir {
+        Some(dir) => {
+            exported = dir.export(config, &credentials);
+            if let Err(error) = start::update_contexts(&credentials) {
+                tracing::warn!(error = format!("{error:#}"), "cannot update the CLI contexts");
+            }
+        }
+        None => export_roots(config, credentials.ca_pem()),
+    }
+    // A full disk must not keep an old token valid.
+    server.replace(credentials)?;
+    Ok(exported?)
+}
+
 async fn serve(
     Prepared { config, credentials, listener, dir, token }: Prepared,
     faults: &Faults,
@@ -211,6 +244,7 @@ async fn serve(
 ) -> anyhow::Result<()> {
     let compiler = Some(launch.compiler().context("cannot locate the quorate binary")?);
     let (startup, ca_pem) = (StartupState::default(), credentials.ca_pem());
+    let source = credentials.source.clone();
     let mut server = ApiServer::open(listener, &config, credentials, startup.clone())?;
     let service = OnceLock::new();
     let mut removal = quorate_node::watch_membership(&config, token.as_ref(), &startup, &service);
@@ -225,14 +259,9 @@ async fn serve(
     };
     let is_interactive = dir.is_some() && logging::is_interactive(output);
     let is_new = dir.as_ref().is_some_and(|dir| !dir.has_started());
-    match (dir, ca_pem) {
-        (Some(dir), _) => dir.mark_started()?,
-        (None, Some(pem)) => {
-            if let Err(error) = std::fs::write(config.node.data_dir.join("ca.pem"), pem) {
-                tracing::warn!(%error, "cannot write ca.pem into the data directory");
-            }
-        }
-        (None, None) => {}
+    match &dir {
+        Some(dir) => dir.mark_started()?,
+        None => export_roots(&config, ca_pem),
     }
     if is_new {
         wait_until_ready(&node, &startup).await;
@@ -250,7 +279,12 @@ async fn serve(
     }
 
     let interval = if config.is_worker() { WORKER_CHECK_INTERVAL } else { CHECK_INTERVAL };
+    let apply = |credentials| {
+        apply_credentials(&config, dir.as_ref(), &server, credentials)
+            .map_err(|it| format!("{it:#}"))
+    };
     let (reason, removed) = tokio::select! {
+        never = node.follow_rotation(&config, source, &apply) => match never {},
         reason = until_stopped(&node, interval, &mut shutdown) => (reason, None),
         removed = &mut removal => ("removed from the cluster", Some(removed)),
         never = report_resources(&node, &server) => match never {},

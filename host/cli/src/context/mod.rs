@@ -1,6 +1,7 @@
 //! Finds the cluster to talk to. Flags take precedence over environment variables, which take
 //! precedence over the current context.
 
+mod roots;
 pub(crate) mod store;
 
 use std::fs;

@@ -98,6 +98,18 @@ pub(crate) fn remove(name: &str) -> anyhow::Result<()> {
     remove(file(name)?)
 }
 
+/// Applies a change to every saved context, and saves those that it has altered.
+pub(crate) fn update_all(change: impl Fn(&mut Context)) -> anyhow::Result<()> {
+    for saved in list()? {
+        let mut context = saved.clone();
+        change(&mut context);
+        if let Some(name) = saved.name.as_ref().filter(|_name| context != saved) {
+            save(name, &context)?;
+        }
+    }
+    Ok(())
+}
+
 /// Saves the context of a node that starts on this machine. `ca_pem` is empty if the node's
 /// certificate is not from the cluster's CA. A new context becomes the current one.
 pub(crate) fn save_started(name: &str, url: &str, token: &str, ca_pem: &str) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@
 
 mod ca_key;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -89,11 +90,13 @@ impl PemPair {
     }
 }
 
+type Authority = CertifiedIssuer<'static, CaKey>;
+
 /// The source of the API's certificates.
 pub struct Certificates(Source);
 
 enum Source {
-    Authority { ca: Box<CertifiedIssuer<'static, CaKey>>, names: Vec<String>, issued: Duration },
+    Authority { ca: Box<Authority>, roots: String, names: Vec<String>, issued: Duration },
     Files { chain: PathBuf, key: PathBuf, seen: Digest },
     Worker { file: PathBuf, ca: String, seen: String },
 }
@@ -105,10 +108,11 @@ impl std::fmt::Debug for Certificates {
 }
 
 impl Certificates {
-    /// Certificates for `names` from the CA whose key has this seed.
-    pub(crate) fn issued(seed: &Digest, names: Vec<String>) -> Result<Self, StartError> {
-        let ca = Box::new(authority(seed).map_err(StartError::Certificate)?);
-        Ok(Self(Source::Authority { ca, names, issued: Duration::ZERO }))
+    /// Certificates for `names` from the CA whose key has the first seed. Clients trust all CAs.
+    pub(crate) fn issued(seeds: &[Digest], names: Vec<String>) -> Result<Self, StartError> {
+        let ca = Box::new(authority(&seeds[0]).map_err(StartError::Certificate)?);
+        let roots = roots(seeds.iter().copied()).map_err(StartError::Certificate)?;
+        Ok(Self(Source::Authority { ca, roots, names, issued: Duration::ZERO }))
     }
 
     pub(crate) fn from_files(chain: &Path, key: &Path) -> Self {
@@ -125,10 +129,10 @@ impl Certificates {
         Self(Source::Worker { file: file.into(), ca, seen: String::new() })
     }
 
-    /// Returns the CA's certificate in PEM, unless the operator supplies the certificates.
+    /// Returns the root certificates in PEM, unless the operator supplies the certificates.
     pub fn ca_pem(&self) -> Option<String> {
         match &self.0 {
-            Source::Authority { ca, .. } => Some(ca.pem()),
+            Source::Authority { roots, .. } => Some(roots.clone()),
             Source::Worker { ca, .. } => Some(ca.clone()),
             Source::Files { .. } => None,
         }
@@ -137,7 +141,7 @@ impl Certificates {
     /// Issues a certificate, or reads the files. Blocks.
     pub fn load(&mut self, now: SystemTime) -> Result<PemPair, StartError> {
         match &mut self.0 {
-            Source::Authority { ca, names, issued } => {
+            Source::Authority { ca, names, issued, .. } => {
                 let pair = issue(ca, names, since_epoch(now)).map_err(StartError::Certificate)?;
                 *issued = since_epoch(now);
                 Ok(pair)
@@ -191,15 +195,22 @@ pub(crate) fn generate_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
-/// Signs a worker's public key, given in PEM. Returns the CA's certificate and the worker's.
+/// The certificates of the CAs with these seeds, in PEM. Their order does not depend on the phase
+/// of a rotation, so `ca.pem` changes only when a root is added or dropped.
+pub(crate) fn roots(seeds: impl Iterator<Item = Digest>) -> Result<String, rcgen::Error> {
+    let roots = seeds.map(|seed| Ok(authority(&seed)?.pem()));
+    Ok(roots.collect::<Result<BTreeSet<_>, rcgen::Error>>()?.into_iter().collect())
+}
+
+/// Signs a worker's public key, given in PEM.
 pub(crate) fn sign_worker(
     seed: &Digest,
     public_key: &str,
     names: &[String],
     now: SystemTime,
-) -> Result<(String, String), rcgen::Error> {
+) -> Result<String, rcgen::Error> {
     let (ca, key) = (authority(seed)?, SubjectPublicKeyInfo::from_pem(public_key)?);
-    Ok((ca.pem(), sign(&ca, &key, names, since_epoch(now))?))
+    sign(&ca, &key, names, since_epoch(now))
 }
 
 pub(crate) fn since_epoch(now: SystemTime) -> Duration {
@@ -213,7 +224,7 @@ fn read(file: &Path) -> Result<String, StartError> {
 }
 
 /// Every field is fixed, because clients hold the certificate that an earlier version computed.
-fn authority(seed: &Digest) -> Result<CertifiedIssuer<'static, CaKey>, rcgen::Error> {
+fn authority(seed: &Digest) -> Result<Authority, rcgen::Error> {
     let key = CaKey::from_seed(seed);
     let mut params = CertificateParams::default();
     let name = format!("Quorate CA {}", Digest::of(key.der_bytes()).short());
@@ -224,17 +235,13 @@ fn authority(seed: &Digest) -> Result<CertifiedIssuer<'static, CaKey>, rcgen::Er
     CertifiedIssuer::self_signed(params, key)
 }
 
-fn issue(
-    ca: &CertifiedIssuer<'static, CaKey>,
-    names: &[String],
-    now: Duration,
-) -> Result<PemPair, rcgen::Error> {
+fn issue(ca: &Authority, names: &[String], now: Duration) -> Result<PemPair, rcgen::Error> {
     let key = generate_key()?;
     Ok(PemPair { chain: sign(ca, &key, names, now)?, key: Zeroizing::new(key.serialize_pem()) })
 }
 
 fn sign(
-    ca: &CertifiedIssuer<'static, CaKey>,
+    ca: &Authority,
     key: &impl PublicKeyData,
     names: &[String],
     now: Duration,
@@ -255,7 +262,7 @@ mod tests {
 
     fn issued(seed: u8) -> Certificates {
         let names = ["node-1", "::1", "10.0.0.1"].map(str::to_owned).into();
-        Certificates::issued(&Digest([seed; 32]), names).expect("a CA")
+        Certificates::issued(&[Digest([seed; 32])], names).expect("a CA")
     }
 
     fn day(number: u32) -> SystemTime {
@@ -273,7 +280,8 @@ mod tests {
     fn ca_certificate_never_changes() {
         // Clients hold this certificate, so an upgrade of rcgen must not change it either.
         let seed = "7858cd8ec6fd32c6f21b7668a224cc367645e4b76b0ba05047ac8f10332c13da";
-        let ca = Certificates::issued(&seed.parse().expect("a digest"), Vec::new()).expect("a CA");
+        let ca =
+            Certificates::issued(&[seed.parse().expect("a digest")], Vec::new()).expect("a CA");
         assert_eq!(
             Digest::of(ca.ca_pem().expect("a certificate").as_bytes()).to_string(),
             "af41d83f7f7e7433c1dd18207f7fd9329ed55c4c1301e4e7883c37ad9698c989"

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `node.toml` | The config. It is written last, so the node is a member exactly if it exists. |
 //! | `key`, `secret` | The node's key and, on a server, the cluster secret. |
+//! | `data.keyring` | On a server that has seen a rotation, all of its cluster secrets. |
 //! | `credentials` | On a worker, what the servers issue in place of the secret. |
 //! | `ca.pem`, `admin-token` | Copies for clients, which are derived from the secret. |
 //! | `joining` | Marks an unfinished join, so that the directory does not start a new cluster. |
@@ -321,13 +322,14 @@ impl NodeDirectory {
         read_key(&draft.node.key_file)
     }
 
-    /// Writes `ca.pem`, and `admin-token` unless the node joined by invitation.
+    /// Writes `ca.pem`, and `admin-token` unless the node joined by invitation and has seen no
+    /// rotation. After one, the first node may be gone, and the operator may have lost the token.
     pub fn export(&self, config: &NodeConfig, credentials: &Credentials) -> Result<(), StartError> {
         if let Some(pem) = credentials.ca_pem() {
             write(&self.dir.join("ca.pem"), &pem, PUBLIC)?;
         }
         if let Some(token) = &credentials.token
-            && (!config.node.join || self.has_shared_secret())
+            && (!config.node.join || self.has_shared_secret() || credentials.has_rotated())
         {
             write(&self.dir.join("admin-token"), token, PRIVATE)?;
         }

@@ -231,7 +231,7 @@ pub(crate) fn former_members(root: &Path) -> BTreeMap<NodeId, PeerAddress> {
     text.lines().filter_map(former).collect()
 }
 
-fn sibling(dir: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn sibling(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".");
     name.push(suffix);

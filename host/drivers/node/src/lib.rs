@@ -2,6 +2,7 @@
 //!
 //! * [`node`]: start and stop. [`config`]: the config file. `secrets`: keys and tokens.
 //! * `directory`: the files of `quorate node start`. `credentials`, `certificates`: the API's.
+//! * `rotation`: replaces those credentials when the cluster secret changes.
 //! * [`toml_file`]: the reader of every TOML file.
 //! * `disk`, `network`, `runtime_thread`: the I/O and the thread that the runtime uses.
 //! * `plugins`: WebAssembly agents and policies.
@@ -30,6 +31,7 @@ mod metrics;
 mod network;
 pub mod node;
 mod plugins;
+mod rotation;
 mod runtime_thread;
 mod secrets;
 mod state_file;
@@ -39,7 +41,7 @@ mod trace_export;
 
 pub use certificates::{Certificates, PemPair};
 pub use config::{ConfigError, NodeConfig, environment_overrides};
-pub use credentials::Credentials;
+pub use credentials::{CredentialSource, Credentials};
 pub use directory::{NodeDirectory, SetupError};
 pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use error::StartError;
@@ -59,4 +61,5 @@ pub use quorate_wasm::{
     builtin::{self, World, testing},
     componentize, conformance, run_compile_subprocess,
 };
+pub use rotation::ApplyCredentials;
 pub use secrets::{new_key, peer_id_of, read_token};

@@ -4,6 +4,8 @@ mod certificate_names;
 mod check_in;
 mod join;
 mod removal;
+mod secret_query;
+mod sponsor;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +29,10 @@ use tokio::time::timeout;
 
 use crate::config::NodeConfig;
 pub use check_in::{CheckInError, check_in, check_in_by_token, watch_membership};
+pub(crate) use check_in::{Servers, ask_all as renew_credentials};
 pub use join::{JoinCredential, JoinError, Welcome, WelcomeMember, join};
-pub(crate) use join::{JoinOffer, serve_joins};
+pub(crate) use secret_query::fetch_secrets;
+pub(crate) use sponsor::{JoinOffer, serve_joins};
 
 /// A worker is connected to up to 255 others, so it pings rarely. Servers still ping it every second.
 const WORKER_PING_INTERVAL: Duration = Duration::from_secs(30);

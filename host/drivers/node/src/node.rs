@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use openraft_rt_tokio::TokioRuntime;
 use quorate_bft_runtime::CouncilQueue;
 use quorate_kernel::{
-    Autopilot, Kernel, KernelConfig, LEASE_TTL_DEFAULT, MemberConfig, MemberInfo,
+    Autopilot, Kernel, KernelConfig, LEASE_TTL_DEFAULT, MemberConfig, MemberInfo, SecretKeys,
 };
 use quorate_otlp::OtlpTracer;
 use quorate_raft::{Profile, RaftOptions};
@@ -26,6 +26,7 @@ use quorate_wasm::{AgentHosts, CompileCache, CompilerCommand, PolicyHosts, built
 
 use crate::config::NodeConfig;
 use crate::council::CouncilReplica;
+use crate::credentials::keyring::ServerKeyring;
 use crate::disk::FileDisk;
 use crate::error::StartError;
 use crate::metrics::MetricSources;
@@ -34,6 +35,7 @@ use crate::plugins::Components;
 use crate::plugins::agent_env::SharedEnv;
 use crate::plugins::local_agents::LocalAgents;
 use crate::plugins::policies::Policies;
+use crate::plugins::threads::AgentThreads;
 use crate::plugins::trust::TrustPolicy;
 use crate::runtime_thread::{QUEUE_INTERVAL, RuntimeThread};
 use crate::secrets::{entropy, read_key};
@@ -44,7 +46,7 @@ const DEFAULT_POLICY: &str = "peak-ewma";
 /// Closing the log flushes pending writes, which takes milliseconds unless the disk is stuck.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-type NodeHandle = Handle<TokioRuntime, FileDisk, Relay<Transport>>;
+pub(crate) type NodeHandle = Handle<TokioRuntime, FileDisk, Relay<Transport>>;
 
 /// A running node.
 pub struct Node {
@@ -60,6 +62,7 @@ struct NodeParts {
     log: Log<TokioRuntime, FileDisk>,
     transport: Transport,
     council: Option<CouncilReplica>,
+    keyring: Option<ServerKeyring>,
     /// Keeps alive the service that agents hold a weak reference to.
     service: Arc<dyn NodeService>,
     threads: AgentThreads,
@@ -119,6 +122,10 @@ impl Node {
         Arc::new(self.parts.handle.clone())
     }
 
+    pub(crate) const fn handle_and_keyring(&self) -> (&NodeHandle, Option<&ServerKeyring>) {
+        (&self.parts.handle, self.parts.keyring.as_ref())
+    }
+
     /// Samples the data directory's space, and reports it with the expiry of the API's certificate.
     pub fn report_resources(&self, certificate_expiry: Option<Time>) -> BorrowedFuture<'_, ()> {
         Box::pin(async move {
@@ -152,6 +159,7 @@ impl Node {
                 threads,
                 gossip,
                 tracer,
+                keyring: _,
             } = parts;
             if let Some(council) = &council {
                 council.replica.close();
@@ -198,7 +206,9 @@ impl NodeParts {
         components.tracer.clone_from(&spans);
         components.threads.spawn(components.agents.watch_leadership(config));
         let signer = Signer::from_seed(*key);
-        let kernel_config = kernel_config(config, &components, signer, faults.clone())?;
+        let keyring = ServerKeyring::open(config)?;
+        let keys = crate::credentials::secret_keys(config, keyring.as_ref());
+        let kernel_config = kernel_config(config, &components, signer, keys, faults.clone())?;
 
         let options = raft_options(config, faults);
         let boot = u64::from_le_bytes(entropy());
@@ -230,6 +240,9 @@ impl NodeParts {
             EventLoop::start(parts, |now| Kernel::new(kernel_config, Box::new(plugins), now));
         if let Some(spans) = spans {
             handle.set_tracer(spans);
+        }
+        if let Some(keyring) = keyring.clone() {
+            handle.set_keyring(Arc::new(keyring));
         }
         let (settings, seed) = (config.gossip.config(), u64::from_le_bytes(entropy()));
         let task = quorate_runtime::gossip::start(&handle, settings, config.id(), seed, faults);
@@ -267,7 +280,7 @@ impl NodeParts {
         if !config.is_worker() {
             let known = handle.clone();
             let is_former = Box::new(move |node| known.views().member_list().is_former(node));
-            match crate::directory::join_offer(config) {
+            match crate::directory::join_offer(config, keyring.clone()) {
                 Ok(offer) => {
                     let (service, generation) = (Arc::clone(&service), admission.generation());
                     serve_joins(&transport, service, offer, generation, is_former);
@@ -282,39 +295,12 @@ impl NodeParts {
             log,
             transport,
             council,
+            keyring,
             service,
             gossip,
             threads,
             tracer,
         })
-    }
-}
-
-/// The agents' thread pool. It is separate so that their computation never delays a heartbeat.
-struct AgentThreads(Option<tokio::runtime::Runtime>);
-
-impl AgentThreads {
-    fn start(threads: usize) -> Result<Self, StartError> {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        if threads > 0 {
-            builder.worker_threads(threads);
-        }
-        let runtime = builder.thread_name("quorate-guest").enable_all().build();
-        runtime.map(|runtime| Self(Some(runtime))).map_err(|error| engine(&error))
-    }
-
-    fn handle(&self) -> Result<tokio::runtime::Handle, StartError> {
-        let runtime = self.0.as_ref().ok_or_else(|| StartError::Engine("stopped".to_owned()))?;
-        Ok(runtime.handle().clone())
-    }
-}
-
-impl Drop for AgentThreads {
-    fn drop(&mut self) {
-        // A runtime must not block on its threads from inside another runtime.
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
     }
 }
 
@@ -421,6 +407,7 @@ fn kernel_config(
     config: &NodeConfig,
     components: &Components,
     signer: Signer,
+    secret_keys: SecretKeys,
     faults: Faults,
 ) -> Result<KernelConfig, StartError> {
     let members = config.members.iter().map(|member| {
@@ -458,19 +445,8 @@ fn kernel_config(
         archive: config.archive_limits(),
         records_decisions: config.plugins.record,
         signer,
-        secret_keys: crate::credentials::secret_cipher(config)?.into_iter().collect(),
+        secret_keys,
         policy_state: components.policy_state.read(),
         faults,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn agent_pool_has_configured_thread_count() {
-        let threads = AgentThreads::start(3).expect("starts");
-        assert_eq!(threads.handle().expect("running").metrics().num_workers(), 3);
-    }
 }

@@ -10,6 +10,7 @@ mod leadership;
 pub(crate) mod local_agents;
 pub(crate) mod local_run;
 pub(crate) mod policies;
+pub(crate) mod threads;
 pub(crate) mod trust;
 mod variables;
 

@@ -53,8 +53,8 @@ pub(super) struct ApiServer {
     node: Option<oneshot::Sender<Arc<dyn NodeService>>>,
     close: oneshot::Sender<()>,
     served: JoinHandle<Result<(), ServeError>>,
-    certificate_expiry: Arc<Mutex<Option<Time>>>,
-    _renewal: Option<JoinSet<()>>,
+    token: Secret,
+    renewal: Option<(Arc<Mutex<Renewal>>, JoinSet<()>)>,
 }
 
 impl ApiServer {
@@ -66,8 +66,8 @@ impl ApiServer {
         startup: StartupState,
     ) -> anyhow::Result<Self> {
         let api = &config.api;
-        let token = Secret::from_sha256(credentials.token_hash);
-        let mut options = ApiOptions::with_secret(token).with_limits(
+        let token = Secret::from_sha256(credentials.accepted);
+        let mut options = ApiOptions::with_secret(token.clone()).with_limits(
             raise_open_files(),
             api.connections_max,
             api.watches_max,
@@ -78,12 +78,12 @@ impl ApiServer {
         options.builtins =
             builtins.map(|(name, bytes)| (name.to_owned(), Bytes::from_static(bytes))).collect();
         let (mut hosts, mut renewal) = (config.api_hosts(), None);
-        let certificate_expiry = Arc::default();
         if let Some(mut certificates) = credentials.certificates {
             let (tls, pair) = load_tls(&mut certificates)?;
             hosts.extend(pair.names());
             options.tls = Some(tls.clone());
-            renewal = Some(keep_current(certificates, tls, pair, Arc::clone(&certificate_expiry))?);
+            let shared = Arc::new(Mutex::new(Renewal { certificates, tls, current: pair }));
+            renewal = Some((Arc::clone(&shared), keep_current(shared)?));
         } else if !api.listen.ip().is_loopback() {
             tracing::warn!(listen = %api.listen, "the API serves plain HTTP off loopback");
         }
@@ -109,12 +109,26 @@ impl ApiServer {
         });
         let listener = TcpListener::from_std(listener)?;
         let served = tokio::spawn(serve_starting(listener, startup, options, stopped));
-        Ok(Self { node: Some(node), close, served, certificate_expiry, _renewal: renewal })
+        Ok(Self { node: Some(node), close, served, token, renewal })
     }
 
     /// The expiry of the certificate in use, if the server uses TLS.
     pub(super) fn certificate_expiry(&self) -> Option<Time> {
-        *self.certificate_expiry.lock()
+        self.renewal.as_ref()?.0.lock().current.expiry()
+    }
+
+    /// Accepts other admin tokens, and serves a certificate of another CA to new connections.
+    pub(super) fn replace(&self, credentials: Credentials) -> anyhow::Result<()> {
+        self.token.replace(credentials.accepted);
+        // A rotation does not concern the operator's own certificate.
+        let certificates = credentials.certificates.filter(|it| it.ca_pem().is_some());
+        let Some(((renewal, _tasks), certificates)) = self.renewal.as_ref().zip(certificates)
+        else {
+            return Ok(());
+        };
+        let mut renewal = renewal.lock();
+        renewal.certificates = certificates;
+        renewal.refresh(true)
     }
 
     pub(super) fn attach(&mut self, service: Arc<dyn NodeService>) {
@@ -128,28 +142,29 @@ impl ApiServer {
     }
 }
 
+/// The API's certificate, and the source of the next.
+struct Renewal {
+    certificates: Certificates,
+    tls: Tls,
+    current: PemPair,
+}
+
+impl Renewal {
+    fn refresh(&mut self, is_forced: bool) -> anyhow::Result<()> {
+        let (now, source) = (SystemTime::now(), &mut self.certificates);
+        if let Some(pair) = if is_forced { Some(source.load(now)?) } else { source.refresh(now)? } {
+            pair.check_expiry(now).map_err(anyhow::Error::msg)?;
+            self.tls.replace(pair.chain.as_bytes(), pair.key.as_bytes())?;
+            tracing::info!("the API's certificate was replaced");
+            self.current = pair;
+        }
+        self.current.check_expiry(now).map_err(anyhow::Error::msg)
+    }
+}
+
 /// Replaces the certificate when it is due or its files change, and at each SIGHUP. This runs on a
 /// thread of its own, until the returned tasks are dropped.
-fn keep_current(
-    mut certificates: Certificates,
-    tls: Tls,
-    mut current: PemPair,
-    expiry: Arc<Mutex<Option<Time>>>,
-) -> anyhow::Result<JoinSet<()>> {
-    *expiry.lock() = current.expiry();
-    let mut refresh = move |is_forced: bool| {
-        let now = SystemTime::now();
-        let new =
-            if is_forced { Some(certificates.load(now)?) } else { certificates.refresh(now)? };
-        if let Some(pair) = new {
-            pair.check_expiry(now).map_err(anyhow::Error::msg)?;
-            tls.replace(pair.chain.as_bytes(), pair.key.as_bytes())?;
-            tracing::info!("the API's certificate was replaced");
-            *expiry.lock() = pair.expiry();
-            current = pair;
-        }
-        current.check_expiry(now).map_err(anyhow::Error::msg)
-    };
+fn keep_current(renewal: Arc<Mutex<Renewal>>) -> anyhow::Result<JoinSet<()>> {
     // A signal that finds a reload waiting needs no second one.
     let (reload, reloads) = mpsc::sync_channel(1);
     let (mut hangups, mut tasks) = (hangups()?, JoinSet::new());
@@ -166,7 +181,7 @@ fn keep_current(
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            let problem = refresh(is_forced).err().map(|error: anyhow::Error| format!("{error:#}"));
+            let problem = renewal.lock().refresh(is_forced).err().map(|error| format!("{error:#}"));
             if let Some(error) = problem.as_deref().filter(|_| is_forced || problem != reported) {
                 tracing::error!(
                     error,

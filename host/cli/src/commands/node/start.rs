@@ -15,6 +15,7 @@ use quorate_types::parse;
 use super::api::{self, ApiServer};
 use super::{Prepared, Shutdown, confirm_worker, notify_status, or_stored_credentials};
 use crate::args::node::NodeStartArgs;
+use crate::context::{Context, store};
 use crate::exit::{Exit, fatal};
 
 /// Time to join by invitation. It outlasts an election and a slow name lookup.
@@ -224,9 +225,34 @@ async fn enter(
     }
 }
 
+/// Brings this machine's contexts for the cluster up to date with a rotation of its secret.
+pub(super) fn update_contexts(credentials: &Credentials) -> anyhow::Result<()> {
+    let (known, roots) = (credentials.known_roots(), credentials.ca_pem());
+    if known.is_empty() {
+        return Ok(());
+    }
+    store::update_all(|context| {
+        if let Some(roots) = &roots {
+            context.replace_roots(&known, roots);
+        }
+        if context.token.as_ref().is_some_and(|token| credentials.is_former_token(token)) {
+            context.token.clone_from(&credentials.token);
+        }
+    })
+}
+
 fn save_context(config: &NodeConfig, credentials: &Credentials) -> anyhow::Result<()> {
     let Some(token) = &credentials.token else { return Ok(()) };
-    let (ca, listen) = (credentials.ca_pem().unwrap_or_default(), config.api.listen);
+    let (mut ca, listen) = (credentials.ca_pem().unwrap_or_default(), config.api.listen);
+    // During a rotation, the cluster's context may be ahead of this node, and must stay so.
+    let is_ours = |context: &Context| {
+        let token = context.token.as_deref().unwrap_or_default();
+        let shares_ca = if ca.is_empty() { context.ca.is_none() } else { context.trusts_any(&ca) };
+        shares_ca && (credentials.accepts(token) || credentials.is_former_token(token))
+    };
+    let saved = store::list()?.into_iter().find(is_ours).unwrap_or_default();
+    let token = saved.token.as_ref().unwrap_or(token);
+    ca = saved.ca.unwrap_or(ca);
     // The advertised name need not resolve on this machine.
     let local = format!("https://127.0.0.1:{}", listen.port());
     let local = (listen.ip().is_unspecified() && !ca.is_empty()).then_some(local);

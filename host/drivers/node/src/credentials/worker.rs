@@ -7,12 +7,14 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use quorate_types::Digest;
+use quorate_types::rotation::{Rotation, SecretId, SecretsInUse};
 use rcgen::KeyPair;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::{ClusterSecret, admin_token, hash_token};
-use crate::certificates::{PemPair, sign_worker, since_epoch};
+use super::keyring::ServerKeyring;
+use super::{Authority, CredentialSource, token_from_file};
+use crate::certificates::{PemPair, roots, sign_worker, since_epoch};
 use crate::config::NodeConfig;
 use crate::directory::{PRIVATE, write};
 use crate::error::StartError;
@@ -30,7 +32,12 @@ pub(crate) struct CertificateRequest {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Grant {
     admin_token_sha256: Digest,
-    /// The CA's certificate and the worker's, unless the cluster has no CA.
+    /// The hash of the second admin token during a rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    other_token_sha256: Option<Digest>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    secrets: Option<SecretsInUse>,
+    /// The root certificates and the worker's certificate, unless the cluster has no CA.
     certificates: Option<(String, String)>,
     /// The requested names that the worker's certificate lacks.
     #[serde(default)]
@@ -55,32 +62,64 @@ impl Grant {
 
 /// The server's side.
 pub(crate) struct Issuer {
-    admin_token_sha256: Digest,
-    ca_seed: Option<Digest>,
+    token_from_file: Option<String>,
+    keyring: Option<ServerKeyring>,
 }
 
 impl Issuer {
-    pub(crate) fn of(config: &NodeConfig) -> Result<Self, StartError> {
-        let secret = ClusterSecret::of(config)?;
-        let token = admin_token(config, secret.as_ref())?;
-        let ca_seed = secret.or_else(|| ClusterSecret::new(&token)).map(|it| it.ca_seed());
-        Ok(Self { admin_token_sha256: hash_token(&token), ca_seed })
+    pub(crate) fn of(
+        config: &NodeConfig,
+        keyring: Option<ServerKeyring>,
+    ) -> Result<Self, StartError> {
+        let issuer = Self { token_from_file: token_from_file(config)?, keyring };
+        issuer.authority().map(|_usable| issuer)
+    }
+
+    fn authority(&self) -> Result<(Authority, Option<SecretsInUse>), StartError> {
+        let secrets = self.keyring.as_ref().map(ServerKeyring::secrets);
+        let authority = Authority::of(self.token_from_file.clone(), secrets.as_deref())?;
+        Ok((authority, secrets.map(|it| it.in_use())))
+    }
+
+    /// Fails if the server has yet to follow the log, so that it would set a worker back.
+    pub(crate) fn check_current(&self, rotation: Option<&Rotation>) -> Result<(), String> {
+        let in_use = self.keyring.as_ref().map(|it| it.secrets().in_use());
+        match in_use.is_some_and(|it| it.wanted(rotation) != it) {
+            true => Err("the server has not followed the rotation of its secret yet".to_owned()),
+            false => Ok(()),
+        }
     }
 
     pub(crate) fn grant(
         &self,
         CertificateRequest { public_key, names }: &CertificateRequest,
         now: SystemTime,
-    ) -> Result<Grant, rcgen::Error> {
-        let signed = self.ca_seed.map(|seed| sign_worker(&seed, public_key, names, now));
-        let (certificates, omitted) = (signed.transpose()?, Vec::new());
-        Ok(Grant { admin_token_sha256: self.admin_token_sha256, certificates, omitted })
+    ) -> Result<Grant, StartError> {
+        let (Authority { accepted, ca_seeds, .. }, secrets) = self.authority()?;
+        let sign = |seed| {
+            Ok((roots(ca_seeds.iter().copied())?, sign_worker(seed, public_key, names, now)?))
+        };
+        Ok(Grant {
+            admin_token_sha256: accepted[0].1,
+            other_token_sha256: accepted.get(1).map(|(_secret, hash)| *hash),
+            secrets,
+            certificates: ca_seeds
+                .first()
+                .map(sign)
+                .transpose()
+                .map_err(StartError::Certificate)?,
+            omitted: Vec::new(),
+        })
     }
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WorkerCredentials {
-    pub(crate) admin_token_sha256: Digest,
+    admin_token_sha256: Digest,
+    other_token_sha256: Option<Digest>,
+    /// The peer id of the server. Earlier releases record neither this nor its secrets.
+    issuer: Option<String>,
+    secrets: Option<SecretsInUse>,
     /// The Unix time of issue, by the worker's clock.
     issued_s: u64,
     pub(crate) certificate: Option<SignedCertificate>,
@@ -95,10 +134,13 @@ pub(crate) struct SignedCertificate {
 }
 
 impl WorkerCredentials {
-    pub(crate) fn new(grant: Grant, key: &KeyPair, now: SystemTime) -> Self {
+    pub(crate) fn new(grant: Grant, issuer: String, key: &KeyPair, now: SystemTime) -> Self {
         let signed = |(ca, chain)| SignedCertificate { ca, chain, key: key.serialize_pem() };
         Self {
             admin_token_sha256: grant.admin_token_sha256,
+            other_token_sha256: grant.other_token_sha256,
+            issuer: Some(issuer),
+            secrets: grant.secrets,
             issued_s: since_epoch(now).as_secs(),
             certificate: grant.certificates.map(signed),
         }
@@ -114,6 +156,18 @@ impl WorkerCredentials {
     pub(crate) fn write(&self, file: &Path) -> Result<(), StartError> {
         let text = toml::to_string(self).map_err(|error| StartError::Setup(error.to_string()))?;
         write(file, &Zeroizing::new(text), PRIVATE)
+    }
+
+    pub(crate) fn source(&self) -> CredentialSource {
+        CredentialSource { secrets: self.secrets, issuer: self.issuer.clone() }
+    }
+
+    /// The hashes of the admin tokens, each with its secret.
+    pub(super) fn admin_tokens(&self) -> Vec<(Option<SecretId>, Digest)> {
+        let current = (self.secrets.map(|it| it.current), self.admin_token_sha256);
+        let other =
+            self.other_token_sha256.map(|hash| (self.secrets.and_then(|it| it.other), hash));
+        [current].into_iter().chain(other).collect()
     }
 
     /// The time of issue since the Unix epoch.
@@ -134,14 +188,15 @@ mod tests {
     #[test]
     fn worker_serves_each_certificate_that_a_server_signs() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (file, seed) = (dir.path().join("credentials"), Digest::of(b"secret"));
-        let issuer = Issuer { admin_token_sha256: hash_token("admin"), ca_seed: Some(seed) };
+        let (file, token) = (dir.path().join("credentials"), "a".repeat(32));
+        let seed = crate::credentials::ClusterSecret::new(&token).expect("long enough").ca_seed();
+        let issuer = Issuer { token_from_file: Some(token), keyring: None };
         let day = |number: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(86_400 * number);
         let renew = |key: KeyPair, now| {
             let names = vec!["worker-1".to_owned()];
             let request = CertificateRequest { public_key: key.public_key_pem(), names };
             let grant = issuer.grant(&request, now).expect("signed");
-            WorkerCredentials::new(grant, &key, now).write(&file).expect("writable");
+            WorkerCredentials::new(grant, String::new(), &key, now).write(&file).expect("writable");
             WorkerCredentials::read(&file).expect("readable")
         };
         // A worker of an earlier release asks with a P-384 key, and keeps it over an upgrade.
@@ -150,7 +205,7 @@ mod tests {
         assert!(!is_due(stored.issued(), day(21_029)) && is_due(stored.issued(), day(21_030)));
         let ca = stored.certificate.expect("the cluster has a CA").ca;
         assert_eq!(
-            Certificates::issued(&seed, Vec::new()).expect("a CA").ca_pem(),
+            Certificates::issued(&[seed], Vec::new()).expect("a CA").ca_pem(),
             Some(ca.clone())
         );
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use crate::config::{NodeConfig, ProfileName};
-use crate::credentials::ClusterSecret;
+use crate::credentials::keyring::ServerKeyring;
 use crate::credentials::worker::Issuer;
 use crate::error::StartError;
 use crate::network::JoinOffer;
@@ -16,7 +16,7 @@ use crate::secrets::read_token;
 
 /// The settings that every node of a cluster shares. Unknown fields are ignored, so that a newer
 /// node can admit an older one.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct SharedSettings {
     pub(super) secret: Option<String>,
@@ -35,15 +35,17 @@ pub(super) struct SharedSettings {
 }
 
 /// Returns what this node gives to a node that it admits.
-pub(crate) fn join_offer(config: &NodeConfig) -> Result<JoinOffer, StartError> {
-    let secret = ClusterSecret::of(config)?;
+pub(crate) fn join_offer(
+    config: &NodeConfig,
+    keyring: Option<ServerKeyring>,
+) -> Result<JoinOffer, StartError> {
     let for_workers = SharedSettings {
         profile: config.raft.profile,
         unsigned: config.plugins.unsigned,
         ..SharedSettings::default()
     };
     let for_servers = SharedSettings {
-        secret: secret.as_ref().map(|secret| secret.text().to_owned()),
+        secret: None,
         token: config.api.token_file.as_deref().map(read_token).transpose()?,
         voters: config.cluster.voters,
         remove_worker_after_ms: Some(config.cluster.remove_worker_after_ms),
@@ -55,10 +57,13 @@ pub(crate) fn join_offer(config: &NodeConfig) -> Result<JoinOffer, StartError> {
     Ok(JoinOffer {
         cluster: config.cluster.id.clone(),
         shards: config.cluster.shards,
-        shared_secret: secret.map(|secret| secret.join_secret()),
-        server_settings: cbor::encode(&for_servers),
+        server_settings: Box::new(move |secret| {
+            let secret = secret.map(|secret| secret.text().to_owned());
+            cbor::encode(&SharedSettings { secret, ..for_servers.clone() })
+        }),
         worker_settings: cbor::encode(&for_workers),
-        issuer: Issuer::of(config)?,
+        issuer: Issuer::of(config, keyring.clone())?,
+        keyring,
     })
 }
 

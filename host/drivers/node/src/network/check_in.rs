@@ -15,6 +15,7 @@ use quorate_types::join::JoinToken;
 use quorate_types::member::{MemberDetail, NodeRole, peer_of_key};
 use quorate_types::service::BorrowedFuture;
 use quorate_types::service::op;
+use quorate_types::text::error_chain;
 use quorate_types::{GroupId, NodeId, NodeService, Request, RequestError, cbor};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -118,15 +119,16 @@ impl CheckIn {
             )),
             Some(NodeRole::Worker) => {
                 let Some(request) = self.certificate else { return Answer::Member(None) };
+                if let Err(cause) = issuer.check_current(service.rotation().as_ref()) {
+                    return Answer::Later(cause);
+                }
                 let restriction = service.restrictions().remove(&self.worker);
                 let worker =
                     Requester { node: self.worker, host, restriction: restriction.as_deref() };
                 let (names, omitted) = worker.choose(request.names, &members).await;
                 match issuer.grant(&CertificateRequest { names, ..request }, SystemTime::now()) {
                     Ok(grant) => Answer::Member(Some(grant.omitting(omitted))),
-                    Err(error) => {
-                        Answer::Refused(format!("cannot sign the API's certificate: {error}"))
-                    }
+                    Err(error) => Answer::Refused(error_chain(&error)),
                 }
             }
         }
@@ -134,7 +136,7 @@ impl CheckIn {
 }
 
 /// The servers' addresses, by peer id.
-pub(super) type Servers = BTreeMap<String, Address>;
+pub(crate) type Servers = BTreeMap<String, Address>;
 
 fn configured_servers(config: &NodeConfig) -> Servers {
     let others = config.members.iter().filter(|member| member.id != config.node.id);
@@ -248,7 +250,7 @@ pub fn watch_membership<'a>(
 }
 
 /// Asks each server and seed once, one at a time.
-async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInError> {
+pub(crate) async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInError> {
     let (node_key, file) = (read_key(&config.node.key_file)?, &config.api.credentials_file);
     let tls_key = generate_key().map_err(StartError::Certificate)?;
     let certificate = file.as_ref().map(|_file| CertificateRequest {
@@ -263,42 +265,49 @@ async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInEr
     let mut problems = Vec::new();
     for address in addresses(config, servers) {
         match ask(&node_key, &address, servers, &request).await {
-            Ok(Answer::Member(grant)) => {
+            Ok((issuer, Answer::Member(grant))) => {
                 if let Some((file, grant)) = file.as_deref().zip(grant) {
                     grant.warn_of_omissions();
-                    WorkerCredentials::new(grant, &tls_key, SystemTime::now()).write(file)?;
+                    WorkerCredentials::new(grant, issuer, &tls_key, SystemTime::now())
+                        .write(file)?;
                 }
                 return Ok(());
             }
             // A worker with a hand-written config may start before it is added.
-            Ok(Answer::Unknown) if file.as_ref().is_none_or(|file| !file.exists()) => {
+            Ok((_, Answer::Unknown)) if file.as_ref().is_none_or(|file| !file.exists()) => {
                 problems.push(format!("{address}: this worker has not been added yet"));
             }
-            Ok(Answer::Removed | Answer::Unknown) => {
+            Ok((_, Answer::Removed | Answer::Unknown)) => {
                 return Err(CheckInError::Removed(config.id()));
             }
-            Ok(Answer::Refused(reason)) => return Err(StartError::Setup(reason).into()),
-            Ok(Answer::Later(cause)) | Err(cause) => problems.push(format!("{address}: {cause}")),
+            Ok((_, Answer::Refused(reason))) => return Err(StartError::Setup(reason).into()),
+            Ok((_, Answer::Later(cause))) | Err(cause) => {
+                problems.push(format!("{address}: {cause}"))
+            }
         }
     }
     Err(CheckInError::NoAnswer(problems.join("; ")))
 }
 
-/// Sends the request to the first record of `address` at which a known server answers.
+/// Sends the request to the first record of `address` at which a known server answers. Returns that
+/// server's peer id, and its answer.
 pub(super) async fn ask<A: DeserializeOwned>(
     key: &[u8; 32],
     address: &Address,
     servers: &Servers,
     request: &[u8],
-) -> Result<A, String> {
+) -> Result<(String, A), String> {
     let asked = async {
         let mut problem = String::new();
         for record in resolve(address).await? {
             match JoinConnection::open(key, record).await {
                 Ok(connection) if servers.contains_key(connection.peer_id()) => {
+                    let peer = connection.peer_id().to_owned();
                     let answer = connection.exchange(request).await.map_err(|it| it.to_string())?;
                     let answer = answer.ok_or("the node is starting")?;
-                    return cbor::decode(&answer, answer.len()).map_err(|error| error.to_string());
+                    let answer =
+                        cbor::decode(&answer, answer.len()).map_err(|it| it.to_string())?;
+                    return Ok((peer, answer));
                 }
                 Ok(_unknown) => "the node there is not a known server".clone_into(&mut problem),
                 Err(error) => problem = error.to_string(),

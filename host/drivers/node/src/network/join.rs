@@ -1,4 +1,4 @@
-//! Joining a running cluster: the new node's side and the member's side.
+//! Joining a running cluster: the messages, and the new node's side.
 //!
 //! The transport proves both node keys and carries one CBOR [`Application`] and one [`Answer`].
 //! With an invitation, the token names the members' keys, and the new node sends the secret to no
@@ -7,27 +7,18 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_transport::{JoinConnection, JoinRequest, Transport, peer_id_of, resolve};
-use quorate_types::access::{Joiner, hash_secret};
+use quorate_transport::{JoinConnection, peer_id_of, resolve};
 use quorate_types::address::Address;
 use quorate_types::join::JoinToken;
 use quorate_types::member::{NodeRole, peer_of_key};
-use quorate_types::service::op;
-use quorate_types::{Digest, Generation, NodeId, NodeService, RequestError, cbor};
+use quorate_types::{Digest, NodeId, cbor};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::check_in::{CheckIn, IsFormer, current_members};
-use super::removal::RemovalQuery;
-use crate::credentials::worker::Issuer;
-
 /// The pause between two rounds of the seeds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The time for a member to commit the admission. The new node then asks the next seed.
-const COMMIT_TIMEOUT_MS: u64 = 5_000;
 
 /// The proof that a node may join.
 #[derive(Clone)]
@@ -92,20 +83,20 @@ pub enum JoinError {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Application {
-    proof: Proof,
-    name: String,
-    address: Address,
+pub(super) struct Application {
+    pub(super) proof: Proof,
+    pub(super) name: String,
+    pub(super) address: Address,
 }
 
 #[derive(Serialize, Deserialize)]
-enum Proof {
+pub(super) enum Proof {
     Invitation(Digest),
     Shared(Digest),
 }
 
 #[derive(Serialize, Deserialize)]
-enum Answer {
+pub(super) enum Answer {
     /// Carries the member's proof of the shared secret, if the applicant sent its own.
     Admitted(Welcome, Option<Digest>),
     Refused(String),
@@ -115,12 +106,12 @@ enum Answer {
 }
 
 /// Proves a shared secret from one peer to another. The order of the peers prevents reflection.
-fn prove(secret: &Digest, from: &str, to: &str) -> Digest {
+pub(super) fn prove(secret: &Digest, from: &str, to: &str) -> Digest {
     Digest::of(&cbor::encode(&("quorate/join/shared-secret/1", secret, from, to)))
 }
 
 /// Compares hashes, so that the time taken reveals nothing of the expected proof.
-fn is_proof(given: &Digest, expected: &Digest) -> bool {
+pub(super) fn is_proof(given: &Digest, expected: &Digest) -> bool {
     Digest::of(&given.0) == Digest::of(&expected.0)
 }
 
@@ -309,135 +300,9 @@ impl Applicant<'_> {
     }
 }
 
-/// The settings that this node gives to the nodes that it admits.
-pub(crate) struct JoinOffer {
-    pub(crate) cluster: String,
-    pub(crate) shards: u16,
-    /// Without one, only an invitation admits a node.
-    pub(crate) shared_secret: Option<Digest>,
-    pub(crate) server_settings: Vec<u8>,
-    pub(crate) worker_settings: Vec<u8>,
-    pub(crate) issuer: Issuer,
-}
-
-/// Answers join requests, workers' check-ins and servers' removal queries on the current runtime
-/// until it stops. The transport bounds their number.
-pub(crate) fn serve_joins(
-    transport: &Transport,
-    service: Arc<dyn NodeService>,
-    offer: JoinOffer,
-    generation: Generation,
-    is_former: IsFormer,
-) {
-    let mut requests = transport.join_requests();
-    let member =
-        Arc::new(Sponsor { own: transport.peer_id().to_owned(), service, offer, is_former });
-    drop(tokio::spawn(async move {
-        while let Some(JoinRequest { peer, host, body, response }) = requests.recv().await {
-            let member = Arc::clone(&member);
-            drop(tokio::spawn(async move {
-                let answer = if let Ok(check_in) = cbor::decode::<CheckIn>(&body, body.len()) {
-                    let server = (&member.offer.issuer, &member.is_former);
-                    cbor::encode(&check_in.answer((&peer, host), &*member.service, server).await)
-                } else if let Ok(query) = cbor::decode::<RemovalQuery>(&body, body.len()) {
-                    cbor::encode(&query.answer(
-                        &member.offer.cluster,
-                        generation,
-                        &member.is_former,
-                    ))
-                } else {
-                    cbor::encode(&member.answer(peer, &body).await)
-                };
-                // The applicant may have gone. It gets the same answer when it asks again.
-                response.send(answer).ok();
-            }));
-        }
-    }));
-}
-
-/// The member that a new node asks.
-struct Sponsor {
-    own: String,
-    service: Arc<dyn NodeService>,
-    offer: JoinOffer,
-    is_former: IsFormer,
-}
-
-impl Sponsor {
-    async fn answer(&self, peer: String, body: &[u8]) -> Answer {
-        let Ok(Application { proof, name, address }) = cbor::decode(body, body.len()) else {
-            return Answer::Refused(
-                "the member cannot read the request; run one release on both".to_owned(),
-            );
-        };
-        let (invitation, own_proof) = match (proof, &self.offer.shared_secret) {
-            (Proof::Invitation(secret), _) => (Some(hash_secret(&secret.0)), None),
-            (Proof::Shared(proof), Some(secret))
-                if is_proof(&proof, &prove(secret, &peer, &self.own)) =>
-            {
-                (None, Some(prove(secret, &self.own, &peer)))
-            }
-            (Proof::Shared(_proof), _) => return Answer::OtherSecret,
-        };
-        match self.admit(invitation, Joiner { name, peer, address: address.to_string() }).await {
-            Ok(welcome) => Answer::Admitted(welcome, own_proof),
-            Err(
-                error @ (RequestError::Unavailable(_)
-                | RequestError::Timeout(_)
-                | RequestError::Busy { .. }),
-            ) => Answer::Later(error.to_string()),
-            Err(error) => Answer::Refused(error.to_string()),
-        }
-    }
-
-    async fn admit(
-        &self,
-        invitation: Option<Digest>,
-        joiner: Joiner,
-    ) -> Result<Welcome, RequestError> {
-        let behind = || RequestError::Unavailable("the member has not caught up".to_owned());
-        let node =
-            self.service.send(op::join(invitation, joiner.clone()), COMMIT_TIMEOUT_MS).await?;
-        let status = self.service.send(op::node_status(), COMMIT_TIMEOUT_MS).await?;
-        let all = current_members(&*self.service).await?;
-        let role = all.iter().find(|it| it.member.node == node).ok_or_else(behind)?.role;
-        let all = all.into_iter().map(|it| it.member);
-        let voters =
-            status.groups.into_iter().next().map(|system| system.voters).unwrap_or_default();
-        let mut members = Vec::new();
-        for view in all.filter(|view| view.node != node && voters.contains(&view.node)) {
-            members.push(WelcomeMember {
-                id: view.node,
-                name: view.name,
-                peer: view.peer,
-                address: view.address,
-            });
-        }
-        if members.is_empty() {
-            return Err(behind());
-        }
-        let Joiner { name, peer, address } = joiner;
-        tracing::info!(%node, %role, %peer, %address, "a node joined");
-        members.push(WelcomeMember { id: node, name, peer, address });
-        let JoinOffer { cluster, shards, server_settings, worker_settings, .. } = &self.offer;
-        let settings = match role {
-            NodeRole::Server => server_settings,
-            NodeRole::Worker => worker_settings,
-        };
-        Ok(Welcome {
-            cluster: cluster.clone(),
-            shards: *shards,
-            node,
-            role,
-            members,
-            settings: settings.clone(),
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate_transport::TransportOptions;
+    use quorate_transport::{Transport, TransportOptions};
     use quorate_types::join::Seed;
     use quorate_types::member::key_of_peer;
     use quorate_types::{Inbox, NetworkEvent};

@@ -62,7 +62,7 @@ pub(super) async fn watch(
         let query = cbor::encode(&RemovalQuery { cluster, server, generation: known.generation });
         let servers = known_servers(config, startup);
         for address in addresses(config, &servers) {
-            if ask(&key, &address, &servers, &query).await == Ok(Answer::Removed) {
+            if let Ok((_peer, Answer::Removed)) = ask(&key, &address, &servers, &query).await {
                 return CheckInError::ServerRemoved(server);
             }
         }
