@@ -7,6 +7,7 @@ mod doctor;
 pub(crate) mod events;
 mod membership;
 mod plugins;
+mod rotation;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

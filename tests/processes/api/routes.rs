@@ -404,6 +404,14 @@ async fn administration(walk: &mut Walk, silent: &TcpListener) {
     walk.write("PUT /v1/cluster/members/{id}/restriction", restrict, ["two", "six"]).await;
     // A repeat that took effect would now be refused, because a node cannot gain a namespace.
     walk.plain(&restrict.replace(r#", "two""#, "")).await;
+
+    // This cluster has no secret to rotate. `cluster::joining::rotation` repeats a start that works.
+    for (route, body) in [
+        ("POST /v1/cluster/secret", json!({ "secret": "7".repeat(32) })),
+        ("PUT /v1/cluster/secret/phase", json!({ "new": "7".repeat(16), "phase": "issue" })),
+    ] {
+        assert_eq!(walk.attempt(route, &format!("{route} {body}"), ["7", "8"]).await.0, 409);
+    }
 }
 
 /// Issues a token at one node, uses it at the others at once, and revokes it.
@@ -553,7 +561,9 @@ async fn walk_every_route(at_worker: bool) {
             "POST /v1/tasks:graph" => {
                 assert_eq!((&body["tasks"], &body["existed"]), (&answer.1["tasks"], &json!(true)));
             }
-            _ if answer.0 == 400 => assert_eq!(status, 400, "{request:?}: {body}"),
+            _ if answer.0 == 400 || route.contains("cluster/secret") => {
+                assert_eq!(status, answer.0, "{request:?}: {body}")
+            }
             _ => assert_eq!(&(status, body), answer, "{request:?}"),
         }
         let (status, body) = walk.send(2, Some(&key), other).await;

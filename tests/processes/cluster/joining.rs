@@ -2,6 +2,7 @@
 //! join tokens.
 
 mod restricted;
+mod rotation;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

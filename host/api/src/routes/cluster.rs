@@ -1,4 +1,4 @@
-//! Routes about the cluster itself: its members, health, events, tokens, backups and council.
+//! Routes about the cluster itself: its members, health, events, tokens, secret, backups and council.
 
 pub(super) mod backup;
 pub(super) mod council;
@@ -6,5 +6,6 @@ pub(super) mod doctor;
 pub(super) mod events;
 pub(super) mod membership;
 pub(super) mod node;
+pub(super) mod rotation;
 pub(super) mod tokens;
 pub(super) mod whoami;

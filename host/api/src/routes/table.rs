@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::agents::{self, agent_search, attempts, calls, deployments, exchange, secrets, swarms};
-use super::cluster::{backup, council, doctor, events, membership, node, tokens, whoami};
+use super::cluster::{backup, council, doctor, events, membership, node, rotation, tokens, whoami};
 use super::kv::{self, gossip, kv_watch, leases, locks};
 use super::parameters::*;
 use super::plugins::{self, policies};
@@ -280,6 +280,12 @@ pub(crate) static ROUTES: &[Route] = &[
         .params(&[CONSISTENCY]),
     route!(Delete "/v1/cluster/invitations/{id}", ADMIN, Cluster, tokens::revoke_invitation(),
         "revoke an invitation"),
+    route!(Get "/v1/cluster/secret", VIEWER, Cluster, rotation::status(),
+        "show the rotation of the cluster secret, each node's progress, and the root certificates"),
+    route!(Post "/v1/cluster/secret", ADMIN, Cluster, rotation::start(body),
+        "start a rotation of the cluster secret: {secret}"),
+    route!(Put "/v1/cluster/secret/phase", ADMIN, Cluster, rotation::enter(body),
+        "move the rotation to its next phase, or abort it: {new, phase}"),
     route!(Put "/v1/cluster/voters", ADMIN, Cluster, membership::voters(body),
         "set a group's voters by joint consensus: {group, voters}"),
     route!(Post "/v1/cluster/leader", OPERATOR, Cluster, membership::leader(body),

@@ -52,6 +52,8 @@ const SAMPLES: &[(&str, &str, &str)] = &[
         r#"{"id": 2, "name": "n", "peer": "PEER", "address": "127.0.0.1:1"}"#,
     ),
     ("PUT /v1/cluster/members/{id}/restriction", "", r#"{"namespaces": ["team"]}"#),
+    ("POST /v1/cluster/secret", "", r#"{"secret": "0123456789abcdef0123456789abcdef"}"#),
+    ("PUT /v1/cluster/secret/phase", "", r#"{"new": "00000000000000ab", "phase": "issue"}"#),
     ("PUT /v1/cluster/voters", "", r#"{"group": 0, "voters": [1]}"#),
     ("POST /v1/cluster/invitations", "", "{}"),
     ("POST /v1/tokens", "", r#"{"name": "new", "role": "viewer"}"#),

@@ -10,6 +10,7 @@ use quorate_types::address::Address;
 use quorate_types::member::{NodeRole, parse_label};
 use quorate_types::parse::{self, ParseError};
 use quorate_types::restriction::Restriction;
+use quorate_types::rotation::Phase;
 use quorate_types::{Generation, GroupId, NodeId};
 
 use super::value::{self, HOUR, MILLISECOND, SECOND};
@@ -35,6 +36,9 @@ Examples:
     },
     /// Print a join token for `quorate node start --join`, or list and revoke invitations.
     Invite(InviteArgs),
+    /// Rotate the cluster secret, and with it the CA and the admin token.
+    #[command(subcommand)]
+    Secret(ClusterSecretCommand),
     /// Back up the cluster to a file.
     ///
     /// The backup holds a point-in-time snapshot of each group and the blobs that it refers to.
@@ -74,6 +78,53 @@ Examples, on the stopped survivors:
     /// Raise the level after upgrading every node. Older binaries can then no longer join.
     #[command(subcommand)]
     FeatureLevel(FeatureLevelCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterSecretCommand {
+    /// Replace the cluster secret, the CA and the admin token, in three phases.
+    ///
+    /// Without flags, this starts a rotation and prints the new admin token. Nodes then accept the
+    /// old and the new credentials, until the last phase. Each command waits for the running nodes,
+    /// and can be repeated.
+    #[command(after_help = "\
+Examples, with clients given the new ca.pem and admin token after the first:
+  quorate cluster secret rotate
+  quorate cluster secret rotate --phase issue
+  quorate cluster secret rotate --phase retire")]
+    Rotate(RotateArgs),
+    /// Show the phase of the rotation, and each node's progress.
+    #[command(after_help = "\
+Examples:
+  quorate cluster secret status
+  quorate cluster secret status -o json")]
+    Status,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RotateArgs {
+    /// Enter this phase: `trust` adds the new root and admin token, `issue` serves certificates of
+    /// the new root, and `retire` refuses the old credentials and ends open invitations.
+    #[arg(long, default_value = "trust", value_parser = phase())]
+    pub(crate) phase: Phase,
+    /// Run all remaining phases now. Clients fail until they have the new credentials.
+    #[arg(long, conflicts_with = "phase")]
+    pub(crate) all: bool,
+    /// Give up the rotation, and keep the old secret.
+    #[arg(long, conflicts_with_all = ["phase", "all", "from_file"])]
+    pub(crate) abort: bool,
+    /// Take the new secret from this file instead of generating it. Required if a server cannot
+    /// update its secret file, such as a mounted one.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from_file: Option<PathBuf>,
+}
+
+fn phase() -> impl TypedValueParser<Value = Phase> {
+    PossibleValuesParser::new(["trust", "issue", "retire"]).map(|name| match name.as_str() {
+        "trust" => Phase::Trust,
+        "issue" => Phase::Issue,
+        _retire => Phase::Retire,
+    })
 }
 
 #[derive(Debug, Args)]

@@ -119,6 +119,9 @@ impl Command {
             Self::Cluster(ClusterCommand::Invite(_)) => {
                 global(Request, "`quorate cluster invite ls`")
             }
+            Self::Cluster(ClusterCommand::Secret(_)) => {
+                global(Request, "`quorate cluster secret status`")
+            }
             Self::Cluster(ClusterCommand::Events { .. }) => global(Stream, STATUS),
             Self::Node(NodeCommand::Run(_) | NodeCommand::Start(_))
             | Self::Dev(_)

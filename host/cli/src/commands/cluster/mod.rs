@@ -6,6 +6,7 @@ mod invite;
 pub(crate) mod membership;
 pub(crate) mod restore;
 mod restrict;
+mod rotate;
 
 use std::collections::BTreeMap;
 
@@ -43,6 +44,7 @@ impl Session<'_> {
                 unreachable!("restore and recover run offline")
             }
             ClusterCommand::Invite(args) => self.invite(args).await,
+            ClusterCommand::Secret(cmd) => self.cluster_secret(cmd).await,
             ClusterCommand::Backup(args) => self.backup(args).await,
             ClusterCommand::Member(cmd) => self.member(cmd).await,
             ClusterCommand::Voters(cmd) => self.voters(cmd).await,

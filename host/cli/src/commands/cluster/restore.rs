@@ -15,7 +15,7 @@ use crate::args::cluster::{RecoverArgs, RestoreArgs};
 use crate::commands::storage::backup_advice;
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
-use crate::output::{Output, Table, comma_list, notice, quote};
+use crate::output::{Output, Table, comma_list, notice, quote, warn};
 
 fn runtime() -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -38,6 +38,13 @@ pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> 
     let restored = runtime()?.block_on(restore_dir(&args.backup, &config, args.generation));
     drop(progress);
     let (reset, contents) = restored.map_err(|error| restore_error(error, args, &config))?;
+    if contents.head.cluster != reset.cluster {
+        warn(format!(
+            "the backup is of cluster `{}`, but this node's cluster is `{}`; the old worker nodes can \
+             join only if the names are the same",
+            contents.head.cluster, reset.cluster
+        ));
+    }
     output.item(&reset, |reset| {
         let mut table = reset_table(reset);
         if !contents.missing.is_empty() {

@@ -32,7 +32,15 @@ pub(super) struct Facts {
 
 /// Whether a healthy cluster shows this finding for a moment, such as after a restart.
 pub(super) fn may_pass(finding: &Finding) -> bool {
-    let passing = ["no-leader", "member-down", "link-cut", "member-lagging", "not-ready"];
+    let passing = [
+        "no-leader",
+        "member-down",
+        "link-cut",
+        "member-lagging",
+        "not-ready",
+        "secret-behind",
+        "secret-differs",
+    ];
     passing.contains(&finding.check.as_str())
 }
 
@@ -49,6 +57,7 @@ impl Facts {
         findings.extend(replication::voters(self));
         findings.extend(replication::feature_level(self));
         findings.extend(self.trusted_workers());
+        findings.extend(self.open_rotation().or_else(|| self.differing_secrets()));
         findings.extend(self.views.iter().flat_map(work::policies));
         if has_leader {
             let unexplained = replication::readiness(self, &findings);
@@ -75,6 +84,30 @@ impl Facts {
         }
         diagnosis.findings = findings;
         diagnosis
+    }
+
+    fn open_rotation(&self) -> Option<Finding> {
+        self.own.secret.as_ref()?.secrets?.other?;
+        let summary = "a rotation of the cluster secret is unfinished";
+        let cause = "the old admin token and the old CA stay valid until its last phase";
+        let repair = "run the command that `quorate cluster secret status` suggests";
+        Some(Finding::new("rotation-open", summary, cause, repair).notice_if(true))
+    }
+
+    fn differing_secrets(&self) -> Option<Finding> {
+        let servers = self.nodes().filter_map(|facts| {
+            let report = facts.secret.as_ref().filter(|it| it.secret_file.is_some())?;
+            Some((facts.node, report.secrets.filter(|it| it.other.is_none())?.current))
+        });
+        let servers: Vec<_> = servers.collect();
+        let (first, secret) = servers.first()?;
+        let (other, _secret) = servers.iter().find(|(_node, own)| own != secret)?;
+        Some(Finding::new(
+            "secret-differs",
+            format!("{first} and {other} use different cluster secrets"),
+            "a secret file was replaced by hand, or a server missed a rotation before a restore",
+            "run `quorate cluster secret rotate --all` at a server that has the right secret",
+        ))
     }
 
     fn trusted_workers(&self) -> Option<Finding> {

@@ -1,8 +1,9 @@
-//! Checks of one node's clock, disk and certificate. The alert rules use the same thresholds.
+//! Checks of one node's clock, disk and credentials. The alert rules use the same thresholds.
 
 use std::time::Duration;
 
 use quorate_types::doctor::{CLOCK_SKEW_MS_MAX, DiskSpace, Finding, NodeFacts};
+use quorate_types::rotation::SecretFile;
 
 use super::duration_text;
 
@@ -16,7 +17,7 @@ const CERTIFICATE_MARGIN: Duration = Duration::from_secs(14 * 86_400);
 pub(super) fn check(facts: &NodeFacts) -> impl Iterator<Item = Finding> {
     let findings =
         [clock(facts), disk_space(facts), disk_speed(facts), certificate(facts), packs(facts)];
-    findings.into_iter().flatten().map(|finding| finding.at(facts.node))
+    findings.into_iter().chain([secret(facts)]).flatten().map(|finding| finding.at(facts.node))
 }
 
 fn clock(&NodeFacts { node, clock_skew_ms, .. }: &NodeFacts) -> Option<Finding> {
@@ -81,6 +82,25 @@ fn certificate(&NodeFacts { node, time, resources, .. }: &NodeFacts) -> Option<F
              verify them with `quorate node check -f FILE`"
         ),
     ))
+}
+
+fn secret(NodeFacts { node, secret, .. }: &NodeFacts) -> Option<Finding> {
+    let report = secret.as_ref()?;
+    if let Some(problem) = &report.problem {
+        let summary = format!("{node} cannot follow the rotation of the cluster secret");
+        let repair = "remove the cause, and check with `quorate cluster secret status`";
+        return Some(Finding::new("secret-behind", summary, problem, repair));
+    }
+    (report.secret_file == Some(SecretFile::Outdated)).then(|| {
+        Finding::new(
+            "secret-file-outdated",
+            format!("the secret file of {node} does not hold the cluster's secret"),
+            "a rotation has replaced the secret, or the file was changed or is unreadable",
+            "put the current secret in `cluster.secret_file`, because a new server cannot join \
+             with another; `quorate cluster secret status` shows the result",
+        )
+        .notice_if(true)
+    })
 }
 
 fn packs(NodeFacts { node, unreadable_packs, .. }: &NodeFacts) -> Option<Finding> {
