@@ -19,6 +19,7 @@ mod quotas;
 mod recovery;
 mod restrictions;
 mod rolling_upgrade;
+mod rotation;
 mod secrets;
 mod stream;
 mod workflows;

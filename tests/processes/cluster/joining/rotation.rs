@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{Flags, Machine, Program};
 use crate::harness::{TIMEOUT, assert_mentions, https, until};
 
-/// What a client has of the cluster's credentials.
+/// A client's copy of the cluster's credentials.
 #[derive(Clone, Debug, PartialEq)]
 struct Credentials {
     ca: String,
