@@ -14,6 +14,7 @@ import { addSchedule, SCHEDULE } from "./schedules.js";
 import type { Shape } from "./shape.js";
 import { taskFields } from "./submit.js";
 import { submitMany } from "./submit-many.js";
+import { Submitter } from "./submitter.js";
 import * as swarms from "./swarms.js";
 import * as search from "./task-search.js";
 import { collect, type Query, type Request, segment, Transport } from "./transport.js";
@@ -27,7 +28,6 @@ const INLINE_BYTES_MAX = 64 * 1024;
 // The time for which one node may transfer a blob.
 const BLOB_WAIT_MS = 60_000;
 
-const SUBMITTED: Shape = { id: "string", existed: "boolean" };
 const QUEUE: Shape = { name: "string", depth: "number" };
 
 /**
@@ -37,10 +37,12 @@ const QUEUE: Shape = { name: "string", depth: "number" };
 export class Client {
   /** @internal */
   readonly http: Transport;
+  readonly #submitter: Submitter;
   readonly #waiter: Waiter;
 
   constructor(settings: options.ClientOptions = {}) {
     this.http = new Transport(resolve(settings));
+    this.#submitter = new Submitter(this.http);
     this.#waiter = new Waiter(this.http);
   }
 
@@ -70,22 +72,24 @@ export class Client {
     return this.http.command({ method, path, query, once: true });
   }
 
-  /** Submits a task, and returns its id once a quorum has stored it. */
+  /**
+   * Submits a task, and returns its id once a quorum has stored it. Concurrent submissions share
+   * requests. A task that was sent before `signal` aborted may still be stored.
+   */
   async submit(
     capability: string | readonly string[],
     input?: unknown,
-    settings: options.SubmitOptions = {},
+    settings: options.SubmitOptions & { signal?: AbortSignal } = {},
   ): Promise<string> {
     const { data, contentType } = encode(input);
     const fields = taskFields(capability, settings);
     const task = {
-      input: await this.store(data),
+      input: await this.store(data, settings.signal),
       content_type: contentType,
       idempotency_key: settings.key ?? randomUUID(),
       ...fields,
     };
-    const request = { method: "POST", path: "/v1/tasks", query: this.http.scope() };
-    return (await this.http.json<{ id: string }>({ ...request, shape: SUBMITTED }, task)).id;
+    return this.#submitter.submit(task, settings.signal);
   }
 
   /**
@@ -373,10 +377,14 @@ export class Client {
   }
 
   /** Stores a blob, and returns its SHA-256. */
-  async putBlob(data: Uint8Array): Promise<string> {
+  putBlob(data: Uint8Array): Promise<string> {
+    return this.#putBlob(data);
+  }
+
+  async #putBlob(data: Uint8Array, signal?: AbortSignal): Promise<string> {
     const request = { method: "PUT", path: "/v1/blobs", ...encode(data), waitMs: BLOB_WAIT_MS };
     const shape = { sha256: "string" } as const;
-    return (await this.http.json<{ sha256: string }>({ ...request, shape })).sha256;
+    return (await this.http.json<{ sha256: string }>({ ...request, shape, signal })).sha256;
   }
 
   /** Fetches a blob and verifies it. */
@@ -389,9 +397,9 @@ export class Client {
   }
 
   /** @internal */
-  async store(data: Uint8Array): Promise<Stored> {
+  async store(data: Uint8Array, signal?: AbortSignal): Promise<Stored> {
     if (data.byteLength <= INLINE_BYTES_MAX) return toInline(data);
-    return { blob: await this.putBlob(data), size: data.byteLength };
+    return { blob: await this.#putBlob(data, signal), size: data.byteLength };
   }
 
   /** @internal */

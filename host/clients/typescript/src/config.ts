@@ -72,7 +72,7 @@ function readCa(path: string | undefined): string | undefined {
   throw invalid("the CA certificate is not valid PEM; pass the `ca.pem` from a node's directory");
 }
 
-function normalize(given: string, ca: string | undefined): string {
+export function normalize(given: string, ca: string | undefined): string {
   const text = given.includes("://") ? given : `${ca ? "https" : "http"}://${given.trim()}`;
   try {
     const url = new URL(text);

@@ -6,6 +6,7 @@ import { invalid } from "./checks.js";
 import type { Client } from "./client.js";
 import { QuorateError, SubmitManyError } from "./errors.js";
 import { stringify } from "./json.js";
+import { BATCH_BYTES_MAX, BATCH_ITEMS_MAX } from "./merger.js";
 import type { SubmitOptions } from "./options.js";
 import { foreignAnswer, fromProblem, type Problem } from "./problems.js";
 import { checkSubmitOptions, taskFields } from "./submit.js";
@@ -13,9 +14,6 @@ import { sleep } from "./time.js";
 import type { Transport } from "./transport.js";
 import { encode } from "./values.js";
 
-// The API takes 1,024 tasks and 4 MiB, but nginx by default only 1 MiB.
-const BATCH_TASKS_MAX = 1_024;
-const BATCH_BYTES_MAX = 900 << 10;
 // The API's limit on a task's idempotency key, less the space for an index.
 const KEY_BYTES_MAX = 256 - 16;
 
@@ -49,7 +47,7 @@ export async function submitMany(
       const [input, idempotency_key] = [await client.store(data), `${prefix}/${index}`];
       const json = JSON.stringify({ input, content_type, idempotency_key, ...fields });
       const size = Buffer.byteLength(json) + 1;
-      if (batch.length === BATCH_TASKS_MAX || bytes + size > BATCH_BYTES_MAX) {
+      if (batch.length === BATCH_ITEMS_MAX || bytes + size > BATCH_BYTES_MAX) {
         await submitBatch(client.http, batch, ids);
         [batch, bytes] = [[], 0];
       }
@@ -91,6 +89,7 @@ async function submitBatch(http: Transport, batch: Item[], ids: (string | undefi
       query: http.scope(),
       data: Buffer.from(`{"tasks":[${batch.map(({ json }) => json).join()}]}`),
       shape: { tasks: [{}] },
+      toLeader: true,
     });
     const errors: QuorateError[] = [];
     batch = batch.filter(({ index }, at) => {

@@ -27,6 +27,19 @@ export function currentTraceparent(): string | undefined {
   return `00-${span.traceId}-${span.spanId}-0${span.traceFlags & 1}`;
 }
 
+/**
+ * The trace id, if any, of a request that is sent now as part of a batch. Returns `undefined` if the
+ * request needs its own `traceparent` header, because only a header can name a recorded parent span.
+ */
+export function traceInBatch(): { trace?: string } | undefined {
+  const header = currentTraceparent();
+  if (!header) return {};
+  const [, trace, span = "", flags] = /^00-([\da-f]{32})-([\da-f]{16})-(0[0-3])$/.exec(header) ?? [];
+  if (!trace || /^0*$/.test(trace) || /^0*$/.test(span)) return undefined;
+  const hasRecordedParent = Number(flags) & 1 && !trace.startsWith(span);
+  return hasRecordedParent ? undefined : { trace };
+}
+
 /** Makes the requests of `body` part of a trace, unless an OpenTelemetry span is active. */
 export function withTraceparent<T>(traceparent: string | undefined, body: () => T): T {
   return storage.run(traceparent, body);

@@ -7,6 +7,7 @@ import * as https from "node:https";
 import type { Config } from "./config.js";
 import { QuorateError, TimedOutError, UnavailableError } from "./errors.js";
 import { stringify } from "./json.js";
+import { LeaderHint } from "./leader-hint.js";
 import { describe, foreignAnswer, fromAnswer } from "./problems.js";
 import { RoundTrip, type ServerEvent, STREAM_SILENCE_MS } from "./round-trip.js";
 import { hasShape, type Shape } from "./shape.js";
@@ -43,6 +44,14 @@ export interface Request {
   call?: boolean;
   /** With `false`, the request is sent again only if it cannot have had an effect. */
   repeatable?: boolean;
+  /** Throws the first error. Later requests still fail over to the next node. */
+  singleAttempt?: boolean;
+  /** The error of an earlier request for the same write, which may have had an effect. */
+  uncertain?: QuorateError;
+  /** Tries the shard's leader first, if a node has named it. */
+  toLeader?: boolean;
+  /** Sends no `traceparent`, because the request serves several callers. */
+  untraced?: boolean;
   signal?: AbortSignal;
   /** The JSON that a node answers with. */
   shape?: Shape;
@@ -74,6 +83,7 @@ export async function collect<T>(listing: AsyncIterable<T>): Promise<T[]> {
 export class Transport {
   #preferred = 0;
   readonly #config: Config;
+  readonly #leader: LeaderHint;
   readonly #plain = new http.Agent(AGENT);
   readonly #secure: https.Agent;
   // The nodes whose `NODE_HEADER` has arrived. A gateway in front of the others may remove it.
@@ -81,6 +91,7 @@ export class Transport {
 
   constructor(config: Config) {
     this.#config = config;
+    this.#leader = new LeaderHint(config);
     this.#secure = new https.Agent({ ...AGENT, ca: config.ca });
   }
 
@@ -170,14 +181,16 @@ export class Transport {
     const { waitMs = 0, call, repeatable = true, signal } = request;
     const deadline = performance.now() + waitMs + (request.timeoutMs ?? this.timeoutMs);
     const headers = { ...this.#headers(), ...request.headers };
+    if (request.untraced) delete headers.traceparent;
     if (request.data) headers["content-type"] = request.contentType ?? "application/json";
     if (request.data) headers["content-length"] = String(request.data.byteLength);
     if (request.once) headers["idempotency-key"] = randomUUID();
     // The error of an attempt that may have had an effect, which a later `busy` must not deny.
-    let uncertain: QuorateError | undefined;
+    let { uncertain } = request;
     let previous: QuorateError | undefined;
     for (let failures = 1, tooLarge = 0; ; failures++) {
-      const node = this.#preferred;
+      const hinted = request.toLeader && failures === 1 ? this.#leader.node : undefined;
+      const node = hinted ?? this.#preferred;
       const left = Math.max(Math.ceil(deadline - performance.now()), 1);
       // A silent node is abandoned early. Each round through the nodes waits longer.
       const round = Math.min(Math.floor((failures - 1) / this.#config.urls.length), 5);
@@ -188,6 +201,7 @@ export class Transport {
       try {
         const response = await this.#success(trip, node);
         const answer = await read(trip, response);
+        this.#leader.learn(response.headers["quorate-leader"]);
         const warning = response.headers["quorate-warning"];
         if (warning) request.warn?.(String(warning));
         return answer;
@@ -201,13 +215,15 @@ export class Transport {
       // An attempt that the deadline cut short says less than the answer before it.
       if (trip.timedOut && limitMs === left && previous?.status) error.message += `; ${previous}`;
       previous = error;
+      if (hinted !== undefined) this.#leader.forget(hinted);
       if (error.status === 413 && ++tooLarge >= TOO_LARGE_TRIES * this.#config.urls.length) {
         throw error;
       }
       const pause = this.#failOver(node, failures, error);
       const hadNoEffect = !trip.connected || error.kind === "busy";
       if (!hadNoEffect) uncertain = error;
-      if (!(repeatable || hadNoEffect) || performance.now() + pause >= deadline) {
+      const mayRepeat = !request.singleAttempt && (repeatable || hadNoEffect);
+      if (!mayRepeat || performance.now() + pause >= deadline) {
         throw uncertain && error.kind === "busy" ? uncertain : error;
       }
       await sleep(pause, signal);

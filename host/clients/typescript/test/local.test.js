@@ -1,6 +1,8 @@
 // The tests that share one LocalCluster. Run them with host/clients/test.
 import "./local/values.js";
 import "./local/tasks.js";
+import "./local/merging.js";
+import "./local/leader.js";
 import "./local/quotas.js";
 import "./local/coordination.js";
 import "./local/handlers.js";

@@ -12,6 +12,7 @@ import type { Link } from "./link.js";
 import { checkSize, Output, REPLY_BYTES_MAX } from "./output.js";
 import { progressReporter } from "./progress.js";
 import { type Call, type Grant, RENEWED } from "./protocol.js";
+import type { Report, Reports } from "./reports.js";
 import { Slots } from "./slots.js";
 
 // The longest time between renewals, which also reveal a cancellation.
@@ -29,6 +30,7 @@ export class Attempts {
   constructor(
     private readonly link: Link,
     private readonly handlers: Handlers,
+    private readonly reports: Reports,
     concurrency: number,
   ) {
     this.taskSlots = new Slots(concurrency);
@@ -48,7 +50,7 @@ export class Attempts {
     this.#renew(grant, job, ended.signal).catch(() => undefined);
     try {
       let verb = "complete";
-      let body: object;
+      let body: Report;
       try {
         const { data } = await this.#executeTask(grant, job, ended.signal);
         const store = () => this.link.store(data);
@@ -61,7 +63,7 @@ export class Attempts {
         this.#log(id, failure);
         [verb, body] = ["fail", { token, reason: failure.reason, retry: failure.retry }];
       }
-      const report = () => this.link.tell(`${path}/${verb}`, body, { signal });
+      const report = () => this.reports.send(id, body, signal);
       await this.link.persist(`${verb} task ${id}`, signal, report);
       return true;
     } finally {

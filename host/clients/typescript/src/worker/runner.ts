@@ -9,6 +9,7 @@ import { Attempts } from "./attempts.js";
 import { Handlers } from "./handlers.js";
 import { Link } from "./link.js";
 import { AGENT, type Agent, WORK, type Work } from "./protocol.js";
+import { Reports } from "./reports.js";
 import { Stalls } from "./stalls.js";
 import { containStrays } from "./strays.js";
 
@@ -54,7 +55,12 @@ export class Runner {
     this.#slots = options.concurrency ?? 1;
     const stalls = new Stalls((ms) => this.#reportStall(ms));
     this.#link = new Link(client, stalls, options.logger ?? console);
-    this.#attempts = new Attempts(this.#link, new Handlers(this.#link, handlers), this.#slots);
+    this.#attempts = new Attempts(
+      this.#link,
+      new Handlers(this.#link, handlers),
+      new Reports(client.http, () => this.#agent),
+      this.#slots,
+    );
   }
 
   get busy(): boolean {

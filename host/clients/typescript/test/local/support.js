@@ -11,6 +11,9 @@ import { LocalCluster } from "quorate/testing";
 
 export const patient = { timeoutMs: 120_000 };
 export const range = (count) => [...Array(count).keys()];
+export const problem = (kind, status) => {
+  return { type: `urn:quorate:problem:${kind}`, status, detail: kind };
+};
 export const next = async (iterator) => (await iterator.next()).value;
 
 export async function all(iterable) {

@@ -4,10 +4,9 @@ import { once } from "node:events";
 
 import { ConflictError, NotFoundError, PermanentError, SubmitManyError } from "quorate";
 
-import { all, patient, range, scenario, until } from "./support.js";
+import { all, patient, problem, range, scenario, until } from "./support.js";
 
 const idsOf = async (tasks) => (await all(tasks)).map(({ id }) => id);
-const problem = (kind, status) => ({ type: `urn:quorate:problem:${kind}`, status, detail: kind });
 
 scenario("submitMany keeps the order across batches", async ({ client, proxy }) => {
   const batches = [];

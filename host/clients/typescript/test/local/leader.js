@@ -1,0 +1,74 @@
+// The header `Quorate-Leader`, which proxies in front of one node add here.
+import assert from "node:assert/strict";
+
+import { cluster, patient, problem, range, scenario } from "./support.js";
+
+/** Two nodes of the client and a stranger. The follower names `state.hint` as the leader. */
+async function nodes(proxy) {
+  const state = { log: [], hint: "", fault: () => false };
+  const node = (name, intercept) =>
+    proxy(({ method, url }, response, body) => {
+      const isReport = url.endsWith("/exchange") && JSON.parse(body).max === 0;
+      const action = isReport ? "report" : url.split("?")[0].split("/").at(-1);
+      state.log.push(`${name} ${method} ${action}`);
+      return intercept?.(response);
+    });
+  const follower = await node("follower", (response) => {
+    response.setHeader("quorate-leader", state.hint);
+  });
+  const leader = await node("leader", (response) => state.fault(response));
+  const stranger = await node("stranger");
+  const url = [follower.url, leader.url];
+  const client = cluster.client({ ...patient, url, namespace: "leader" });
+  /** Submits a task, and returns the nodes that got a request. */
+  const submit = async () => {
+    state.log.length = 0;
+    await client.submit("nobody");
+    return state.log.map((line) => line.split(" ")[0]).join();
+  };
+  return { state, url, client, submit, leader: leader.url, stranger: stranger.url };
+}
+
+scenario("submissions follow a hint only to the client's own nodes", async ({ proxy }) => {
+  const { state, client, submit, leader, stranger } = await nodes(proxy);
+  for (state.hint of [stranger, "http://", `${leader}/other`, `${leader.toUpperCase()}/`]) {
+    assert.equal(await submit(), "follower");
+  }
+  assert.equal(await submit(), "leader");
+  await Promise.all(range(3).map(() => client.submit("nobody")));
+  await client.submitMany("nobody", range(2));
+  await client.queues();
+  assert.deepEqual(state.log, [...Array(4).fill("leader POST tasks"), "follower GET queues"]);
+});
+
+scenario("a hinted node that fails is ignored for five seconds", async ({ proxy }) => {
+  const busy = (response) => response.writeHead(429).end(JSON.stringify(problem("busy", 429)));
+  let now = performance.now();
+  performance.now = () => now;
+  try {
+    for (const fault of [busy, (response) => response.destroy()]) {
+      const { state, submit, leader } = await nodes(proxy);
+      Object.assign(state, { hint: leader, fault });
+      assert.deepEqual([await submit(), await submit()], ["follower", "leader,follower"]);
+      state.fault = () => false;
+      now += 4_999;
+      assert.deepEqual([await submit(), await submit()], ["follower", "follower"]);
+      now += 2;
+      assert.deepEqual([await submit(), await submit()], ["follower", "leader"]);
+    }
+  } finally {
+    delete performance.now;
+  }
+});
+
+scenario("results go to the leader, and polls stay", async ({ client, proxy, serve }) => {
+  const { state, url, leader } = await nodes(proxy);
+  state.hint = leader;
+  const ids = await client.submitMany("a", range(4));
+  const worker = serve({ a: () => "done" }, { url, concurrency: 4 });
+  for (const id of ids) await client.result(id, patient);
+  await worker.stop();
+  const isResult = (line) => /complete|report/.test(line);
+  assert.ok(state.log.some(isResult));
+  for (const line of state.log) assert.equal(line.startsWith("leader"), isResult(line), line);
+});
