@@ -15,6 +15,7 @@ from ._execution import Executor, Outcome
 from ._failure import Failure
 from ._job import Job
 from ._output import REPLY_BYTES_MAX, Output, ProgressSender
+from ._reports import Reports
 from ._retry import persist, within_size_limit
 from ._slots import NoSlot, Slots
 from ._stalls import Stalls
@@ -55,7 +56,7 @@ class Attempts:
         send = partial(self._http.command, "POST", path, body, query=query, timeout=10)
         await self.persist(f"send {path}", send)
 
-    async def run_task(self, grant: Json, lost: Callable[[], None]) -> bool:
+    async def run_task(self, grant: Json, reports: Reports, lost: Callable[[], None]) -> bool:
         """Returns whether a report has ended the lease. Calls `lost` if the lease ends first."""
         lease, spec = grant["lease"], grant["spec"]
         id, token, term = lease["task"], lease["token"], lease["term_ms"] / 1000
@@ -90,7 +91,9 @@ class Attempts:
             if not isinstance(outcome, Failure):
                 store = partial(self._store, outcome or output.since(0))
                 try:
-                    await post("complete", result=await self.persist("store a result", store))
+                    result = await self.persist("store a result", store)
+                    complete = partial(reports.complete, id, token, result)
+                    await self.persist(f"send {path}/complete", complete)
                     return True
                 except ConflictError:
                     raise
@@ -98,7 +101,8 @@ class Attempts:
                     outcome = Failure.of(error)
             if not (outcome.deferral and await _defer(post, *outcome.deferral)):
                 _log_failure(id, outcome)
-                await post("fail", reason=outcome.reason, retry=outcome.retry)
+                fail = partial(reports.fail, id, token, outcome.reason, outcome.retry)
+                await self.persist(f"send {path}/fail", fail)
             return True
         except NoSlot as cause:
             log.warning("handing back task %s: %s", id, cause)

@@ -43,8 +43,8 @@ def resolve(
             raise QuorateError(f"cannot read the context file: {error}", "config") from error
         context = {}
     known = [*context.get("urls", []), *context.get("learned", [])]
-    known = [_normalize(one, bool(context.get("ca"))) for one in known]
-    urls = [_normalize(one, bool(ca)) for one in given] or known
+    known = [normalize(one, bool(context.get("ca"))) for one in known]
+    urls = [normalize(one, bool(ca)) for one in given] or known
     if not urls:
         detail = "no cluster configured: pass a URL, set QUORATE_URL or start `quorate dev`"
         raise QuorateError(detail, "config")
@@ -68,7 +68,7 @@ def _bare(token: str) -> str:
     return token
 
 
-def _normalize(url: str, has_ca: bool) -> str:
+def normalize(url: str, has_ca: bool) -> str:
     url = url.strip().rstrip("/")
     if "://" not in url:
         url = ("https://" if has_ca else "http://") + url

@@ -14,6 +14,7 @@ from ._attempts import Attempts, Json
 from ._client import AsyncClient
 from ._errors import ConflictError, NotFoundError, QuorateError
 from ._execution import Executor
+from ._reports import Reports
 from ._stalls import Stalls
 from ._values import shaped
 
@@ -113,11 +114,12 @@ class Runner:
             agent = self._agent = await self._attempts.persist("register", self._register)
             log.info("registered %s as agent a%s", self._registration["name"], agent["id"])
             registered()
+            exchange = partial(self._exchange, agent, Reports(self._http, agent))
             try:
                 while True:
                     while len(self._jobs) >= 2 * self._slots + _BACKLOG_MAX:
                         await asyncio.wait(self._jobs, return_when=asyncio.FIRST_COMPLETED)
-                    await self._attempts.persist("poll", partial(self._exchange, agent))
+                    await self._attempts.persist("poll", exchange)
                     pause = _BEAT / 4
             except (NotFoundError, ConflictError) as error:
                 log.warning("registering again: %s", error)
@@ -132,7 +134,7 @@ class Runner:
             "POST", "/v1/agents", parse, self._registration, query=scope, once=True
         )
 
-    async def _exchange(self, agent: Json) -> None:
+    async def _exchange(self, agent: Json, reports: Reports) -> None:
         most = min(self._slots, _EXCHANGE_ITEMS_MAX)
         kinds = {"max_leases": self._attempts.task_slots, "max_calls": self._attempts.call_slots}
         limits = {name: min(it.limit, most) for name, it in kinds.items() if it.limit is not None}
@@ -159,7 +161,7 @@ class Runner:
                 raise
             self._node_takes_limits = False
         else:
-            self._accept(work)
+            self._accept(work, reports)
             await asyncio.sleep(0)  # the new jobs claim their slots before the next poll
 
     async def _beat(self) -> None:
@@ -171,11 +173,12 @@ class Runner:
                 with suppress(QuorateError):  # the poll handles these errors
                     await self._http.command("POST", path, {"incarnation": agent["incarnation"]})
 
-    def _accept(self, work: Json) -> None:
+    def _accept(self, work: Json, reports: Reports) -> None:
         for grant in work["leases"]:
             key = grant["lease"]["task"], grant["lease"]["token"]
             if key not in self._leases and key not in self._ended:
-                job = self._start(partial(self._attempts.run_task, grant), self._leases, key)
+                run_task = partial(self._attempts.run_task, grant, reports)
+                job = self._start(run_task, self._leases, key)
                 job.add_done_callback(partial(self._remember, key))
         for call in work["calls"]:
             run = partial(self._attempts.run_call, call)

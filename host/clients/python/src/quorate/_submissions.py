@@ -5,21 +5,21 @@ import hashlib
 import json
 import time
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
-from functools import partial
-from typing import Any, Unpack
+from functools import cached_property, partial
+from typing import Any, TypeVar, Unpack
 
+from . import _trace
 from ._connection import Connection
 from ._durations import Duration, invalid
 from ._errors import QuorateError, SubmitManyError, from_problem
+from ._merger import BATCH_BYTES, BATCH_ITEMS_MAX, BatchRoute, Merger
 from ._task_fields import SubmitOptions, task_fields
 from ._values import Payload, encode, shaped
 
-# Half of what a node admits at once, so that a batch does not have to wait for all other clients.
-_BATCH_TASKS_MAX = 512
-# With one more task, a batch stays below the 1 MiB to which proxies commonly limit a body.
-_BATCH_BYTES = 768 << 10
+T = TypeVar("T")
+
 _KEY_BYTES_MAX = 256
 _RETRY_PAUSE = 0.25
 
@@ -51,6 +51,8 @@ class Submissions(Connection):
 
         `key` is the idempotency key. Within a priority, each `fairness_key`, such as a tenant's
         name, gets its share of the slots. `fields` sets any other task field of the API.
+
+        Concurrent submissions share requests. Each keeps its own key, error and trace.
         """
         options = SubmitOptions(
             queue=queue,
@@ -72,8 +74,32 @@ class Submissions(Connection):
         spec = task_fields(capability, options)
         task = await self._task(spec, encode(input), uuid.uuid4().hex if key is None else key)
         parse = partial(shaped, id=str, existed=bool)
-        submitted = await self._http.json("POST", "/v1/tasks", parse, task, query=self._scope())
-        return str(submitted["id"])
+
+        async def single(**options: Any) -> str:
+            return str((await self._post_tasks(parse, task, **options))["id"])
+
+        if task["idempotency_key"] is None:  # `fields` has removed it, so a repeat is not safe
+            return await single()
+
+        def item() -> dict[str, Any]:
+            task.setdefault("trace", _trace.id_for_task())
+            return task
+
+        try:
+            return await self._merger.send(single, item, self._http.timeout)
+        except QuorateError as error:
+            if error.trace is None and not error.transient:  # the problem of a batch's item
+                error.trace = task.get("trace")
+            raise
+
+    @cached_property
+    def _merger(self) -> Merger[str]:
+        return Merger(self._http, BatchRoute("/v1/tasks", "tasks", _outcome, query=self._scope()))
+
+    async def _post_tasks(self, parse: Callable[[Any], T], body: object, **options: Any) -> T:
+        return await self._http.json(
+            "POST", "/v1/tasks", parse, body, query=self._scope(), to_leader=True, **options
+        )
 
     async def submit_many(
         self,
@@ -106,7 +132,7 @@ class Submissions(Connection):
             for index, one in enumerate(encoded):
                 batch[index] = await self._task(spec, one, _key_at(key, index))
                 size += len(json.dumps(batch[index]))
-                if len(batch) == _BATCH_TASKS_MAX or size >= _BATCH_BYTES or index + 1 == len(ids):
+                if len(batch) == BATCH_ITEMS_MAX or size >= BATCH_BYTES or index + 1 == len(ids):
                     await self._submit_batch(batch, ids)
                     batch, size = {}, 0
         except QuorateError as cause:
@@ -118,7 +144,7 @@ class Submissions(Connection):
         progressed = time.monotonic()
         while True:
             body, parse = {"tasks": list(batch.values())}, partial(_outcomes, len(batch))
-            outcomes = await self._http.json("POST", "/v1/tasks", parse, body, query=self._scope())
+            outcomes = await self._post_tasks(parse, body)
             errors = []
             for index, outcome in zip(list(batch), outcomes, strict=True):
                 if isinstance(outcome, str):
@@ -153,7 +179,10 @@ def _key_at(key: str, index: int) -> str:
 def _outcomes(count: int, answer: Any) -> list[str | QuorateError]:
     if len(answer["tasks"]) != count:
         raise ValueError("each task has one outcome")
-    return [
-        from_problem(one["problem"]) if "problem" in one else shaped(one["submitted"], id=str)["id"]
-        for one in answer["tasks"]
-    ]
+    return [_outcome(one) for one in answer["tasks"]]
+
+
+def _outcome(one: Any) -> str | QuorateError:
+    if "problem" in one:
+        return from_problem(one["problem"])
+    return str(shaped(one["submitted"], id=str)["id"])

@@ -1,6 +1,7 @@
 """W3C trace context. Uses OpenTelemetry if the application has installed it."""
 
 import hashlib
+import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -22,6 +23,18 @@ def current() -> str | None:
     if _HAS_OPENTELEMETRY:
         TraceContextTextMapPropagator().inject(carrier)
     return carrier.get("traceparent") or _current.get()
+
+
+def is_sampled() -> bool:
+    """Whether a request that is sent now has a parent span that is being recorded."""
+    traceparent = current()
+    return traceparent is not None and traceparent.endswith(tuple("13579bdf"))
+
+
+def id_for_task() -> str:
+    """The trace id that a node would give to a task that is submitted now."""
+    traceparent = current()
+    return traceparent[3:35] if traceparent else secrets.token_hex(16)
 
 
 def of_task(trace_id: str, task: str, token: int) -> str | None:

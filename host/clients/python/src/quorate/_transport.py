@@ -6,7 +6,8 @@ import logging
 import random
 import time
 import uuid
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container
+from dataclasses import dataclass
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -24,6 +25,7 @@ from ._errors import (
     foreign,
     from_response,
 )
+from ._leader import LeaderHint
 
 T = TypeVar("T")
 
@@ -48,6 +50,23 @@ def segment(name: str) -> str:
     return quote(f"/{name}" if name in (".", "..") else name, safe="")
 
 
+@dataclass
+class RetryErrors:
+    """The errors of a request's attempts so far."""
+
+    # The error to raise if no further attempt is made.
+    reported: QuorateError | None = None
+    # The error of an attempt that may have had an effect, which a later `busy` must not deny.
+    uncertain: QuorateError | None = None
+
+    def add(self, error: QuorateError, had_no_effect: bool) -> QuorateError:
+        """Returns the new value of `reported`."""
+        if not had_no_effect:
+            self.uncertain = error
+        self.reported = self.uncertain if self.uncertain and error.kind == "busy" else error
+        return self.reported
+
+
 class Transport:
     """Each kind of request says what a node's answer looks like. Any other answer is retried."""
 
@@ -56,6 +75,7 @@ class Transport:
         self.timeout = timeout
         self._config = config
         self._preferred = 0
+        self._leader = LeaderHint(config)
         # The nodes whose `quorate-trace` header has arrived before, so that no proxy removes it.
         self._identified: set[int] = set()
         # A session belongs to one event loop, and a forked process has a new loop.
@@ -78,7 +98,7 @@ class Transport:
         method: str,
         path: str,
         parse: Callable[[bytes], T],
-        data: bytes | None = None,
+        data: bytes | Callable[[], bytes] | None = None,
         **options: Any,
     ) -> T:
         """Expects a body that `parse` accepts."""
@@ -141,7 +161,7 @@ class Transport:
         self,
         method: str,
         path: str,
-        data: bytes | None,
+        data: bytes | Callable[[], bytes] | None,
         read: Callable[[int, aiohttp.ClientResponse], Awaitable[T]],
         *,
         query: dict[str, Any] | None = None,
@@ -154,6 +174,9 @@ class Transport:
         timeout: float | None = None,
         call: bool = False,
         repeatable: bool = True,
+        to_leader: bool = False,
+        final: Container[int | None] = (),
+        errors: RetryErrors | None = None,
     ) -> T:
         """Tries the nodes in turn until one answers or `timeout` passes.
 
@@ -161,6 +184,10 @@ class Transport:
         which a healthy node may hold the request, and `silence` the part of it without a byte. A
         `call` passes the remaining time on to the node. A request that is not `repeatable` is sent
         again only if it cannot have had an effect.
+
+        `to_leader` tries the hinted leader first. A status in `final` is not retried, whoever has
+        sent it. `errors` is shared with other requests for the same write. If `data` is a function,
+        each attempt calls it.
         """
         deadline = time.monotonic() + wait + (self.timeout if timeout is None else timeout)
         headers = self._headers() | (headers or {})
@@ -169,11 +196,14 @@ class Transport:
         if once:
             headers["Idempotency-Key"] = uuid.uuid4().hex
         failures = too_large = 0
-        # The error of an attempt that may have had an effect, which a later `busy` must not deny.
-        uncertain: QuorateError | None = None
+        errors = errors or RetryErrors()
         refusal: QuorateError | None = None
         while True:
-            node, left = self._preferred, max(deadline - time.monotonic(), 0.001)
+            hinted = self._leader.node if to_leader else None
+            node = self._preferred if hinted is None else hinted
+            is_detour = node != self._preferred
+            left = max(deadline - time.monotonic(), 0.001)
+            body = data() if callable(data) else data
             # A silent node is abandoned early. Each round through the nodes waits longer.
             factor = 2 ** min(failures // len(self._config.urls), 5)
             if call:
@@ -184,7 +214,7 @@ class Transport:
                 total=limit, sock_connect=_CONNECT_TIMEOUT, sock_read=silence and silence * factor
             )
             try:
-                response = await self._open(node, method, path, query, headers, limits, data)
+                response = await self._open(node, method, path, query, headers, limits, body)
                 try:
                     if not 200 <= response.status < 300:
                         raise from_response(response.status, await response.read())
@@ -192,12 +222,15 @@ class Transport:
                         self._identified.add(node)
                     for warning in response.headers.getall("quorate-warning", []) if warn else []:
                         log.warning("%s", warning)
+                    if leader := response.headers.get("quorate-leader"):
+                        self._leader.learn(leader, time.monotonic())
                     return await read(node, response)
                 except BaseException:
                     response.close()
                     raise
             except QuorateError as answer:
-                if not answer.transient or ((call or wait) and answer.kind == "timeout"):
+                is_final = not answer.transient or answer.status in final
+                if is_final or ((call or wait) and answer.kind == "timeout"):
                     raise
                 error = refusal = answer
                 had_no_effect = error.kind == "busy"
@@ -207,15 +240,17 @@ class Transport:
                 # The last attempt may have had very little time, so an earlier answer says more.
                 if refusal and refusal.kind != "busy" and isinstance(cause, TimeoutError):
                     error = refusal
-            if not had_no_effect:
-                uncertain = error
-            failures += 1
+            reported = errors.add(error, had_no_effect)
+            if hinted is not None:
+                self._leader.forget(hinted, time.monotonic())
+            # A detour to the leader is not part of the round through the nodes.
+            failures += not is_detour
             too_large += error.status == 413
             if too_large >= _TOO_LARGE_TRIES * len(self._config.urls):
                 raise error
-            pause = self._fail_over(node, failures, error)
+            pause = 0 if is_detour else self._fail_over(node, failures, error)
             if not (repeatable or had_no_effect) or time.monotonic() + pause >= deadline:
-                raise uncertain if uncertain and error.kind == "busy" else error
+                raise reported
             await asyncio.sleep(pause)
 
     async def events(
