@@ -49,6 +49,7 @@ fn fill(policy: &mut dyn Balancer, count: u32) {
             Feature::SuccessPpm => (900_000, 100_001),
             Feature::Weight => (1, 1),
             Feature::Capacity => (16, 1),
+            Feature::Local => (0, 2),
         };
         columns.extend(slots.iter().map(|_| min + i64::try_from(random.below(bound)).unwrap()));
     }

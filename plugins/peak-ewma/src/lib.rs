@@ -20,6 +20,8 @@ const RECORD_LEN: usize = 20;
 #[derive(Clone, Copy)]
 struct Endpoint {
     in_flight: u64,
+    capacity: u64,
+    is_local: bool,
     at: u64,
     /// Zero while unknown.
     latency_us: u32,
@@ -31,15 +33,27 @@ struct Endpoint {
 impl Endpoint {
     fn new(latency_us: u32, success_ppm: u32, at: u64) -> Self {
         let penalty = penalty(success_ppm);
-        Self { in_flight: 0, at, latency_us, success_ppm, penalty }
+        Self { in_flight: 0, capacity: 0, is_local: false, at, latency_us, success_ppm, penalty }
+    }
+
+    /// Sets a feature, by its position in `FEATURES`.
+    fn set(&mut self, feature: usize, value: i64) {
+        match feature {
+            0 => self.in_flight = in_flight(value),
+            1 => self.capacity = u64::try_from(value).unwrap_or(0),
+            _local => self.is_local = value == 1,
+        }
+    }
+
+    #[inline]
+    fn aged_penalty(&self, halvings: u64) -> u64 {
+        if halvings == 0 { self.penalty } else { penalty(aged(self.success_ppm, halvings)) }
     }
 
     #[inline]
     fn price(&self, halvings: u64, best_us: u32) -> u64 {
         let latency_us = (self.latency_us >> halvings).max(best_us);
-        let penalty =
-            if halvings == 0 { self.penalty } else { penalty(aged(self.success_ppm, halvings)) };
-        (self.in_flight + 1) * u64::from(latency_us) * penalty
+        (self.in_flight + 1) * u64::from(latency_us) * self.aged_penalty(halvings)
     }
 
     fn learn(&mut self, halvings: u64, latency_us: u64, outcome: Outcome) {
@@ -87,6 +101,8 @@ fn in_flight(value: i64) -> u64 {
 struct PeakEwma {
     slots: Vec<Slot>,
     endpoints: Vec<Endpoint>,
+    /// The indexes of the local endpoints.
+    locals: Vec<usize>,
     choices: usize,
     half_life: u64,
     /// Log2 of the half-life in ticks.
@@ -114,20 +130,55 @@ impl PeakEwma {
         }
     }
 
-    /// Returns the index with the lowest price, preferring the lower index on ties. Branch-free,
-    /// because prices are unpredictable.
+    fn find_locals(&mut self) {
+        let indexes = 0..self.endpoints.len();
+        self.locals = indexes.filter(|index| self.endpoints[*index].is_local).collect();
+    }
+
+    /// Chooses between the sample and one local endpoint.
+    #[inline(always)]
+    fn choose(&mut self, sample: &[usize]) -> usize {
+        let local = match self.locals.len() {
+            count if count == 0 || count == self.slots.len() => return self.best(sample),
+            1 => self.locals[0],
+            count => self.locals[self.random.below(number(count)) as usize],
+        };
+        if self.is_near(&self.endpoints[local], sample) {
+            return local;
+        }
+        let mut candidates = [local; CHOICES_MAX + 1];
+        candidates[..sample.len()].copy_from_slice(sample);
+        self.best(&candidates[..=sample.len()])
+    }
+
+    /// Whether a local endpoint has spare capacity, and answers clearly sooner than the remote ones.
+    fn is_near(&self, local: &Endpoint, sample: &[usize]) -> bool {
+        if 2 * local.in_flight >= local.capacity || local.latency_us == 0 {
+            return false;
+        }
+        let sample = sample.iter().map(|index| &self.endpoints[*index]);
+        let remote = sample.filter(|it| !it.is_local && it.latency_us > 0);
+        let remote_us = remote.map(|it| it.latency_us >> (self.halvings(it.at) / 4)).min();
+        let own = u64::from(local.latency_us) * local.aged_penalty(self.halvings(local.at));
+        remote_us.is_some_and(|remote_us| 4 * own <= 3 * 256 * u64::from(remote_us))
+    }
+
+    /// Returns the index with the lowest price. Ties go to a local endpoint, then the lower index.
+    /// Branch-free, because prices are unpredictable.
     #[inline(always)]
     fn best(&self, indexes: &[usize]) -> usize {
         // Subtract one so that zero (unknown) wraps to the maximum.
         let latencies =
             indexes.iter().map(|index| self.endpoints[*index].latency_us.wrapping_sub(1));
         let best_us = latencies.fold(u32::MAX, u32::min).wrapping_add(1).max(1);
-        let (mut best, mut lowest) = (usize::MAX, u64::MAX);
+        let (mut best, mut best_rank, mut lowest) = (usize::MAX, u64::MAX, u64::MAX);
         for &index in indexes {
             let endpoint = &self.endpoints[index];
             let price = endpoint.price(self.halvings(endpoint.at), best_us);
             // No price reaches u64::MAX, so the first one always wins.
-            let wins = (price < lowest) | ((price == lowest) & (index < best));
+            let rank = (u64::from(!endpoint.is_local) << 32) | index as u64;
+            let wins = (price < lowest) | ((price == lowest) & (rank < best_rank));
+            best_rank = if wins { rank } else { best_rank };
             best = if wins { index } else { best };
             lowest = if wins { price } else { lowest };
         }
@@ -164,13 +215,14 @@ impl PeakEwma {
 impl Balancer for PeakEwma {
     const NAME: &'static str = "peak-ewma";
     const STATE_SCHEMA: u32 = 0x5045_0001;
-    const FEATURES: &'static [&'static str] = &["in-flight"];
+    const FEATURES: &'static [&'static str] = &["in-flight", "capacity", "local"];
     const CONFIG_KEYS: &'static [&'static str] = &["choices", "half-life"];
 
     fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let mut policy = Self {
             slots: Vec::new(),
             endpoints: Vec::new(),
+            locals: Vec::new(),
             choices: usize::try_from(config.number("choices", 5, CHOICES_MAX as u64)?)
                 .unwrap_or(CHOICES_MAX),
             half_life: config.number("half-life", 64, 1_000_000)?,
@@ -192,7 +244,7 @@ impl Balancer for PeakEwma {
     fn replace(&mut self, slots: Vec<Slot>, columns: Columns<'_>) {
         let mut endpoints = Vec::with_capacity(slots.len());
         let mut old = 0;
-        for (slot, count) in slots.iter().zip(columns.column(0)) {
+        for (index, slot) in slots.iter().enumerate() {
             while self.slots.get(old).is_some_and(|known| known < slot) {
                 old += 1;
             }
@@ -200,15 +252,22 @@ impl Balancer for PeakEwma {
                 Some(known) if known == slot => self.endpoints[old],
                 _ => Endpoint::new(0, ONE_PPM, self.tick),
             };
-            endpoint.in_flight = in_flight(*count);
+            for feature in 0..Self::FEATURES.len() {
+                endpoint.set(feature, columns.column(feature)[index]);
+            }
             endpoints.push(endpoint);
         }
         (self.slots, self.endpoints) = (slots, endpoints);
+        self.find_locals();
         self.measure();
     }
 
-    fn patch(&mut self, _: usize, index: usize, value: i64) {
-        self.endpoints[index].in_flight = in_flight(value);
+    fn patch(&mut self, feature: usize, index: usize, value: i64) {
+        let was_local = self.endpoints[index].is_local;
+        self.endpoints[index].set(feature, value);
+        if self.endpoints[index].is_local != was_local {
+            self.find_locals();
+        }
     }
 
     fn pick(&mut self, _: u64, _: u32) -> Option<Slot> {
@@ -217,16 +276,16 @@ impl Balancer for PeakEwma {
             return None;
         }
         let index = if count <= self.choices {
-            self.best(&ALL_INDEXES[..count])
+            self.choose(&ALL_INDEXES[..count])
         } else if self.choices == CHOICES_DEFAULT {
             let mut drawn = [0; CHOICES_DEFAULT];
             self.draw(&mut drawn);
-            self.best(&drawn)
+            self.choose(&drawn)
         } else {
             let mut drawn = ALL_INDEXES;
             let drawn = &mut drawn[..self.choices];
             self.draw(drawn);
-            self.best(drawn)
+            self.choose(drawn)
         };
         let endpoint = &mut self.endpoints[index];
         endpoint.in_flight = (endpoint.in_flight + 1).min(IN_FLIGHT_MAX);

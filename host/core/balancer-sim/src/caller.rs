@@ -129,5 +129,7 @@ pub(crate) fn value(feature: Feature, reading: &LoadSample, own: i64, capacity: 
         Feature::SuccessPpm => i64::from(reading.success_ppm),
         Feature::Weight => 1,
         Feature::Capacity => i64::from(capacity),
+        // The simulated endpoints are equally far from every caller.
+        Feature::Local => 0,
     }
 }

@@ -186,6 +186,8 @@ pub struct Calls {
     /// A sample of recent decisions and their outcomes.
     pub recorder: Recorder,
     seed: u64,
+    /// The node that receives the calls.
+    node: Option<NodeId>,
     effects: VecDeque<CallEffect>,
     /// Calls started since the node started.
     pub started: u64,
@@ -213,10 +215,17 @@ impl Calls {
             version_stats: StatsByVersion::default(),
             recorder: Recorder::default(),
             seed,
+            node: None,
             effects: VecDeque::new(),
             started: 0,
             retried: 0,
         }
+    }
+
+    /// Names the node that receives the calls, so that balancers can prefer its agents.
+    #[must_use]
+    pub fn on_node(self, node: NodeId) -> Self {
+        Self { node: Some(node), ..self }
     }
 
     /// Restores the policy state that [`Calls::poll_saved_state`] returned before a restart.

@@ -66,6 +66,8 @@ pub struct Endpoints {
     /// The slots of the agents that can be chosen, ascending.
     members: Vec<Slot>,
     revision: u64,
+    /// The node whose agents are local. A table for tasks has none.
+    home: Option<NodeId>,
 }
 
 impl Endpoints {
@@ -114,6 +116,14 @@ impl Endpoints {
         self.members = members;
         self.revision += 1;
         TableChange::Replaced
+    }
+
+    /// Marks this node's agents as local. Returns whether a policy needs the whole table again.
+    pub fn set_home(&mut self, home: Option<NodeId>) -> bool {
+        let is_changed =
+            std::mem::replace(&mut self.home, home) != home && !self.members.is_empty();
+        self.revision += u64::from(is_changed);
+        is_changed
     }
 
     /// Stores a load sample. Returns the agent's slot if the agent can be chosen.
@@ -201,7 +211,9 @@ impl Endpoints {
 
     /// The value of `feature` for the agent in `slot`, in the unit that `Feature` documents.
     pub fn value(&self, slot: Slot, feature: Feature) -> i64 {
-        let Some(Candidate { capacity, weight, reading, .. }) = self.at(slot) else { return 0 };
+        let Some(Candidate { node, capacity, weight, reading, .. }) = self.at(slot) else {
+            return 0;
+        };
         let own = self.in_flight(slot);
         match feature {
             Feature::InFlight => own,
@@ -211,6 +223,7 @@ impl Endpoints {
             Feature::SuccessPpm => i64::from(reading.success_ppm),
             Feature::Weight => i64::from(*weight),
             Feature::Capacity => i64::from(*capacity),
+            Feature::Local => i64::from(Some(*node) == self.home),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use quorate_policy::{Outcome, Slot, Snapshot};
-use quorate_types::{AgentId, LoadSample, PolicyEpoch};
+use quorate_types::{AgentId, LoadSample, NodeId, PolicyEpoch};
 use serde::{Deserialize, Serialize};
 
 use crate::endpoints::{Candidate, Endpoints, TableChange};
@@ -265,6 +265,13 @@ impl Pool {
                 self.versions.iter_mut().for_each(|version| version.router.replace(&self.table));
             }
             TableChange::Resampled(slots) => slots.into_iter().for_each(|slot| self.resample(slot)),
+        }
+    }
+
+    /// Tells the policies that this node's agents are local.
+    pub(crate) fn set_home(&mut self, home: Option<NodeId>) {
+        if self.table.set_home(home) {
+            self.versions.iter_mut().for_each(|version| version.router.replace(&self.table));
         }
     }
 

@@ -41,7 +41,7 @@ pub(crate) struct Routing {
 
 impl Routing {
     pub(crate) fn new(config: &KernelConfig, versions: &Versions, seed: u64, saved: &[u8]) -> Self {
-        let mut calls = Calls::new(versions.active.clone(), seed);
+        let mut calls = Calls::new(versions.active.clone(), seed).on_node(config.node);
         if !saved.is_empty()
             && let Err(error) = calls.restore_state(saved)
         {

@@ -25,17 +25,20 @@ pub enum Feature {
     Weight,
     /// The endpoint's concurrency limit.
     Capacity,
+    /// 1 if a call reaches the endpoint without crossing to another node, otherwise 0.
+    Local,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::InFlight,
         Self::Load,
         Self::LatencyUs,
         Self::SuccessPpm,
         Self::Weight,
         Self::Capacity,
+        Self::Local,
     ];
 
     /// The name in `describe`.
@@ -47,6 +50,7 @@ impl Feature {
             Self::SuccessPpm => "success-ppm",
             Self::Weight => "weight",
             Self::Capacity => "capacity",
+            Self::Local => "local",
         }
     }
 

@@ -60,7 +60,7 @@ impl Pool {
             Feature::Capacity => [4; 5],
             Feature::Weight => [1; 5],
             // Between two batches nothing is in flight.
-            Feature::InFlight | Feature::Load => [0; 5],
+            Feature::InFlight | Feature::Load | Feature::Local => [0; 5],
         }
     }
 

@@ -263,6 +263,7 @@ fn value(feature: Feature, slot: Slot) -> i64 {
         Feature::SuccessPpm => 1_000_000 - 1_000 * spread,
         Feature::Weight => 1 + spread,
         Feature::Capacity => 8,
+        Feature::Local => i64::from(slot % 7 == 3),
     }
 }
 

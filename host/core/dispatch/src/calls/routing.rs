@@ -2,7 +2,7 @@
 
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::view::CallSpec;
-use quorate_types::{AgentId, CallId, Digest, Time, TraceId};
+use quorate_types::{AgentId, CallId, Digest, NodeId, Time, TraceId};
 
 use super::{Attempt, BUSY_WAIT, Call, CallCtx, CallEffect, Calls, Target, negligible_wait};
 use crate::endpoints::Candidate;
@@ -25,7 +25,8 @@ impl Calls {
         let instance =
             |policy: &PolicyRef, saved: Option<&Snapshot>| source.open(policy, seed, saved);
         let active = self.pools.versions().active.epoch;
-        let pool = pool_for(now, (&mut self.pools, &mut self.states), call, cx, instance);
+        let pool =
+            pool_for(now, (&mut self.pools, &mut self.states), self.node, call, cx, instance);
         let chosen = pool.and_then(|(id, pool)| {
             let (candidate, choice) = call.choose(now, pool, cx.failures)?;
             let record = |choice| self.recorder.decided(now, &call.wanted, pool, choice);
@@ -77,6 +78,7 @@ impl Calls {
 fn pool_for<'a>(
     now: Time,
     (pools, states): (&'a mut Pools, &mut PolicyStates),
+    home: Option<NodeId>,
     call: &mut Call,
     CallCtx { registry, failures, .. }: &CallCtx<'_>,
     open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy> + Copy,
@@ -118,6 +120,7 @@ fn pool_for<'a>(
     });
     let CachedPool { pool, seen, .. } = pools.activate(id, open)?;
     *seen = registry.cursor(wanted).map(|cursor| (cursor, failures.revision()));
+    pool.set_home(home);
     pool.set(eligible);
     // Keep the slot of an agent with open calls, so that its count is right if it returns.
     pool.retain_agents(|agent, open| open > 0 || registry.contains(agent));

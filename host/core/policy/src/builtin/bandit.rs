@@ -79,7 +79,11 @@ impl Row for Arm {
         match feature {
             Feature::InFlight => self.in_flight = value.min(IN_FLIGHT_MAX),
             Feature::Capacity => self.capacity = value.clamp(1, CAPACITY_MAX),
-            Feature::Load | Feature::LatencyUs | Feature::SuccessPpm | Feature::Weight => {}
+            Feature::Load
+            | Feature::LatencyUs
+            | Feature::SuccessPpm
+            | Feature::Weight
+            | Feature::Local => {}
         }
     }
 }

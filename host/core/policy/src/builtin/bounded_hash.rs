@@ -28,7 +28,8 @@ impl Row for InFlight {
             | Feature::LatencyUs
             | Feature::SuccessPpm
             | Feature::Weight
-            | Feature::Capacity => {}
+            | Feature::Capacity
+            | Feature::Local => {}
         }
     }
 }

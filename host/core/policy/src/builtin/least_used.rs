@@ -16,7 +16,8 @@ impl Row for i64 {
             | Feature::LatencyUs
             | Feature::SuccessPpm
             | Feature::Weight
-            | Feature::Capacity => {}
+            | Feature::Capacity
+            | Feature::Local => {}
         }
     }
 }

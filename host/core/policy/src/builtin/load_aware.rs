@@ -34,7 +34,7 @@ impl Row for LoadRow {
             Feature::LatencyUs => self.latency_us = value.clamp(0, LATENCY_US_MAX),
             Feature::SuccessPpm => self.success_ppm = value.clamp(0, ONE_PPM),
             Feature::Capacity => self.capacity = value.clamp(1, CAPACITY_MAX),
-            Feature::InFlight | Feature::Weight => {}
+            Feature::InFlight | Feature::Weight | Feature::Local => {}
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Peak-EWMA over d choices, specified in `plugins/peak-ewma/README.md`: samples d slots and picks
 //! the lowest (in-flight + 1) · latency / success². Latency and success are learned from outcomes,
-//! and decay towards optimistic values without new observations.
+//! and decay towards optimistic values without new observations. A local slot wins ties, and keeps
+//! calls that are so short that the hop to another node matters.
 //!
 //! The specification defines every rounding. This file follows it line by line and recomputes each
 //! price, whereas the component caches.
@@ -25,6 +26,8 @@ const LATENCY_US_MAX: u64 = u32::MAX as u64;
 const ONE_PPM: u64 = 1_000_000;
 /// A floor of one sixteenth on the success rate, which bounds the price.
 const SUCCESS_PPM_MIN: u64 = 62_500;
+/// The penalty of a slot that always succeeds.
+const PENALTY_MIN: u64 = 256;
 /// An estimate is not halved more often than it has bits.
 const HALVINGS_MAX: u64 = 31;
 /// Snapshot sizes in bytes: the header, and each slot.
@@ -34,6 +37,8 @@ const ROW_LEN: usize = 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Estimate {
     in_flight: u64,
+    capacity: u64,
+    is_local: bool,
     /// `None` until the first latency sample.
     latency_us: Option<u64>,
     success_ppm: u64,
@@ -43,7 +48,14 @@ struct Estimate {
 
 impl Estimate {
     fn unknown(at: u64) -> Self {
-        Self { in_flight: 0, latency_us: None, success_ppm: ONE_PPM, at }
+        Self {
+            in_flight: 0,
+            capacity: 0,
+            is_local: false,
+            latency_us: None,
+            success_ppm: ONE_PPM,
+            at,
+        }
     }
 
     /// Returns the estimate after `halvings` half-lives without observations.
@@ -59,9 +71,12 @@ impl Estimate {
     /// for unknown and decayed latencies.
     fn price(self, best_us: u64) -> u64 {
         let latency_us = self.latency_us.unwrap_or(best_us).max(best_us);
+        (self.in_flight + 1) * latency_us * self.penalty()
+    }
+
+    fn penalty(self) -> u64 {
         let success_ppm = self.success_ppm.max(SUCCESS_PPM_MIN);
-        let penalty = 256 * ONE_PPM * ONE_PPM / (success_ppm * success_ppm);
-        (self.in_flight + 1) * latency_us * penalty
+        PENALTY_MIN * ONE_PPM * ONE_PPM / (success_ppm * success_ppm)
     }
 
     fn learn(&mut self, latency_us: u64, outcome: Outcome) {
@@ -94,6 +109,8 @@ impl Estimate {
 pub struct PeakEwma {
     descriptor: Descriptor,
     table: EndpointTable<Estimate>,
+    /// The indexes of the local rows.
+    locals: Vec<usize>,
     choices: u64,
     half_life: u64,
     rng: Rng,
@@ -105,9 +122,11 @@ pub struct PeakEwma {
 impl PeakEwma {
     /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
+        let features = [Feature::InFlight, Feature::Capacity, Feature::Local];
         let mut policy = Self {
-            descriptor: descriptor("peak-ewma", STATE_SCHEMA, &[Feature::InFlight]),
+            descriptor: descriptor("peak-ewma", STATE_SCHEMA, &features),
             table: EndpointTable::default(),
+            locals: Vec::new(),
             choices: config.number("choices", CHOICES_DEFAULT, CHOICES_MAX)?,
             half_life: config.number("half-life", HALF_LIFE_DEFAULT, HALF_LIFE_MAX)?,
             rng: Rng::new(seed),
@@ -139,7 +158,8 @@ impl PeakEwma {
                 return Err(invalid("the saved state is out of range"));
             }
             let latency_us = (latency > 0).then_some(latency.into());
-            let estimate = Estimate { in_flight: 0, latency_us, success_ppm: success.into(), at };
+            let estimate =
+                Estimate { latency_us, success_ppm: success.into(), ..Estimate::unknown(at) };
             rows.push((slot, estimate));
         }
         self.table = EndpointTable::restored(rows)?;
@@ -171,16 +191,48 @@ impl PeakEwma {
         sampled
     }
 
-    /// Returns the sampled index with the lowest price. Ties go to the lowest slot.
+    fn find_locals(&mut self) {
+        let rows = self.table.rows().iter().enumerate();
+        self.locals = rows.filter(|(_, (_, row))| row.is_local).map(|(index, _)| index).collect();
+    }
+
+    /// Draws one of the local rows, unless all rows are local or none is.
+    fn draw_local(&mut self) -> Option<usize> {
+        match self.locals.len() {
+            count if count == 0 || count == self.table.rows().len() => None,
+            1 => self.locals.first().copied(),
+            count => {
+                let nth = self.rng.below(u64::try_from(count).ok()?);
+                self.locals.get(usize::try_from(nth).ok()?).copied()
+            }
+        }
+    }
+
+    /// Whether a local row has spare capacity, and answers clearly sooner than the remote samples.
+    fn is_near(&self, local: usize, sampled: &[usize]) -> bool {
+        let rows = self.table.rows();
+        let remote = sampled.iter().map(|index| rows[*index].1).filter(|row| !row.is_local);
+        let remote_us =
+            remote.filter_map(|row| Some(row.latency_us? >> (self.halvings(row.at) / 4))).min();
+        let own = rows[local].1;
+        let penalty = own.aged(self.halvings(own.at)).penalty();
+        2 * own.in_flight < own.capacity
+            && own.latency_us.zip(remote_us).is_some_and(|(own_us, remote_us)| {
+                4 * own_us * penalty <= 3 * remote_us * PENALTY_MIN
+            })
+    }
+
+    /// Returns the sampled index with the lowest price. Ties go to a local slot, then the lowest.
     fn best(&self, sampled: &[usize]) -> Option<usize> {
         let rows = self.table.rows();
         let known = sampled.iter().filter_map(|index| rows.get(*index)?.1.latency_us);
         let best_us = known.min().unwrap_or(1);
         let priced = sampled.iter().filter_map(|index| {
             let estimate = rows.get(*index)?.1;
-            Some((estimate.aged(self.halvings(estimate.at)).price(best_us), *index))
+            let price = estimate.aged(self.halvings(estimate.at)).price(best_us);
+            Some((price, !estimate.is_local, *index))
         });
-        priced.min().map(|(_, index)| index)
+        priced.min().map(|(.., index)| index)
     }
 }
 
@@ -190,11 +242,9 @@ impl Row for Estimate {
             Feature::InFlight => {
                 self.in_flight = u64::try_from(value).unwrap_or(0).min(IN_FLIGHT_MAX);
             }
-            Feature::Load
-            | Feature::LatencyUs
-            | Feature::SuccessPpm
-            | Feature::Weight
-            | Feature::Capacity => {}
+            Feature::Capacity => self.capacity = u64::try_from(value).unwrap_or(0),
+            Feature::Local => self.is_local = value == 1,
+            Feature::Load | Feature::LatencyUs | Feature::SuccessPpm | Feature::Weight => {}
         }
     }
 }
@@ -207,16 +257,24 @@ impl Balancer for PeakEwma {
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
         let tick = self.tick;
         let row = |kept: Option<Estimate>| kept.unwrap_or(Estimate::unknown(tick));
-        self.table.replace(&self.descriptor, slots, columns, row)
+        self.table.replace(&self.descriptor, slots, columns, row)?;
+        self.find_locals();
+        Ok(())
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.table.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)?;
+        if feature == Feature::Local {
+            self.find_locals();
+        }
+        Ok(())
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        let sampled = self.sample();
-        let Some(index) = self.best(&sampled) else { return Ok(None) };
+        let (mut sampled, local) = (self.sample(), self.draw_local());
+        sampled.extend(local);
+        let near = local.filter(|local| self.is_near(*local, &sampled));
+        let Some(index) = near.or_else(|| self.best(&sampled)) else { return Ok(None) };
         let Some((slot, estimate)) = self.table.row_mut(index) else { return Ok(None) };
         estimate.in_flight = (estimate.in_flight + 1).min(IN_FLIGHT_MAX);
         Ok(Some(*slot))

@@ -27,7 +27,11 @@ impl Row for PrequalRow {
         match feature {
             Feature::InFlight => self.in_flight = value.min(IN_FLIGHT_MAX),
             Feature::LatencyUs => self.latency_us = value.min(LATENCY_US_MAX),
-            Feature::Load | Feature::SuccessPpm | Feature::Weight | Feature::Capacity => {}
+            Feature::Load
+            | Feature::SuccessPpm
+            | Feature::Weight
+            | Feature::Capacity
+            | Feature::Local => {}
         }
     }
 }

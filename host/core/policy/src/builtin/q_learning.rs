@@ -55,7 +55,7 @@ impl Row for QRow {
             Feature::Load => self.load = value.min(LOAD_MAX),
             Feature::SuccessPpm => self.success_ppm = value.min(SUCCESS_PPM_MAX),
             Feature::LatencyUs => self.latency_us = value.min(LATENCY_US_MAX),
-            Feature::InFlight | Feature::Weight | Feature::Capacity => {}
+            Feature::InFlight | Feature::Weight | Feature::Capacity | Feature::Local => {}
         }
     }
 }

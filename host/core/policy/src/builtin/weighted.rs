@@ -27,7 +27,8 @@ impl Row for WeightedRow {
             | Feature::Load
             | Feature::LatencyUs
             | Feature::SuccessPpm
-            | Feature::Capacity => {}
+            | Feature::Capacity
+            | Feature::Local => {}
         }
     }
 }

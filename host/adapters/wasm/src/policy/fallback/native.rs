@@ -115,7 +115,7 @@ impl Table {
 
 const fn neutral(feature: Feature) -> i64 {
     match feature {
-        Feature::InFlight | Feature::Load | Feature::LatencyUs => 0,
+        Feature::InFlight | Feature::Load | Feature::LatencyUs | Feature::Local => 0,
         Feature::SuccessPpm => 1_000_000,
         Feature::Weight | Feature::Capacity => 1,
     }

@@ -349,3 +349,14 @@ fn new_call_is_refused_only_behind_a_standing_queue_that_outlasts_it() {
     assert!(is_refused(1, 150));
     assert!(is_refused(0, 150));
 }
+
+#[test]
+fn default_policy_keeps_calls_on_their_node_until_its_agent_is_busier() {
+    let mut router = Router::new(3, "peak-ewma", Scripted::planning(&[]).handler());
+    router.calls = router.calls.on_node(NodeId(3));
+    router.start(true);
+    assert_eq!(router.answer(Delivery::Done(0)), 3);
+    (0..6).for_each(|_call| router.start(true));
+    let agents: Vec<_> = router.sent.iter().map(|(_call, _attempt, agent)| *agent).collect();
+    assert_eq!(agents, [3, 1, 2, 3, 1, 2]);
+}

@@ -6,7 +6,7 @@ fn pool(config: &str, seed: u64, slots: u32) -> PeakEwma {
     let config = Config::parse(config.as_bytes(), &["choices", "half-life"]).unwrap();
     let mut policy = PeakEwma::open(&config, seed, None).unwrap();
     let slots: Vec<Slot> = (0..slots).collect();
-    policy.replace(1, &slots, &vec![0; slots.len()]).unwrap();
+    policy.replace(1, &slots, &vec![0; 3 * slots.len()]).unwrap();
     policy
 }
 
@@ -46,12 +46,17 @@ fn fast_error_lowers_success_but_not_latency() {
 
 #[test]
 fn price_is_requests_times_latency_over_squared_success() {
-    let half = Estimate { in_flight: 3, latency_us: Some(100), success_ppm: 500_000, at: 0 };
+    let half = Estimate {
+        in_flight: 3,
+        latency_us: Some(100),
+        success_ppm: 500_000,
+        ..Estimate::unknown(0)
+    };
     assert_eq!(half.price(1), 4 * 100 * 4 * 256);
     let unknown = Estimate::unknown(0);
     assert_eq!(unknown.price(70), 70 * 256, "as good as the best that is known, no better");
     let latency_us = Some(LATENCY_US_MAX);
-    let worst = Estimate { in_flight: IN_FLIGHT_MAX, latency_us, success_ppm: 0, at: 0 };
+    let worst = Estimate { in_flight: IN_FLIGHT_MAX, latency_us, success_ppm: 0, ..unknown };
     assert_eq!(worst.price(1), u64::MAX - LATENCY_US_MAX, "the highest price fits: 2^64 - 2^32");
 }
 
@@ -81,7 +86,7 @@ fn new_slot_gets_only_its_share() {
     for slot in 0..4 {
         end(&mut policy, slot, 20_000, Outcome::Ok);
     }
-    policy.replace(2, &[0, 1, 2, 3, 4], &[0; 5]).unwrap();
+    policy.replace(2, &[0, 1, 2, 3, 4], &[0; 15]).unwrap();
     let mut picked = Vec::new();
     policy.pick_batch(0, 50, &mut picked).unwrap();
     assert_eq!(picked.iter().filter(|slot| **slot == 4).count(), 10);
@@ -114,7 +119,7 @@ fn restored_policy_makes_same_picks() {
     let saved = first.save().unwrap();
     let mut second = PeakEwma::open(&Config::default(), 99, Some(&saved)).unwrap();
     let slots: Vec<Slot> = (0..40).collect();
-    second.replace(1, &slots, &[0; 40]).unwrap();
+    second.replace(1, &slots, &[0; 120]).unwrap();
     assert_eq!(second.save().unwrap(), saved);
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     first.pick_batch(0, 200, &mut ours).unwrap();
@@ -140,5 +145,47 @@ fn corrupt_state_is_rejected() {
         broken(|body| body[32] = 1),
     ] {
         assert!(matches!(error, Some(Fault::Invalid(_))), "{error:?}");
+    }
+}
+
+/// A pool whose slots have a capacity of 16. The last is local, and the others take 1,000 µs.
+fn pool_with_local(slots: u32, local_us: u64) -> PeakEwma {
+    let mut policy = pool("", 3, slots);
+    let all: Vec<Slot> = (0..slots).collect();
+    policy.patch(Feature::Capacity, &all, &vec![16; all.len()]).unwrap();
+    policy.patch(Feature::Local, &[slots - 1], &[1]).unwrap();
+    for slot in all {
+        end(&mut policy, slot, if slot == slots - 1 { local_us } else { 1_000 }, Outcome::Ok);
+    }
+    policy
+}
+
+fn picks(policy: &mut PeakEwma, count: u32) -> Vec<Slot> {
+    let mut picked = Vec::new();
+    policy.pick_batch(0, count, &mut picked).unwrap();
+    picked
+}
+
+#[test]
+fn equal_local_slot_wins_only_while_it_is_not_busier() {
+    assert_eq!(picks(&mut pool_with_local(3, 1_000), 6), [2, 0, 1, 2, 0, 1]);
+    assert_eq!(picks(&mut pool_with_local(100, 1_000), 1), [99], "even outside the sample");
+    assert_eq!(picks(&mut pool_with_local(3, 1_100), 1), [0]);
+}
+
+#[test]
+fn short_calls_stay_local_up_to_half_the_capacity_and_then_use_the_pool() {
+    let picked = picks(&mut pool_with_local(3, 750), 30);
+    assert_eq!(picked[..9], [2, 2, 2, 2, 2, 2, 2, 2, 0]);
+    let counts = [0, 1, 2].map(|slot| picked.iter().filter(|it| **it == slot).count());
+    assert_eq!(counts, [9, 9, 12]);
+}
+
+#[test]
+fn local_slot_that_fails_or_slows_down_is_left() {
+    for (latency_us, outcome) in [(10, Outcome::Error), (5_000, Outcome::Ok)] {
+        let mut policy = pool_with_local(3, 500);
+        (0..4).for_each(|_time| end(&mut policy, 2, latency_us, outcome));
+        assert_eq!(picks(&mut policy, 2), [0, 1], "{outcome:?}");
     }
 }
