@@ -6,7 +6,9 @@ use std::sync::LazyLock;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
-use quorate_types::http::{DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_TRACE, HEADER_WARNING};
+use quorate_types::http::{
+    DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_TRACE, HEADER_WARNING,
+};
 use quorate_types::kv::LeaseId;
 use quorate_types::problem::Problem;
 use quorate_types::worker::WorkerCallId;
@@ -183,6 +185,10 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     }
     for status in operation.statuses() {
         add_common_headers(operation.response(status));
+        if route.names_leader && (200..300).contains(&status) {
+            let description = "The API URL of the leader, if another node leads the only shard.";
+            operation.header::<String>(status, HEADER_LEADER, description);
+        }
     }
     let content = &operation.object["responses"]["200"]["content"];
     let has_events = content.get(EVENT_STREAM).is_some();

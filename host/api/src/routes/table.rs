@@ -77,7 +77,7 @@ pub(crate) static ROUTES: &[Route] = &[
         .shared(),
 
     route!(Post "/v1/tasks", WORKER, Body, submit::submit(), "submit a task, or {\"tasks\": […]}")
-        .parses::<submit::SubmitBody>().gate(NewWork::Submission),
+        .parses::<submit::SubmitBody>().gate(NewWork::Submission).names_leader(),
     route!(Get "/v1/tasks", VIEWER, Namespace, listing::list(), "list tasks")
         .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, ORDER, LIMIT, CURSOR, CONSISTENCY])
         .repeatable(&["label", "capability"]),
@@ -95,9 +95,9 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/tasks/{id}/renew", WORKER, Task, tasks::renew(body),
         "renew a task's lease: {token}").effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/complete", WORKER, Task, tasks::complete(body),
-        "complete a task: {token, result}"),
+        "complete a task: {token, result}").names_leader(),
     route!(Post "/v1/tasks/{id}/fail", WORKER, Task, tasks::fail(body),
-        "report a failed attempt: {token, reason, retry}"),
+        "report a failed attempt: {token, reason, retry}").names_leader(),
     route!(Post "/v1/tasks/{id}/defer", WORKER, Task, attempts::defer_task(body),
         "try a task again later, without using up an attempt: {token, delay_ms, reason}"),
     route!(Post "/v1/tasks/{id}/progress", WORKER, Task, attempts::progress(body),
@@ -180,7 +180,7 @@ pub(crate) static ROUTES: &[Route] = &[
         .effect(Effect::Liveness),
     route!(Post "/v1/agents/{id}/exchange", WORKER, Agent, exchange::exchange(body),
         "report, then poll: {incarnation, results, replies, max, wait_ms, holding, running}")
-        .effect(Effect::Liveness),
+        .effect(Effect::Liveness).names_leader(),
     route!(Post "/v1/agents/{id}/promote", OPERATOR, Agent, agents::promote(),
         "make a standby the primary, and fence the previous one"),
 

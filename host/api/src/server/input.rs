@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use quorate_types::TraceId;
 use quorate_types::access::Role;
 use quorate_types::http::{
-    DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_WARNING, capability_warning, name_of_segment,
+    DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_WARNING, capability_warning,
+    name_of_segment,
 };
 use quorate_types::kv::key::check_namespace;
 use quorate_types::kv::{KvRead, KvReadResult};
@@ -74,6 +75,13 @@ pub(crate) async fn dispatch(
             let mut response = input.run(route).await.into_response();
             for warning in input.warnings.get_mut().iter() {
                 response.headers_mut().append(HEADER_WARNING, ascii(warning));
+            }
+            if route.names_leader
+                && response.status().is_success()
+                && let Some(url) = input.api.node.leader_url()
+                && let Ok(url) = HeaderValue::try_from(url)
+            {
+                response.headers_mut().insert(HEADER_LEADER, url);
             }
             body = input.take_body();
             input.access.guard(input.api, response)

@@ -171,6 +171,9 @@ pub(crate) struct Route {
     /// The gate at which a request waits once its body has arrived.
     #[serde(skip)]
     pub(crate) gate: Option<NewWork>,
+    /// Whether a successful response names the leader, to which a client may send its next request.
+    #[serde(skip)]
+    pub(crate) names_leader: bool,
     #[serde(skip)]
     pub(crate) handler: RouteFn,
     #[serde(skip)]
@@ -213,6 +216,7 @@ impl Route {
             preconditions: false,
             lenient: false,
             gate: None,
+            names_leader: false,
             handler,
             describe,
             parses: None,
@@ -234,6 +238,10 @@ impl Route {
 
     pub(crate) const fn gate(self, work: NewWork) -> Self {
         Self { gate: Some(work), ..self }
+    }
+
+    pub(crate) const fn names_leader(self) -> Self {
+        Self { names_leader: true, ..self }
     }
 
     pub(crate) const fn shared(self) -> Self {

@@ -305,6 +305,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         self.parts.mailbox.gossip.keys(&self.parts.groups)
     }
 
+    fn leader_url(&self) -> Option<String> {
+        let leader =
+            self.lock().health.remote_leader.filter(|_| self.layout() == ShardLayout::ONE)?;
+        self.parts.groups.view(GroupId::SYSTEM).node(leader)?.api.clone()
+    }
+
     fn layout(&self) -> ShardLayout {
         self.parts.groups.layout()
     }

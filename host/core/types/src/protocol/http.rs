@@ -65,6 +65,8 @@ pub const HEADER_TRACE: &str = "quorate-trace";
 pub const HEADER_IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// A likely mistake in a request that was accepted nevertheless. The header may repeat.
 pub const HEADER_WARNING: &str = "quorate-warning";
+/// The API URL of the shard's leader, which takes submissions and results without forwarding them.
+pub const HEADER_LEADER: &str = "quorate-leader";
 
 /// A batch of tasks: `POST /v1/tasks`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

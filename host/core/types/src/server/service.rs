@@ -160,6 +160,11 @@ pub trait NodeService: Send + Sync + 'static {
         Err(RequestError::Conflict("this node serves no gossip keys".to_owned()))
     }
 
+    /// The API URL of the leader, if the cluster has one shard and another node leads it.
+    fn leader_url(&self) -> Option<String> {
+        None
+    }
+
     /// Returns the cluster's shard layout.
     fn layout(&self) -> ShardLayout;
 

@@ -20,6 +20,8 @@ const VOTERS_TOLERANT: usize = 3;
 pub struct HealthGauges {
     /// Each group's leader, unless this node has lost that leader or the group's quorum.
     pub leaders: BTreeMap<GroupId, Option<NodeId>>,
+    /// The system group's leader, if that is another node.
+    pub remote_leader: Option<NodeId>,
     /// The number of each group's voters, once it is known.
     pub voters: BTreeMap<GroupId, usize>,
     /// The number of voters that each group should have.
@@ -70,6 +72,7 @@ impl Cluster {
         self.health.gauges = Arc::new(HealthGauges {
             secret: self.health.gauges.secret.clone(),
             leaders: groups().map(|group| (group, self.live_leader(cx, group))).collect(),
+            remote_leader: self.live_leader(cx, GroupId::SYSTEM).filter(|it| *it != cx.config.node),
             voters: voters.filter(|(_group, count)| *count > 0).collect(),
             voters_wanted: voters_wanted(cx),
             links_cut: relayed.len(),
