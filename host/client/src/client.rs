@@ -5,10 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate_types::limits::SUBMIT_BATCH_MAX;
+use quorate_types::view::Submitted;
 use quorate_types::{TraceId, parse};
 use reqwest::Url;
 
 use crate::error::ClientError;
+use crate::http::leader::LeaderHint;
+use crate::http::merge::Merger;
 use crate::http::tls;
 
 /// Nodes close a connection after 30 idle seconds, so the pool drops it well before that.
@@ -46,6 +50,8 @@ pub(crate) struct Shared {
     pub(crate) timeout: Duration,
     /// The index of the node that answered last, which is tried first.
     preferred: AtomicUsize,
+    pub(crate) leader: LeaderHint,
+    pub(crate) submissions: Merger<Submitted>,
     /// A random value that is unique to this client.
     origin: u128,
     count: AtomicU64,
@@ -152,6 +158,8 @@ impl Client {
             token,
             timeout,
             preferred: AtomicUsize::new(0),
+            leader: LeaderHint::default(),
+            submissions: Merger::new(SUBMIT_BATCH_MAX),
             origin: u128::from_ne_bytes(origin),
             count: AtomicU64::new(1),
         })))

@@ -1,5 +1,7 @@
 //! The HTTP transport under the client's methods: failover, responses, event streams and TLS.
 
+pub(crate) mod leader;
+pub(crate) mod merge;
 pub(crate) mod reconnect;
 pub(crate) mod response;
 pub(crate) mod retry;

@@ -4,6 +4,7 @@ pub(crate) mod output;
 pub(crate) mod queues;
 mod quotas;
 mod schedules;
+mod submit;
 pub(crate) mod watch;
 pub(crate) mod workflows;
 
@@ -40,7 +41,7 @@ pub(crate) const fn consistency_name(consistency: Consistency) -> &'static str {
 
 impl Client {
     /// Submits a task and returns when a quorum has persisted it. A spec without an idempotency key
-    /// gets one, so retries never submit the task twice.
+    /// gets one, so retries never submit the task twice. Concurrent submissions share requests.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
@@ -52,7 +53,7 @@ impl Client {
     /// ```
     pub async fn submit(&self, spec: TaskSpec) -> Result<Submitted, ClientError> {
         let spec = self.with_ids(spec);
-        self.send(HttpRequest::post(&["v1", "tasks"]).trace(spec.trace).json(&spec)?).await
+        self.submit_merged(spec.trace, &spec).await
     }
 
     /// Like [`Self::submit`], and chooses whether attempts lost with a worker count against
@@ -76,7 +77,7 @@ impl Client {
     ) -> Result<Submitted, ClientError> {
         let spec = self.with_ids(spec);
         let body = delayed_task_body(&spec, counts_lost, delay);
-        self.send(HttpRequest::post(&["v1", "tasks"]).trace(spec.trace).json(&body)?).await
+        self.submit_merged(spec.trace, &body).await
     }
 
     /// Submits up to `SUBMIT_BATCH_MAX` independent tasks, each once, and returns their results in
@@ -97,6 +98,7 @@ impl Client {
             let tasks = pending.iter().map(|index| specs[*index].clone()).collect();
             let remaining = self.0.timeout.saturating_sub(started.elapsed());
             let request = HttpRequest::post(&["v1", "tasks"])
+                .prefer_leader()
                 .timeout(remaining)
                 .json(&SubmitMany { tasks })?;
             let response: SubmittedMany = self.send(request).await?;

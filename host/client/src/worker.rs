@@ -103,7 +103,8 @@ impl Client {
         token: Token,
         result: Payload,
     ) -> Result<(), ClientError> {
-        let request = HttpRequest::post(&["v1", "tasks", &task.to_string(), "complete"]);
+        let request =
+            HttpRequest::post(&["v1", "tasks", &task.to_string(), "complete"]).prefer_leader();
         self.send_discarding(request.json(&Complete { token, result })?).await
     }
 
@@ -115,7 +116,8 @@ impl Client {
         reason: &str,
         retry: bool,
     ) -> Result<(), ClientError> {
-        let request = HttpRequest::post(&["v1", "tasks", &task.to_string(), "fail"]);
+        let request =
+            HttpRequest::post(&["v1", "tasks", &task.to_string(), "fail"]).prefer_leader();
         self.send_discarding(request.json(&Fail { token, reason: reason.to_owned(), retry })?).await
     }
 }

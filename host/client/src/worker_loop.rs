@@ -6,6 +6,7 @@ mod feed;
 mod job;
 mod persist;
 mod poll;
+mod results;
 mod slots;
 mod threads;
 mod workflow;

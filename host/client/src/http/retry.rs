@@ -54,6 +54,7 @@ pub(crate) struct HttpRequest {
     busy_max: Duration,
     attempt_timeout_min: Duration,
     streaming: bool,
+    prefers_leader: bool,
 }
 
 impl HttpRequest {
@@ -72,6 +73,7 @@ impl HttpRequest {
             busy_max: Duration::MAX,
             attempt_timeout_min: ATTEMPT_TIMEOUT_MIN,
             streaming: false,
+            prefers_leader: false,
         }
     }
 
@@ -133,6 +135,12 @@ impl HttpRequest {
     /// Sets the minimum timeout of one attempt, e.g. for a long poll, which is silent by design.
     pub(crate) fn attempt_timeout_min(mut self, attempt_timeout_min: Duration) -> Self {
         self.attempt_timeout_min = attempt_timeout_min;
+        self
+    }
+
+    /// Tries the leader first, if a response has named it.
+    pub(crate) fn prefer_leader(mut self) -> Self {
+        self.prefers_leader = true;
         self
     }
 
@@ -216,13 +224,16 @@ impl Client {
         let (mut tried, mut untrusted, mut busy_since) = (0, 0, None);
         // The error of a write that may have taken effect, which a later `Busy` must not deny.
         let mut uncertain = None;
+        let mut leader = request.prefers_leader.then(|| self.0.leader.get()).flatten();
         loop {
-            let node = self.preferred() % nodes;
+            let hinted = leader.take().filter(|leader| *leader != self.preferred() % nodes);
+            let node = hinted.unwrap_or_else(|| self.preferred() % nodes);
             let url = self.url(node, &request);
             let remaining = total.saturating_sub(started.elapsed());
             let tried_once = self.try_once(&request, &url, remaining, trace).await;
             let (error, after, retryable) = match tried_once {
                 Attempt::Succeeded(response) => {
+                    self.0.leader.learn(response.headers(), &self.0.nodes, Instant::now());
                     let timeouts = BodyTimeouts {
                         total: total.saturating_sub(started.elapsed()) + GRACE,
                         idle: self.attempt_timeout(&request, remaining) + GRACE,
@@ -239,6 +250,14 @@ impl Client {
                 Attempt::Fatal(error) => (error, None, false),
                 Attempt::Retryable { error, after } => (error, after, true),
             };
+            if request.prefers_leader && self.0.leader.get() == Some(node) {
+                self.0.leader.on_failure(node, Instant::now());
+            }
+            // The preferred node is tried next, so an attempt at the leader is no part of a round.
+            if hinted.is_some() && retryable && started.elapsed() < total {
+                uncertain = may_have_applied(&error).then_some(error);
+                continue;
+            }
             tried += 1;
             // Another node may have a valid certificate, but waiting does not repair one.
             untrusted = if error.is_tls() { untrusted + 1 } else { 0 };

@@ -23,6 +23,7 @@ use super::failure::JobError;
 use super::feed::{CHUNK_BYTES_MAX, Feed};
 use super::job::Job;
 use super::persist::{has_ended, is_transient, persist, persist_upload};
+use super::results::Results;
 use super::slots::{Slot, Slots};
 use super::workflow::{OpenRun, Run};
 use crate::client::Client;
@@ -46,6 +47,7 @@ pub(super) struct Attempts {
     pub(super) call_slots: Slots,
     /// Makes every task renew its lease now.
     renew_now: Notify,
+    results: Results,
 }
 
 /// Ends a feed when its attempt ends, so that a cancelled function's writes fail.
@@ -60,7 +62,14 @@ impl Drop for OpenFeed {
 impl Attempts {
     pub(super) fn new(client: Client, functions: BTreeMap<String, Function>, slots: u32) -> Self {
         let (task_slots, call_slots) = (Slots::new(slots), Slots::new(slots));
-        Self { client, functions, task_slots, call_slots, renew_now: Notify::new() }
+        Self {
+            client,
+            functions,
+            task_slots,
+            call_slots,
+            renew_now: Notify::new(),
+            results: Results::new(),
+        }
     }
 
     /// Runs a task while it renews the lease. Returns whether the outcome was recorded.
@@ -112,7 +121,7 @@ impl Attempts {
         };
         let failure = match stored {
             Ok(result) => {
-                let complete = || client.complete(task, token, result.clone());
+                let complete = || self.results.complete(client, &grant.lease, &result);
                 return persist("complete a task", complete).await;
             }
             Err(failure) => failure,
