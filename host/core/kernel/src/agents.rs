@@ -31,6 +31,7 @@ use quorate_types::{
 pub(crate) use self::calls::{CallAttempt, CallKey};
 use self::deployments::Deployments;
 use self::external::ExternalWorkers;
+pub(crate) use self::external::OneWay;
 use self::hosted::HostedAgents;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
@@ -180,6 +181,17 @@ impl Agents {
             Some(index) => self.hosted.start_call(cx, index, attempt),
             None => self.external.start_call(cx, &mut self.rng, attempt),
         }
+    }
+
+    /// Queues a message for external workers of this node, and returns those whose queues are full.
+    /// Returns `None`, and queues nothing, if the node holds too much.
+    pub(crate) fn broadcast(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        message: OneWay,
+        workers: &[(AgentId, Incarnation)],
+    ) -> Option<Vec<AgentId>> {
+        self.external.broadcast(cx, &mut self.rng, message, workers)
     }
 
     pub(crate) fn cancel_call(&mut self, cx: &mut Ctx<'_>, key: CallKey) {

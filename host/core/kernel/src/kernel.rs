@@ -326,7 +326,7 @@ impl Kernel {
     pub fn metrics(&self) -> KernelMetrics {
         let s = &self.subsystems;
         let epoch = s.plugins.versions(PolicySlot::Balancer).active.epoch;
-        let swarms = s.swarms.counts();
+        let swarms = s.swarms.counts(&s.agents);
         KernelMetrics::collect(&self.state, &s.routing, &s.leader, &self.failures, swarms, epoch)
     }
 

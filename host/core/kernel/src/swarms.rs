@@ -87,8 +87,9 @@ impl Swarms {
         Self { outgoing: Outgoing::new(boot), ..Self::default() }
     }
 
-    pub(crate) fn counts(&self) -> SwarmCounts {
+    pub(crate) fn counts(&self, agents: &Agents) -> SwarmCounts {
         let (accepted, dropped) = self.mailboxes.counts();
+        let dropped = dropped + agents.external.dropped_broadcasts();
         SwarmCounts { broadcasts: self.outgoing.broadcasts(), accepted, dropped }
     }
 

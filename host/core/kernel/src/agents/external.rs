@@ -17,6 +17,7 @@ use quorate_types::workflow::JournalWrite;
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Request, RequestError, Time};
 
 use self::call_polls::CallPolls;
+pub(crate) use self::calls::OneWay;
 use self::calls::WorkerCalls;
 use self::liveness::Liveness;
 use self::polls::Worker;
@@ -78,6 +79,21 @@ impl ExternalWorkers {
 
     pub(super) fn start_call(&mut self, cx: &mut Ctx<'_>, rng: &mut Rng, attempt: CallAttempt) {
         self.calls.start(cx, &self.liveness, rng, attempt);
+    }
+
+    pub(super) fn broadcast(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        rng: &mut Rng,
+        message: OneWay,
+        workers: &[(AgentId, Incarnation)],
+    ) -> Option<Vec<AgentId>> {
+        self.calls.broadcast(cx, rng, message, workers)
+    }
+
+    /// The deliveries of broadcasts without replies that did not reach their workers.
+    pub(crate) const fn dropped_broadcasts(&self) -> u64 {
+        self.calls.dropped_broadcasts()
     }
 
     pub(super) fn cancel_call(&mut self, cx: &mut Ctx<'_>, key: CallKey) {

@@ -2,7 +2,8 @@
 //!
 //! Each recipient has a queue of its own, so a slow one delays no other. The mailbox starts its
 //! messages in order, as calls from this node, and keeps a message that the agent is too busy for.
-//! A message that has started is never started again.
+//! A message that has started is never started again. A broadcast that wants no reply skips the
+//! empty mailbox of an external worker, and waits for a poll without becoming a call.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use quorate_types::swarm::BroadcastInfo;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Time};
 
-use crate::agents::{Agents, CallAttempt, CallKey};
+use crate::agents::{Agents, CallAttempt, CallKey, OneWay};
 use crate::context::Ctx;
 use crate::frame::swarm::{Content, MemberOutcome, MessageId, Refusal, SwarmFrame};
 use crate::frame::{CallFrame, CallUpdate};
@@ -48,6 +49,13 @@ struct Received {
 impl Received {
     const fn bytes(&self) -> usize {
         self.content.body.len() + 256
+    }
+
+    fn one_way(&self, received_at: Time) -> OneWay {
+        let Content { swarm, capability, content_type, body, trace, parent, .. } =
+            self.content.clone();
+        let deadline = self.deadline;
+        OneWay { received_at, deadline, swarm, capability, content_type, body, trace, parent }
     }
 }
 
@@ -110,24 +118,43 @@ impl Mailboxes {
         self.last_number += 1;
         let number = self.last_number;
         let received = Arc::new(Received { from, message, number, deadline, content });
-        let (mut refused, mut accepted) = (Vec::new(), Vec::with_capacity(members.len()));
+        let (mut refused, mut accepted, mut direct) = (Vec::new(), Vec::new(), Vec::new());
         for &recipient in members {
-            let refusal = if is_restarted {
-                Some(Refusal::Ended)
-            } else {
-                check(cx, recipient, &received.content).err()
-            };
-            match refusal.or_else(|| self.push(recipient, &received).err()) {
-                Some(refusal) => refused.push((recipient.0, refusal)),
-                None => accepted.push(recipient),
+            match check(cx, recipient, &received.content) {
+                _ if is_restarted => refused.push((recipient.0, Refusal::Ended)),
+                Err(refusal) => refused.push((recipient.0, refusal)),
+                Ok(Some(agent)) if self.can_skip(cx, agent, &received) => direct.push(recipient),
+                Ok(_record) => accepted.push(recipient),
             }
         }
+        if !direct.is_empty() {
+            match agents.broadcast(cx, received.one_way(cx.now.mono), &direct) {
+                Some(full) => {
+                    self.accepted += (direct.len() - full.len()) as u64;
+                    refused.extend(full.into_iter().map(|agent| (agent, Refusal::MailboxFull)));
+                }
+                None => accepted.append(&mut direct),
+            }
+        }
+        accepted.retain(|recipient| {
+            let pushed = self.push(*recipient, &received);
+            pushed.map_err(|refusal| refused.push((recipient.0, refusal))).is_ok()
+        });
         self.bytes += received.bytes();
         self.release(received);
         cx.send_call(from, CallFrame::Swarm(SwarmFrame::Accepted { message, refused }));
         for recipient in accepted {
             self.start_next(cx, agents, recipient);
         }
+    }
+
+    /// Whether a message can skip this agent's mailbox without passing an earlier one.
+    fn can_skip(&self, cx: &Ctx<'_>, agent: &Agent, received: &Received) -> bool {
+        !received.content.wants_reply
+            && !agent.spec.hosted
+            && !agent.is_standby()
+            && agent.spec.node == cx.config.node
+            && !self.table.contains_key(&(agent.id, agent.incarnation))
     }
 
     fn push(&mut self, recipient: Recipient, received: &Arc<Received>) -> Result<(), Refusal> {

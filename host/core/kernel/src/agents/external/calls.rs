@@ -7,10 +7,12 @@
 //! as busy, and its router picks another agent. A call that was taken may have run: it fails when
 //! the worker's registration ends, or when the worker falls silent and a repetition is harmless.
 
+mod one_way;
 mod reports;
 mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
@@ -21,6 +23,7 @@ use quorate_types::view::CallSpec;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
 use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Payload, Time};
 
+pub(crate) use self::one_way::OneWay;
 use self::timeouts::has_other_agents;
 use super::call_polls::PULL_INTERVAL;
 use super::liveness::Liveness;
@@ -79,6 +82,7 @@ fn held_size(spec: &CallSpec) -> usize {
 #[derive(Debug, Default)]
 struct Inbox {
     queued: VecDeque<u64>,
+    one_way: one_way::Queue,
     /// The taken calls that await a reply. Each uses a slot.
     running: BTreeSet<u64>,
     /// The open polls, oldest first, each with its node and the time at which it expires.
@@ -123,6 +127,7 @@ pub(super) struct WorkerCalls {
     /// The time at which each deferred call is queued again.
     deferred: Deadlines<u64>,
     held_bytes: usize,
+    one_way: one_way::Totals,
     /// An inbox stays until its worker's registration ends.
     inboxes: BTreeMap<Worker, Inbox>,
     /// Workers whose load may differ from the published sample.
@@ -133,7 +138,8 @@ pub(super) struct WorkerCalls {
 impl WorkerCalls {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         let timers = [&self.deadlines, &self.start_by, &self.deferred];
-        timers.into_iter().filter_map(Deadlines::earliest).min().map(|due| due.min(self.check_at))
+        let due = timers.into_iter().filter_map(Deadlines::earliest).min();
+        due.map(|due| due.min(self.check_at)).or((self.one_way.bytes > 0).then_some(self.check_at))
     }
 
     fn inbox(&mut self, now: Time, worker: Worker) -> &mut Inbox {
@@ -211,9 +217,8 @@ impl WorkerCalls {
     }
 
     fn hand_out(&mut self, cx: &mut Ctx<'_>, worker: Worker) {
-        while self.inboxes.get(&worker).is_some_and(|inbox| !inbox.queued.is_empty())
-            && self.answer_pull(cx, worker, 0)
-        {}
+        let has_work = |inbox: &Inbox| !inbox.queued.is_empty() || inbox.one_way.oldest().is_some();
+        while self.inboxes.get(&worker).is_some_and(has_work) && self.answer_pull(cx, worker, 0) {}
     }
 
     /// Ends a pull with the calls that it can take and those that were cancelled, if there are any.
@@ -226,12 +231,29 @@ impl WorkerCalls {
         let max = usize::try_from(pull.max).unwrap_or(usize::MAX).min(EXCHANGE_ITEMS_MAX);
         let (mut calls, mut bytes, slots) = (Vec::new(), 0, slots_of(cx, worker));
         let mut late = Vec::new();
-        while calls.len() < max
-            && bytes < HAND_BYTES_MAX
-            && let Some(&nonce) = inbox.queued.front()
-            && (is_one_way(nonce) || inbox.running.len() < slots)
-            && let Some(call) = self.table.get_mut(&nonce)
-        {
+        let capability =
+            cx.view.agent(worker.0).and_then(|it| it.spec.capabilities.names().first());
+        while calls.len() < max && bytes < HAND_BYTES_MAX {
+            let next = inbox.queued.front().and_then(|it| Some((*it, self.table.get_mut(it)?)));
+            // The two queues are merged in their order of arrival.
+            if let Some(message) = inbox.one_way.oldest()
+                && next
+                    .as_ref()
+                    .is_none_or(|(_nonce, call)| message.received_at <= call.received_at)
+            {
+                bytes += message.size();
+                calls.extend(inbox.one_way.hand(
+                    cx,
+                    &mut self.one_way,
+                    (worker.0, capability),
+                    node,
+                ));
+                continue;
+            }
+            let can_start = |nonce| is_one_way(nonce) || inbox.running.len() < slots;
+            let Some((nonce, call)) = next.filter(|(nonce, _call)| can_start(*nonce)) else {
+                break;
+            };
             inbox.queued.pop_front();
             if call.budget.is_some_and(|budget| !inbox.call_time.can_start(now, budget)) {
                 late.push(nonce);
@@ -295,7 +317,10 @@ impl WorkerCalls {
 
     /// Ends a call that needs no reply, if it was handed to `from`.
     pub(super) fn on_taken(&mut self, cx: &mut Ctx<'_>, from: NodeId, id: WorkerCallId) {
-        if self.table.get(&id.nonce).is_some_and(|call| call.taken_by == Some(from)) {
+        let mut inboxes = self.inboxes.range_mut(incarnations_of(id.agent));
+        if !inboxes.any(|(_worker, it)| it.one_way.on_taken(&mut self.one_way, from, id.nonce))
+            && self.table.get(&id.nonce).is_some_and(|call| call.taken_by == Some(from))
+        {
             self.end(cx, id.nonce, Some(CallUpdate::Done(0)));
         }
     }
@@ -311,6 +336,10 @@ impl WorkerCalls {
                 inbox.running.remove(&id.nonce);
                 inbox.queued.push_front(id.nonce);
                 returned = Some(call.worker);
+            }
+            for (worker, inbox) in self.inboxes.range_mut(incarnations_of(id.agent)) {
+                returned =
+                    returned.or(inbox.one_way.on_returned(from, id.nonce).then_some(*worker));
             }
         }
         if let Some(worker) = returned {
@@ -405,11 +434,45 @@ impl WorkerCalls {
         self.hand_out(cx, worker);
     }
 
+    /// Queues a message for workers of this node, and returns those whose queues are full. Returns
+    /// `None`, and queues nothing, if the node holds too much.
+    pub(super) fn broadcast(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        rng: &mut Rng,
+        message: OneWay,
+        workers: &[Worker],
+    ) -> Option<Vec<AgentId>> {
+        if self.held_bytes + self.one_way.bytes + message.size() > HELD_BYTES_MAX {
+            return None;
+        }
+        self.one_way.bytes += message.size();
+        let (message, mut full) = (Arc::new((rng.next_u64() | 1, message)), Vec::new());
+        for &worker in workers {
+            let inbox = self.inbox(cx.now.mono, worker);
+            if !inbox.one_way.push(&message) {
+                full.push(worker.0);
+            } else if !inbox.pulls.is_empty() {
+                self.hand_out(cx, worker);
+            }
+        }
+        self.one_way.release(message);
+        Some(full)
+    }
+
+    pub(super) const fn dropped_broadcasts(&self) -> u64 {
+        self.one_way.dropped
+    }
+
     pub(super) fn withdraw(&mut self, key: CallKey) -> bool {
         let is_queued = |nonce: &u64| self.table.get(nonce).is_some_and(|it| it.taken_by.is_none());
         let queued = self.by_key.get(&key).copied().filter(is_queued);
         queued.and_then(|nonce| self.remove(nonce)).is_some()
     }
+}
+
+fn incarnations_of(agent: AgentId) -> std::ops::RangeInclusive<Worker> {
+    (agent, Incarnation(0))..=(agent, Incarnation(u64::MAX))
 }
 
 /// Whether the worker's registration has ended, or has moved to another node.

@@ -360,3 +360,42 @@ fn call_that_a_deposed_external_leader_has_not_taken_goes_to_the_next() {
     env.advance(SECOND);
     assert_eq!(polled(&mut env, poll), [], "a call that may have started is not repeated");
 }
+
+#[test]
+fn external_member_gets_messages_in_order_whether_or_not_they_want_replies() {
+    let mut env = cluster(&[], &[NODE]);
+    let worker = register_member(&mut env, "w");
+    notify(&mut env, "1");
+    broadcast(&mut env, Gather::All, "2");
+    notify(&mut env, "3");
+    let mut inputs = Vec::new();
+    while inputs.len() < 3 {
+        let poll = env.take(worker, 1_000);
+        inputs.extend(polled(&mut env, poll));
+    }
+    assert_eq!(inputs, ["1", "2", "3"].map(|body| Payload::Inline(body.into())));
+}
+
+#[test]
+fn absent_external_member_fills_only_its_own_queue_until_the_messages_expire() {
+    let mut env = cluster(&[], &[NODE]);
+    let [present, absent] = ["present", "absent"].map(|name| register_member(&mut env, name));
+    for sent in 1..=1025 {
+        let report = notify(&mut env, "kept");
+        assert_eq!(names(&report.missing), if sent <= 1024 { vec![] } else { vec!["absent"] });
+        let poll = env.take(present, 1_000);
+        assert_eq!(polled(&mut env, poll).len(), 1);
+    }
+    for _second in 0..=TIMEOUT.as_secs() {
+        for (agent, incarnation) in [present, absent] {
+            env.reply(Request::Heartbeat(agent, incarnation, None));
+        }
+        env.advance(SECOND);
+    }
+    let subsystems = &env.kernel.subsystems;
+    let counts = subsystems.swarms.counts(&subsystems.agents);
+    assert_eq!((counts.accepted, counts.dropped), (2049, 1024));
+    assert_eq!(notify(&mut env, "later").delivered, 2);
+    let poll = env.take(absent, 1_000);
+    assert_eq!(polled(&mut env, poll), [Payload::Inline("later".into())]);
+}

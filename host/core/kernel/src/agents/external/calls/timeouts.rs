@@ -60,8 +60,10 @@ impl WorkerCalls {
         }
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
-            for inbox in self.inboxes.values_mut() {
+            for (worker, inbox) in &mut self.inboxes {
                 inbox.pulls.retain(|(.., expires)| now < *expires);
+                let until = if has_ended(cx, *worker) { Time(u64::MAX) } else { now };
+                inbox.one_way.expire(&mut self.one_way, until);
             }
             let stranded = self
                 .table

@@ -1,0 +1,153 @@
+//! Broadcasts that want no reply, on their way to external workers.
+//!
+//! Such a message needs no slot, timer or outcome. So it is stored once for all members on this
+//! node, and each member's queue holds only a reference to it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_types::http::traceparent;
+use quorate_types::limits::CALL_BYTES_MAX;
+use quorate_types::span::SpanId;
+use quorate_types::time::micros;
+use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
+use quorate_types::{AgentId, NodeId, Payload, Time, TraceId};
+
+use super::CALL_OVERHEAD_BYTES;
+use crate::context::Ctx;
+
+/// The bodies in one queue, as in a mailbox. A full queue refuses further messages.
+const BYTES_MAX: usize = 16 * CALL_BYTES_MAX;
+
+/// A broadcast that wants no reply.
+#[derive(Debug)]
+pub(crate) struct OneWay {
+    pub(crate) received_at: Time,
+    pub(crate) deadline: Time,
+    pub(crate) swarm: Option<String>,
+    /// Without one, the message is for the first capability of each member.
+    pub(crate) capability: Option<String>,
+    pub(crate) content_type: String,
+    pub(crate) body: Bytes,
+    pub(crate) trace: TraceId,
+    pub(crate) parent: Option<SpanId>,
+}
+
+impl OneWay {
+    pub(super) const fn size(&self) -> usize {
+        self.body.len() + self.content_type.len() + CALL_OVERHEAD_BYTES
+    }
+}
+
+/// A message with the nonce of its call ids.
+pub(super) type Shared = Arc<(u64, OneWay)>;
+
+/// The totals over all queues.
+#[derive(Debug, Default)]
+pub(super) struct Totals {
+    /// The size of the messages that any queue holds.
+    pub(super) bytes: usize,
+    /// The deliveries that expired, or whose workers have gone.
+    pub(super) dropped: u64,
+}
+
+impl Totals {
+    pub(super) fn release(&mut self, message: Shared) {
+        if let Some((_nonce, last)) = Arc::into_inner(message) {
+            self.bytes -= last.size();
+        }
+    }
+}
+
+/// The messages for one worker, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    waiting: VecDeque<Shared>,
+    /// The messages that a poll at some node may still return.
+    handed: VecDeque<(NodeId, Shared)>,
+    bytes: usize,
+}
+
+impl Queue {
+    /// Returns false if the queue is full.
+    pub(super) fn push(&mut self, message: &Shared) -> bool {
+        let bytes = self.bytes + message.1.body.len();
+        if self.waiting.len() + self.handed.len() >= EXCHANGE_ITEMS_MAX || bytes > BYTES_MAX {
+            return false;
+        }
+        self.bytes = bytes;
+        self.waiting.push_back(Arc::clone(message));
+        true
+    }
+
+    pub(super) fn oldest(&self) -> Option<&OneWay> {
+        self.waiting.front().map(|message| &message.1)
+    }
+
+    /// Hands the oldest message to a poll at `node`, or drops it if it has expired.
+    pub(super) fn hand(
+        &mut self,
+        cx: &Ctx<'_>,
+        totals: &mut Totals,
+        (agent, first_capability): (AgentId, Option<&String>),
+        node: NodeId,
+    ) -> Option<WorkerCall> {
+        let shared = self.waiting.pop_front()?;
+        let (nonce, message) = &*shared;
+        if message.deadline <= cx.now.mono {
+            totals.dropped += 1;
+            self.release(totals, shared);
+            return None;
+        }
+        let call = WorkerCall {
+            id: WorkerCallId { node: cx.config.node, agent, nonce: *nonce },
+            input: Payload::Inline(message.body.clone()),
+            content_type: message.content_type.clone(),
+            capabilities: Vec::from_iter(message.capability.as_ref().or(first_capability).cloned()),
+            deadline_ms: micros(message.deadline.since(cx.now.mono)) / 1000,
+            attempt: 1,
+            trace: message.trace,
+            traceparent: message.parent.map(|span| traceparent(message.trace, span.0)),
+            reply: false,
+            swarm: message.swarm.clone(),
+        };
+        self.handed.push_back((node, shared));
+        Some(call)
+    }
+
+    fn remove_handed(&mut self, node: NodeId, nonce: u64) -> Option<Shared> {
+        let at = self.handed.iter().position(|(to, message)| (*to, message.0) == (node, nonce))?;
+        self.handed.remove(at).map(|(_node, message)| message)
+    }
+
+    fn release(&mut self, totals: &mut Totals, message: Shared) {
+        self.bytes -= message.1.body.len();
+        totals.release(message);
+    }
+
+    /// Forgets a message that has reached its worker. Returns whether `node` had it.
+    pub(super) fn on_taken(&mut self, totals: &mut Totals, node: NodeId, nonce: u64) -> bool {
+        self.remove_handed(node, nonce).map(|message| self.release(totals, message)).is_some()
+    }
+
+    /// Puts a message back at the front. Returns whether `node` had it.
+    pub(super) fn on_returned(&mut self, node: NodeId, nonce: u64) -> bool {
+        self.remove_handed(node, nonce).map(|message| self.waiting.push_front(message)).is_some()
+    }
+
+    /// Drops the messages whose deadline is not after `now`.
+    pub(super) fn expire(&mut self, totals: &mut Totals, now: Time) {
+        let mut expired = Vec::new();
+        let mut is_live = |message: &Shared| {
+            expired.extend((message.1.deadline <= now).then(|| Arc::clone(message)));
+            now < message.1.deadline
+        };
+        self.waiting.retain(&mut is_live);
+        self.handed.retain(|(_node, message)| is_live(message));
+        for message in expired {
+            totals.dropped += 1;
+            self.release(totals, message);
+        }
+    }
+}
