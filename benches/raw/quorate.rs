@@ -3,26 +3,30 @@
 
 #![allow(dead_code, reason = "each benchmark uses a different part")]
 
+#[path = "task_worker.rs"]
+mod task_worker;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
-use quorate_cli::load::{Outcome, POLL_WAIT, Plan, Report, Run, Sender, Worker, sent_at};
+use quorate_cli::load::{Outcome, POLL_WAIT, Plan, Report, Run, Sender};
 use quorate_cli::local::LocalAgent;
 use quorate_client::Client;
-use quorate_types::http::{Exchanged, Registered, Registration};
+use quorate_types::http::Registration;
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{
     ClientFrame, PATH, PROTOCOL, ServerFrame, put_frame, read_frame, take_frame,
 };
 use quorate_types::view::{CallSpec, Submitted};
-use quorate_types::{TaskId, Token, TraceId};
+use quorate_types::{TaskId, TraceId};
 use serde::Deserialize;
 
+pub(crate) use self::task_worker::TaskWorker;
 use crate::cluster::{BenchCluster, TIMEOUT};
 use crate::socket::{Socket, decimal, first_line};
 
@@ -79,6 +83,10 @@ impl Quorate {
     /// The client of one node. Numbers wrap around.
     pub(crate) fn client(&self, number: usize) -> Client {
         self.cluster.client([self.cluster.local.urls().swap_remove(number % NODES)])
+    }
+
+    pub(crate) fn note_submitted(&self, tasks: &[TaskId]) {
+        self.tasks.lock().submitted.extend(tasks);
     }
 
     /// The number of acknowledged tasks that have no acknowledged completion.
@@ -419,80 +427,5 @@ impl Requester for Submitter {
 impl Sender for Submitter {
     async fn send(&mut self, body: &str, count: usize) -> anyhow::Result<Outcome> {
         Ok(outcome(count, self.request(body, count).await?))
-    }
-}
-
-/// Polls for tasks over HTTP, and completes them with a second request.
-pub(crate) struct TaskWorker {
-    http: Http,
-    agent: Registered,
-    leases: Vec<Lease>,
-    tasks: Arc<Mutex<Acknowledged>>,
-}
-
-#[derive(Deserialize)]
-struct Polled {
-    leases: Vec<Grant>,
-}
-
-#[derive(Deserialize)]
-struct Grant {
-    lease: Lease,
-    spec: Spec,
-}
-
-#[derive(Deserialize, serde::Serialize)]
-struct Lease {
-    task: TaskId,
-    token: Token,
-}
-
-#[derive(Deserialize)]
-struct Spec {
-    input: Input,
-}
-
-#[derive(Deserialize)]
-struct Input {
-    text: String,
-}
-
-impl Worker for TaskWorker {
-    async fn take(&mut self, max: usize) -> anyhow::Result<Vec<Instant>> {
-        let path = format!("/v1/agents/{}/leases", self.agent.id);
-        let (incarnation, wait) = (self.agent.incarnation.0, POLL_WAIT.as_millis());
-        let poll =
-            format!(r#"{{"incarnation":{incarnation},"max":{max},"wait_ms":{wait},"holding":[]}}"#);
-        let body = self.http.post(&path, "", &poll).await?.success()?;
-        self.leases.clear();
-        let mut submitted = Vec::new();
-        for Grant { lease, spec } in serde_json::from_slice::<Polled>(&body)?.leases {
-            assert_eq!(spec.input.text.len(), BODY_BYTES, "the input of {} changed", lease.task);
-            submitted.push(sent_at(spec.input.text.as_bytes())?);
-            self.leases.push(lease);
-        }
-        Ok(submitted)
-    }
-
-    async fn complete(&mut self) -> anyhow::Result<Outcome> {
-        if let [Lease { task, token }] = self.leases[..] {
-            let (path, json) =
-                (format!("/v1/tasks/{task}/complete"), format!(r#"{{"token":{token}}}"#));
-            self.http.post(&path, "", &json).await?.success()?;
-            self.tasks.lock().completed.push(task);
-            return Ok(Outcome::all(1));
-        }
-        let path = format!("/v1/agents/{}/exchange", self.agent.id);
-        let (incarnation, results) =
-            (self.agent.incarnation.0, serde_json::to_string(&self.leases)?);
-        let json = format!(r#"{{"incarnation":{incarnation},"max":0,"results":{results}}}"#);
-        let body = self.http.post(&path, "", &json).await?.success()?;
-        let (mut outcome, mut acknowledged) = (Outcome::default(), self.tasks.lock());
-        let receipts = serde_json::from_slice::<Exchanged>(&body)?.results;
-        for (lease, receipt) in self.leases.iter().zip(receipts) {
-            let accepted = receipt.accepted.then(|| acknowledged.completed.push(lease.task));
-            outcome.add(accepted.with_context(|| format!("{:?}", receipt.problem)));
-        }
-        Ok(outcome)
     }
 }

@@ -4,7 +4,7 @@
 //! `benches/peers/nats/run`, or `cargo bench -p quorate-cli --bench nats` if `nats-server` is on the
 //! path or in `NATS_SERVER`.
 //!
-//! Options: `--only calls,pipelined,tasks,batches`, `--rounds 5`, `--seconds 2` of each round,
+//! Options: `--only calls,remote,pipelined,tasks,library,batches`, `--rounds 5`, `--seconds 2` of each round,
 //! `--clients 64`, `--depth 16` of each pipeline, `--slots 64` of each echo agent, and `--keys` to
 //! give Quorate's tasks idempotency keys. `--before BINARY` adds a cluster of another Quorate binary.
 
@@ -12,6 +12,7 @@
 
 #[path = "../../cluster/mod.rs"]
 mod cluster;
+mod library;
 #[path = "../../raw/nats.rs"]
 mod nats;
 mod peer;
@@ -31,7 +32,7 @@ use quorate::{BODY_BYTES, ECHO_SLOTS, Quorate};
 use quorate_cli::load::{Plan, Report, Run};
 use serde_json::Value;
 
-const WORKLOADS: [&str; 4] = ["calls", "pipelined", "tasks", "batches"];
+const WORKLOADS: [&str; 6] = ["calls", "remote", "pipelined", "tasks", "library", "batches"];
 const WARM_UP: Duration = Duration::from_secs(1);
 /// Time for a cluster to finish its background work before the next one is measured.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -41,6 +42,7 @@ enum Kind {
     Calls,
     Pipelined,
     Tasks,
+    Library,
 }
 
 enum System {
@@ -65,7 +67,9 @@ impl System {
         let (clients, own) = (size("--clients", 4, 64), [std::process::id()]);
         let before = (cpu(&servers), cpu(&own));
         let report = match (self, kind) {
-            (Self::Nats(peer), Kind::Tasks) => peer.run_tasks(clients, plan).await?,
+            (Self::Nats(peer), Kind::Tasks | Kind::Library) => {
+                peer.run_tasks(clients, plan).await?
+            }
             (Self::Nats(peer), _calls) => peer.run_calls(clients, plan).await?,
             (Self::Quorate(quorate), Kind::Calls) => {
                 let callers = quorate.callers(clients).await?;
@@ -76,6 +80,7 @@ impl System {
                 Run::start(plan).requests(callers).await?
             }
             (Self::Quorate(quorate), Kind::Tasks) => quorate.run_tasks(clients, plan).await?,
+            (Self::Quorate(quorate), Kind::Library) => library::run(quorate, clients, plan).await?,
         };
         tokio::time::sleep(PAUSE).await;
         if let Some(error) = &report.error {
@@ -104,18 +109,25 @@ fn main() -> anyhow::Result<()> {
 
 async fn compare(workload: &str, table: &Table) -> anyhow::Result<()> {
     let (kind, batch) = match workload {
-        "calls" => (Kind::Calls, 1),
+        "calls" | "remote" => (Kind::Calls, 1),
         "pipelined" => (Kind::Pipelined, size("--depth", 16, 16)),
         "tasks" => (Kind::Tasks, 1),
+        "library" => (Kind::Library, 1),
         "batches" => (Kind::Tasks, 64),
         other => anyhow::bail!("--only {other}: one of {WORKLOADS:?}"),
     };
-    let peer = Peer::start(kind == Kind::Tasks).await?;
+    let peer = Peer::start(matches!(kind, Kind::Tasks | Kind::Library)).await?;
     let mut systems = vec![("NATS", System::Nats(Box::new(peer)), Vec::new())];
     let before = value("--before").map(|binary| ("before", binary));
     for (name, program) in before.into_iter().chain([("Quorate", cluster::program())]) {
         let slots = number("--slots", ECHO_SLOTS.into()).try_into()?;
         let quorate = Quorate::start(&program, &["dev-echo"], slots).await;
+        if workload == "remote" {
+            // This policy ignores locality, so two of three calls cross to another node.
+            let at_once = quorate_types::rollout::Plan { soak_ms: 0, ..Default::default() };
+            let policy = quorate_client::PolicySource::Builtin("round-robin".to_owned());
+            quorate.client(0).apply_policy("balancer", policy, at_once).await?;
+        }
         systems.push((name, System::Quorate(Box::new(quorate)), Vec::new()));
     }
 

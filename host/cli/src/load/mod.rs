@@ -176,6 +176,13 @@ impl Run {
         Ok(self.take_report())
     }
 
+    /// Lets [`Self::tasks`] leave this many more tasks unfinished.
+    #[must_use]
+    pub fn with_wider_window(self, tasks: usize) -> Self {
+        self.0.window.add_permits(tasks);
+        self
+    }
+
     /// Measures the completion of tasks that were submitted outside this run. The workers may
     /// exceed the plan by a batch each.
     pub async fn drain(&self, workers: Vec<impl Worker>) -> anyhow::Result<Report> {
