@@ -42,6 +42,8 @@ pub(crate) const fn consistency_name(consistency: Consistency) -> &'static str {
 impl Client {
     /// Submits a task and returns when a quorum has persisted it. A spec without an idempotency key
     /// gets one, so retries never submit the task twice. Concurrent submissions share requests.
+    /// A task is sent again if that request fails or its sender is cancelled, so `existed` can be true
+    /// for a task that this call has created.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::ClientError;
+use crate::http::retry::may_have_applied;
 
 /// A queued write waits no longer than this for a request that may be stuck.
 const WAIT_MAX: Duration = Duration::from_millis(50);
@@ -54,8 +55,9 @@ impl<R> Merged<R> {
     /// The result for each write of a batch that failed as a whole, perhaps through one of them.
     fn of_batch_error(error: &ClientError) -> Self {
         match error.kind() {
-            None | Some(ProblemKind::Unavailable | ProblemKind::Timeout) => Self::Unknown,
-            Some(_refusal) => Self::Refused,
+            None if may_have_applied(error) => Self::Unknown,
+            Some(ProblemKind::Unavailable | ProblemKind::Timeout) => Self::Unknown,
+            None | Some(_) => Self::Refused,
         }
     }
 }
@@ -67,7 +69,8 @@ struct Queued<R> {
 }
 
 struct State<R> {
-    in_flight: usize,
+    /// The number of the write that sends the latest request. Earlier ones may be stuck.
+    in_flight: Option<u64>,
     queue: VecDeque<Queued<R>>,
     queued_ever: u64,
 }
@@ -80,11 +83,11 @@ pub(crate) struct Merger<R> {
 }
 
 /// A request in flight.
-struct Flight<'a, R>(&'a Merger<R>);
+struct Flight<'a, R>(&'a Merger<R>, u64);
 
 impl<R> Drop for Flight<'_, R> {
     fn drop(&mut self) {
-        self.0.lock().in_flight -= 1;
+        self.0.lock().in_flight.take_if(|latest| *latest == self.1);
         self.0.changed.notify_waiters();
     }
 }
@@ -98,7 +101,7 @@ enum Turn<'a, R> {
 
 impl<R> Merger<R> {
     pub(crate) fn new(items_max: usize) -> Self {
-        let state = State { in_flight: 0, queue: VecDeque::new(), queued_ever: 0 };
+        let state = State { in_flight: None, queue: VecDeque::new(), queued_ever: 0 };
         Self { state: Mutex::new(state), changed: Notify::new(), items_max }
     }
 
@@ -107,7 +110,8 @@ impl<R> Merger<R> {
     }
 
     /// Writes `item`, which is JSON: with `alone`, or among others with `together`, which gets a
-    /// JSON array. Both get the time that is left.
+    /// JSON array. Both get the time that is left. `together` must not repeat a request that a node
+    /// may have accepted, or its results would not show that.
     pub(crate) async fn write<A, T>(
         &self,
         item: &[u8],
@@ -158,6 +162,10 @@ impl<R> Merger<R> {
         match merged.ok().and_then(Result::ok).unwrap_or(Merged::Unknown) {
             Merged::Done(result) => result,
             Merged::Refused => alone(left()).await,
+            Merged::Unknown if left().is_zero() => {
+                let reason = "no answer before the deadline; the write may have taken effect";
+                Err(Problem::from(RequestError::Timeout(reason.to_owned())).into())
+            }
             Merged::Unknown => alone(left()).await.map_err(in_doubt),
         }
     }
@@ -169,23 +177,22 @@ impl<R> Merger<R> {
             return Turn::Taken;
         };
         // A full batch gains nothing by waiting.
-        if state.in_flight > 0 && !is_due && state.queue.len() < self.items_max {
+        if state.in_flight.is_some() && !is_due && state.queue.len() < self.items_max {
             return Turn::Wait;
         }
         let mut batch = Vec::from_iter(state.queue.remove(at));
+        // A cancelled write is not sent.
+        state.queue.retain(|it| !it.result.is_closed());
         let mut bytes: usize = batch.iter().map(|it| it.item.len()).sum();
         while batch.len() < self.items_max
             && let Some(next) = state.queue.pop_front_if(|it| bytes + it.item.len() <= BYTES_MAX)
         {
-            // A cancelled write is not sent.
-            if !next.result.is_closed() {
-                bytes += next.item.len();
-                batch.push(next);
-            }
+            bytes += next.item.len();
+            batch.push(next);
         }
         batch.sort_unstable_by_key(|it| it.number);
-        state.in_flight += 1;
-        Turn::Send(Flight(self), batch)
+        state.in_flight = Some(number);
+        Turn::Send(Flight(self, number), batch)
     }
 }
 
@@ -278,7 +285,8 @@ mod tests {
         tokio::time::advance(WAIT_MAX).await;
         assert!(poll_immediate(sender).await.is_none());
         assert_eq!(other.await, Some(8));
-        assert_eq!((server.requests(), started.elapsed()), ("[3,4] 4".to_owned(), WAIT_MAX));
+        assert_eq!(server.write(5).await, Some(10));
+        assert_eq!((server.requests(), started.elapsed()), ("[3,4] 4 5".to_owned(), WAIT_MAX));
     }
 
     #[test]

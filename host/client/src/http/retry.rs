@@ -31,6 +31,9 @@ const FOREIGN_PAUSE: Duration = Duration::from_millis(250);
 /// Minimum timeout of one attempt, so that a short deadline is not split into useless slices.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
+/// With less time, a silent leader would leave none for the node that is known to answer.
+const DETOUR_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryMode {
     /// Always, because the request is idempotent.
@@ -224,7 +227,8 @@ impl Client {
         let (mut tried, mut untrusted, mut busy_since) = (0, 0, None);
         // The error of a write that may have taken effect, which a later `Busy` must not deny.
         let mut uncertain = None;
-        let mut leader = request.prefers_leader.then(|| self.0.leader.get()).flatten();
+        let may_detour = request.prefers_leader && total >= DETOUR_TIMEOUT_MIN;
+        let mut leader = may_detour.then(|| self.0.leader.get()).flatten();
         loop {
             let hinted = leader.take().filter(|leader| *leader != self.preferred() % nodes);
             let node = hinted.unwrap_or_else(|| self.preferred() % nodes);
@@ -233,7 +237,7 @@ impl Client {
             let tried_once = self.try_once(&request, &url, remaining, trace).await;
             let (error, after, retryable) = match tried_once {
                 Attempt::Succeeded(response) => {
-                    self.0.leader.learn(response.headers(), &self.0.nodes, Instant::now());
+                    self.0.leader.learn(node, response.headers(), &self.0.nodes, Instant::now());
                     let timeouts = BodyTimeouts {
                         total: total.saturating_sub(started.elapsed()) + GRACE,
                         idle: self.attempt_timeout(&request, remaining) + GRACE,
@@ -250,7 +254,7 @@ impl Client {
                 Attempt::Fatal(error) => (error, None, false),
                 Attempt::Retryable { error, after } => (error, after, true),
             };
-            if request.prefers_leader && self.0.leader.get() == Some(node) {
+            if request.prefers_leader {
                 self.0.leader.on_failure(node, Instant::now());
             }
             // The preferred node is tried next, so an attempt at the leader is no part of a round.
@@ -433,7 +437,7 @@ fn encode_segment(name: &str) -> String {
 }
 
 /// Whether a node may have accepted the attempt that ended with this retryable error.
-fn may_have_applied(error: &ClientError) -> bool {
+pub(crate) fn may_have_applied(error: &ClientError) -> bool {
     let not_sent = matches!(error, ClientError::Unreachable { source, .. } if source.is_connect());
     !not_sent && !error.is_tls() && error.kind() != Some(ProblemKind::Busy)
 }

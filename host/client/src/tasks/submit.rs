@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::merge::Merged;
-use crate::http::retry::HttpRequest;
+use crate::http::retry::{HttpRequest, RetryMode};
 
 fn request(body: Bytes) -> HttpRequest {
     HttpRequest::post(&["v1", "tasks"]).prefer_leader().body("application/json", body)
@@ -31,7 +31,8 @@ impl Client {
         }
         let together = |tasks: Vec<u8>, left| async move {
             let body = [br#"{"tasks":"#, &tasks[..], b"}"].concat();
-            let SubmittedMany { tasks } = self.send(request(body.into()).timeout(left)).await?;
+            let batch = request(body.into()).retry(RetryMode::IfNotAccepted).timeout(left);
+            let SubmittedMany { tasks } = self.send(batch).await?;
             let merged = tasks.into_iter().map(|outcome| match outcome {
                 SubmitOutcome::Submitted(submitted) => Merged::Done(Ok(submitted)),
                 SubmitOutcome::Problem(problem) => Merged::of_problem(problem),

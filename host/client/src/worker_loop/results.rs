@@ -8,7 +8,7 @@ use quorate_types::worker::EXCHANGE_ITEMS_MAX;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::merge::{Merged, Merger};
-use crate::http::retry::HttpRequest;
+use crate::http::retry::{HttpRequest, RetryMode};
 
 pub(super) struct Results(Merger<()>);
 
@@ -38,7 +38,8 @@ impl Results {
                 HttpRequest::post(&["v1", "agents", &lease.agent.to_string(), "exchange"]);
             let request =
                 request.prefer_leader().timeout(left).body("application/json", body.into());
-            let Exchanged { results, .. } = client.send(request).await?;
+            let Exchanged { results, .. } =
+                client.send(request.retry(RetryMode::IfNotAccepted)).await?;
             let merged = results.into_iter().map(|receipt| match receipt.problem {
                 None if receipt.accepted => Merged::Done(Ok(())),
                 None => Merged::Unknown,
