@@ -273,6 +273,19 @@ class Leader(Case):
             hint.learn("HTTP://B:80/", now)
             self.assertEqual(hint.node, node)
 
+    def test_period_doubles_until_the_node_answers(self) -> None:
+        hint = LeaderHint(Config(["http://a", "http://b"], None, None, "default"))
+        start = 0
+        for period in [5, 10, 20, 40, 80, 160, 320, 320, 5]:
+            if period == 5:
+                hint.on_success(1)
+            hint.forget(1, start)
+            hint.forget(1, start + 1)
+            start += period
+            for now, node in [(start - 0.1, None), (start, 1)]:
+                hint.learn("http://b", now)
+                self.assertEqual(hint.node, node)
+
 
 class RealCluster(unittest.IsolatedAsyncioTestCase):
     async def test_concurrent_tasks_keep_their_outcomes(self) -> None:

@@ -2,12 +2,15 @@
 
 import { type Config, normalize } from "./config.js";
 
-// Other nodes may go on naming a leader that this client cannot reach.
+// Other nodes may go on naming a leader that this client cannot reach. Each try costs time, so
+// the pause doubles with each failure in a row.
 const IGNORE_MS = 5_000;
+const IGNORE_MS_MAX = 320_000;
 
 export class LeaderHint {
   #node?: number;
   readonly #ignoredUntil = new Map<number, number>();
+  readonly #nextPause = new Map<number, number>();
 
   constructor(private readonly config: Config) {}
 
@@ -31,6 +34,14 @@ export class LeaderHint {
   /** Forgets a hinted node that has failed, and ignores hints for it for a while. */
   forget(node: number): void {
     if (this.#node === node) this.#node = undefined;
-    this.#ignoredUntil.set(node, performance.now() + IGNORE_MS);
+    // Concurrent requests fail together, and count once.
+    if (performance.now() < (this.#ignoredUntil.get(node) ?? 0)) return;
+    const pause = this.#nextPause.get(node) ?? IGNORE_MS;
+    this.#ignoredUntil.set(node, performance.now() + pause);
+    this.#nextPause.set(node, Math.min(2 * pause, IGNORE_MS_MAX));
+  }
+
+  onSuccess(node: number): void {
+    this.#nextPause.delete(node);
   }
 }

@@ -201,6 +201,7 @@ export class Transport {
       try {
         const response = await this.#success(trip, node);
         const answer = await read(trip, response);
+        this.#leader.onSuccess(node);
         this.#leader.learn(response.headers["quorate-leader"]);
         const warning = response.headers["quorate-warning"];
         if (warning) request.warn?.(String(warning));

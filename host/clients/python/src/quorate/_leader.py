@@ -5,8 +5,10 @@ from urllib.parse import urlsplit
 from ._config import Config, normalize
 from ._errors import QuorateError
 
-# Seconds for which hints cannot name a node that has failed. Its peers may still reach it.
+# Seconds for which hints cannot name a node that has failed. Its peers may still reach it, and each
+# try costs time, so the period doubles with each failure in a row.
 _IGNORE_PERIOD = 5.0
+_IGNORE_PERIOD_MAX = 320.0
 
 
 class LeaderHint:
@@ -17,6 +19,7 @@ class LeaderHint:
         self._has_ca = config.tls is not None
         self._nodes = {_address(url): node for node, url in enumerate(config.urls)}
         self._ignored_until: dict[int, float] = {}
+        self._next_period: dict[int, float] = {}
 
     def learn(self, url: str, now: float) -> None:
         try:
@@ -27,9 +30,16 @@ class LeaderHint:
             self.node = node
 
     def forget(self, node: int, now: float) -> None:
-        self._ignored_until[node] = now + _IGNORE_PERIOD
+        # Concurrent requests fail together, and count once.
+        if now >= self._ignored_until.get(node, now):
+            period = self._next_period.get(node, _IGNORE_PERIOD)
+            self._ignored_until[node] = now + period
+            self._next_period[node] = min(2 * period, _IGNORE_PERIOD_MAX)
         if self.node == node:
             self.node = None
+
+    def on_success(self, node: int) -> None:
+        self._next_period.pop(node, None)
 
 
 def _address(url: str) -> tuple[str, str | None, int, str]:

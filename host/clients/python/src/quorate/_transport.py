@@ -185,8 +185,8 @@ class Transport:
         `call` passes the remaining time on to the node. A request that is not `repeatable` is sent
         again only if it cannot have had an effect.
 
-        `to_leader` tries the hinted leader first. A status in `final` is not retried, whoever has
-        sent it. `errors` is shared with other requests for the same write. If `data` is a function,
+        `to_leader` tries the hinted leader first. A status in `final` is not retried, even from a
+        proxy. `errors` is shared with other requests for the same write. If `data` is a function,
         each attempt calls it.
         """
         deadline = time.monotonic() + wait + (self.timeout if timeout is None else timeout)
@@ -222,6 +222,7 @@ class Transport:
                         self._identified.add(node)
                     for warning in response.headers.getall("quorate-warning", []) if warn else []:
                         log.warning("%s", warning)
+                    self._leader.on_success(node)
                     if leader := response.headers.get("quorate-leader"):
                         self._leader.learn(leader, time.monotonic())
                     return await read(node, response)

@@ -41,20 +41,27 @@ scenario("submissions follow a hint only to the client's own nodes", async ({ pr
   assert.deepEqual(state.log, [...Array(4).fill("leader POST tasks"), "follower GET queues"]);
 });
 
-scenario("a hinted node that fails is ignored for five seconds", async ({ proxy }) => {
+scenario("a hinted node that fails is ignored for a doubling pause", async ({ proxy }) => {
   const busy = (response) => response.writeHead(429).end(JSON.stringify(problem("busy", 429)));
   let now = performance.now();
   performance.now = () => now;
   try {
     for (const fault of [busy, (response) => response.destroy()]) {
       const { state, submit, leader } = await nodes(proxy);
-      Object.assign(state, { hint: leader, fault });
-      assert.deepEqual([await submit(), await submit()], ["follower", "leader,follower"]);
-      state.fault = () => false;
-      now += 4_999;
-      assert.deepEqual([await submit(), await submit()], ["follower", "follower"]);
-      now += 2;
-      assert.deepEqual([await submit(), await submit()], ["follower", "leader"]);
+      state.hint = leader;
+      assert.equal(await submit(), "follower");
+      for (const pauses of [[5_000, 10_000, 20_000], [5_000]]) {
+        state.fault = fault;
+        for (const pause of pauses) {
+          assert.equal(await submit(), "leader,follower");
+          now += pause - 1;
+          assert.deepEqual([await submit(), await submit()], ["follower", "follower"]);
+          now += 2;
+          assert.equal(await submit(), "follower");
+        }
+        state.fault = () => false;
+        assert.equal(await submit(), "leader");
+      }
     }
   } finally {
     delete performance.now;
