@@ -31,7 +31,7 @@ use quorate_types::{
 pub(crate) use self::calls::{CallAttempt, CallKey};
 use self::deployments::Deployments;
 use self::external::ExternalWorkers;
-pub(crate) use self::external::OneWay;
+pub(crate) use self::external::{Backlog, OneWay};
 use self::hosted::HostedAgents;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, INTERNAL_TIMEOUT};

@@ -17,8 +17,8 @@ use quorate_types::workflow::JournalWrite;
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Request, RequestError, Time};
 
 use self::call_polls::CallPolls;
-pub(crate) use self::calls::OneWay;
 use self::calls::WorkerCalls;
+pub(crate) use self::calls::{Backlog, OneWay};
 use self::liveness::Liveness;
 use self::polls::Worker;
 use super::calls::{CallAttempt, CallKey};
@@ -89,6 +89,10 @@ impl ExternalWorkers {
         workers: &[(AgentId, Incarnation)],
     ) -> Option<Vec<AgentId>> {
         self.calls.broadcast(cx, rng, message, workers)
+    }
+
+    pub(crate) fn backlog(&self, worker: (AgentId, Incarnation)) -> Backlog {
+        self.calls.backlog(worker)
     }
 
     /// The deliveries of broadcasts without replies that did not reach their workers.

@@ -16,7 +16,7 @@ use quorate_types::swarm::BroadcastInfo;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Time};
 
-use crate::agents::{Agents, CallAttempt, CallKey, OneWay};
+use crate::agents::{Agents, Backlog, CallAttempt, CallKey, OneWay};
 use crate::context::Ctx;
 use crate::frame::swarm::{Content, MemberOutcome, MessageId, Refusal, SwarmFrame};
 use crate::frame::{CallFrame, CallUpdate};
@@ -137,7 +137,7 @@ impl Mailboxes {
             }
         }
         accepted.retain(|recipient| {
-            let pushed = self.push(*recipient, &received);
+            let pushed = self.push(*recipient, &received, agents.external.backlog(*recipient));
             pushed.map_err(|refusal| refused.push((recipient.0, refusal))).is_ok()
         });
         self.bytes += received.bytes();
@@ -157,15 +157,22 @@ impl Mailboxes {
             && !self.table.contains_key(&(agent.id, agent.incarnation))
     }
 
-    fn push(&mut self, recipient: Recipient, received: &Arc<Received>) -> Result<(), Refusal> {
-        let mailbox = self.table.entry(recipient).or_default();
-        let held = mailbox.queue.len() + mailbox.running;
+    fn push(
+        &mut self,
+        recipient: Recipient,
+        received: &Arc<Received>,
+        skipped: Backlog,
+    ) -> Result<(), Refusal> {
+        let own = self.table.get(&recipient);
+        let held = skipped.messages + own.map_or(0, |it| it.queue.len() + it.running);
+        let bytes = skipped.bytes + own.map_or(0, |it| it.bytes);
         let is_full = held >= MESSAGES_MAX
-            || mailbox.bytes + received.content.body.len() > MAILBOX_BYTES_MAX
-            || self.bytes >= NODE_BYTES_MAX;
+            || bytes + received.content.body.len() > MAILBOX_BYTES_MAX
+            || self.bytes + skipped.node_bytes >= NODE_BYTES_MAX;
         if held > 0 && is_full {
             return Err(Refusal::MailboxFull);
         }
+        let mailbox = self.table.entry(recipient).or_default();
         mailbox.bytes += received.content.body.len();
         mailbox.queue.push_back(Arc::clone(received));
         self.accepted += 1;

@@ -12,7 +12,6 @@ mod reports;
 mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
@@ -23,7 +22,7 @@ use quorate_types::view::CallSpec;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
 use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Payload, Time};
 
-pub(crate) use self::one_way::OneWay;
+pub(crate) use self::one_way::{Backlog, OneWay};
 use self::timeouts::has_other_agents;
 use super::call_polls::PULL_INTERVAL;
 use super::liveness::Liveness;
@@ -241,13 +240,9 @@ impl WorkerCalls {
                     .as_ref()
                     .is_none_or(|(_nonce, call)| message.received_at <= call.received_at)
             {
-                bytes += message.size();
-                calls.extend(inbox.one_way.hand(
-                    cx,
-                    &mut self.one_way,
-                    (worker.0, capability),
-                    node,
-                ));
+                let size = message.size();
+                let call = inbox.one_way.hand(cx, &mut self.one_way, (worker.0, capability), node);
+                calls.extend(call.inspect(|_call| bytes += size));
                 continue;
             }
             let can_start = |nonce| is_one_way(nonce) || inbox.running.len() < slots;
@@ -396,7 +391,7 @@ impl WorkerCalls {
         let is_absent = self.inbox(now, worker).is_absent(now);
         // A call that has had as many attempts as there are other agents waits for a while.
         // Otherwise, workers that poll rarely would pass it around and never see it.
-        if self.held_bytes + held_size(&spec) > HELD_BYTES_MAX
+        if self.held_bytes + self.one_way.bytes + held_size(&spec) > HELD_BYTES_MAX
             || is_absent && has_other_agents(cx, liveness, key, worker, &spec, key.attempt)
         {
             return key.send(cx, CallUpdate::Busy);
@@ -432,36 +427,6 @@ impl WorkerCalls {
         }
         self.inbox(now, worker).queued.push_back(nonce);
         self.hand_out(cx, worker);
-    }
-
-    /// Queues a message for workers of this node, and returns those whose queues are full. Returns
-    /// `None`, and queues nothing, if the node holds too much.
-    pub(super) fn broadcast(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        rng: &mut Rng,
-        message: OneWay,
-        workers: &[Worker],
-    ) -> Option<Vec<AgentId>> {
-        if self.held_bytes + self.one_way.bytes + message.size() > HELD_BYTES_MAX {
-            return None;
-        }
-        self.one_way.bytes += message.size();
-        let (message, mut full) = (Arc::new((rng.next_u64() | 1, message)), Vec::new());
-        for &worker in workers {
-            let inbox = self.inbox(cx.now.mono, worker);
-            if !inbox.one_way.push(&message) {
-                full.push(worker.0);
-            } else if !inbox.pulls.is_empty() {
-                self.hand_out(cx, worker);
-            }
-        }
-        self.one_way.release(message);
-        Some(full)
-    }
-
-    pub(super) const fn dropped_broadcasts(&self) -> u64 {
-        self.one_way.dropped
     }
 
     pub(super) fn withdraw(&mut self, key: CallKey) -> bool {

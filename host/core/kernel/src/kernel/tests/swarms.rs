@@ -386,6 +386,8 @@ fn absent_external_member_fills_only_its_own_queue_until_the_messages_expire() {
         let poll = env.take(present, 1_000);
         assert_eq!(polled(&mut env, poll).len(), 1);
     }
+    let direct = env.error(message(Recipients::Agent("absent".into()), "refused"));
+    assert!(matches!(direct, RequestError::Busy { .. }), "{direct}");
     for _second in 0..=TIMEOUT.as_secs() {
         for (agent, incarnation) in [present, absent] {
             env.reply(Request::Heartbeat(agent, incarnation, None));

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_types::http::traceparent;
 use quorate_types::limits::CALL_BYTES_MAX;
+use quorate_types::rng::Rng;
 use quorate_types::span::SpanId;
 use quorate_types::time::micros;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
 use quorate_types::{AgentId, NodeId, Payload, Time, TraceId};
 
-use super::CALL_OVERHEAD_BYTES;
+use super::{CALL_OVERHEAD_BYTES, HELD_BYTES_MAX, Worker, WorkerCalls};
 use crate::context::Ctx;
 
 /// The bodies in one queue, as in a mailbox. A full queue refuses further messages.
@@ -148,6 +149,56 @@ impl Queue {
         for message in expired {
             totals.dropped += 1;
             self.release(totals, message);
+        }
+    }
+}
+
+/// The messages that wait for one worker. They count against the limits of its mailbox.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backlog {
+    pub(crate) messages: usize,
+    pub(crate) bytes: usize,
+    /// The size of the messages for all workers.
+    pub(crate) node_bytes: usize,
+}
+
+impl WorkerCalls {
+    /// Queues a message for workers of this node, and returns those whose queues are full. Returns
+    /// `None`, and queues nothing, if the node holds too much.
+    pub(in crate::agents::external) fn broadcast(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        rng: &mut Rng,
+        message: OneWay,
+        workers: &[Worker],
+    ) -> Option<Vec<AgentId>> {
+        if self.held_bytes + self.one_way.bytes + message.size() > HELD_BYTES_MAX {
+            return None;
+        }
+        self.one_way.bytes += message.size();
+        let (message, mut full) = (Arc::new((rng.next_u64() | 1, message)), Vec::new());
+        for &worker in workers {
+            let inbox = self.inbox(cx.now.mono, worker);
+            if !inbox.one_way.push(&message) {
+                full.push(worker.0);
+            } else if !inbox.pulls.is_empty() {
+                self.hand_out(cx, worker);
+            }
+        }
+        self.one_way.release(message);
+        Some(full)
+    }
+
+    pub(in crate::agents::external) const fn dropped_broadcasts(&self) -> u64 {
+        self.one_way.dropped
+    }
+
+    pub(in crate::agents::external) fn backlog(&self, worker: Worker) -> Backlog {
+        let queue = self.inboxes.get(&worker).map(|inbox| &inbox.one_way);
+        Backlog {
+            messages: queue.map_or(0, |it| it.waiting.len() + it.handed.len()),
+            bytes: queue.map_or(0, |it| it.bytes),
+            node_bytes: self.one_way.bytes,
         }
     }
 }
