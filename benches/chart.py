@@ -1,115 +1,160 @@
-#!/usr/bin/env python3
-"""Draws peers.svg from the tables in docs/internals. benches/run calls this script."""
+#!/usr/bin/env -S python3 -B
+"""Writes the tables and charts of docs/internals/benchmarks.md from benches/RESULTS.md.
 
-import math
-import re
-from collections.abc import Iterator
-from html import escape
-from pathlib import Path
-from typing import NamedTuple
-
-DOCS = Path(__file__).resolve().parent.parent / "docs/internals"
-WIDTH, ROW_HEIGHT, TOP = 800, 24, 56
-# The bars lie between these horizontal positions, on a logarithmic scale.
-LEFT, RIGHT = 380, 750
-STYLE = """
-text { font: 13px sans-serif; fill: #1f2328 }
-.title, .peer { font-weight: bold }
-.background { fill: #fff } .grid { stroke: #d1d9e0 } .parity { stroke: #1f2328 }
-.faster { fill: #0969da } .slower { fill: #bc4c00 }
-@media (prefers-color-scheme: dark) {
-  text { fill: #f0f6fc } .background { fill: #0d1117 }
-  .grid { stroke: #3d444d } .parity { stroke: #f0f6fc }
-  .faster { fill: #4493f8 } .slower { fill: #db6d28 }
-}
+benches/run calls this script. It changes no file if either page cannot be parsed.
 """
-NATS_WORKLOADS = {
-    "calls": "Calls over HTTP",
-    "pipelined": "Calls, pipelined",
-    "tasks": "Tasks, one at a time",
-    "batches": "Tasks in batches of 64",
+
+import textwrap
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from summary import headlines, svg
+from summary.headlines import Comparison
+from summary.recorded import FormatError, Results, split_at_markers
+
+ROOT = Path(__file__).resolve().parent.parent
+RESULTS = ROOT / "benches/RESULTS.md"
+PAGE = ROOT / "docs/internals/benchmarks.md"
+LINE_WIDTH = 104
+
+# Each chart's title. The chart is NAME.svg, and is shown between the markers `NAME-chart`.
+TITLES = {
+    "peers": "Quorate's throughput divided by the peer's (logarithmic; below 1 is slower)",
+    "puts": "Durable single puts per second",
+    "failover": "Milliseconds without acknowledged writes, default profile",
 }
 
 
-class Bar(NamedTuple):
-    peer: str
-    workload: str
-    ratio: float
+def table(header: Sequence[str], text_columns: int, rows: Iterable[Sequence[str]]) -> str:
+    lines = [f"| {' | '.join(row)} |" for row in (header, *rows)]
+    rule = "|" + "---|" * text_columns + "--:|" * (len(header) - text_columns)
+    return "\n".join([lines[0], rule, *lines[1:]]) if lines[1:] else ""
 
 
-class Section:
-    """The table rows between the markers of one benchmark."""
-
-    def __init__(self, page: str, name: str) -> None:
-        text = page.split(f"<!-- {name} -->")[1].split(f"<!-- /{name} -->")[0]
-        lines = [line for line in text.splitlines() if line.startswith("|")]
-        self.name = name
-        self.rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
-
-    def number(self, key: list[str], column: str | int) -> float:
-        """Reads the first row whose cells start with `key`. A named column is in the first table."""
-        index = self.rows[0].index(column) if isinstance(column, str) else column
-        for row in self.rows:
-            if all(cell.startswith(start) for cell, start in zip(row, key, strict=False)):
-                return float(re.split(r"\s", row[index])[0].replace(",", ""))
-        raise SystemExit(f"the table `{self.name}` has no row {key}")
+def bullets(items: Iterable[str]) -> str:
+    return "\n".join(
+        textwrap.fill(f"- {item}", LINE_WIDTH, subsequent_indent="  ", break_on_hyphens=False)
+        for item in items
+    )
 
 
-def bars(page: str) -> Iterator[Bar]:
-    nats, swarms = Section(page, "nats"), Section(page, "swarms")
-    for workload, label in NATS_WORKLOADS.items():
-        if any(row[0] == workload for row in nats.rows):
-            yield Bar("NATS", label, nats.number([workload, "Quorate"], "× NATS"))
-    for members in ("external", "hosted"):
-        for window in (1, 128):
-            ratio = swarms.number([f"{members} members: × NATS, window {window}"], "value or p50")
-            yield Bar("NATS", f"Broadcast to {members} members, window {window}", ratio)
-
-    etcd = Section(page, "etcd")
-    for label, ours, theirs, clients in (
-        ("Puts, 1 client", "Quorate, stream", "etcd", "1"),
-        ("Puts, 64 clients", "Quorate, stream", "etcd", "64"),
-        ("Puts over HTTP, 64 clients", "Quorate, HTTP", "etcd", "64"),
-        ("Puts in batches of 64, 64 clients", "Quorate, batches", "etcd, transactions", "64"),
-    ):
-        yield Bar("etcd", label, etcd.number([ours], clients) / etcd.number([theirs], clients))
+def peers_table(comparisons: Sequence[Comparison]) -> str:
+    header = ("Workload", "Peer", "Quorate/s", "Peer/s", "× peer", "p50 ms, Quorate/peer")
+    rows = []
+    for peer, workload, ours, theirs, ratio in comparisons:
+        p50 = f"{ours.p50_ms.text}/{theirs.p50_ms.text}" if ours.p50_ms and theirs.p50_ms else "-"
+        rows.append((workload, peer, ours.per_second.text, theirs.per_second.text, ratio.text, p50))
+    return table(header, 2, rows)
 
 
-def draw(rows: list[Bar]) -> Iterator[str]:
-    exponents = [0.0, *(math.log2(bar.ratio) for bar in rows)]
-    low, high = math.floor(min(exponents)), math.ceil(max(exponents))
-    bottom = TOP + ROW_HEIGHT * len(rows)
+def has_higher_latency(comparison: Comparison) -> bool:
+    ours, theirs = comparison.ours.p50_ms, comparison.theirs.p50_ms
+    return ours is not None and theirs is not None and ours.value > theirs.value
 
-    def position(ratio: float) -> int:
-        return round(LEFT + (RIGHT - LEFT) * (math.log2(ratio) - low) / (high - low))
 
-    def text(x: int, y: int, content: str, attributes: str = "") -> str:
-        return f'<text x="{x}" y="{y}" {attributes}>{escape(content)}</text>'
+def workloads(chosen: Sequence[Comparison], among: Sequence[Comparison]) -> str:
+    """Names the chosen workloads, or the exceptions if those are fewer."""
 
-    title = "Quorate's speed divided by the peer's (logarithmic; above 1, Quorate is faster)"
-    yield f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom + 12}" role="img">'
-    yield f"<title>{title}</title><style>{STYLE}</style>"
-    yield '<rect class="background" width="100%" height="100%"/>'
-    yield text(12, 22, title, 'class="title"')
-    for exponent in range(low, high + 1):
-        x, kind = position(2.0**exponent), "grid" if exponent else "parity"
-        yield f'<path class="{kind}" d="M{x} {TOP - 4}V{bottom}"/>'
-        tick = f"1/{2**-exponent}" if exponent < 0 else f"{2**exponent}"
-        yield text(x, TOP - 10, tick, 'text-anchor="middle"')
-    for index, bar in enumerate(rows):
-        y = TOP + ROW_HEIGHT * index
-        if index == 0 or rows[index - 1].peer != bar.peer:
-            yield f'<path class="grid" d="M12 {y}H{WIDTH - 12}"/>'
-            yield text(12, y + 17, bar.peer, 'class="peer"')
-        start, end = sorted((position(1), position(bar.ratio)))
-        kind = "faster" if bar.ratio >= 1 else "slower"
-        yield text(84, y + 17, bar.workload)
-        yield f'<rect class="{kind}" x="{start}" y="{y + 5}" width="{end - start}" height="14"/>'
-        yield text(end + 5, y + 17, f"{bar.ratio:.2f} ×")
-    yield "</svg>\n"
+    def names(rows: Sequence[Comparison]) -> str:
+        return "; ".join(row.workload[0].lower() + row.workload[1:] for row in rows)
+
+    others = [row for row in among if row not in chosen]
+    if len(chosen) <= max(len(others), 1):
+        return names(chosen)
+    return f"every workload except {names(others)}" if others else "every workload"
+
+
+def slower_list(comparisons: Sequence[Comparison]) -> str:
+    """Says in words where Quorate loses, so that the page's own prose need not."""
+    items = []
+    for peer in dict.fromkeys(comparison.peer for comparison in comparisons):
+        rows = [comparison for comparison in comparisons if comparison.peer == peer]
+        lower_rate = [row for row in rows if row.ratio.value < 1]
+        only_latency = [row for row in rows if row not in lower_rate and has_higher_latency(row)]
+        if lower_rate:
+            items.append(f"**Quorate is slower than {peer}** in {workloads(lower_rate, rows)}.")
+        if only_latency:
+            where = workloads(only_latency, rows)
+            items.append(f"**Quorate has a higher p50 latency than {peer}** in {where}.")
+    return bullets(items)
+
+
+def node_table(results: Results) -> str:
+    rows = [
+        (f"Hot swap: {swap.name}, p50/p99", f"{swap.p50_ms.text}/{swap.p99_ms.text} ms")
+        for swap in headlines.swaps(results)
+    ]
+    return table(("Measurement", "Result"), 1, [*rows, *headlines.memory(results)])
+
+
+def conditions_list(results: Results) -> str:
+    """Quotes each distinct paragraph of conditions once, with the sections that have it."""
+    sections: dict[str, list[str]] = {}
+    for section in headlines.SECTIONS:
+        for paragraph in results.conditions(section):
+            sections.setdefault(paragraph, []).append(f"`{section}`")
+    return bullets(f"{', '.join(names)}: {paragraph}" for paragraph, names in sections.items())
+
+
+def draw_charts(results: Results, comparisons: Sequence[Comparison]) -> dict[str, str]:
+    """Returns the charts that have a recorded figure, by name."""
+    charts = {}
+    if ratios := [svg.Ratio(row.peer, row.workload, row.ratio) for row in comparisons]:
+        charts["peers"] = svg.ratio_chart(TITLES["peers"], ratios)
+    puts = {
+        f"{clients} client{'' if clients == '1' else 's'}": rates
+        for clients, rates in headlines.put_rates(results).items()
+        if rates
+    }
+    if puts:
+        colours = dict(zip(headlines.PUT_SERIES, ("blue", "pale", "grey"), strict=True))
+        charts["puts"] = svg.grouped_chart(TITLES["puts"], colours, puts)
+    gaps = {
+        gap.name: {"p50": gap.p50_ms, "p99": gap.p99_ms}
+        for gap in headlines.failovers(results, "default")
+    }
+    if gaps:
+        colours = {"p50": "blue", "p99": "pale"}
+        charts["failover"] = svg.grouped_chart(TITLES["failover"], colours, gaps)
+    return charts
+
+
+def fill(page: str, blocks: dict[str, str]) -> str:
+    for name, text in blocks.items():
+        parts = split_at_markers(page, name)
+        if not parts:
+            raise FormatError(f"the markers `<!-- {name} -->` and `<!-- /{name} -->` are missing")
+        page = parts[0] + (f"\n{text}\n\n" if text else "") + parts[2]
+    return page
+
+
+def main() -> None:
+    try:
+        results = Results(RESULTS.read_text(encoding="utf-8"))
+        comparisons = headlines.comparisons(results)
+        charts = draw_charts(results, comparisons)
+        blocks = {
+            "peers-table": peers_table(comparisons),
+            "slower": slower_list(comparisons),
+            "node-table": node_table(results),
+            "conditions": conditions_list(results),
+        }
+    except FormatError as error:
+        raise SystemExit(f"{RESULTS}: {error}; record it again with benches/run") from None
+    for name, title in TITLES.items():
+        blocks[f"{name}-chart"] = f"![{title}]({name}.svg)" if name in charts else ""
+    try:
+        page = fill(PAGE.read_text(encoding="utf-8"), blocks)
+    except FormatError as error:
+        raise SystemExit(f"{PAGE}: {error}") from None
+    PAGE.write_text(page, encoding="utf-8")
+    for name in TITLES:
+        file = PAGE.with_name(f"{name}.svg")
+        if name in charts:
+            file.write_text(charts[name], encoding="utf-8")
+        else:
+            file.unlink(missing_ok=True)
 
 
 if __name__ == "__main__":
-    pages = [page.read_text(encoding="utf-8") for page in sorted(DOCS.glob("benchmarks-*.md"))]
-    measured = list(bars("".join(pages)))
-    (DOCS / "peers.svg").write_text("\n".join(draw(measured)), encoding="utf-8")
+    main()
