@@ -32,6 +32,8 @@ use crate::clock::ClockOffset;
 pub(crate) struct RecordHash([u64; 4]);
 
 impl RecordHash {
+    pub(crate) const ZERO: Self = Self([0; 4]);
+
     /// Hashes `record`, with `kind` for domain separation.
     pub(crate) fn of<T: Canonical + ?Sized>(kind: &str, record: &T) -> Self {
         let Digest(bytes) = digest_of(kind, record);

@@ -43,9 +43,9 @@ impl Shard {
         self.agents.get(&agent).map_or(0, |adopted| adopted.given)
     }
 
-    pub(super) fn count_grant(&mut self, agent: AgentId) {
+    pub(super) fn count_grants(&mut self, agent: AgentId, leases: u64) {
         if let Some(adopted) = self.agents.get(&agent).copied() {
-            self.store_agent(AdoptedAgent { given: adopted.given + 1, ..adopted });
+            self.store_agent(AdoptedAgent { given: adopted.given + leases, ..adopted });
         }
     }
 

@@ -46,7 +46,7 @@ impl Shard {
     /// A number that changes with a task's record or its journal.
     fn checksum(&self, task: &Task) -> u64 {
         let mut sum = SetHash::default();
-        sum.add(task.hash());
+        sum.add(task.stored_hash());
         self.workflows.records_of(task.id).for_each(|record| sum.add(record.hash()));
         sum.digest().0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
     }

@@ -29,7 +29,7 @@ impl Task {
         found: &AttemptResult,
     ) -> Option<Attestation> {
         Some(Attestation {
-            witness: lease.attester?,
+            witness: *lease.attester.as_deref()?,
             agent: lease.agent,
             token: lease.token,
             spec: self.body,
@@ -51,7 +51,7 @@ impl Task {
 
     /// Counts a failed or lost attempt. Returns whether the task may run again on some node.
     pub(super) fn count_failure(&mut self, lease: &TaskLease, fatal: bool) -> bool {
-        let Some(attester) = lease.attester else { return true };
+        let Some(attester) = &lease.attester else { return true };
         let times = if fatal { NODE_TRIES_MAX } else { 1 };
         let failures = &mut self.progress_mut().node_failures;
         match failures.iter_mut().find(|entry| entry.node == attester.node) {

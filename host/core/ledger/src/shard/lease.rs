@@ -1,13 +1,14 @@
 //! Task leases. A lease is granted under the adopted epochs and ends exactly once: by completion,
 //! failure, loss or cancellation.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::attestation::{AttemptFailure, Attester};
 use quorate_types::recovery::RecoveryPlan;
 use quorate_types::rng::Rng;
 use quorate_types::view::Decision;
-use quorate_types::{Payload, PolicyEpoch, RequestError, Retry, TaskId, TaskState, Token};
+use quorate_types::{AgentId, Payload, PolicyEpoch, RequestError, Retry, TaskId, TaskState, Token};
 
 use super::fairness::Claims;
 use super::task::{Phase, Task, TaskLease};
@@ -24,11 +25,24 @@ impl Shard {
         assignments: Vec<Assignment>,
         events: &mut Events,
     ) -> Outcome {
-        let responses = assignments.into_iter().map(|one| self.assign_one(at, one, events));
-        Outcome::Assigned(responses.collect())
+        // Each change of a counter costs two hashes, so the counters change once per command.
+        let mut by_agent = BTreeMap::<AgentId, u64>::new();
+        let mut by_epoch = BTreeMap::<PolicyEpoch, u64>::new();
+        events.reserve(assignments.len());
+        let responses = assignments.into_iter().map(|one| {
+            let Assignment { agent, policy_epoch, .. } = one;
+            let token = self.assign_one(at, one, events)?;
+            *by_agent.entry(agent).or_default() += 1;
+            *by_epoch.entry(policy_epoch).or_default() += 1;
+            Ok(token)
+        });
+        let responses = responses.collect();
+        by_agent.into_iter().for_each(|(agent, leases)| self.count_grants(agent, leases));
+        by_epoch.into_iter().for_each(|(epoch, leases)| self.count_decisions(epoch, leases));
+        Outcome::Assigned(responses)
     }
 
-    pub(super) fn assign_one(
+    fn assign_one(
         &mut self,
         at: ApplyAt,
         assignment: Assignment,
@@ -67,10 +81,9 @@ impl Shard {
             u64::from(!self.faults.injected().token_reused || self.counters.token == Token(0));
         let token = Token(self.counters.token.0 + step);
         self.counters.token = token;
-        self.count_decision(assignment.policy_epoch);
-        self.count_grant(assignment.agent);
         self.charge_rates(&task, at.now);
         let Assignment { agent, incarnation, policy_epoch, term_ms, .. } = assignment;
+        let attester = attester.map(Box::new);
         let lease = TaskLease { agent, incarnation, token, policy_epoch, term_ms, attester };
         task.progress_mut().attempts = task.progress().attempts.saturating_add(1);
         task.progress_mut().stage = Phase::Leased(lease.clone());
@@ -95,9 +108,9 @@ impl Shard {
         Ok(token)
     }
 
-    fn count_decision(&mut self, epoch: PolicyEpoch) {
+    fn count_decisions(&mut self, epoch: PolicyEpoch, leases: u64) {
         let count = self.decided.get(&epoch).map_or(0, |decided| decided.count);
-        self.store_epoch_count(EpochCount { epoch, count: count + 1 });
+        self.store_epoch_count(EpochCount { epoch, count: count + leases });
         if self.decided.len() > EPOCHS_MAX {
             self.evict_epoch_count();
         }
@@ -330,7 +343,7 @@ impl Shard {
 
 /// Rejects an unsigned completion or failure of a task whose results are compared.
 fn reject_unsigned(lease: &TaskLease, id: TaskId) -> Result<(), RequestError> {
-    let Some(attester) = lease.attester else { return Ok(()) };
+    let Some(attester) = &lease.attester else { return Ok(()) };
     Err(RequestError::Conflict(format!(
         "task {id} compares results, so this report must be signed by {}, the agent's node",
         attester.node

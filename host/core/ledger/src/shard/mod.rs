@@ -306,13 +306,13 @@ impl Shard {
         })
     }
 
-    fn store(&mut self, task: Task) {
-        self.sum.add(task.hash());
+    fn store(&mut self, mut task: Task) {
+        self.sum.add(task.seal());
         let after = Arc::new(task);
         let before = self.tasks.insert(after.id, Arc::clone(&after));
         if let Some(before) = &before {
             if !self.faults.injected().digest_stale {
-                self.sum.remove(before.hash());
+                self.sum.remove(before.stored_hash());
             }
             self.indexes.update(before, &after);
         } else {
@@ -340,7 +340,7 @@ impl Shard {
 
     pub(crate) fn purge(&mut self, id: TaskId) {
         if let Some(task) = self.tasks.remove(&id) {
-            self.sum.remove(task.hash());
+            self.sum.remove(task.stored_hash());
             self.indexes.remove(&task);
             self.update_keys([Some(&task), None]);
         }

@@ -12,6 +12,7 @@ use super::recovery::RecoveryState;
 use super::spec::{SpecCache, SubmitNonce};
 use super::submit::body_digest;
 use super::task::{NodeFailures, Phase, Progress, Task};
+use crate::set_hash::RecordHash;
 
 /// The fields are those of [`Task`] and [`Progress`]. Encoding borrows them, and decoding owns them.
 #[derive(Serialize, Deserialize)]
@@ -52,6 +53,7 @@ impl StoredTask<'_, TaskSpec> {
             blobs: self.blobs.into_owned(),
             node_failures: self.node_failures.into_owned(),
             wanted: None,
+            hash: RecordHash::ZERO,
         };
         let body = body_digest(&self.spec);
         let mut task = Task::new(self.id, self.created, specs.compact(self.spec, self.nonce), body);

@@ -52,7 +52,7 @@ pub(crate) struct TaskLease {
     pub(crate) term_ms: u64,
     /// The node that must sign the result, if results are compared.
     #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
-    pub(crate) attester: Option<Attester>,
+    pub(crate) attester: Option<Box<Attester>>,
 }
 
 /// A shard may hold millions of these, so a task that has only waited allocates nothing but the
@@ -92,6 +92,8 @@ pub(crate) struct Progress {
     pub(crate) node_failures: Vec<NodeFailures>,
     /// The requirements on the next agent if they exclude nodes. Derived.
     pub(super) wanted: Option<Arc<Requirements>>,
+    /// The hash of the whole record at the time that it was stored. Derived.
+    pub(super) hash: RecordHash,
 }
 
 static NO_PROGRESS: Progress = Progress {
@@ -106,6 +108,7 @@ static NO_PROGRESS: Progress = Progress {
     blobs: Vec::new(),
     node_failures: Vec::new(),
     wanted: None,
+    hash: RecordHash::ZERO,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,6 +169,7 @@ impl Canonical for Task {
             blobs,
             node_failures,
             wanted: _,
+            hash: _,
         } = self.progress();
         (*id, *body, spec.nonce()).write(out);
         created.write(out);
@@ -202,6 +206,20 @@ impl Task {
 
     pub(crate) fn hash(&self) -> RecordHash {
         RecordHash::of("task", self)
+    }
+
+    /// Computes the hash of a record that is about to be stored, and keeps it for its removal.
+    pub(super) fn seal(&mut self) -> RecordHash {
+        let hash = self.hash();
+        if let Some(progress) = &mut self.progress {
+            progress.hash = hash;
+        }
+        hash
+    }
+
+    /// The hash of a stored record. A task that has only waited has no room for it, but is short.
+    pub(super) fn stored_hash(&self) -> RecordHash {
+        self.progress.as_ref().map_or_else(|| self.hash(), |progress| progress.hash)
     }
 
     /// The requirements on the next agent.

@@ -134,7 +134,7 @@ fn task_state_and_history_affect_digest() {
             &|task| task.progress_mut().decisions = vec![decision.clone(); 2],
             &|task| {
                 task.progress_mut().stage =
-                    Phase::Leased(TaskLease { attester: Some(witness), ..lease.clone() });
+                    Phase::Leased(TaskLease { attester: Some(Box::new(witness)), ..lease.clone() });
             },
             &|task| task.progress_mut().attestations = vec![signed],
             &|task| {
