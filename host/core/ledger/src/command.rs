@@ -4,6 +4,7 @@
 mod actor;
 mod shard;
 mod table;
+mod task_batch;
 
 use std::collections::BTreeSet;
 
@@ -25,6 +26,8 @@ use quorate_types::{
 pub use self::actor::Actor;
 pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
 pub use self::table::{CommandKind, ShardCommand, SystemCommand};
+pub(crate) use self::task_batch::BatchedTask;
+pub use self::task_batch::TaskBatch;
 
 /// The slot whose epoch every assignment carries.
 pub const SLOT_BALANCER: &str = "balancer";

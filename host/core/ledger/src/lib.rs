@@ -47,7 +47,7 @@ pub use command::{
     Activate, Actor, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote,
     Batching, ClusterCommand, ClusterMember, Command, CommandKind, LostAttempt, NodeDown, NodeUp,
     Offer, PolicyAdoption, Reservation, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE,
-    SetCapabilities, ShardCommand, SystemCommand,
+    SetCapabilities, ShardCommand, SystemCommand, TaskBatch,
 };
 pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
 pub use generation_reset::GenerationReset;

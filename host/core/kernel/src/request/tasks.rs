@@ -1,7 +1,8 @@
 //! The plans of requests about tasks.
 
 use quorate_ledger::{
-    FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_ATTESTATION, Ledger, ShardCommand, TaskRead,
+    FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_TEMPLATES, Ledger,
+    ShardCommand, TaskBatch, TaskRead,
 };
 use quorate_types::queue::TaskQuery;
 use quorate_types::recovery::TaskSelector;
@@ -51,6 +52,9 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
         for submission in &batch {
             let (node, trace) = (cx.config.node, submission.spec.trace);
             tracing::debug!(%node, %group, %trace, "submission proposed");
+        }
+        if cx.supports(FEATURE_LEVEL_TEMPLATES) {
+            return Ok(ShardCommand::SubmitBatches(TaskBatch::group(batch)).into());
         }
         Ok(ShardCommand::Submit(batch).into())
     })

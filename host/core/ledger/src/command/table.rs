@@ -304,6 +304,8 @@ commands! {
             /// The start of the next page.
             next: Option<TaskId>,
         } = 132 in Alone, FEATURE_LEVEL_ARCHIVE;
+        /// Like `Submit`, for tasks that are grouped by their template.
+        SubmitBatches(batches: Vec<TaskBatch>) = 133 in Shared, FEATURE_LEVEL_TEMPLATES;
     }
 
     // The other variants of `Command`, with their decoders.

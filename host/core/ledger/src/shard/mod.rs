@@ -220,6 +220,7 @@ impl Shard {
         let first_event = events.len();
         let step = match command {
             ShardCommand::Submit(submissions) => Ok(self.submit(at, submissions, events)),
+            ShardCommand::SubmitBatches(batches) => Ok(self.submit_batches(at, batches, events)),
             ShardCommand::Assign(assignments) => Ok(self.assign(at, assignments, events)),
             ShardCommand::AssignIf(predicted, assignments) => {
                 self.assign_if(at, (predicted, assignments), events)

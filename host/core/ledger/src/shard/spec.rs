@@ -43,16 +43,52 @@ impl SharedSpec {
         self.deterministic || self.liars_max > 0
     }
 
-    fn fingerprint(&self) -> u64 {
-        let Timeouts { queue_ms, start_ms, heartbeat_ms, run_ms } = self.timeouts;
-        let Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm } = self.retry;
-        let mut hasher = DefaultHasher::new();
-        (&self.namespace, &self.queue, &self.capabilities, &self.content_type).hash(&mut hasher);
-        (self.priority, self.retention_ms, self.deterministic, self.liars_max).hash(&mut hasher);
-        (queue_ms, start_ms, heartbeat_ms, run_ms).hash(&mut hasher);
-        (attempts_max, backoff_ms, backoff_max_ms, jitter_ppm).hash(&mut hasher);
-        hasher.finish()
+    fn of(spec: &TaskSpec) -> Self {
+        let TaskSpec { priority, retention_ms, deterministic, liars_max, .. } = *spec;
+        Self {
+            namespace: spec.namespace.clone(),
+            queue: spec.queue.clone(),
+            capabilities: spec.capabilities.clone(),
+            content_type: spec.content_type.clone(),
+            priority,
+            timeouts: spec.timeouts.clone(),
+            retry: spec.retry.clone(),
+            retention_ms,
+            deterministic,
+            liars_max,
+        }
     }
+
+    fn is_part_of(&self, spec: &TaskSpec) -> bool {
+        let Self {
+            namespace,
+            queue,
+            capabilities,
+            content_type,
+            priority,
+            timeouts,
+            retry,
+            retention_ms,
+            deterministic,
+            liars_max,
+        } = self;
+        (namespace, queue, capabilities) == (&spec.namespace, &spec.queue, &spec.capabilities)
+            && (content_type, timeouts, retry) == (&spec.content_type, &spec.timeouts, &spec.retry)
+            && (*priority, *retention_ms) == (spec.priority, spec.retention_ms)
+            && (*deterministic, *liars_max) == (spec.deterministic, spec.liars_max)
+    }
+}
+
+/// A hash of the fields that [`SharedSpec`] has.
+fn fingerprint(spec: &TaskSpec) -> u64 {
+    let Timeouts { queue_ms, start_ms, heartbeat_ms, run_ms } = spec.timeouts;
+    let Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm } = spec.retry;
+    let mut hasher = DefaultHasher::new();
+    (&spec.namespace, &spec.queue, &spec.capabilities, &spec.content_type).hash(&mut hasher);
+    (spec.priority, spec.retention_ms, spec.deterministic, spec.liars_max).hash(&mut hasher);
+    (queue_ms, start_ms, heartbeat_ms, run_ms).hash(&mut hasher);
+    (attempts_max, backoff_ms, backoff_max_ms, jitter_ppm).hash(&mut hasher);
+    hasher.finish()
 }
 
 #[derive(Debug)]
@@ -207,69 +243,53 @@ impl Serialize for Spec {
     }
 }
 
+/// The parts of a [`Spec`] that all tasks of a batch share.
+pub(crate) struct Template {
+    kind: Arc<Kind>,
+    extras: Option<Arc<Extras>>,
+}
+
+impl Template {
+    /// Takes the remaining fields from `spec`. The nonce is kept only without an idempotency key.
+    pub(crate) fn fill(&self, spec: &mut TaskSpec, nonce: Option<SubmitNonce>) -> Spec {
+        let identity = match spec.idempotency_key.take() {
+            Some(key) => Identity::Key(key.into()),
+            None => nonce.map_or(Identity::None, Identity::Nonce),
+        };
+        let (kind, extras) = (Arc::clone(&self.kind), self.extras.clone());
+        Spec { kind, extras, input: std::mem::take(&mut spec.input), trace: spec.trace, identity }
+    }
+}
+
 /// The shared parts of recent tasks, by fingerprint. Not replicated state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SpecCache(OrdMap<u64, Arc<Kind>>);
 
 impl SpecCache {
-    /// Converts a specification. The nonce is kept only if there is no idempotency key.
-    pub(crate) fn compact(&mut self, spec: TaskSpec, nonce: Option<SubmitNonce>) -> Spec {
-        let TaskSpec {
-            namespace,
-            queue,
-            capabilities,
-            content_type,
-            input,
-            priority,
-            not_before,
-            deadline,
-            timeouts,
-            retry,
-            idempotency_key,
-            labels,
-            trace,
-            retention_ms,
-            deterministic,
-            liars_max,
-        } = spec;
-        let kind = self.share(SharedSpec {
-            namespace,
-            queue,
-            capabilities,
-            content_type,
-            priority,
-            timeouts,
-            retry,
-            retention_ms,
-            deterministic,
-            liars_max,
-        });
-        let extras =
-            (not_before.is_some() || deadline.is_some() || !labels.is_empty()).then(|| {
-                let labels = labels.into_iter().map(|(name, value)| (name.into(), value.into()));
-                Arc::new(Extras { not_before, deadline, labels: labels.collect() })
-            });
-        let identity = match idempotency_key {
-            Some(key) => Identity::Key(key.into()),
-            None => nonce.map_or(Identity::None, Identity::Nonce),
-        };
-        Spec { kind, extras, input, trace, identity }
+    pub(crate) fn compact(&mut self, mut spec: TaskSpec, nonce: Option<SubmitNonce>) -> Spec {
+        self.template(&spec).fill(&mut spec, nonce)
     }
 
-    fn share(&mut self, spec: SharedSpec) -> Arc<Kind> {
-        let fingerprint = spec.fingerprint();
-        if let Some(known) = self.0.get(&fingerprint).filter(|known| known.spec == spec) {
+    pub(crate) fn template(&mut self, spec: &TaskSpec) -> Template {
+        let TaskSpec { not_before, deadline, ref labels, .. } = *spec;
+        let extras =
+            (not_before.is_some() || deadline.is_some() || !labels.is_empty()).then(|| {
+                let labels = labels.iter().map(|(name, value)| (name[..].into(), value[..].into()));
+                Arc::new(Extras { not_before, deadline, labels: labels.collect() })
+            });
+        Template { kind: self.share(spec), extras }
+    }
+
+    fn share(&mut self, spec: &TaskSpec) -> Arc<Kind> {
+        let fingerprint = fingerprint(spec);
+        if let Some(known) = self.0.get(&fingerprint).filter(|known| known.spec.is_part_of(spec)) {
             return Arc::clone(known);
         }
         if self.0.len() >= CACHED_MAX {
             self.0.clear();
         }
-        let wanted = Arc::new(Requirements {
-            namespace: spec.namespace.clone(),
-            capabilities: spec.capabilities.iter().cloned().collect(),
-            excluded_nodes: Vec::new(),
-        });
-        let kind = Arc::new(Kind { spec, wanted });
+        let wanted = Arc::new(spec.requirements());
+        let kind = Arc::new(Kind { spec: SharedSpec::of(spec), wanted });
         self.0.insert(fingerprint, Arc::clone(&kind));
         kind
     }

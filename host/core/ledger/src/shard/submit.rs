@@ -7,8 +7,9 @@ use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, Time};
 
 use super::Shard;
 use super::archive::Fingerprint;
-use super::spec::SubmitNonce;
+use super::spec::{SubmitNonce, Template};
 use super::task::Task;
+use crate::command::{BatchedTask, TaskBatch};
 use crate::entry::ApplyAt;
 use crate::limits::{BUSY_RETRY_MS, TaskLimits, check_task};
 use crate::outcome::{Events, Outcome};
@@ -41,26 +42,59 @@ impl Shard {
         Outcome::Submitted(responses.collect())
     }
 
+    pub(super) fn submit_batches(
+        &mut self,
+        at: ApplyAt,
+        batches: Vec<TaskBatch>,
+        events: &mut Events,
+    ) -> Outcome {
+        let mut responses = Vec::with_capacity(batches.iter().map(|batch| batch.tasks.len()).sum());
+        events.reserve(responses.capacity());
+        for TaskBatch { template: spec, counts_lost, delay_ms, tasks } in batches {
+            let mut submission = Submission { spec, nonce: (0, 0, 0), counts_lost, delay_ms };
+            let mut template = None;
+            for BatchedTask { input, idempotency_key, trace, nonce } in tasks {
+                let Submission { spec, nonce: current, .. } = &mut submission;
+                (spec.input, spec.idempotency_key, spec.trace) = (input, idempotency_key, trace);
+                *current = nonce;
+                responses.push(self.submit_like(at, &mut submission, &mut template, events));
+            }
+        }
+        Outcome::Submitted(responses)
+    }
+
     pub(super) fn submit_one(
         &mut self,
         at: ApplyAt,
-        Submission { mut spec, nonce, counts_lost, delay_ms }: Submission,
+        mut submission: Submission,
         events: &mut Events,
     ) -> Result<Submitted, RequestError> {
-        check_task(&spec)?;
+        self.submit_like(at, &mut submission, &mut None, events)
+    }
+
+    /// Submits a task, and takes its input and key. The first new task of a batch sets `template`.
+    fn submit_like(
+        &mut self,
+        at: ApplyAt,
+        submission: &mut Submission,
+        template: &mut Option<Template>,
+        events: &mut Events,
+    ) -> Result<Submitted, RequestError> {
+        let Submission { ref mut spec, nonce, counts_lost, delay_ms } = *submission;
+        check_task(spec)?;
         if delay_ms > 0 {
             // A repetition counts from the first submission, so that it has the same spec.
-            let first = self.indexes.identities.by_key(&spec).and_then(|id| self.task(id));
+            let first = self.indexes.identities.by_key(spec).and_then(|id| self.task(id));
             let submitted = self.clock.display(first.map_or(at.now, |task| task.created));
             spec.not_before = Some(submitted + Duration::from_millis(delay_ms));
         }
-        let body = body_digest(&spec);
-        if let Some(Duplicate { id, by_key }) = self.prior(&spec, nonce, body)? {
+        let body = body_digest(spec);
+        if let Some(Duplicate { id, by_key }) = self.prior(spec, nonce, body)? {
             return Ok(Submitted { id, existed: by_key });
         }
-        self.admit(&spec, at.civil)?;
-        let spec = self.specs.compact(spec, Some(nonce));
-        let task = Task::new(self.next_id(), at.now, spec, body);
+        self.admit(spec, at.civil)?;
+        let template = template.get_or_insert_with(|| self.specs.template(spec));
+        let task = Task::new(self.next_id(), at.now, template.fill(spec, Some(nonce)), body);
         Ok(Submitted { id: self.insert_new(task, counts_lost, events), existed: false })
     }
 

@@ -1,10 +1,14 @@
-//! Entries of several commands, and assignments on a predicted state.
+//! Entries of several commands, tasks that share a template, and assignments on a predicted state.
 
 use quorate_types::idempotency::Idempotency;
-use quorate_types::{Digest, Faults, Index, Submission, TaskId, TaskState, Time, Token};
+use quorate_types::{
+    Digest, Faults, Index, Submission, TaskId, TaskSpec, TaskState, Time, Token, TraceId,
+};
 
-use super::fixture::{N1, World, assignment, complete, task};
-use crate::{ApplyError, Command, Ledger, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand};
+use super::fixture::{N1, World, assignment, complete, task, text};
+use crate::{
+    ApplyError, Command, Ledger, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand, TaskBatch,
+};
 
 fn submit(capability: &str, nonce: u64) -> ShardCommand {
     ShardCommand::Submit(vec![Submission::new(task(&[capability]), (2, 1, nonce))])
@@ -32,6 +36,84 @@ fn batch_has_the_outcomes_events_and_state_of_its_commands() {
     assert_eq!((batch.outcome, batch.events), (Outcome::Batch(outcomes), events.concat()));
     assert_eq!(together.ledger.task_digest(), apart.ledger.task_digest());
     assert_eq!(together.state(id), TaskState::Completed);
+}
+
+/// Neighbours that share a template, that differ in one field of it, or that are refused.
+fn mixed_submissions() -> Vec<Submission> {
+    let changes: [&dyn Fn(&mut Submission); 8] = [
+        &|_one| {},
+        &|one| one.spec.queue = "other".to_owned(),
+        &|one| one.spec.labels = [("a".to_owned(), "b".to_owned())].into(),
+        &|one| one.spec.priority = 10,
+        &|one| one.spec.deadline = Some(Time(1)),
+        &|one| one.spec.retry.attempts_max = 9,
+        &|one| one.counts_lost = true,
+        &|one| one.delay_ms = 500,
+    ];
+    let too_large = "x".repeat(1 << 20);
+    let tasks = [(None, too_large.as_str()), (Some(0), "a"), (None, "b"), (Some(0), "a")];
+    let tasks = [&tasks[..], &[(Some(0), "conflict"), (Some(1), "c"), (None, "d")]].concat();
+    let mut all = Vec::new();
+    for (kind, change) in changes.into_iter().enumerate() {
+        for (key, input) in &tasks {
+            let number = u64::try_from(all.len()).expect("few");
+            let idempotency_key = key.map(|key| format!("{kind}-{key}"));
+            let (input, trace) = (text(input), TraceId(number.into()));
+            let spec = TaskSpec { input, idempotency_key, trace, ..task(&["x"]) };
+            let mut one = Submission::new(spec, (2, 1, number));
+            change(&mut one);
+            all.push(one);
+        }
+    }
+    all
+}
+
+#[test]
+fn tasks_with_a_template_have_the_outcomes_events_and_state_of_plain_submissions() {
+    let (mut plain, mut shared) = (World::new(), World::new());
+    let all = mixed_submissions();
+    assert_eq!(TaskBatch::group(all.clone()).len(), 8);
+    // The second round repeats tasks of the first, at a later time and between new ones.
+    for round in [all.iter().step_by(2).cloned().collect(), all] {
+        let expected = plain.apply(ShardCommand::Submit(round.clone()));
+        assert!(!expected.events.is_empty());
+        assert_eq!(shared.apply(ShardCommand::SubmitBatches(TaskBatch::group(round))), expected);
+        assert_eq!(shared.ledger.snapshot(), plain.ledger.snapshot());
+        for world in [&mut plain, &mut shared] {
+            world.now.0 += 1_000;
+        }
+    }
+}
+
+#[test]
+fn log_holds_a_template_once() {
+    let spec = TaskSpec { content_type: "text/peculiar".to_owned(), ..task(&["x"]) };
+    let all = (0..100).map(|number| Submission::new(spec.clone(), (2, 1, number))).collect();
+    let entry = Command::from(ShardCommand::SubmitBatches(TaskBatch::group(all))).encode(Time(1));
+    assert_eq!(entry.windows(8).filter(|bytes| bytes == b"peculiar").count(), 1);
+    let older = Faults::none().with(|bugs| bugs.feature_level_known = Some(24));
+    let error = ApplyError::Level { raised: 25, known: 24 };
+    assert_eq!(Ledger::new(&older).apply(Index(1), &entry), Err(error));
+}
+
+#[test]
+fn assignments_count_the_same_together_and_apart() {
+    let (mut apart, mut together) = (World::new(), World::new());
+    let mut all = Vec::new();
+    for world in [&mut apart, &mut together] {
+        let worker = world.with_agent(&["x"]);
+        (0..3).for_each(|nonce| drop(world.apply(submit("x", nonce))));
+        let epoch = world.ledger.adopted_epoch(SLOT_BALANCER);
+        // The repeated task and the unknown one are refused, and do not count.
+        all =
+            [0, 1, 1, 7, 2].map(|number| assignment(TaskId::new(0, number), worker, epoch)).into();
+    }
+    all.iter().for_each(|one| drop(apart.apply(ShardCommand::Assign(vec![one.clone()]))));
+    together.apply(ShardCommand::Assign(all));
+    assert_eq!(together.ledger.task_digest(), apart.ledger.task_digest());
+    let shard = &together.ledger.shard;
+    assert_eq!(shard.agents.values().map(|agent| agent.given).sum::<u64>(), 3);
+    assert_eq!(shard.decided.values().map(|epoch| epoch.count).sum::<u64>(), 3);
 }
 
 #[test]

@@ -149,6 +149,12 @@ fn system_commands() -> Samples<SystemCommand> {
     commands
 }
 
+fn batched_submissions() -> Vec<Submission> {
+    let delayed = Submission { counts_lost: true, delay_ms: 5, ..submissions().remove(0) };
+    let again = Submission { nonce: (7, 8, 9), ..delayed.clone() };
+    [submissions(), vec![delayed, again]].concat()
+}
+
 fn shard_commands() -> Samples<ShardCommand> {
     let assignment = |attester| Assignment {
         task: task(),
@@ -192,6 +198,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         KvRequest { namespace: "team".into(), request_id: None, operations: Vec::new() };
     variants!(ShardCommand;
         "submit" => Submit(submissions()),
+        "submit-batches" => SubmitBatches(crate::TaskBatch::group(batched_submissions())),
         "assign" => Assign(vec![assignment(Some(WITNESS)), assignment(None)]),
         "assign-if" => AssignIf(DIGEST, vec![assignment(None)]),
         "complete" => Complete { task: task(), token: TOKEN, result: inline() },

@@ -31,7 +31,8 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 22 | the archive of completed tasks, eviction from the largest namespace, and caps on a namespace's records |
 /// | 23 | restricted worker nodes, signed revocations, and the node in the audit log |
 /// | 24 | rotation of the cluster secret |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 24;
+/// | 25 | submissions that share a template in the log |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 25;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -113,6 +114,9 @@ pub const FEATURE_LEVEL_REVOCATIONS: u32 = 23;
 
 /// The level that adds rotation of the cluster secret.
 pub const FEATURE_LEVEL_ROTATION: u32 = 24;
+
+/// The level from which the log holds the common fields of a submission's tasks once.
+pub const FEATURE_LEVEL_TEMPLATES: u32 = 25;
 
 /// A part of the message with which this release refuses a request above the cluster's level.
 pub const NEEDS_UPGRADE: &str = "requires a higher feature level";

@@ -1,0 +1,132 @@
+//! Submissions that share one template. The log holds the template once, and each replica decodes
+//! it and looks up its shared parts once.
+//!
+//! Both types are encoded as CBOR arrays, in the order that their `serialize` lists, so that even a
+//! batch of one task is spared the field names of a [`Submission`].
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use quorate_types::{Payload, Retry, Submission, TaskSpec, Timeouts, TraceId};
+
+use crate::shard::spec::SubmitNonce;
+
+/// Submissions that differ only in their input, idempotency key, trace and nonce.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskBatch {
+    /// The specification, with defaults in the fields that each task has for itself.
+    pub(crate) template: TaskSpec,
+    pub(crate) counts_lost: bool,
+    pub(crate) delay_ms: u64,
+    pub(crate) tasks: Vec<BatchedTask>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BatchedTask {
+    pub(crate) input: Payload,
+    pub(crate) idempotency_key: Option<String>,
+    pub(crate) trace: TraceId,
+    pub(crate) nonce: SubmitNonce,
+}
+
+impl TaskBatch {
+    /// Groups neighbouring submissions that have the same template, and keeps their order.
+    pub fn group(submissions: Vec<Submission>) -> Vec<Self> {
+        let mut batches: Vec<Self> = Vec::new();
+        for Submission { spec: mut template, nonce, counts_lost, delay_ms } in submissions {
+            let task = BatchedTask {
+                input: std::mem::take(&mut template.input),
+                idempotency_key: template.idempotency_key.take(),
+                trace: std::mem::take(&mut template.trace),
+                nonce,
+            };
+            let is_alike = |last: &&mut Self| {
+                (last.counts_lost, last.delay_ms) == (counts_lost, delay_ms)
+                    && last.template == template
+            };
+            match batches.last_mut().filter(is_alike) {
+                Some(last) => last.tasks.push(task),
+                None => batches.push(Self { template, counts_lost, delay_ms, tasks: vec![task] }),
+            }
+        }
+        batches
+    }
+}
+
+impl Serialize for TaskBatch {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { template, counts_lost, delay_ms, tasks } = self;
+        let TaskSpec {
+            namespace,
+            queue,
+            capabilities,
+            content_type,
+            input: _,
+            priority,
+            not_before,
+            deadline,
+            timeouts: Timeouts { queue_ms, start_ms, heartbeat_ms, run_ms },
+            retry: Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm },
+            idempotency_key: _,
+            labels,
+            trace: _,
+            retention_ms,
+            deterministic,
+            liars_max,
+        } = template;
+        (
+            (namespace, queue, capabilities, content_type, priority, labels),
+            (not_before, deadline, delay_ms, retention_ms),
+            (queue_ms, start_ms, heartbeat_ms, run_ms),
+            (attempts_max, backoff_ms, backoff_max_ms, jitter_ppm, counts_lost),
+            (deterministic, liars_max),
+            tasks,
+        )
+            .serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for TaskBatch {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (
+            (namespace, queue, capabilities, content_type, priority, labels),
+            (not_before, deadline, delay_ms, retention_ms),
+            (queue_ms, start_ms, heartbeat_ms, run_ms),
+            (attempts_max, backoff_ms, backoff_max_ms, jitter_ppm, counts_lost),
+            (deterministic, liars_max),
+            tasks,
+        ) = Deserialize::deserialize(deserializer)?;
+        let template = TaskSpec {
+            namespace,
+            queue,
+            capabilities,
+            content_type,
+            input: Payload::default(),
+            priority,
+            not_before,
+            deadline,
+            timeouts: Timeouts { queue_ms, start_ms, heartbeat_ms, run_ms },
+            retry: Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm },
+            idempotency_key: None,
+            labels,
+            trace: TraceId::default(),
+            retention_ms,
+            deterministic,
+            liars_max,
+        };
+        Ok(Self { template, counts_lost, delay_ms, tasks })
+    }
+}
+
+impl Serialize for BatchedTask {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { input, idempotency_key, trace, nonce } = self;
+        (input, idempotency_key, trace, nonce).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for BatchedTask {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (input, idempotency_key, trace, nonce) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { input, idempotency_key, trace, nonce })
+    }
+}
