@@ -29,7 +29,7 @@ pub(crate) type LogLimits = (Compaction, LogSize);
 struct LeaderWatch(watch::Sender<(Term, Option<NodeId>)>);
 
 impl Observer for LeaderWatch {
-    fn applied(&self, _: GroupId, _: Index, _: &[EventKind], _: &Arc<Ledger>) {}
+    fn applied(&self, _: GroupId, _: Index, _: &Arc<[EventKind]>, _: &Arc<Ledger>) {}
 
     fn leadership(&self, _: GroupId, leader: Option<NodeId>, term: Term) {
         self.0.send_if_modified(|known| {

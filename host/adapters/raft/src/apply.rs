@@ -3,8 +3,13 @@
 //! The ledger outlives openraft instances, which the watchdog may restart. Each instance has a
 //! generation and only the latest may apply, which fences an old one that is still shutting down.
 //!
+//! A batch is applied to a copy of the state without holding the lock, so a large one can run on
+//! another thread. The copy then replaces the state, unless its instance was fenced meanwhile.
+//!
 //! An entry that the ledger does not recognize stops the group permanently, because skipping it
 //! would make the replica diverge.
+
+mod thread;
 
 use std::io;
 use std::sync::Arc;
@@ -13,23 +18,39 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use openraft::EntryPayload;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::{Ledger, Outcome, RestoreError};
 use quorate_types::{EventKind, Faults, GroupId, Index};
 
+pub use self::thread::ApplyThread;
+pub(crate) use self::thread::Offload;
 use crate::allow_list::AllowList;
 use crate::observer::Observer;
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, index_of, index_or_none};
 
-struct AppliedState {
-    ledger: Ledger,
+/// The result of a prefix of the log. Clones are cheap and independent.
+#[derive(Clone)]
+struct Progress {
+    ledger: Arc<Ledger>,
     applied: Option<LogId>,
-    membership: StoredMembership,
+    membership: Arc<StoredMembership>,
+    /// Injected bug: applies the next command twice.
+    twice: bool,
+}
+
+struct AppliedState {
+    progress: Progress,
     /// The generation of the instance that may apply.
     generation: u64,
     failure: Option<String>,
-    /// Injected bug: applies the next command twice.
-    twice: bool,
+}
+
+/// A batch that is applied but not published.
+struct Staged {
+    progress: Progress,
+    outcomes: Vec<Option<Outcome>>,
+    events: Vec<(Index, Arc<[EventKind]>)>,
+    failure: Option<String>,
 }
 
 /// The outcomes of the applied entries of a batch, and the error that ended it early, if any.
@@ -56,6 +77,7 @@ pub(crate) struct Applier {
     /// Outside the lock, so that readers do not wait for a batch.
     applied: AtomicU64,
     state: Mutex<AppliedState>,
+    offload: Option<Offload>,
 }
 
 impl Applier {
@@ -64,19 +86,18 @@ impl Applier {
         faults: Faults,
         observer: Arc<dyn Observer>,
         allow_list: AllowList,
+        offload: Option<Offload>,
     ) -> Self {
         let (group, view) = (empty.group(), ArcSwap::from_pointee(empty.clone()));
-        let state = AppliedState {
-            ledger: empty.clone(),
+        let progress = Progress {
+            ledger: view.load_full(),
             applied: None,
-            membership: StoredMembership::default(),
-            generation: 0,
-            failure: None,
+            membership: Arc::default(),
             twice: faults.injected().applied_twice,
         };
         let applied = AtomicU64::new(0);
-        let state = Mutex::new(state);
-        Self { group, faults, empty, observer, allow_list, view, applied, state }
+        let state = Mutex::new(AppliedState { progress, generation: 0, failure: None });
+        Self { group, faults, empty, observer, allow_list, view, applied, state, offload }
     }
 
     pub(crate) fn view(&self) -> Arc<Ledger> {
@@ -91,8 +112,8 @@ impl Applier {
     }
 
     pub(crate) fn applied(&self) -> (Option<LogId>, StoredMembership) {
-        let state = self.state.lock();
-        (state.applied, state.membership.clone())
+        let progress = &self.state.lock().progress;
+        (progress.applied, StoredMembership::clone(&progress.membership))
     }
 
     pub(crate) fn applied_index(&self) -> Index {
@@ -103,52 +124,55 @@ impl Applier {
         self.state.lock().failure.clone()
     }
 
-    /// Applies entries in order, publishes the new state and notifies the observer. One lock covers
-    /// all three steps, so that notifications are in log order for any caller.
-    pub(crate) fn apply(&self, generation: u64, entries: &[Entry]) -> Batch {
-        let mut state = self.state.lock();
-        if let Err(error) = state.admit(generation) {
-            return Batch { outcomes: Vec::new(), failure: Some(error) };
+    /// Applies entries in order, publishes the new state and notifies the observer. An instance
+    /// makes one call at a time.
+    pub(crate) async fn apply(&self, generation: u64, entries: Vec<Entry>) -> io::Result<Batch> {
+        let swapped = if self.faults.injected().apply_swapped { swapped(&entries) } else { None };
+        let entries = swapped.unwrap_or(entries);
+        let before = self.admit(generation)?.progress.clone();
+        let applied = self.applied_index();
+        let staged = match self.offload.as_ref().and_then(|it| it.thread_for(applied, &entries)) {
+            Some(thread) => thread.run(move || Staged::of(before, &entries)).await?,
+            None => Staged::of(before, &entries),
+        };
+        self.publish(generation, staged)
+    }
+
+    fn admit(&self, generation: u64) -> io::Result<MutexGuard<'_, AppliedState>> {
+        let state = self.state.lock();
+        if state.generation != generation {
+            return Err(io::Error::other("this instance was restarted"));
         }
-        let swapped = if self.faults.injected().apply_swapped { swapped(entries) } else { None };
-        let entries = swapped.as_deref().unwrap_or(entries);
-        let mut batch = Batch { outcomes: Vec::with_capacity(entries.len()), failure: None };
-        let mut batch_events: Vec<(Index, Vec<EventKind>)> = Vec::new();
-        for entry in entries {
-            match state.apply(entry) {
-                Ok((outcome, events)) => {
-                    batch.outcomes.push(outcome);
-                    if !events.is_empty() {
-                        batch_events.push((index_of(entry.log_id.index), events));
-                    }
-                }
-                Err(reason) => {
-                    tracing::error!(group = %self.group, %reason, "the group stops");
-                    batch.failure = Some(io::Error::other(reason.clone()));
-                    state.failure = Some(reason);
-                    break;
-                }
+        match &state.failure {
+            Some(reason) => Err(io::Error::other(reason.clone())),
+            None => Ok(state),
+        }
+    }
+
+    /// One lock covers the new state and its notifications, so that they are in log order.
+    fn publish(&self, generation: u64, staged: Staged) -> io::Result<Batch> {
+        let Staged { progress, outcomes, events, failure } = staged;
+        let mut state = self.admit(generation)?;
+        if let Some(reason) = &failure {
+            tracing::error!(group = %self.group, %reason, "the group stops");
+        }
+        state.progress = progress;
+        state.failure.clone_from(&failure);
+        if !outcomes.is_empty() {
+            let (view, last) = self.store_view(&state.progress);
+            for (index, events) in &events {
+                self.observer.applied(self.group, *index, events, &view);
+            }
+            if events.last().is_none_or(|(index, _)| *index < last) {
+                self.observer.applied(self.group, last, &Arc::default(), &view);
             }
         }
-        if !batch.outcomes.is_empty() {
-            self.publish(&state, &batch_events);
-        }
-        batch
+        Ok(Batch { outcomes, failure: failure.map(io::Error::other) })
     }
 
-    fn publish(&self, state: &AppliedState, batch_events: &[(Index, Vec<EventKind>)]) {
-        let (view, last) = self.store_view(state);
-        for (index, events) in batch_events {
-            self.observer.applied(self.group, *index, events, &view);
-        }
-        if batch_events.last().is_none_or(|(index, _)| *index < last) {
-            self.observer.applied(self.group, last, &[], &view);
-        }
-    }
-
-    fn store_view(&self, state: &AppliedState) -> (Arc<Ledger>, Index) {
-        let view = Arc::new(state.ledger.clone());
-        let last = index_or_none(state.applied.as_ref());
+    fn store_view(&self, progress: &Progress) -> (Arc<Ledger>, Index) {
+        let view = Arc::clone(&progress.ledger);
+        let last = index_or_none(progress.applied.as_ref());
         if self.group == GroupId::SYSTEM {
             self.allow_list.follow(view.member_list());
         }
@@ -158,13 +182,13 @@ impl Applier {
     }
 
     pub(crate) fn freeze(&self) -> FrozenState {
-        let state = self.state.lock();
-        let mut last_membership = state.membership.clone();
+        let progress = &self.state.lock().progress;
+        let mut last_membership = StoredMembership::clone(&progress.membership);
         if self.faults.injected().snapshot_forgets_members {
             last_membership = StoredMembership::default();
         }
-        let meta = SnapshotMeta { last_log_id: state.applied, last_membership };
-        FrozenState { ledger: state.ledger.clone(), meta }
+        let meta = SnapshotMeta { last_log_id: progress.applied, last_membership };
+        FrozenState { ledger: Ledger::clone(&progress.ledger), meta }
     }
 
     /// Injected bug: whether each replica restamps commands with its own clock.
@@ -183,12 +207,11 @@ impl Applier {
         meta: &SnapshotMeta,
         ledger: Ledger,
     ) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.admit(generation)?;
-        state.ledger = ledger;
-        state.applied = meta.last_log_id;
-        state.membership = meta.last_membership.clone();
-        let (view, last) = self.store_view(&state);
+        let progress = &mut self.admit(generation)?.progress;
+        progress.ledger = Arc::new(ledger);
+        progress.applied = meta.last_log_id;
+        progress.membership = Arc::new(meta.last_membership.clone());
+        let (view, last) = self.store_view(progress);
         self.observer.restored(self.group, last, &view);
         Ok(())
     }
@@ -205,25 +228,41 @@ fn swapped(entries: &[Entry]) -> Option<Vec<Entry>> {
     Some(entries)
 }
 
-impl AppliedState {
-    fn admit(&self, generation: u64) -> io::Result<()> {
-        if self.generation != generation {
-            return Err(io::Error::other("this instance was restarted"));
+impl Staged {
+    fn of(progress: Progress, entries: &[Entry]) -> Self {
+        let outcomes = Vec::with_capacity(entries.len());
+        let mut staged = Self { progress, outcomes, events: Vec::new(), failure: None };
+        for entry in entries {
+            match staged.progress.apply(entry) {
+                Ok((outcome, events)) => {
+                    staged.outcomes.push(outcome);
+                    if !events.is_empty() {
+                        staged.events.push((index_of(entry.log_id.index), events.into()));
+                    }
+                }
+                Err(reason) => {
+                    staged.failure = Some(reason);
+                    break;
+                }
+            }
         }
-        self.failure.as_ref().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
+        staged
     }
+}
 
+impl Progress {
     fn apply(&mut self, entry: &Entry) -> Result<(Option<Outcome>, Vec<EventKind>), String> {
         let index = index_of(entry.log_id.index);
         let applied = match &entry.payload {
             EntryPayload::Blank => (None, Vec::new()),
             EntryPayload::Membership(membership) => {
-                self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                self.membership =
+                    StoredMembership::new(Some(entry.log_id), membership.clone()).into();
                 (None, Vec::new())
             }
             EntryPayload::Normal(command) => {
                 let mut apply = || {
-                    let applied = self.ledger.apply(index, command.entry());
+                    let applied = Arc::make_mut(&mut self.ledger).apply(index, command.entry());
                     applied.map_err(|error| format!("entry {index} cannot be applied: {error}"))
                 };
                 if std::mem::take(&mut self.twice) {
@@ -239,49 +278,4 @@ impl AppliedState {
 }
 
 #[cfg(test)]
-mod tests {
-    use quorate_ledger::{Command, ShardCommand};
-    use quorate_types::Time;
-
-    use super::*;
-    use crate::tests::NoopObserver;
-    use crate::types::{CommittedLeaderId, Framed};
-
-    fn entry(index: u64, command: &[u8]) -> Entry {
-        let log_id = LogId::new(CommittedLeaderId::new(1), index);
-        Entry { log_id, payload: EntryPayload::Normal(Framed::command(command)) }
-    }
-
-    fn applier() -> Applier {
-        let observer = Arc::new(NoopObserver);
-        let empty = Ledger::new(&Faults::none());
-        Applier::new(empty, Faults::none(), observer, AllowList::default())
-    }
-
-    #[test]
-    fn only_the_newest_instance_applies() {
-        let applier = applier();
-        let sweep = Command::from(ShardCommand::Sweep).encode(Time(1));
-        let old = applier.next_generation();
-        assert!(applier.apply(old, &[entry(0, &sweep)]).failure.is_none());
-        let new = applier.next_generation();
-        let fenced = applier.apply(old, &[entry(1, &sweep)]);
-        assert!(fenced.failure.is_some() && fenced.outcomes.is_empty());
-        assert_eq!(applier.applied_index(), Index(1), "earlier entries stay applied");
-        assert!(applier.apply(new, &[entry(1, &sweep)]).failure.is_none());
-        assert_eq!(applier.applied_index(), Index(2));
-    }
-
-    #[test]
-    fn apply_stops_at_unknown_entry() {
-        let applier = applier();
-        let sweep = Command::from(ShardCommand::Sweep).encode(Time(1));
-        let generation = applier.next_generation();
-        let entries = [entry(0, &sweep), entry(1, b"unknown kind"), entry(2, &sweep)];
-        let batch = applier.apply(generation, &entries);
-        assert_eq!((batch.outcomes.len(), batch.failure.is_some()), (1, true));
-        assert!(applier.failure().is_some());
-        assert!(applier.apply(generation, &[entry(2, &sweep)]).failure.is_some());
-        assert_eq!((applier.applied_index(), applier.view().index()), (Index(1), Index(1)));
-    }
-}
+mod tests;

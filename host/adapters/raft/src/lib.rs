@@ -33,6 +33,7 @@ mod types;
 mod tests;
 
 pub use allow_list::AllowList;
+pub use apply::ApplyThread;
 pub use instance::OpenError;
 pub use log::inspect::{
     LogEntry, bootstrap_membership, committed_mark, log_committed, log_entry, log_vote, self_vote,

@@ -11,12 +11,12 @@ pub trait Observer: Send + Sync {
     /// The entry at `index` was applied. `view` is the already published state after the entry's
     /// batch. Called for every entry with events and for the last entry of each batch, including
     /// during replay after a restart.
-    fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>);
+    fn applied(&self, group: GroupId, index: Index, events: &Arc<[EventKind]>, view: &Arc<Ledger>);
 
     /// A snapshot that ends at `index` replaced the state. The entries that it covers produce no
     /// events.
     fn restored(&self, group: GroupId, index: Index, view: &Arc<Ledger>) {
-        self.applied(group, index, &[], view);
+        self.applied(group, index, &Arc::default(), view);
     }
 
     /// The leader known to this node changed; `None` means no leader.

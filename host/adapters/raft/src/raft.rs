@@ -23,7 +23,7 @@ use quorate_types::{
 use rand::Rng as _;
 
 use crate::allow_list::AllowList;
-use crate::apply::Applier;
+use crate::apply::{Applier, ApplyThread, Offload};
 use crate::inbound::Inbound;
 use crate::instance::{Instance, InstanceFactory, InstanceSlot, OpenError};
 use crate::leadership::fast_failover;
@@ -64,6 +64,8 @@ pub struct RaftOptions {
     /// Overrides the number of key changes retained for watchers. The value affects the replicated
     /// state, so it must be the same on every node.
     pub changes_kept: Option<usize>,
+    /// The thread for large batches. Without one, the group's own task applies every entry.
+    pub apply_thread: Option<ApplyThread>,
     /// Injected bugs.
     pub faults: Faults,
 }
@@ -82,6 +84,7 @@ impl RaftOptions {
             snapshot_bytes_per_s: SNAPSHOT_BYTES_PER_S,
             allow_list: AllowList::default(),
             changes_kept: None,
+            apply_thread: None,
             faults: Faults::none(),
         }
     }
@@ -194,8 +197,12 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         if let Some(changes_max) = changes_kept {
             empty = empty.with_change_log_limit(changes_max);
         }
-        let admits = allow_list.clone();
-        let applier = Arc::new(Applier::new(empty, faults.clone(), applier_observer, admits));
+        let log = LogStore::new(log, group).with_faults(&faults);
+        let (admits, measured) = (allow_list.clone(), log.clone());
+        let bytes_after = Box::new(move |index| measured.bytes_after(index));
+        let offload = options.apply_thread.map(|thread| Offload { thread, bytes_after });
+        let applier =
+            Arc::new(Applier::new(empty, faults.clone(), applier_observer, admits, offload));
         let factory = InstanceFactory {
             node,
             config,
@@ -204,7 +211,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             snapshot_bytes_per_s: snapshot_bytes_per_s.max(1),
             timing: profile.timing(),
             outbox: Arc::clone(&outbox),
-            log: LogStore::new(log, group).with_faults(&faults),
+            log,
             applier: Arc::clone(&applier),
             store: Arc::new(SnapshotStore::new(group, snapshots)),
         };

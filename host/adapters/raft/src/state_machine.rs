@@ -25,7 +25,7 @@ use crate::types::{
     term_of,
 };
 
-/// Maximum entries applied under one lock and published as one view. openraft passes all committed
+/// Maximum entries published as one view. openraft passes all committed
 /// entries at once, which after a restart may be the whole log.
 const BATCH_MAX: usize = 1_024;
 
@@ -214,7 +214,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
             if self.applier.restamps() {
                 restamp(&mut entries, <RT::Instant as Instant>::now() - self.origin);
             }
-            let batch = self.applier.apply(self.generation, &entries);
+            let batch = self.applier.apply(self.generation, entries).await?;
             // The view is already published, so a proposer can read its own write.
             for (responder, outcome) in responders.into_iter().zip(batch.outcomes) {
                 if let Some(responder) = responder {

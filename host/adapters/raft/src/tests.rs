@@ -28,7 +28,7 @@ use crate::observer::Observer;
 pub(crate) struct NoopObserver;
 
 impl Observer for NoopObserver {
-    fn applied(&self, _: GroupId, _: Index, _: &[EventKind], _: &Arc<Ledger>) {}
+    fn applied(&self, _: GroupId, _: Index, _: &Arc<[EventKind]>, _: &Arc<Ledger>) {}
     fn leadership(&self, _: GroupId, _: Option<NodeId>, _: Term) {}
     fn failed(&self, _: GroupId, _: String) {}
 }

@@ -285,7 +285,7 @@ pub enum Input {
         /// The last applied index.
         index: Index,
         /// The events that the entries produced.
-        events: Vec<EventKind>,
+        events: Arc<[EventKind]>,
         /// The state at `index`.
         view: Arc<Ledger>,
     },

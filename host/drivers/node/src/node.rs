@@ -10,7 +10,7 @@ use quorate_kernel::{
     Autopilot, Kernel, KernelConfig, LEASE_TTL_DEFAULT, MemberConfig, MemberInfo, SecretKeys,
 };
 use quorate_otlp::OtlpTracer;
-use quorate_raft::{Profile, RaftOptions};
+use quorate_raft::{ApplyThread, Profile, RaftOptions};
 use quorate_runtime::admission::{Admission, AdmissionError};
 use quorate_runtime::boot::{AdmitError, Admitted, OpenedDir};
 use quorate_runtime::{EventLoop, Handle, Origin, Parts, Relay};
@@ -210,7 +210,7 @@ impl NodeParts {
         let keys = crate::credentials::secret_keys(config, keyring.as_ref());
         let kernel_config = kernel_config(config, &components, signer, keys, faults.clone())?;
 
-        let options = raft_options(config, faults);
+        let options = raft_options(config, faults).map_err(StartError::Thread)?;
         let boot = u64::from_le_bytes(entropy());
         let admitted = storage.admit(&connector, boot).await;
         let admitted = admitted.map_err(|error| match error {
@@ -342,15 +342,19 @@ async fn open(
     Ok((disk, storage.await.map_err(|error| unusable(error.into()))?))
 }
 
-fn raft_options(config: &NodeConfig, faults: &Faults) -> RaftOptions {
+fn raft_options(config: &NodeConfig, faults: &Faults) -> std::io::Result<RaftOptions> {
     let listed = config.members.iter().map(|member| NodeId(member.id));
     let initial_voters = if config.node.join { BTreeSet::new() } else { listed.collect() };
-    RaftOptions {
+    // A worker runs no group and drops the handle, which ends the thread.
+    let (apply_thread, run) = ApplyThread::new();
+    std::thread::Builder::new().name("quorate-apply".to_owned()).spawn(run)?;
+    Ok(RaftOptions {
+        apply_thread: Some(apply_thread),
         layout: config.layout(),
         profile: config.raft.profile.into(),
         faults: faults.clone(),
         ..RaftOptions::new(config.id(), GroupId::SYSTEM, initial_voters)
-    }
+    })
 }
 
 fn engine(error: &dyn std::fmt::Display) -> StartError {

@@ -31,7 +31,7 @@ fn has_same_access(one: &Ledger, other: &Ledger) -> bool {
 }
 
 impl<F: Fn() + Send + Sync + 'static, O: Observer> Observer for AccessFlush<F, O> {
-    fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
+    fn applied(&self, group: GroupId, index: Index, events: &Arc<[EventKind]>, view: &Arc<Ledger>) {
         if group == GroupId::SYSTEM {
             let previous = self.previous.lock().replace(Arc::clone(view));
             if previous.is_none_or(|previous| !has_same_access(&previous, view)) {

@@ -86,14 +86,14 @@ impl Mailbox {
 }
 
 impl Observer for Mailbox {
-    fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
+    fn applied(&self, group: GroupId, index: Index, events: &Arc<[EventKind]>, view: &Arc<Ledger>) {
         self.events.append(group, index, events);
         self.changed.notify(group, view.kv_newest());
         if tracing::enabled!(tracing::Level::DEBUG) {
             log_applied(group, index, events, view);
         }
         // This input must not be lost, and Raft bounds the entries in flight.
-        let (events, view) = (events.to_vec(), Arc::clone(view));
+        let (events, view) = (Arc::clone(events), Arc::clone(view));
         self.inputs.push_always(Input::Applied { group, index, events, view });
     }
 
@@ -101,7 +101,7 @@ impl Observer for Mailbox {
         self.events.skip_to(group, index);
         self.changed.notify(group, view.kv_newest());
         let view = Arc::clone(view);
-        self.inputs.push_always(Input::Applied { group, index, events: Vec::new(), view });
+        self.inputs.push_always(Input::Applied { group, index, events: Arc::default(), view });
     }
 
     fn leadership(&self, group: GroupId, leader: Option<NodeId>, term: Term) {

@@ -59,7 +59,7 @@ fn corrupt_snapshot_is_rebuilt_for_sending() {
         let (disk, empty) = (MemoryDisk::new(), Ledger::new(&Faults::none()));
         let store = Arc::new(store(&disk).await);
         let (faults, allowed) = (Faults::none(), AllowList::default());
-        let applier = Arc::new(Applier::new(empty, faults, Arc::new(NoopObserver), allowed));
+        let applier = Arc::new(Applier::new(empty, faults, Arc::new(NoopObserver), allowed, None));
         let mut state = StateMachine::new(applier, Arc::clone(&store));
         let mut builder = state.get_snapshot_builder().await;
         let taken = builder.build_snapshot().await.expect("the disk has space");

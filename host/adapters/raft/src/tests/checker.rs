@@ -71,7 +71,13 @@ impl<RT: AsyncRuntime> RecordingObserver<RT> {
 }
 
 impl<RT: AsyncRuntime> Observer for RecordingObserver<RT> {
-    fn applied(&self, _group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
+    fn applied(
+        &self,
+        _group: GroupId,
+        index: Index,
+        events: &Arc<[EventKind]>,
+        view: &Arc<Ledger>,
+    ) {
         let mut observed = self.observed.lock();
         let mut checker = self.checker.lock();
         if index <= observed.applied {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use openraft::EntryPayload;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
@@ -16,7 +17,7 @@ use crate::apply::Applier;
 use crate::types::{CommittedLeaderId, Entry, Framed, LogId, Membership, StoredMembership};
 
 fn applier(faults: Faults) -> Applier {
-    Applier::new(Ledger::new(&faults), faults, Arc::new(NoopObserver), AllowList::default())
+    Applier::new(Ledger::new(&faults), faults, Arc::new(NoopObserver), AllowList::default(), None)
 }
 
 fn entry(index: u64, payload: crate::types::Payload) -> Entry {
@@ -35,7 +36,8 @@ fn apply_swapped_reorders_commands() {
     let taken = |faults| {
         let applier = applier(faults);
         let generation = applier.next_generation();
-        let batch = applier.apply(generation, &[entry(0, submit(99)), entry(1, submit(1))]);
+        let batch = applier.apply(generation, vec![entry(0, submit(99)), entry(1, submit(1))]);
+        let batch = batch.now_or_never().expect("no thread").expect("admitted");
         let outcomes = batch.outcomes.into_iter().flatten();
         let taken = outcomes.map(|outcome| {
             let Outcome::Submitted(answers) = outcome else { panic!("{outcome:?}") };
@@ -53,7 +55,8 @@ fn snapshot_forgets_members_drops_membership() {
     let kept = |faults| {
         let applier = applier(faults);
         let entry = entry(0, EntryPayload::Membership(voters.clone()));
-        applier.apply(applier.next_generation(), &[entry]);
+        let batch = applier.apply(applier.next_generation(), vec![entry]);
+        batch.now_or_never().expect("no thread").expect("admitted");
         applier.freeze().meta.last_membership
     };
     assert_eq!(kept(Faults::none()).membership(), &voters);

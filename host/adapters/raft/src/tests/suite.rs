@@ -33,7 +33,7 @@ impl<RT: AsyncRuntime> StoreBuilder<Tc<RT>, LogStore<RT, MemoryDisk>, StateMachi
         let (log, _recovered) = Log::open(disk.clone(), options, &faults).await.unwrap();
         let snapshots = Snapshots::open(disk).await.unwrap();
         let (observer, admits) = (Arc::new(NoopObserver), AllowList::default());
-        let applier = Arc::new(Applier::new(Ledger::new(&faults), faults, observer, admits));
+        let applier = Arc::new(Applier::new(Ledger::new(&faults), faults, observer, admits, None));
         let store = Arc::new(SnapshotStore::new(GROUP, snapshots));
         Ok(((), LogStore::new(log, GROUP), StateMachine::new(applier, store)))
     }

@@ -387,6 +387,6 @@ impl Mirror {
     fn publish(&mut self, group: GroupId, events: Vec<EventKind>) {
         let (index, view) =
             (self.applied[slot(group)], Arc::new(self.ledgers[slot(group)].clone()));
-        self.inputs.push_back(Input::Applied { group, index, events, view });
+        self.inputs.push_back(Input::Applied { group, index, events: events.into(), view });
     }
 }

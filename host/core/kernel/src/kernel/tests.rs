@@ -364,7 +364,7 @@ impl Harness {
         let applied = ledger.apply(index, entry).expect("a known entry");
         let view = Arc::new(ledger.clone());
         let outcome = applied.outcome;
-        let events = if self.omit_events { Vec::new() } else { applied.events };
+        let events = if self.omit_events { Arc::default() } else { applied.events.into() };
         [
             Input::Applied { group, index, events, view },
             Input::Proposed(ticket, Ok((index, outcome))),

@@ -27,7 +27,7 @@ impl<W: Network> DiscoveryObserver<W> {
 }
 
 impl<W: Network> Observer for DiscoveryObserver<W> {
-    fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
+    fn applied(&self, group: GroupId, index: Index, events: &Arc<[EventKind]>, view: &Arc<Ledger>) {
         self.update(group, view);
         self.inner.applied(group, index, events, view);
     }

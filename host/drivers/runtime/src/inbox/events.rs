@@ -14,34 +14,47 @@ use quorate_types::{Event, EventKind, EventRevision, GroupId, Index, RequestErro
 
 use super::notify::{Notifier, Subscription};
 
-/// Events retained: 64 MiB at 1 KiB each, or a few seconds at peak load. A watcher that lags by
-/// more must list again.
+/// Events retained, rounded up to whole entries: 64 MiB at 1 KiB each, or a few seconds at peak
+/// load. A watcher that lags by more must list again.
 const RETAINED_MAX: usize = 65_536;
 
 type Item = Result<Event, RequestError>;
 
-struct RetainedEvent {
-    /// The event's number in this node's order, from 1.
+/// The events of one log entry, which the kernel shares.
+struct RetainedEntry {
+    /// The entry's number in this node's order, from 1.
     sequence: u64,
     group: GroupId,
-    position: EventPosition,
-    kind: EventKind,
+    last: EventPosition,
+    kinds: Arc<[EventKind]>,
 }
 
 #[derive(Default)]
 struct History {
-    retained: VecDeque<RetainedEvent>,
+    retained: VecDeque<RetainedEntry>,
+    /// The number of events in `retained`.
+    events: usize,
     newest: EventRevision,
     /// Events up to and including this revision are no longer retained.
     compacted: EventRevision,
     last_sequence: u64,
-    /// The sequence number of the newest event that was dropped for lack of space.
+    /// The sequence number of the newest entry that was dropped for lack of space.
     dropped: u64,
 }
 
 impl History {
     fn has_all_after(&self, seen: &EventRevision) -> bool {
         self.compacted.positions().all(|(group, position)| seen.at(group) >= Some(position))
+    }
+
+    fn trim(&mut self) {
+        while let Some(oldest) =
+            self.retained.pop_front_if(|oldest| self.events - oldest.kinds.len() >= RETAINED_MAX)
+        {
+            self.events -= oldest.kinds.len();
+            self.compacted.advance(oldest.group, oldest.last);
+            self.dropped = oldest.sequence;
+        }
     }
 }
 
@@ -54,35 +67,23 @@ pub struct EventLog {
 
 impl std::fmt::Debug for EventLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let retained = self.history.lock().retained.len();
+        let retained = self.history.lock().events;
         f.debug_struct("EventLog").field("retained", &retained).finish_non_exhaustive()
     }
 }
 
 impl EventLog {
     /// Appends the events of one log entry.
-    pub fn append(&self, group: GroupId, index: Index, kinds: &[EventKind]) {
-        if kinds.is_empty() {
-            return;
-        }
+    pub fn append(&self, group: GroupId, index: Index, kinds: &Arc<[EventKind]>) {
+        let Some(ordinal) = kinds.len().checked_sub(1) else { return };
+        let last = (index, u32::try_from(ordinal).unwrap_or(u32::MAX));
         let mut history = self.history.lock();
-        for (ordinal, kind) in (0_u32..).zip(kinds) {
-            history.last_sequence += 1;
-            let (sequence, position) = (history.last_sequence, (index, ordinal));
-            history.newest.advance(group, position);
-            history.retained.push_back(RetainedEvent {
-                sequence,
-                group,
-                position,
-                kind: kind.clone(),
-            });
-        }
-        while history.retained.len() > RETAINED_MAX {
-            if let Some(oldest) = history.retained.pop_front() {
-                history.compacted.advance(oldest.group, oldest.position);
-                history.dropped = oldest.sequence;
-            }
-        }
+        history.last_sequence += 1;
+        history.events += kinds.len();
+        history.newest.advance(group, last);
+        let (sequence, kinds) = (history.last_sequence, Arc::clone(kinds));
+        history.retained.push_back(RetainedEntry { sequence, group, last, kinds });
+        history.trim();
         drop(history);
         self.changed.wake();
     }
@@ -92,6 +93,7 @@ impl EventLog {
         let position = (index, u32::MAX);
         let mut history = self.history.lock();
         history.retained.retain(|retained| retained.group != group);
+        history.events = history.retained.iter().map(|retained| retained.kinds.len()).sum();
         history.newest.advance(group, position);
         history.compacted.advance(group, position);
         drop(history);
@@ -126,7 +128,7 @@ pub struct Watch {
     subscription: Subscription,
     /// Only later events are delivered, since a lagging node applies older ones.
     seen: EventRevision,
-    /// The last event that was delivered or skipped.
+    /// The last entry whose events were all delivered or skipped.
     sequence: u64,
     was_compacted: bool,
     ended: bool,
@@ -157,13 +159,17 @@ impl Watch {
                 compacted("the event history before a snapshot")
             }));
         }
-        let unread = history.retained.partition_point(|event| event.sequence <= self.sequence);
-        for RetainedEvent { sequence, group, position, kind } in history.retained.range(unread..) {
-            self.sequence = *sequence;
-            if self.seen.at(*group) < Some(*position) {
-                self.seen.advance(*group, *position);
-                return Some(Ok(Event { revision: self.seen.clone(), kind: kind.clone() }));
+        let unread = history.retained.partition_point(|entry| entry.sequence <= self.sequence);
+        for RetainedEntry { sequence, group, last, kinds } in history.retained.range(unread..) {
+            let seen = self.seen.at(*group);
+            if seen < Some(*last) {
+                let begun = seen.filter(|(index, _ordinal)| *index == last.0);
+                let ordinal = begun.map_or(0, |(_index, ordinal)| ordinal + 1);
+                let kind = kinds.get(usize::try_from(ordinal).ok()?)?.clone();
+                self.seen.advance(*group, (last.0, ordinal));
+                return Some(Ok(Event { revision: self.seen.clone(), kind }));
             }
+            self.sequence = *sequence;
         }
         None
     }
@@ -212,9 +218,9 @@ mod tests {
     #[test]
     fn watch_resumes_after_revision() {
         let log = EventLog::default();
-        log.append(G0, Index(1), &[down(1), down(2)]);
+        log.append(G0, Index(1), &[down(1), down(2)].into());
         let mut watch = log.watch(revision("0-1.0"));
-        log.append(G0, Index(2), &[down(3)]);
+        log.append(G0, Index(2), &[down(3)].into());
         assert_eq!(received(&mut watch), ["0-1.1", "0-2.0"]);
     }
 
@@ -222,8 +228,8 @@ mod tests {
     fn lagging_node_delivers_no_duplicates() {
         let log = EventLog::default();
         let mut watch = log.watch(revision("0-7.0"));
-        log.append(G0, Index(6), &[down(1)]);
-        log.append(G0, Index(7), &[down(2), down(3)]);
+        log.append(G0, Index(6), &[down(1)].into());
+        log.append(G0, Index(7), &[down(2), down(3)].into());
         assert_eq!(received(&mut watch), ["0-7.1"]);
     }
 
@@ -231,15 +237,15 @@ mod tests {
     fn watch_resumes_across_group_interleavings() {
         let (here, there) = (EventLog::default(), EventLog::default());
         let mut watch = here.watch(None);
-        here.append(G0, Index(1), &[down(1)]);
-        here.append(G1, Index(5), &[down(2)]);
-        here.append(G0, Index(2), &[down(3)]);
+        here.append(G0, Index(1), &[down(1)].into());
+        here.append(G1, Index(5), &[down(2)].into());
+        here.append(G0, Index(2), &[down(3)].into());
         let seen = received(&mut watch);
         assert_eq!(seen, ["0-1.0", "0-1.0_1-5.0", "0-2.0_1-5.0"]);
-        there.append(G1, Index(5), &[down(2)]);
-        there.append(G1, Index(6), &[down(4)]);
-        there.append(G0, Index(1), &[down(1)]);
-        there.append(G0, Index(2), &[down(3)]);
+        there.append(G1, Index(5), &[down(2)].into());
+        there.append(G1, Index(6), &[down(4)].into());
+        there.append(G0, Index(1), &[down(1)].into());
+        there.append(G0, Index(2), &[down(3)].into());
         let left = received(&mut there.watch(revision(&seen[1])));
         assert_eq!(left, ["0-1.0_1-6.0", "0-2.0_1-6.0"], "each event arrives exactly once");
     }
@@ -247,9 +253,9 @@ mod tests {
     #[test]
     fn watch_from_now_includes_idle_groups() {
         let log = EventLog::default();
-        log.append(G0, Index(3), &[down(1)]);
+        log.append(G0, Index(3), &[down(1)].into());
         let mut watch = log.watch(None);
-        log.append(G1, Index(1), &[down(2)]);
+        log.append(G1, Index(1), &[down(2)].into());
         assert_eq!(received(&mut watch), ["0-3.0_1-1.0"]);
     }
 
@@ -274,15 +280,27 @@ mod tests {
     }
 
     #[test]
+    fn reader_in_the_middle_of_a_dropped_entry_is_too_slow() {
+        let log = EventLog::default();
+        let mut watch = log.watch(None);
+        log.append(G0, Index(1), &[down(1), down(2)].into());
+        log.append(G0, Index(2), &vec![down(3); RETAINED_MAX - 1].into());
+        assert_eq!(watch.try_next().expect("an item").expect("retained").kind, down(1));
+        log.append(G0, Index(3), &[down(4)].into());
+        assert_eq!(watch.try_next(), Some(Err(too_slow())));
+        assert_eq!(received(&mut log.watch(revision("0-1.1"))).len(), RETAINED_MAX);
+    }
+
+    #[test]
     fn slow_reader_is_told_the_cause_and_delays_no_other_watch() {
         let log = EventLog::default();
         let mut watches: Vec<Watch> = (0..10_000).map(|_| log.watch(None)).collect();
         assert!(watches.iter_mut().all(|watch| watch.next().now_or_never().is_none()));
-        log.append(G0, Index(1), &[down(1)]);
+        log.append(G0, Index(1), &[down(1)].into());
         assert!(watches.iter_mut().all(|watch| received(watch) == ["0-1.0"]));
         let [fast, slow, ..] = &mut watches[..] else { unreachable!() };
         for index in [2, 3] {
-            log.append(G0, Index(index), &vec![down(1); RETAINED_MAX]);
+            log.append(G0, Index(index), &vec![down(1); RETAINED_MAX].into());
             assert_eq!(received(fast).len(), RETAINED_MAX);
         }
         let error = slow.try_next().expect("an item").expect_err("events were dropped");

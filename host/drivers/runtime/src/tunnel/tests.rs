@@ -146,7 +146,7 @@ impl Nodes {
 
     fn append(&self, index: u64) -> EventKind {
         let kind = completed(TaskId(index));
-        self.log.append(GroupId::SYSTEM, Index(index), std::slice::from_ref(&kind));
+        self.log.append(GroupId::SYSTEM, Index(index), &[kind.clone()].into());
         kind
     }
 }

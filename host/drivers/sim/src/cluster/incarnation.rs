@@ -302,7 +302,7 @@ impl CheckedObserver {
 }
 
 impl Observer for CheckedObserver {
-    fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
+    fn applied(&self, group: GroupId, index: Index, events: &Arc<[EventKind]>, view: &Arc<Ledger>) {
         if !self.is_over() {
             self.world.applied(self.id, (group, index), events, view);
             self.inner.applied(group, index, events, view);

@@ -135,7 +135,7 @@ impl Shard {
         }
         for input in &inputs {
             let Input::Applied { events, .. } = input else { continue };
-            for event in events {
+            for event in events.iter() {
                 let EventKind::Task { state, .. } = event else { continue };
                 self.accepted += u64::from(*state == TaskState::Queued);
                 self.completed += u64::from(*state == TaskState::Completed);

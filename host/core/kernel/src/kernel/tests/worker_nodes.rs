@@ -159,7 +159,7 @@ impl Nodes {
                 let index = Index(ledger.index().0 + 1);
                 let applied = ledger.apply(index, &entry).expect("a known entry");
                 for server in SERVERS {
-                    let (events, view) = (applied.events.clone(), Arc::new(ledger.clone()));
+                    let (events, view) = (applied.events[..].into(), Arc::new(ledger.clone()));
                     self.queue.push_back((server, Input::Applied { group, index, events, view }));
                 }
                 self.queue.push_back((node, Input::Proposed(ticket, Ok((index, applied.outcome)))));
