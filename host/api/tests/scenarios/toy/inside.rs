@@ -306,7 +306,7 @@ impl FakeState {
 
     fn list(&self, filter: &TaskFilter, consistency: Consistency) -> TaskPage {
         let mut page = TaskPage { stale: consistency == Consistency::Stale, ..TaskPage::default() };
-        let after: u64 = filter.cursor.as_ref().map_or(0, |text| text.parse().expect("ours"));
+        let after: u64 = filter.cursor.as_ref().and_then(|text| text.parse().ok()).unwrap_or(0);
         for task in self.tasks.values().filter(|task| task.spec.namespace == filter.namespace) {
             *page.counts.entry(task.state).or_default() += 1;
             let fits = filter.state.is_none_or(|state| state == task.state)
