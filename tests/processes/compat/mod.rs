@@ -22,4 +22,5 @@ mod rolling_upgrade;
 mod rotation;
 mod secrets;
 mod stream;
+mod templates;
 mod workflows;
