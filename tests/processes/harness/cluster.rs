@@ -1,5 +1,6 @@
 //! Local clusters: their files, and a running cluster with a client and the CLI.
 
+use std::fs;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 
@@ -21,7 +22,34 @@ pub(crate) fn create_cluster_of(
     program: impl AsRef<Path>,
     spec: &LocalClusterSpec,
 ) -> LocalCluster {
-    LocalCluster::create(spec, Launch::with_binary(program.as_ref())).expect("a config")
+    let cluster = create_cluster_with_own_caches(program.as_ref(), spec);
+    // Released binaries do not know the key.
+    if program.as_ref() == Path::new(QUORATE) {
+        share_compile_cache(cluster.dir());
+    }
+    cluster
+}
+
+/// Like `create_cluster_of`, with a compile cache in each data directory, as is the default.
+pub(crate) fn create_cluster_with_own_caches(
+    program: &Path,
+    spec: &LocalClusterSpec,
+) -> LocalCluster {
+    LocalCluster::create(spec, Launch::with_binary(program)).expect("a config")
+}
+
+/// Gives the nodes of all tests one compile cache. Compiling the same built-in plugins on every
+/// node would take a quarter of the tests' CPU time.
+fn share_compile_cache(dir: &Path) {
+    let key = concat!("\ncache_dir = '", env!("CARGO_TARGET_TMPDIR"), "/compiled'");
+    for folder in fs::read_dir(dir).expect("the cluster's directory").flatten() {
+        let file = folder.path().join("node.toml");
+        if let Some(text) = fs::read_to_string(&file).ok().filter(|it| !it.contains("cache_dir")) {
+            // `LocalCluster` edits only a table that starts as it was generated.
+            let line = "\nunsigned = true";
+            fs::write(&file, text.replacen(line, &[line, key].concat(), 1)).expect("writable");
+        }
+    }
 }
 
 /// Like `create_cluster_of`, for the binary under test.

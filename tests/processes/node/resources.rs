@@ -9,7 +9,10 @@ use quorate_cli::local::LocalCluster;
 use quorate_types::stream_protocol::PROTOCOL;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 
-use crate::harness::{Program, QUORATE, TIMEOUT, agent, create_cluster, log_lines_with, until};
+use crate::harness::{
+    Program, QUORATE, TIMEOUT, agent, cluster_spec, create_cluster, create_cluster_with_own_caches,
+    log_lines_with, until,
+};
 
 const WATCH: &str = "GET /v1/kv:watch?prefix=app/";
 
@@ -167,7 +170,9 @@ fn ten_thousand_watches_are_served_by_default() {
 #[test]
 fn node_serves_with_broken_caches_and_without_ca_certificates() {
     let dir = tempfile::tempdir().expect("a folder");
-    let cluster = create_cluster(dir.path(), 1, vec![vec![agent("echo", "dev-echo", 1)]]);
+    let mut spec = cluster_spec(dir.path(), 1);
+    spec.agents = vec![vec![agent("echo", "dev-echo", 1)]];
+    let cluster = create_cluster_with_own_caches(QUORATE.as_ref(), &spec);
     let config = quorate_node::NodeConfig::read(&dir.path().join("node-1/node.toml"));
     let data = config.expect("a config").node.data_dir;
     let damages: [fn(&Path) -> std::io::Result<()>; 3] = [
