@@ -14,8 +14,8 @@ use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token
 
 use crate::cluster::tls::{self, ENVOY, START, assert_p256, handshake};
 use crate::harness::{
-    Program, QUORATE, TIMEOUT, advances, agent, client, create_sharded_cluster, scale, until,
-    until_async,
+    Program, QUORATE, TIMEOUT, advances, agent, client, cluster_spec,
+    create_cluster_with_own_caches, scale, until, until_async,
 };
 use crate::lan::Lan;
 use crate::manual::{Host, Running};
@@ -155,7 +155,9 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     let released = released_binary();
     let dir = tempfile::tempdir().expect("a directory");
     let agents = (1..=3).map(|node| vec![agent(&format!("echo-{node}"), "dev-echo", 4)]).collect();
-    let mut cluster = create_sharded_cluster(dir.path(), 3, 2, agents);
+    let spec =
+        quorate_cli::local::LocalClusterSpec { shards: 2, agents, ..cluster_spec(dir.path(), 3) };
+    let mut cluster = create_cluster_with_own_caches(QUORATE.as_ref(), &spec);
     let start = |binary: &str, node: usize| {
         let folder = dir.path().join(format!("node-{}", node + 1));
         let config = folder.join("node.toml").display().to_string();
