@@ -12,7 +12,7 @@ from typing import NamedTuple
 from summary.recorded import Figure
 
 WIDTH, MARGIN = 640, 12
-# The longest bar ends here, which leaves room for its value.
+# The longest bar ends here, which leaves space for its value.
 RIGHT = 576
 # Benchmarks print ratios with two decimals, and 0.00 has no logarithm.
 RATIO_MIN = 0.005

@@ -29,7 +29,7 @@ use self::toy::{FakeNode, FakeState};
 
 const TOKEN: &str = "fuzzed";
 /// Some tools wait for a task or an agent. The target hangs up on those.
-const PATIENCE: Duration = Duration::from_millis(20);
+const WAIT_MAX: Duration = Duration::from_millis(20);
 
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_current_thread().enable_all().build().expect("a runtime"));
@@ -150,7 +150,7 @@ fuzz_target!(init: seed(), |bytes: &[u8]| {
     let mut server = SERVER.lock();
     server.reset();
     for message in corpus::split(bytes).take(4) {
-        let Some((status, body)) = server.post("/mcp", message, PATIENCE) else { return };
+        let Some((status, body)) = server.post("/mcp", message, WAIT_MAX) else { return };
         if status == StatusCode::ACCEPTED {
             assert!(body.is_empty());
             continue;
