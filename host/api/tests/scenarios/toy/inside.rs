@@ -87,7 +87,7 @@ impl FakeState {
                 Ok(Reply::Task(Box::new(task), consistency == Consistency::Stale))
             }
             Request::Tasks(filter, consistency) => {
-                Ok(Reply::Tasks(self.list(&filter, consistency)))
+                self.list(&filter, consistency).map(Reply::Tasks)
             }
             Request::Explain(id, _) => {
                 let (history, recoveries) = (self.why(id)?, Vec::new());
@@ -304,9 +304,14 @@ impl FakeState {
         Ok(Submitted { id, existed: false })
     }
 
-    fn list(&self, filter: &TaskFilter, consistency: Consistency) -> TaskPage {
+    fn list(
+        &self,
+        filter: &TaskFilter,
+        consistency: Consistency,
+    ) -> Result<TaskPage, RequestError> {
         let mut page = TaskPage { stale: consistency == Consistency::Stale, ..TaskPage::default() };
-        let after: u64 = filter.cursor.as_ref().and_then(|text| text.parse().ok()).unwrap_or(0);
+        let after = filter.cursor.as_deref().map_or(Ok(0), str::parse::<u64>);
+        let after = after.map_err(|error| RequestError::Invalid(format!("bad cursor: {error}")))?;
         for task in self.tasks.values().filter(|task| task.spec.namespace == filter.namespace) {
             *page.counts.entry(task.state).or_default() += 1;
             let fits = filter.state.is_none_or(|state| state == task.state)
@@ -318,7 +323,7 @@ impl FakeState {
                 page.cursor = page.tasks.last().map(|last| last.id.0.to_string());
             }
         }
-        page
+        Ok(page)
     }
 
     fn why(&mut self, id: TaskId) -> Result<RoutingHistory, RequestError> {

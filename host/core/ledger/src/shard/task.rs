@@ -217,7 +217,7 @@ impl Task {
         hash
     }
 
-    /// The hash of a stored record. A task that has only waited has no room for it, but is short.
+    /// The hash of a stored record. It is cached in `progress`, and recomputed if that is absent.
     pub(super) fn stored_hash(&self) -> RecordHash {
         self.progress.as_ref().map_or_else(|| self.hash(), |progress| progress.hash)
     }
