@@ -74,6 +74,7 @@ sweeps! {
     workflows_break_no_invariant,
     quotas_break_no_invariant,
     archive_breaks_no_invariant,
+    all_workloads_together_break_no_invariant,
     no_partition_leaves_a_connected_quorum_without_a_leader,
     killed_leader_is_replaced_without_an_election_timeout,
     graceful_leader_exit_barely_interrupts_writes,
@@ -371,6 +372,13 @@ fn quotas_break_no_invariant(tier: Tier) {
     let summary = run(tier.pick(19..21, 1..81), &tier.pick(sample, full));
     let leases = summary.stats.counts().into_iter().find(|(name, _count)| *name == QUOTA_COUNTER);
     assert!(leases.is_some_and(|(_name, count)| count >= 100 * summary.seeds), "{summary}");
+}
+
+fn all_workloads_together_break_no_invariant(tier: Tier) {
+    let _serial = serialize();
+    let full = Plan { workflows: true, quotas: true, archive: true, ..Plan::default() };
+    let sample = Plan { seconds: 20, rate: Some(1), workers: Some(0), ..full.clone() };
+    run(tier.pick(22..24, 1..21), &tier.pick(sample, full));
 }
 
 fn backlog_is_leased_in_priority_order_across_shards(tier: Tier) {

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_ledger::{ArchiveRead, Ledger, TaskRead, Views};
+use quorate_types::feature_level::NEEDS_UPGRADE;
 use quorate_types::rng::Rng;
 use quorate_types::view::TaskView;
-use quorate_types::{Digest, EventKind, Reply, RequestError, TaskId, TaskState, Time, Token};
+use quorate_types::{
+    Digest, EventKind, Reply, Request, RequestError, TaskId, TaskState, Time, Token,
+};
 
 use crate::invariant::{Invariant, Verdict};
 
@@ -15,6 +18,8 @@ use crate::invariant::{Invariant, Verdict};
 pub(crate) struct Completed {
     pub(crate) task: TaskView,
     token: Option<Token>,
+    /// The graph whose idempotency key the task holds. Only that request repeats the key.
+    pub(crate) graph: Option<Request>,
 }
 
 /// A correction of the cluster's clock changes the times that a task shows.
@@ -38,7 +43,14 @@ impl Completed {
                 Ok(again) => again.id == id,
                 Err(error) => is_transient(error),
             }),
+            Ok(Reply::GraphSubmitted(again)) => {
+                again.existed && again.tasks.values().any(|task| *task == id)
+            }
             Ok(_) => false,
+            // A node refuses a fairness key until it has applied the raise of the feature level.
+            Err(RequestError::Conflict(reason)) => {
+                reason.contains(NEEDS_UPGRADE) && self.task.spec.fairness_key().is_some()
+            }
             Err(error) => is_transient(error),
         };
         if is_right {
@@ -60,6 +72,8 @@ pub(crate) struct Archive {
     /// Empty unless the run has the workload.
     completed: Option<Vec<Completed>>,
     packs: BTreeMap<Digest, Bytes>,
+    /// Submissions of graphs, by idempotency key.
+    graphs: BTreeMap<String, Request>,
 }
 
 impl Archive {
@@ -67,11 +81,19 @@ impl Archive {
         self.completed = Some(Vec::new());
     }
 
+    pub(crate) fn expect_graph(&mut self, key: String, request: Request) {
+        self.graphs.insert(key, request);
+    }
+
     pub(crate) fn observe(&mut self, event: &EventKind, view: &Ledger) {
         if let Some(completed) = &mut self.completed
             && let EventKind::Task { task, state: TaskState::Completed, token, .. } = *event
         {
-            completed.extend(view.task(task).map(|task| Completed { task, token }));
+            completed.extend(view.task(task).map(|task| {
+                let key = task.spec.idempotency_key.as_ref();
+                let graph = key.and_then(|key| self.graphs.get(key)).cloned();
+                Completed { task, token, graph }
+            }));
         }
     }
 

@@ -7,11 +7,11 @@ use openraft_rt::AsyncRuntime as _;
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::service::TaskFilter;
-use quorate_types::view::TaskView;
 use quorate_types::{NodeId, Request, Submission, TaskId};
 
 use super::lease_loop::pause;
 use super::{Api, TIMEOUT_MS};
+use crate::checkers::archive::Completed;
 use crate::cluster::node::SimHandle;
 use crate::invariant::Invariant;
 use crate::runtime::{SimRuntime, spawn_at};
@@ -27,11 +27,11 @@ pub(crate) fn start(api: &Api, rng: &mut Rng) {
     }
 }
 
-fn request_for(task: &TaskView, rng: &mut Rng) -> Request {
+fn request_for(Completed { task, graph, .. }: &Completed, rng: &mut Rng) -> Request {
     match rng.below(4) {
-        0 if task.spec.idempotency_key.is_some() => {
+        0 if task.spec.idempotency_key.is_some() => graph.clone().unwrap_or_else(|| {
             Request::Submit(vec![Submission::new(task.spec.clone(), (0, 0, 0))])
-        }
+        }),
         1 => {
             let cursor = task.id.0.checked_sub(1).map(|id| TaskId(id).to_string());
             let namespace = task.spec.namespace.clone();
@@ -51,7 +51,7 @@ async fn read(api: Api, mut rng: Rng) {
         let completed = api.world().inspect(|checkers| checkers.archive.draw(&mut rng));
         let (Some(completed), Some(endpoint)) = (completed, api.any(&mut rng)) else { continue };
         let is_archived = endpoint.handle.views().is_archived(completed.task.id);
-        let request = request_for(&completed.task, &mut rng);
+        let request = request_for(&completed, &mut rng);
         if let Some(answer) = api.request(&endpoint, "read archive", request, TIMEOUT_MS).await {
             api.world()
                 .count(|stats| stats.archive_reads += u64::from(is_archived && answer.is_ok()));

@@ -75,7 +75,8 @@ async fn own(api: Api, mut rng: Rng) {
 /// Submits a program, sometimes as the first of two dependencies of a third one.
 async fn submit(api: &Api, rng: &mut Rng, program: Program) -> Option<TaskId> {
     let mut first = submission(program);
-    first.spec.idempotency_key = Some(format!("workflow-{}", program.seed));
+    let key = format!("workflow-{}", program.seed);
+    first.spec.idempotency_key = Some(key.clone());
     let request = if rng.bernoulli(200_000) {
         let task = |name: &str, after: &[&str], submission| {
             let after = after.iter().copied().map(str::to_owned).collect();
@@ -83,7 +84,9 @@ async fn submit(api: &Api, rng: &mut Rng, program: Program) -> Option<TaskId> {
         };
         let [second, last] = [(); 2].map(|()| submission(Program::draw(rng)));
         let graph = [task("a", &[], first), task("b", &[], second), task("c", &["a", "b"], last)];
-        op::submit_graph(graph.into()).request
+        let request = op::submit_graph(graph.into()).request;
+        api.world().update(|checkers| checkers.archive.expect_graph(key, request.clone()));
+        request
     } else {
         Request::Submit(vec![first])
     };
