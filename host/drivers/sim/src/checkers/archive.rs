@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_ledger::{ArchiveRead, Ledger, TaskRead, Views};
-use quorate_types::feature_level::NEEDS_UPGRADE;
 use quorate_types::rng::Rng;
 use quorate_types::view::TaskView;
 use quorate_types::{
@@ -47,10 +46,6 @@ impl Completed {
                 again.existed && again.tasks.values().any(|task| *task == id)
             }
             Ok(_) => false,
-            // A node refuses a fairness key until it has applied the raise of the feature level.
-            Err(RequestError::Conflict(reason)) => {
-                reason.contains(NEEDS_UPGRADE) && self.task.spec.fairness_key().is_some()
-            }
             Err(error) => is_transient(error),
         };
         if is_right {

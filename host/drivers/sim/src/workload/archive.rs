@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
+use quorate_ledger::FEATURE_LEVEL_QUOTAS;
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::service::TaskFilter;
@@ -52,6 +53,13 @@ async fn read(api: Api, mut rng: Rng) {
         let (Some(completed), Some(endpoint)) = (completed, api.any(&mut rng)) else { continue };
         let is_archived = endpoint.handle.views().is_archived(completed.task.id);
         let request = request_for(&completed, &mut rng);
+        // A lagging node refuses fairness keys until it learns that the feature level was raised.
+        if matches!(request, Request::Submit(_))
+            && completed.task.spec.fairness_key().is_some()
+            && endpoint.handle.views().system().feature_level() < FEATURE_LEVEL_QUOTAS
+        {
+            continue;
+        }
         if let Some(answer) = api.request(&endpoint, "read archive", request, TIMEOUT_MS).await {
             api.world()
                 .count(|stats| stats.archive_reads += u64::from(is_archived && answer.is_ok()));
