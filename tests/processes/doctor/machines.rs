@@ -60,8 +60,7 @@ async fn disk_that_fills_up_is_reported_before_and_after_its_node_lags() {
     let operator = Operator::start(&mut cluster).await;
 
     fill(&mount, "first", 40 << 20);
-    let [low] = operator.finds(["disk-low"]);
-    assert_eq!(low.node, Some(NodeId(2)));
+    operator.finds_at(Some(NodeId(2)), ["disk-low"]);
     operator.is_alerted_of(&["QuorateDiskNearlyFull"]).await;
 
     fill(&mount, "second", 1 << 20);
@@ -76,8 +75,7 @@ async fn disk_that_fills_up_is_reported_before_and_after_its_node_lags() {
     for _batch in 0..36 {
         client.submit_many(vec![spec.clone(); 8]).await.expect("two disks have space");
     }
-    let [full, lagging] = operator.finds(["disk-full", "member-lagging"]);
-    assert_eq!([full.node, lagging.node], [Some(NodeId(2)); 2]);
+    let [_full, lagging] = operator.finds_at(Some(NodeId(2)), ["disk-full", "member-lagging"]);
     assert_eq!(lagging.cause, "its disk is full");
     operator.status_warns_of("the disk of n2 is full");
     let alerts =
@@ -87,7 +85,7 @@ async fn disk_that_fills_up_is_reported_before_and_after_its_node_lags() {
     for name in ["first", "second"] {
         fs::remove_file(mount.point.join(name)).expect("I/O");
     }
-    operator.finds([]);
+    operator.finds_at(Some(NodeId(2)), []);
     operator.is_alerted_of(&[]).await;
 }
 

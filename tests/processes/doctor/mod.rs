@@ -11,6 +11,7 @@ use std::process::Command;
 
 use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
+use quorate_types::NodeId;
 use quorate_types::doctor::{Diagnosis, Finding};
 
 use crate::harness::{QUORATE, client, http, quorate, start_all, until};
@@ -71,12 +72,16 @@ impl Operator {
 
     /// Waits until the findings are of exactly these checks, and returns the first one of each.
     fn finds<const N: usize>(&self, checks: [&str; N]) -> [Finding; N] {
+        self.finds_at(None, checks)
+    }
+
+    /// Like `finds`. With a `node`, also waits until all findings are about that node.
+    fn finds_at<const N: usize>(&self, node: Option<NodeId>, checks: [&str; N]) -> [Finding; N] {
+        let is_expected = |it: &Finding| node.is_some() && it.node == node;
         let mut last: Vec<Finding> = Vec::new();
         until(&format!("findings {checks:?}"), || {
             let mut findings = self.diagnosis()?.findings;
-            findings.retain(|it| {
-                it.check != "disk-low" || checks.contains(&"disk-low") || !own_disk_is_low()
-            });
+            findings.retain(|it| it.check != "disk-low" || is_expected(it) || !own_disk_is_low());
             // The workers of a local cluster are not restricted.
             findings.retain(|it| it.check != "worker-unrestricted");
             if findings != last {
@@ -86,7 +91,8 @@ impl Operator {
             let found: BTreeSet<_> = findings.iter().map(|it| it.check.as_str()).collect();
             let first =
                 |check: &str| findings.iter().find(|it| it.check == check).expect(check).clone();
-            (found == BTreeSet::from(checks)).then(|| checks.map(first))
+            let is_at_node = node.is_none() || findings.iter().all(is_expected);
+            (is_at_node && found == BTreeSet::from(checks)).then(|| checks.map(first))
         })
     }
 
