@@ -24,8 +24,10 @@ const LOST: u16 = 100;
 const FILL_BYTES: usize = 1 << 20;
 /// A value that uses up a segment in a few hundred puts, below `KV_VALUE_BYTES_MAX`.
 const LARGE_BYTES: usize = 60 << 10;
-/// The time limit for those puts.
-const USE_UP_MAX: Duration = Duration::from_secs(10);
+/// The time limit for those puts together. Seven nodes on two slow cores can need more than 10 s.
+const USE_UP_MAX: Duration = Duration::from_secs(30);
+/// The time limit for one of them, which may wait at the full node.
+const LARGE_PUT_MAX: Duration = Duration::from_secs(5);
 /// The log messages for a full disk: one for the Raft log, one for snapshots.
 const FULL: [&str; 2] = [
     "the disk is full: work is refused until there is space again",
@@ -302,7 +304,7 @@ async fn disk_full(chaos: &mut ChaosCluster, hold: Duration) -> Injected {
     let (urls, token) = (chaos.cluster.urls(), chaos.cluster.token());
     let large = Invocation::Put("x".repeat(LARGE_BYTES));
     let fill = async |number| {
-        let mut caller = Caller::new(&urls, token, number, USE_UP_MAX);
+        let mut caller = Caller::new(&urls, token, number, LARGE_PUT_MAX);
         while noticed() == before && at.elapsed() < USE_UP_MAX {
             fill_up();
             for _put in 0..8 {
