@@ -145,12 +145,12 @@ impl GroupChecker {
     }
 }
 
-/// Decodes batches, and assignment, adoption, pause and KV commands. No checker reads the others.
+/// Decodes the kinds of command that a checker reads.
 fn decode_checked(record: Record) -> Option<Command> {
-    use CommandKind::{AdoptAgents, AdoptPolicy, Assign, Batch, Kv, PauseQueue};
+    use CommandKind::{AdoptAgents, AdoptPolicy, Assign, Batch, Kv, PauseQueue, SetClock};
     let Ok(LogEntry::Command(entry)) = log_entry(record.payload) else { return None };
     let kind = CommandKind::of(&entry)?;
-    if !matches!(kind, Batch | Assign | AdoptAgents | AdoptPolicy | PauseQueue | Kv) {
+    if !matches!(kind, Batch | Assign | AdoptAgents | AdoptPolicy | PauseQueue | Kv | SetClock) {
         return None;
     }
     Command::decode(&entry).ok().map(|(command, _at)| command)
