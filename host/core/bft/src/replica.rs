@@ -5,6 +5,7 @@
 mod commit;
 mod evidence;
 mod proposing;
+mod resending;
 mod restore;
 mod submit;
 mod timeouts;
@@ -19,8 +20,9 @@ use quorate_types::{Digest, Time};
 use crate::batch::{Added, Bodies, COMMAND_BYTES_MAX, Mempool};
 use crate::io::{Config, Effect, Record, SignPosition, Stored};
 use crate::malachite::{RuleInput, RuleOutput, Rules, Timer};
-use crate::message::{Message, Status};
+use crate::message::Message;
 use crate::vote_set::{Novelty, PrevVotes, VoteSet};
+use resending::MissingBody;
 use timeouts::ReplyCount;
 
 /// Future rounds for which votes are accepted. Bounds the memory that a Byzantine member can fill.
@@ -29,8 +31,6 @@ const ROUNDS_AHEAD: u32 = 16;
 const EARLY_MAX: usize = 64;
 /// Factor by which an idle member lengthens its status interval.
 const IDLE: u32 = 10;
-/// Statements resent per status message: two rounds of ten members.
-const RESEND_MAX: usize = 64;
 
 /// A council member's consensus state.
 pub struct Replica {
@@ -54,6 +54,8 @@ pub struct Replica {
     /// The last height and round for which a full proposal was requested.
     requested: Option<(u64, u32)>,
     reply_counts: BTreeMap<VoteKey, ReplyCount>,
+    /// The time at which this member may next send each large body that a peer lacks.
+    resend_at: BTreeMap<MissingBody, Time>,
     /// Time of the next status. Sent even when idle, or a missed last decision would go unnoticed.
     status_at: Time,
     /// The greatest height seen in peers' messages.
@@ -105,6 +107,7 @@ impl Replica {
             suspected: 0,
             requested: None,
             reply_counts: BTreeMap::new(),
+            resend_at: BTreeMap::new(),
             status_at: Time::ZERO,
             newest: 0,
             early: BTreeMap::new(),
@@ -414,33 +417,6 @@ impl Replica {
         match statement.step {
             Step::Propose => self.apply_input(RuleInput::Proposal(signed, true)),
             Step::Prevote | Step::Precommit => self.apply_input(RuleInput::Vote(signed)),
-        }
-    }
-
-    fn resend(&mut self, now: Time, to: VoteKey, status: &Status) {
-        self.send_evidence(to, status.accused);
-        let after = self.records;
-        self.newest = self.newest.max(status.height);
-        if status.height > self.height {
-            return self.schedule_status(now);
-        }
-        if status.height < self.height {
-            let height = status.height;
-            match self.recent.get(&height).cloned() {
-                _any if self.config.faults.injected().catch_up_disabled => {}
-                Some(decision) => self.send(to, Message::Decided(decision), after),
-                None => self.effects.push_back(Effect::Recall { to, height }),
-            }
-            return;
-        }
-        if self.members.index_of(to).is_none() {
-            return;
-        }
-        let beyond: Vec<Signed> = self.votes.beyond(status).take(RESEND_MAX).collect();
-        for signed in beyond {
-            if let Some(message) = self.full_message(signed) {
-                self.send(to, message, after);
-            }
         }
     }
 

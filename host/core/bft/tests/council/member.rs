@@ -1,5 +1,7 @@
 //! Tests of a single replica in a council of four, driven message by message.
 
+mod resending;
+
 use std::time::Duration;
 
 use bytes::Bytes;
