@@ -10,7 +10,6 @@ use quorate_types::service::Consistency;
 use tokio::task::JoinSet;
 
 use crate::Results;
-use crate::cluster::table::note;
 use crate::cluster::{BenchCluster, program};
 use crate::harness::{agent, until_async};
 
@@ -82,7 +81,7 @@ pub(crate) async fn throughput(seconds: u64, results: &Results) {
         results.figure("healthy calls/s, released binary", released_calls, released);
         results.figure("× released binary", calls, rate / released);
     } else {
-        note("\nSet QUORATE_RELEASED_BINARY to compare call throughput with a release.\n");
+        eprintln!("Set QUORATE_RELEASED_BINARY to compare call throughput with a release.");
     }
     clusters.into_iter().for_each(|(cluster, ..)| cluster.stop());
 }
