@@ -384,6 +384,7 @@ mod tests {
     use crate::config::Plan;
     use crate::runner::{settle, simulate};
     use crate::scenarios::Fixture;
+    use crate::workload::worker_nodes::stop_removed;
     use crate::world::World;
 
     /// Node 1 is down while both peers that it knows are replaced.
@@ -415,5 +416,31 @@ mod tests {
     fn node_rejoins_after_all_its_peers_were_replaced() {
         let (outcome, _lines) = simulate(1, &Plan::default(), false, replace_all_it_knows);
         assert_eq!((outcome.violations, outcome.stats.joined), (Vec::new(), 2));
+    }
+
+    /// The operator does not switch node 4 off, as when the answer to its request is lost.
+    async fn remove_and_leave_running(world: World) {
+        let mut rng = Rng::new(1);
+        let mut fixture =
+            Fixture::start(world, &mut rng, &[None; 3], Knobs::calm(Profile::Default)).await;
+        let api = fixture.api(Duration::from_secs(30));
+        let (env, cluster) = (fixture.env.clone(), fixture.cluster.clone());
+        drop(SimRuntime::spawn(stop_removed(cluster.clone())));
+        let mut operator = Operator::new(api, env, cluster.clone(), rng.fork());
+        let current = operator.membership().expect("the cluster has a leader");
+        let id = operator.join(&current).await.expect("node 4 joins");
+        SimRuntime::sleep(Duration::from_secs(6)).await;
+        assert_eq!(cluster.ids(), [1, 2, 3, 4].map(NodeId));
+        cluster.on(id, SimNode::drain);
+        assert!(operator.request("remove a member", MemberRequest::Remove(id), TRIES).await);
+        SimRuntime::sleep(Duration::from_secs(6)).await;
+        assert_eq!(cluster.ids(), [1, 2, 3].map(NodeId));
+        fixture.end();
+    }
+
+    #[test]
+    fn removed_server_stops_without_the_operator() {
+        let (outcome, _lines) = simulate(1, &Plan::default(), false, remove_and_leave_running);
+        assert_eq!(outcome.violations, []);
     }
 }

@@ -1,6 +1,6 @@
-//! Follows the removal of worker nodes, and checks workers, deployments and swarms after a run.
+//! Follows the removal of nodes, and checks workers, deployments and swarms after a run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
@@ -10,20 +10,29 @@ use crate::checkers::{Swarms, Workers};
 use crate::cluster::Cluster;
 use crate::cluster::node::{SimHandle, SimNode};
 use crate::invariant::{Invariant, Verdict};
-use crate::runtime::SimRuntime;
+use crate::runtime::{SimRuntime, elapsed};
 use crate::world::World;
 
 const REMOVAL_POLL: Duration = Duration::from_millis(250);
+/// A real server asks its peers whether it was removed, and exits. The simulator has no such
+/// exchange, so it switches the server off after this time, unless the operator has done so.
+const SERVER_EXIT_DELAY: Duration = Duration::from_secs(5);
 
-/// Routes clients away from each worker that the cluster has removed, and then switches it off.
+/// Switches off each node that the cluster has removed. Clients are first routed away from a worker.
 pub(crate) async fn stop_removed(cluster: Cluster) {
+    let mut removed_at: BTreeMap<NodeId, Duration> = BTreeMap::new();
     loop {
         SimRuntime::sleep(REMOVAL_POLL).await;
         let handles = cluster.handles().into_iter().filter_map(|(_, handle)| handle);
         let views: Vec<_> = handles.map(|handle| handle.views()).collect();
-        for worker in cluster.workers() {
-            let is_removed = views.iter().any(|views| views.member_list().is_former(worker));
-            if is_removed && cluster.on(worker, |node| node.is_drained()) == Some(false) {
+        let is_removed = |id: &NodeId| views.iter().any(|it| it.member_list().is_former(*id));
+        for server in cluster.ids_where(|node| !node.is_worker()).into_iter().filter(is_removed) {
+            if *removed_at.entry(server).or_insert_with(elapsed) + SERVER_EXIT_DELAY <= elapsed() {
+                cluster.remove(server);
+            }
+        }
+        for worker in cluster.workers().into_iter().filter(is_removed) {
+            if cluster.on(worker, |node| node.is_drained()) == Some(false) {
                 cluster.on(worker, SimNode::drain);
                 let cluster = cluster.clone();
                 drop(SimRuntime::spawn(async move {
