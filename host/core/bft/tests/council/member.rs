@@ -1,4 +1,4 @@
-//! Tests of a single replica in a council of four, driven message by message.
+//! Tests of a single replica, usually in a council of four, driven message by message.
 
 mod resending;
 
@@ -42,7 +42,11 @@ impl Member {
     }
 
     fn with_window(index: u8, window: u64) -> Self {
-        let signers: Vec<Signer> = (1..=4).map(|seed| Signer::from_seed([seed; 32])).collect();
+        Self::in_council(4, index, window)
+    }
+
+    fn in_council(size: u8, index: u8, window: u64) -> Self {
+        let signers: Vec<Signer> = (1..=size).map(|seed| Signer::from_seed([seed; 32])).collect();
         let keys = signers.iter().map(Signer::key).collect();
         let operators = vec![operator().key()];
         let genesis = Genesis { cluster: "one".to_owned(), members: keys, operators };
@@ -142,10 +146,17 @@ impl Member {
 
     /// Like `learns`, but returns the effects.
     fn adopts(&mut self, commands: Vec<Bytes>) -> Vec<Effect> {
-        let (height, parent) = (self.replica.height(), self.parent);
-        let (body, value) = encode(&Batch { parent, commands, reconfiguration: None });
-        let votes = [1, 2, 3].map(|by| self.signed(by, (height, 0), Step::Precommit, Some(value)));
-        let certificate = Certificate::from_votes(0, value, &votes).unwrap();
+        self.adopts_batch(&self.batch(commands), 0)
+    }
+
+    /// Delivers `batch` with a certificate of `round`, and returns the effects.
+    fn adopts_batch(&mut self, batch: &Batch, round: u32) -> Vec<Effect> {
+        let (height, council) = (self.replica.height(), self.members.council());
+        let (body, value) = encode(batch);
+        let precommit =
+            |by: ValidatorIndex| self.signed(by.0, (height, round), Step::Precommit, Some(value));
+        let votes: Vec<Signed> = council.indices().skip(1).map(precommit).collect();
+        let certificate = Certificate::from_votes(council.epoch, value, &votes).unwrap();
         self.receive((self.index + 1) % 4, Message::Decided(Decision { certificate, body }));
         assert_eq!(self.replica.height(), height + 1);
         self.parent = value;
