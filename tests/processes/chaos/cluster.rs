@@ -134,10 +134,10 @@ impl ChaosCluster {
 }
 
 /// Writes a wrapper script that runs `quorate`, or its build with injected bugs, in the namespace
-/// of the node whose config it is given. `QUORATE_PROGRAM` selects another binary.
+/// of the node whose config it is given.
 fn inside(dir: &Path, fault: Option<&str>) -> PathBuf {
     let quorate = fault.map_or_else(
-        || format!("'{}'", std::env::var("QUORATE_PROGRAM").as_deref().unwrap_or(QUORATE)),
+        || format!("'{QUORATE}'"),
         |fault| format!("'{}' --fault {fault}", env!("CARGO_BIN_EXE_quorate-faulty")),
     );
     let program = dir.join("quorate-inside");

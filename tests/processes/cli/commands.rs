@@ -20,6 +20,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
+use crate::harness::QUORATE;
 use toy::FakeNode;
 
 const TOKEN: &str = "open sesame";
@@ -72,7 +73,7 @@ impl Shell {
 
     /// A command with an empty home directory and no cluster settings.
     fn bare(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = Command::new(QUORATE);
         command.args(arguments).env_clear().env("HOME", self.folder.path());
         command.stdin(Stdio::null()).kill_on_drop(true);
         command

@@ -21,7 +21,7 @@ use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Plan;
 use serde_json::Value;
 
-use crate::harness::{self, KillOnDrop, TestCluster, create_cluster};
+use crate::harness::{self, KillOnDrop, QUORATE, TestCluster, create_cluster};
 
 /// Makes a missing toolchain an error. The binary under test does not read this variable.
 const NO_SKIPS: &str = "QUORATE_CI";
@@ -41,7 +41,7 @@ fn quorate(dir: &Path, arguments: &[&str]) -> Output {
 }
 
 fn program(dir: &Path, arguments: &[&str]) -> Command {
-    tool(env!("CARGO_BIN_EXE_quorate"), dir, arguments)
+    tool(QUORATE, dir, arguments)
 }
 
 fn tool(name: &str, dir: &Path, arguments: &[&str]) -> Command {

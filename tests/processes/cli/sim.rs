@@ -4,9 +4,11 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::harness::QUORATE;
+
 /// Returns the exit code, standard output and standard error.
 fn quorate(arguments: &[&str]) -> (i32, String, String) {
-    let run = Command::new(env!("CARGO_BIN_EXE_quorate")).args(arguments).env_clear().output();
+    let run = Command::new(QUORATE).args(arguments).env_clear().output();
     let output = run.expect("spawned");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     (output.status.code().expect("no signal"), text(output.stdout), text(output.stderr))

@@ -5,9 +5,11 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::harness::QUORATE;
+
 /// Returns the exit code, standard output and standard error.
 fn quorate(folder: &Path, arguments: &str) -> (i32, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let mut command = Command::new(QUORATE);
     command.args(arguments.split(' ')).env_clear().current_dir(folder);
     let output = command.output().expect("spawned");
     let text = |bytes| String::from_utf8(bytes).expect("text");

@@ -63,8 +63,9 @@ async fn council_decides_under_every_byzantine_behavior() {
     let start = |at: usize, byzantine: Option<ByzantineBehaviour>| {
         let folder = dir.path().join(format!("node-{}", at + 1));
         let file = folder.join("node.toml").display().to_string();
-        let (program, flags) = byzantine
-            .map_or((QUORATE, Vec::new()), |byzantine| (FAULTY, vec!["--fault", byzantine.name()]));
+        let (program, flags) = byzantine.map_or((QUORATE.as_str(), Vec::new()), |byzantine| {
+            (FAULTY, vec!["--fault", byzantine.name()])
+        });
         let arguments = [&flags[..], &["node", "run", "-f", &file]].concat();
         Program::start_program(program, &arguments, folder.join("log.jsonl"), &[])
     };

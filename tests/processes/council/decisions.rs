@@ -170,8 +170,11 @@ async fn decide(Scenario { size, byzantine, killed, quorum }: Scenario) {
         let file = folder.join("node.toml").display().to_string();
         let run = ["node", "run", "-f", &file];
         let lies = ["--fault", "equivocator"];
-        let (program, flags) =
-            if at == byzantine { (FAULTY, &lies[..]) } else { (crate::harness::QUORATE, &[][..]) };
+        let (program, flags) = if at == byzantine {
+            (FAULTY, &lies[..])
+        } else {
+            (crate::harness::QUORATE.as_str(), &[][..])
+        };
         let arguments: Vec<&str> = flags.iter().chain(&run).copied().collect();
         Program::start_program(program, &arguments, folder.join("log.jsonl"), &[])
     };

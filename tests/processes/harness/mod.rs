@@ -3,6 +3,7 @@
 
 #![allow(dead_code, reason = "each test uses its own part of the harness")]
 
+mod binary;
 mod cluster;
 
 use std::fs::File;
@@ -21,6 +22,7 @@ use quorate_types::view::TaskView;
 use quorate_types::{TaskId, Term};
 use serde_json::Value;
 
+pub(crate) use self::binary::QUORATE;
 #[allow(unused_imports, reason = "each test uses its own part of the harness")]
 pub(crate) use self::cluster::*;
 
@@ -38,8 +40,6 @@ pub(crate) fn scale(variable: &str, default: u64) -> u64 {
         |text: String| text.parse().unwrap_or_else(|_| panic!("{variable} is not a number"));
     std::env::var(variable).map_or(default, parse)
 }
-
-pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
 /// Runs a CLI command against these nodes. Returns its exit code and combined output.
 pub(crate) fn quorate(command: &str, urls: &[String], token: &str) -> (Option<i32>, String) {

@@ -15,6 +15,7 @@ use tokio::process::{Child, Command};
 use super::record;
 use super::response::Response;
 use super::script::{self, Step, first_word};
+use crate::harness::QUORATE;
 
 /// Names another binary to test, such as a released one.
 const BINARY_VARIABLE: &str = "QUORATE_SURFACE_BINARY";
@@ -63,8 +64,7 @@ impl Session {
     /// The binary with these arguments, isolated from the caller's environment and home directory.
     pub(super) fn command(&self, arguments: &str) -> Command {
         let binary = std::env::var_os(BINARY_VARIABLE);
-        let mut command =
-            Command::new(binary.unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()));
+        let mut command = Command::new(binary.unwrap_or_else(|| QUORATE.into()));
         command.args(script::arguments(arguments)).current_dir(self.dir.path());
         command.env_clear().env("HOME", self.dir.path()).env("TMPDIR", self.dir.path());
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());

@@ -6,6 +6,8 @@ use std::process::{Command, Output};
 use quorate_types::rng::Rng;
 use serde_json::Value;
 
+use crate::harness::QUORATE;
+
 const FILES: u32 = 400;
 /// On two busy cores, the kill interrupts no work in one run out of five.
 const RUNS_MAX: u32 = 5;
@@ -70,7 +72,7 @@ fn demo_loses_nothing_and_catches_byzantine_member() {
 
 /// Returns the number of failed calls, and asserts that nothing else went wrong.
 fn run_with_byzantine_member() -> u64 {
-    let output = demo(env!("CARGO_BIN_EXE_quorate"), &[], &["--chaos", "kill,lie"]);
+    let output = demo(QUORATE, &[], &["--chaos", "kill,lie"]);
     let summary = summary(&output);
     let council = &summary["council"];
     assert!(number(council, "decided") >= 10, "{summary}");
@@ -102,7 +104,7 @@ fn loses_nothing(options: &[&str]) {
 }
 
 fn requeued_and_lost_nothing(options: &[&str]) -> u64 {
-    let output = demo(env!("CARGO_BIN_EXE_quorate"), &[], options);
+    let output = demo(QUORATE, &[], options);
     let summary = summary(&output);
     eprintln!("{summary}");
     for zero in ["lost", "applied_twice", "failed_calls", "mismatches"] {
