@@ -17,9 +17,9 @@ use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     ARCHIVE_COUNTER, BUGS, Budget, Bug, Failover, Invariant, LEADERLESS_MAX, LeaderExit, Partition,
     PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER, RARE_COUNTERS, Summary,
-    WORKER_COUNTERS, WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch, run_failover,
-    run_full_disk, run_growth, run_hung_disk, run_partition, run_rogue_worker, run_rolling_upgrade,
-    run_seed, run_transfers, run_wrong_clocks, shrink,
+    Violation, WORKER_COUNTERS, WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch,
+    run_failover, run_full_disk, run_growth, run_hung_disk, run_partition, run_rogue_worker,
+    run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
 };
 use quorate_types::{Faults, Lane};
 
@@ -170,36 +170,55 @@ fn with_each<T: Sync>(all: &[T], op: impl Fn(&T) + Sync) {
     });
 }
 
-/// The remedy when a bug is not detected at its recorded seed.
-const RERECORD: &str = "the seed's run has changed; run `quorate sim injected-bugs --record`";
+/// The last seed of the search for a bug. The rarest bugs show in about one seed in 50, so a search
+/// of this length almost never misses a bug that the checkers can still detect.
+const SEARCH_SEEDS_MAX: u64 = 500;
 
-/// Checks that a bug is detected at its recorded seed, and that the seed passes without the bug.
-fn check_detected(bug: &Bug) -> Result<String, String> {
-    let Some(seed) = bug.seed() else {
-        return Err(format!("{} is not recorded", bug.name));
+/// Returns a seed that detects a bug, with the violation. Tries the recorded seed first.
+///
+/// Unlike `Bug::find_seed`, this does not pass over a seed that also fails without the bug, because
+/// such a seed has found a real bug.
+fn detect(bug: &Bug) -> Result<(u64, Violation), String> {
+    let recorded = bug.seed();
+    let others = (1..=SEARCH_SEEDS_MAX).filter(|seed| Some(*seed) != recorded);
+    let found = recorded.into_iter().chain(others).find_map(|seed| {
+        let mut violations = run_seed(seed, &bug.plan()).violations.into_iter();
+        Some((seed, violations.find(|found| bug.invariants.contains(&found.invariant))?))
+    });
+
+    let Bug { name, invariants, .. } = bug;
+    let Some((seed, violation)) = found else {
+        return Err(format!("{name} violates none of {invariants:?} in {SEARCH_SEEDS_MAX} seeds"));
     };
-    let violations = run_seed(seed, &bug.plan()).violations;
-    let Some(broken) = violations.iter().find(|found| bug.invariants.contains(&found.invariant))
-    else {
-        let Bug { name, invariants, .. } = bug;
-        return Err(format!("{name} violates none of {invariants:?} in seed {seed}; {RERECORD}"));
-    };
-    if let Some(found) = run_seed(seed, &bug.control()).violations.first() {
-        return Err(format!("seed {seed} without {}: {found}", bug.name));
+    if Some(seed) != recorded {
+        log(&format!("{name} needed a search; `quorate sim injected-bugs --record` saves it"));
     }
-    Ok(format!("{:<26} seed {seed:>4}: {broken}", bug.name))
+    Ok((seed, violation))
 }
 
+/// Each bug is detected at some seed, and that seed passes without the bug.
 #[test]
-fn injected_bugs_are_detected_at_recorded_seeds() {
+fn injected_bugs_are_detected() {
     let _serial = serialize();
-    let missed = Mutex::new(Vec::new());
-    with_each(&BUGS, |bug| match check_detected(bug) {
-        Ok(seen) => log(&seen),
-        Err(message) => missed.lock().push(message),
+    let failures = Mutex::new(Vec::new());
+    // Many bugs share a seed and a plan, and therefore their run without the bug.
+    let controls = Mutex::new(BTreeMap::new());
+    with_each(&BUGS, |bug| match detect(bug) {
+        Ok((seed, violation)) => {
+            log(&format!("{:<26} seed {seed:>4}: {violation}", bug.name));
+            let control = bug.control();
+            controls.lock().insert(control.command(seed), (seed, control));
+        }
+        Err(message) => failures.lock().push(message),
     });
-    let missed = missed.into_inner();
-    assert!(missed.is_empty(), "{}", missed.join("\n"));
+
+    with_each(&Vec::from_iter(controls.into_inner()), |(command, (seed, control))| {
+        if let Some(violation) = run_seed(*seed, control).violations.first() {
+            failures.lock().push(format!("`{command}` fails without a bug: {violation}"));
+        }
+    });
+    let failures = failures.into_inner();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 /// Partitions that stall a naive election. A connected quorum must soon have a leader that serves.
@@ -308,8 +327,10 @@ fn shrinking_keeps_few_faults() {
     let Some(bug) = BUGS.iter().find(|bug| bug.name == "ignored-fence") else {
         panic!("`ignored-fence` is missing from BUGS")
     };
-    let Some(seed) = bug.seed() else { panic!("no recorded seed") };
-    let Some(shrunk) = shrink(seed, &bug.plan(), Duration::MAX) else { panic!("{RERECORD}") };
+    let (seed, _violation) = detect(bug).unwrap_or_else(|message| panic!("{message}"));
+    let Some(shrunk) = shrink(seed, &bug.plan(), Duration::MAX) else {
+        panic!("seed {seed} passes when it runs again")
+    };
     log(&format!("{shrunk:?}"));
     let is_small = 4 * shrunk.remaining.len() <= shrunk.faults;
     assert!(bug.invariants.contains(&shrunk.invariant) && is_small, "{shrunk:?}");

@@ -14,7 +14,7 @@ use crate::runner::batch::{Budget, Failure, run_batch};
 use crate::runner::run_seed;
 
 /// One `name seed` pair per line, written by `quorate sim injected-bugs --record`. Any change to
-/// the simulated code can alter what a seed does, and the seeds must then be recorded again.
+/// the simulated code can alter what a seed does, and the tests then spend time on a search.
 const RECORDED: &str = include_str!("../planted.seeds");
 /// The path of the recorded seeds, relative to the repository root.
 pub const RECORDED_SEEDS_PATH: &str = "host/drivers/sim/src/planted.seeds";
