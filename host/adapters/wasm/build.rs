@@ -8,6 +8,8 @@
 //!
 //! Components are identified by digest, so local paths are remapped to make the build reproducible.
 
+mod rust_targets;
+
 use std::env;
 use std::error::Error;
 use std::ffi::OsString;
@@ -62,7 +64,7 @@ fn build() -> Result<(), Box<dyn Error>> {
     let out_dir = PathBuf::from(needed("OUT_DIR")?);
     let root = PathBuf::from(needed("CARGO_MANIFEST_DIR")?).join("../../..").canonicalize()?;
     watch(&root);
-    add_target()?;
+    rust_targets::add(&[GUEST_TARGET])?;
     let target_dir = guest_target_dir(&out_dir);
     build_guests(&root, &target_dir)?;
     for name in packages() {
@@ -85,38 +87,6 @@ fn watch(root: &Path) {
     for path in watched {
         println!("cargo::rerun-if-changed={}", path.display());
     }
-}
-
-/// Installs the wasm target if it is missing, or returns the command that installs it.
-fn add_target() -> Result<(), Box<dyn Error>> {
-    let sysroot = Command::new(needed("RUSTC")?).args(["--print", "sysroot"]).output()?;
-    let sysroot = PathBuf::from(String::from_utf8(sysroot.stdout)?.trim());
-    let lib = sysroot.join("lib/rustlib").join(GUEST_TARGET).join("lib");
-    if lib.is_dir() {
-        return Ok(());
-    }
-    // Under rustup, add the target to the toolchain that runs this build.
-    let toolchain = env::var("RUSTUP_TOOLCHAIN").ok();
-    let mut rustup = Command::new("rustup");
-    rustup.args(["target", "add", GUEST_TARGET]);
-    if let Some(toolchain) = &toolchain {
-        rustup.args(["--toolchain", toolchain]);
-    }
-    let why = match rustup.status() {
-        Ok(_) if lib.is_dir() => return Ok(()),
-        Ok(status) => format!("`rustup target add` ended with {status}"),
-        Err(error) => format!("rustup could not be started ({error})"),
-    };
-    let toolchain = toolchain.map_or(String::new(), |name| format!(" --toolchain {name}"));
-    Err(format!(
-        "Rust's {GUEST_TARGET} target is missing under {} and could not be added: {why}.\n\
-         Components are built with it. With a network, type\n\n    \
-         rustup target add {GUEST_TARGET}{toolchain}\n\n\
-         and build again. Without rustup, install your system's package of Rust's standard \
-         library for {GUEST_TARGET}, of the same version as rustc.",
-        sysroot.display()
-    )
-    .into())
 }
 
 /// Returns `plugins` inside the outer target directory, which cargo marks with `CACHEDIR.TAG`. All

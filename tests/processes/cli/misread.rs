@@ -5,11 +5,16 @@ use quorate_types::http::Register;
 use serde_json::json;
 
 use super::shared::Shell;
+use crate::mounts::has_programs;
 
 const CURL: &str = r#"curl -isS -H "authorization: Bearer $QUORATE_TOKEN""#;
 
 #[test]
 fn misleading_cron_expression_is_stored_with_a_warning() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
+
     let shell = Shell::open("cron-warnings");
     let add = |name: &str, cron: &str| {
         shell
@@ -82,6 +87,10 @@ fn dash_is_stored_as_text_with_a_warning() {
 
 #[test]
 fn comma_in_a_label_or_selector_gets_a_warning() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
+
     let shell = Shell::open("commas");
     let script = "quorate task get -o json $(quorate task submit -c a -i x -l a=1,b=2)";
     let task = shell.run(script).is(0).says("label \"a=1,b=2\" contains a comma").json();

@@ -21,6 +21,7 @@ use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Plan;
 use serde_json::Value;
 
+use crate::guests::wasi::add_targets;
 use crate::harness::{self, KillOnDrop, QUORATE, TestCluster, create_cluster};
 
 /// Makes a missing toolchain an error. The binary under test does not read this variable.
@@ -102,7 +103,10 @@ fn can_build(lang: &str) -> bool {
             "go" => has(&[&["go", "version"]]),
             "js" => has(&[&["node", "--version"], &["npm", "--version"]]),
             "python" => has(&[pip]),
-            _rust => true,
+            _rust => {
+                add_targets();
+                true
+            }
         }
 }
 
@@ -436,7 +440,7 @@ fn serve<const N: usize>(pages: [(String, Vec<u8>); N]) -> (SocketAddr, Arc<Atom
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn retrieval_pipeline_runs_in_three_languages() {
-    if !can_build("js") || !can_build("python") {
+    if !["js", "python", "rust"].into_iter().all(can_build) {
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");
@@ -551,7 +555,7 @@ fn plugin_is_pulled_from_oci_registry() {
 
 #[test]
 fn rust() {
-    if is_online() {
+    if can_build("rust") {
         serves("rust");
     }
 }

@@ -4,6 +4,7 @@ use quorate_cli::ports;
 
 use super::shared::{Ran, Shell};
 use crate::harness::until;
+use crate::mounts::has_programs;
 
 /// Runs a command with a pseudo-terminal as its standard output and error.
 fn on_terminal(shell: &Shell, variables: &str, command: &str) -> Ran {
@@ -12,6 +13,10 @@ fn on_terminal(shell: &Shell, variables: &str, command: &str) -> Ran {
 
 #[test]
 fn colour_appears_only_on_a_terminal_that_wants_it() {
+    if !has_programs(&["jq"]) {
+        return;
+    }
+
     let shell = Shell::open("colour");
     shell.run("quorate task cancel $(quorate task submit -c none -o json | jq -r .id)").is(0);
     on_terminal(&shell, "", "quorate task ls")

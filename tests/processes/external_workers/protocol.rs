@@ -11,6 +11,7 @@ use quorate_types::{Payload, TaskSpec, TaskState};
 use tokio::task::JoinSet;
 
 use crate::harness::{Program, QUORATE, TIMEOUT, TestCluster, client, until_async, worker};
+use crate::mounts::has_programs;
 
 /// The first shell block under a heading.
 fn block<'a>(page: &'a str, heading: &str) -> &'a str {
@@ -21,6 +22,10 @@ fn block<'a>(page: &'a str, heading: &str) -> &'a str {
 
 #[test]
 fn curl_worker_of_the_manual_answers_a_call_made_at_another_node() {
+    if !has_programs(&["curl", "jq"]) {
+        return;
+    }
+
     let home = tempfile::tempdir().expect("a temporary directory");
     let home_path = home.path().to_str().expect("a UTF-8 path");
     let binaries = std::path::Path::new(QUORATE).parent().expect("a directory");

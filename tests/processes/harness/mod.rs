@@ -70,8 +70,9 @@ pub(crate) fn write_file(dir: &Path, name: &str, content: &[u8]) -> String {
 
 /// Sends a signal, by its name without `SIG`.
 pub(crate) fn send_signal(pid: u32, name: &str) {
-    let sent = Command::new("kill").args(["-s", name, &pid.to_string()]).status();
-    assert!(sent.expect("`kill` is installed").success(), "SIG{name} to {pid}");
+    // A minimal system has `kill` only as a shell built-in.
+    let sent = Command::new("sh").args(["-c", &format!("kill -s {name} {pid}")]).status();
+    assert!(sent.expect("sh starts").success(), "SIG{name} to {pid}");
 }
 
 pub(crate) fn agent(name: &str, plugin: &str, slots: u32) -> LocalAgent {

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::harness::{KillOnDrop, QUORATE};
-use crate::mounts::{need, run};
+use crate::mounts::{has_programs, need, run};
 
 /// Runs in a new mount and UTS namespace. The arguments are the LAN's folder, the host's name and
 /// the command.
@@ -47,6 +47,11 @@ impl Lan {
     /// Creates the hosts, or returns `None` to skip the test on a machine that cannot.
     pub(crate) fn new(hosts: usize) -> Option<Self> {
         static LANS: AtomicU32 = AtomicU32::new(0);
+        // The hosts run the manual's commands, which use these programs.
+        if !has_programs(&["curl", "openssl"]) {
+            return None;
+        }
+
         let number = LANS.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("quorate-{}-lan{number}-", std::process::id());
         let folder = tempfile::tempdir().expect("a folder");

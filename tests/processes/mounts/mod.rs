@@ -29,6 +29,14 @@ pub(crate) fn need<T>(what: &str, found: Result<T, String>) -> Option<T> {
     }
 }
 
+/// Whether these programs are on the `PATH`. If not, prints the reason for skipping the test.
+pub(crate) fn has_programs(programs: &[&str]) -> bool {
+    programs.iter().all(|program| {
+        let found = run("sh", &["-c", r#"command -v "$0""#, program]);
+        need(program, found.map_err(|_silent| "it is not on the PATH".to_owned())).is_some()
+    })
+}
+
 /// Runs a system tool, and returns its error output on failure.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output = Command::new(program).args(arguments).output();
@@ -170,6 +178,6 @@ pub(crate) fn signal(pid: u32, name: &str) {
     let traced = children.unwrap_or_default();
     for target in traced.split_whitespace().chain([pid.to_string().as_str()]) {
         // A tracer exits with its tracee.
-        run("kill", &["-s", name, target]).ok();
+        run("sh", &["-c", &format!("kill -s {name} {target}")]).ok();
     }
 }

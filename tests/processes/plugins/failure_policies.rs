@@ -343,6 +343,7 @@ async fn scaffolded_policy_edited_to_give_up_does_so() {
     let body = plan + source[plan..].find("{\n").expect("a body") + 1;
     source.insert_str(body, "if true { return vec![Action::GiveUp]; }");
     fs::write(project.join("src/lib.rs"), source).expect("writable");
+    guests::wasi::add_targets();
     run(&project, "plugin build");
 
     let retried = async || (call(&env.client, "echo", true).await == Some(2)).then_some(());

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::harness::QUORATE;
+use crate::mounts::has_programs;
 
 fn manual(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/start").join(file)
@@ -11,6 +12,10 @@ fn manual(file: &str) -> PathBuf {
 
 #[test]
 fn complete_flow_runs_from_start_to_healing() {
+    if !has_programs(&["curl", "pgrep"]) {
+        return;
+    }
+
     let home = tempfile::tempdir().expect("a temporary directory");
     let binaries = Path::new(QUORATE).parent().expect("a directory");
     let path = format!("{}:{}", binaries.display(), std::env::var("PATH").expect("a PATH"));

@@ -5,6 +5,8 @@
 #![allow(clippy::unwrap_used, reason = "a guest that cannot be made is a failed test")]
 
 pub(crate) mod corpus;
+#[path = "../../rust_targets.rs"]
+mod rust_targets;
 pub(crate) mod wasi;
 
 use std::collections::BTreeMap;

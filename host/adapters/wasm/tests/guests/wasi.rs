@@ -32,8 +32,20 @@ impl Probe {
     }
 }
 
+/// Adds Rust's WASI targets if they are missing. Call it before building anything for them.
+///
+/// It adds both at once, so that no installation is in progress while `quorate plugin build` runs
+/// rustup, which it does without the lock.
+pub(crate) fn add_targets() {
+    if let Err(message) = super::rust_targets::add(&["wasm32-wasip1", "wasm32-wasip2"]) {
+        panic!("{message}");
+    }
+}
+
 /// Shares the directory of the built-in plugins, which has the binding generator compiled.
 fn build(target: &str, selection: &str) -> PathBuf {
+    add_targets();
+
     let dir = super::wit().with_file_name("target/plugins");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args([
