@@ -19,6 +19,19 @@ fn tour(readme: &str) -> Vec<&str> {
 }
 
 #[test]
+fn first_commands_run_the_demo_and_the_tests_before_installing() {
+    let readme = std::fs::read_to_string(repository().join("README.md")).expect("a README");
+    let blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("\n```").next());
+
+    let expected = [
+        "cargo run --release -- demo",
+        "cargo test --workspace",
+        "cargo install --locked --path host/cli",
+    ];
+    assert_eq!(Vec::from_iter(blocks.take(3)), expected);
+}
+
+#[test]
 fn tour_swaps_a_policy_and_rolls_it_back() {
     let readme = std::fs::read_to_string(repository().join("README.md")).expect("a README");
     let tour = tour(&readme);
