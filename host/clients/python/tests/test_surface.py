@@ -7,11 +7,14 @@ import re
 import unittest
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import ModuleType
 
 import quorate
+import quorate.testing
 
-RECORD = Path(__file__).parents[4] / "tests/fixtures/surface/python.txt"
-PROTOCOLS = ("__enter__", "__exit__", "__aenter__", "__aexit__")
+RECORDS = Path(__file__).parents[4] / "tests/fixtures/surface"
+CONTEXT_MANAGERS = ("__enter__", "__exit__", "__aenter__", "__aexit__")
+PROTOCOLS = (*CONTEXT_MANAGERS, "__iter__", "__next__", "__aiter__", "__anext__", "__await__")
 
 
 def calls(name: str, function: Callable[..., object]) -> Iterator[str]:
@@ -35,7 +38,9 @@ def calls(name: str, function: Callable[..., object]) -> Iterator[str]:
 
 def members(name: str, cls: type) -> Iterator[str]:
     own = [base for base in cls.__mro__ if base.__module__.startswith("quorate")]
-    yield from (f"{name} extends {base.__name__}" for base in cls.__mro__[1:-1])
+    # The package's unexported base classes only organise its code.
+    bases = [one for one in cls.__mro__[1:-1] if one not in own or one.__name__ in quorate.__all__]
+    yield from (f"{name} extends {base.__name__}" for base in bases)
     if any("__init__" in vars(base) for base in own):
         yield from calls(name, cls)
     if dataclasses.is_dataclass(cls):
@@ -52,17 +57,28 @@ def members(name: str, cls: type) -> Iterator[str]:
         yield from calls(f"{name}.{key}", member)
 
 
-def surface() -> Iterator[str]:
-    for name in quorate.__all__:
-        item = getattr(quorate, name)
+def surface(module: ModuleType) -> Iterator[str]:
+    """Yields the lines of a module's exports. Those of a submodule start with its name."""
+    prefix = f"{module.__name__}.".removeprefix("quorate.")
+    for export in module.__all__:
+        name = prefix + export
+        item = getattr(module, export)
         yield from members(name, item) if inspect.isclass(item) else calls(name, item)
+
+
+def check(test: unittest.TestCase, record: str, modules: list[ModuleType]) -> None:
+    """Fails unless the modules have everything in the record. They may have more."""
+    file = RECORDS / record
+    recorded = set(file.read_text().splitlines())
+    observed = {line for module in modules for line in surface(module)}
+    test.assertEqual(sorted(recorded - observed), [], "recorded but not observed")
+
+    if "QUORATE_SURFACE_APPEND" in os.environ:
+        file.write_text("".join(f"{line}\n" for line in sorted(observed)))
+    else:
+        test.assertTrue(recorded, "the record is empty")
 
 
 class Surface(unittest.TestCase):
     def test_released_names_and_signatures_remain(self) -> None:
-        recorded, observed = set(RECORD.read_text().splitlines()), set(surface())
-        self.assertEqual(sorted(recorded - observed), [], "recorded but not observed")
-        if "QUORATE_SURFACE_APPEND" in os.environ:
-            RECORD.write_text("".join(f"{line}\n" for line in sorted(observed)))
-        else:
-            self.assertTrue(recorded, "the record is empty")
+        check(self, "python.txt", [quorate, quorate.testing])

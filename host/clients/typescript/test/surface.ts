@@ -1,6 +1,7 @@
 // The released names, options and results, as code that must compile against the installed package.
 // See tests/fixtures/surface/README.md.
 import * as q from "quorate";
+import { LocalCluster, type LocalClusterOptions } from "quorate/testing";
 
 /** Compiles only if the value has this type, and an object literal has no unknown key. */
 declare function is<T>(value: T): void;
@@ -172,6 +173,169 @@ options<q.StoredAmounts>()({ ...caps, idempotency_keys: number, schedules: numbe
 options<q.QuotaOptions>()({ stored: some<q.StoredAmounts>() }, {});
 is<q.StoredAmounts | undefined>(some<q.Quota>().usage.stored);
 
+// Submitting, finding and controlling tasks.
+const filters = {
+  state: some<State>(),
+  queue: text,
+  labels: some<Record<string, string | null>>(),
+  capability: oneOrMore,
+};
+options<q.TaskFilters>()(filters, {});
+options<q.TaskListOptions>()({ ...filters, roots: flag, newest: flag, limit: number }, {});
+options<q.CancelOptions>()({ graceMs: number }, {});
+is<string>(await client.submit(oneOrMore, input, { signal }));
+is<string[]>(await client.submitMany(oneOrMore, some<Iterable<unknown>>()));
+is<string[]>(await client.submitMany(oneOrMore, [], some<q.SubmitOptions>()));
+is<AsyncGenerator<q.Task, void>>(client.tasks());
+is<AsyncGenerator<q.Task, void>>(client.tasks(some<q.TaskListOptions>()));
+is<Promise<void>>(client.cancel(text, some<q.CancelOptions>()));
+is<number>(await client.cancelAll({}));
+is<number>(await client.cancelAll({ ...filters, graceMs: number, all: flag }));
+is<Promise<void>>(client.retry(text));
+is<q.Retried>(await client.retryAll());
+is<{ count: number; skipped: number }>(await client.retryAll(some<q.TaskFilters>()));
+is<Promise<void>>(client.remove(text));
+const why: q.Explanation = await client.why(text);
+is<[string, string, (string | null)?, boolean?]>([why.task, why.trace, why.waits, why.suspected]);
+for (const decision of why.decisions) {
+  is<{ agent: number; token: number; at: number; policy: string }>(decision);
+  is<string | null | undefined>(decision.ended);
+}
+for (const recovery of why.recoveries ?? []) {
+  is<{ token: number; policy: string; actions: string[] }>(recovery);
+  is<number | null | undefined>(recovery.delay_ms);
+}
+
+// Progress, streamed output and retrying later.
+is<q.Progress | undefined>(await client.progress(text));
+is<{ done: number; note: string }>(some<q.Progress>());
+is<AsyncGenerator<q.OutputChunk, void>>(client.follow(text));
+is<AsyncGenerator<q.OutputChunk, void>>(client.follow(text, some<q.WaitOptions>()));
+is<{ data: Uint8Array; text: string; attempt: number; offset: number }>(some<q.OutputChunk>());
+is<q.ReplyStream>(client.stream(oneOrMore));
+is<AsyncIterable<Uint8Array>>(client.stream(oneOrMore, input, some<q.CallOptions>()));
+const replyStream = new q.ReplyStream(some<AsyncGenerator<Uint8Array, void>>());
+is<AsyncGenerator<string, void>>(replyStream.text());
+is<q.Job>(some<q.RunningJob>());
+some<q.RunningJob>().progress(number);
+some<q.RunningJob>().progress(number, text);
+job.progress(number, text);
+is<Error>(new q.RetryLater(number));
+is<{ delayMs: number; reason: string }>(new q.RetryLater(number, text));
+
+// Workflows.
+type Placement = "queue" | "priority" | "labels" | "fields";
+type Retries = "attempts" | "backoffMs" | "backoffMaxMs";
+type Timeouts = "queueTimeoutMs" | "startTimeoutMs" | "runTimeoutMs" | "heartbeatTimeoutMs";
+type Times = "delayMs" | "notBefore" | "deadline";
+const taskOptions = some<Pick<q.SubmitOptions, Placement | Retries | Timeouts | Times>>();
+options<q.StepOptions>()({ retries: number, backoffMs: number }, {});
+options<q.SpawnOptions>()({ ...taskOptions, detached: flag }, {});
+is<q.Worker>(worker.task(text, some<(job: q.WorkflowJob) => unknown>()));
+const flow = some<q.WorkflowJob>();
+is<q.RunningJob & q.Workflow>(flow);
+is<number>(await flow.step(text, () => number));
+is<number>(await flow.step(text, async () => number, some<q.StepOptions>()));
+is<string>(flow.key(text));
+is<q.Child>(flow.spawn(text, oneOrMore));
+is<{ name: string }>(flow.spawn(text, oneOrMore, input, some<q.SpawnOptions>()));
+is<q.ChildResult>(await some<q.Child>());
+is<Payload & { name: string; id: string }>(new q.ChildResult(bytes, text, text));
+const children = some<Iterable<q.Child>>();
+is<q.ChildResult[]>(await flow.all(children));
+is<PromiseSettledResult<q.ChildResult>[]>(await flow.allSettled(children));
+is<q.ChildResult>(await flow.first(children));
+is<q.Payload>(await flow.waitForSignal(text));
+is<q.Payload | undefined>(await flow.waitForSignal(text, {}));
+is<q.Payload | undefined>(await flow.waitForSignal(text, { timeoutMs: number }));
+is<Promise<void>>(flow.sleep(text, number));
+is<q.Payload>(await flow.result(text));
+
+options<Partial<q.GraphTask>>()(
+  { ...taskOptions, capability: oneOrMore, input, after: oneOrMore },
+  {},
+);
+is<{ first: string }>(await client.submitGraph({ first: some<q.GraphTask>() }));
+is<{ first: string }>(await client.submitGraph({ first: some<q.GraphTask>() }, { key: text }));
+is<Promise<void>>(client.signal(text, text));
+is<Promise<void>>(client.signal(text, text, input));
+is<[q.WorkflowSummary?, q.Waiting?]>([task.workflow, task.waiting]);
+const summary = some<q.WorkflowSummary>();
+is<{ entries: number; settled: number; cancelling: boolean }>(summary);
+is<[string?, string?]>([summary.parent, summary.name]);
+is<{ need: number; on: string[] }>(some<q.Waiting>());
+type Kind = "step" | "child" | "signal" | "sleep" | "dependency" | "cancel";
+is<Kind>(some<q.EntryKind>());
+is<q.EntryKind>(some<Kind>());
+is<q.JournalEntry[]>(await client.journal(text));
+const entry = some<q.JournalEntry>();
+is<{ name: string; kind: Kind; seq: number; created: number }>(entry);
+is<[number?, Stored?, string?]>([entry.settled, entry.value, entry.error]);
+is<[boolean?, string?, number?]>([entry.timed_out, entry.task, entry.due]);
+is<q.TaskTree>(await client.tree(text));
+is<{ truncated: boolean }>(await client.tree(text, { limit: number }));
+for (const node of some<q.TaskTree>().tasks) {
+  is<{ id: string; depth: number; state: State; capabilities: string[]; created: number }>(node);
+  is<[number?, string?]>([node.finished, node.error]);
+  is<[q.WorkflowSummary?, q.Waiting?]>([node.workflow, node.waiting]);
+}
+
+// Queues and schedules.
+is<q.Queue[]>(await client.queues());
+const queue: q.Queue = await client.queue(text);
+is<{ name: string; namespace: string; paused: boolean; depth: number; delayed: number }>(queue);
+is<{ counts: Partial<Record<State, number>>; oldest_age_ms: number | null }>(queue);
+is<Promise<void>[]>([client.pauseQueue(text), client.resumeQueue(text)]);
+const repeated = some<Pick<q.SubmitOptions, Placement | Retries | Timeouts>>();
+options<q.ScheduleOptions>()({ ...repeated, timeZone: text, paused: flag }, {});
+is<q.Schedule>(await client.addSchedule(text, text, oneOrMore));
+is<q.Schedule>(await client.addSchedule(text, text, oneOrMore, input, some<q.ScheduleOptions>()));
+is<q.Schedule[]>(await client.schedules());
+const schedule: q.Schedule = await client.schedule(text);
+is<{ name: string; namespace: string; cron: string; time_zone: string; paused: boolean }>(schedule);
+is<{ task: Record<string, unknown>; created: number; fired: number }>(schedule);
+is<(number | null)[]>([schedule.next, schedule.last, schedule.last_missed]);
+is<string | null>(schedule.last_task);
+is<Promise<void>[]>([client.pauseSchedule(text), client.resumeSchedule(text)]);
+is<Promise<void>>(client.removeSchedule(text));
+
+// Swarms and gossip keys.
+const swarm: q.Swarm = await client.swarm(text);
+is<{ name: string; namespace: string; leader: q.SwarmLeader | null }>(swarm);
+is<{ id: number; name: string; node: number; hosted: boolean; status: string }[]>(swarm.members);
+is<{ agent: number; name: string; incarnation: number; token: number; since: number }>(
+  some<q.SwarmLeader>(),
+);
+is<q.SwarmLeader | undefined>(await client.swarmLeader(text));
+is<AsyncGenerator<q.SwarmLeader | undefined, void>>(client.watchSwarmLeader(text));
+is<AsyncGenerator<q.SwarmLeader | undefined, void>>(client.watchSwarmLeader(text, { signal }));
+options<q.LeaderCallOptions>()({ ...wait, capability: text }, {});
+is<q.Payload>(await client.callLeader(text));
+is<q.Payload>(await client.callLeader(text, input, some<q.LeaderCallOptions>()));
+options<q.GossipDeleteOptions>()({ clock: text }, {});
+options<q.GossipPutOptions>()({ clock: text, lww: flag, ttlMs: number }, {});
+options<q.GossipWatchOptions>()({ initial: flag, signal }, {});
+is<q.GossipEntry | undefined>(await client.gossipGet(text));
+is<q.GossipWritten>(await client.gossipPut(text, input));
+is<q.GossipWritten>(await client.gossipPut(text, input, some<q.GossipPutOptions>()));
+is<q.GossipWritten>(await client.gossipDelete(text));
+is<q.GossipWritten>(await client.gossipDelete(text, some<q.GossipDeleteOptions>()));
+is<q.GossipEntry[][]>([await client.gossipKeys(), await client.gossipKeys(text)]);
+is<AsyncGenerator<q.GossipEntry, void>>(await client.gossipWatch());
+is<AsyncGenerator<q.GossipEntry, void>>(
+  await client.gossipWatch(text, some<q.GossipWatchOptions>()),
+);
+is<{ key: string; values: q.Payload[]; clock: string }>(some<q.GossipEntry>());
+is<[number, string?]>([some<q.GossipWritten>().siblings, some<q.GossipWritten>().clock]);
+
+// The local cluster for tests.
+options<LocalClusterOptions>()({ binary: text, timeoutMs: number }, {});
+const local: LocalCluster = await LocalCluster.start();
+is<{ url: string; token: string }>(await LocalCluster.start(some<LocalClusterOptions>()));
+is<q.Client[]>([local.client(), local.client(some<q.ClientOptions>())]);
+is<q.Worker[]>([local.worker(), local.worker(some<q.WorkerOptions>())]);
+is<Promise<void>>(local.stop());
+
 // Errors.
 const error = new q.QuorateError(text, text, number, text);
 is<Error & { kind: string; transient: boolean }>(error);
@@ -185,3 +349,10 @@ is<(new (message: string, kind: string) => q.QuorateError)[]>([
   q.UnavailableError,
 ]);
 is<Error>(new q.PermanentError(text));
+const partial = new q.SubmitManyError(error, some<readonly (string | undefined)[]>(), text);
+is<q.QuorateError & { ids: readonly (string | undefined)[]; key: string }>(partial);
+is<Error & { step: string; reason: string }>(new q.StepFailedError(text, text));
+is<Error>(new q.StepFailedError(text, text, { cause: input }));
+const childFailed = new q.ChildFailedError(text, text, text);
+is<q.PermanentError & { child: string; id: string; reason: string }>(childFailed);
+is<q.PermanentError>(new q.CancelledError(text));
