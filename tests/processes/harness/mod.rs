@@ -28,6 +28,8 @@ pub(crate) use self::cluster::*;
 
 /// A generous timeout, which only a failing test reaches.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between two polls. Without it, a waiting test would take a core from the others.
+const POLL_PAUSE: Duration = Duration::from_millis(10);
 
 /// Whether to assert wall-clock speed, which needs an idle machine. `.ci/soak timing` sets the variable.
 pub(crate) fn checks_timing() -> bool {
@@ -255,17 +257,18 @@ pub(crate) fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
             return seen;
         }
         assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(POLL_PAUSE);
     }
 }
 
-/// The async form of `until`, without a pause between polls.
+/// The async form of `until`.
 pub(crate) async fn until_async<T>(what: &str, mut request: impl AsyncFnMut() -> Option<T>) -> T {
     let seen = async {
         loop {
             if let Some(seen) = request().await {
                 return seen;
             }
+            tokio::time::sleep(POLL_PAUSE).await;
         }
     };
     let seen = tokio::time::timeout(TIMEOUT, seen).await;
