@@ -9,8 +9,11 @@
 #[path = "../../../../tests/fixtures/surface/macros.rs"]
 mod macros;
 
+mod attempts;
 mod client;
 mod methods;
+mod operators;
+mod quotas;
 mod shapes;
 mod types;
 mod workflows;

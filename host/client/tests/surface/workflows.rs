@@ -34,12 +34,8 @@ traits! {
         WithWorkflow<TaskView>, WorkflowPage, WorkflowSummary;
 }
 
-fields! {
-    EntryValue { name: String, task: Option<TaskId>, data: Bytes }
+structs! {
     GraphSubmitted { tasks: BTreeMap<String, TaskId>, existed: bool }
-    GraphTask {
-        name: String, spec: TaskSpec, after: Vec<String>, counts_lost: bool, delay: Duration
-    }
     JournalEntry {
         name: String, kind: EntryKind, seq: u64, created: Time, settled: Option<Time>,
         value: Option<Payload>, error: Option<String>, timed_out: bool, task: Option<TaskId>,
@@ -53,15 +49,22 @@ fields! {
         waiting: Option<Waiting>
     }
     Waiting { need: u32, on: Vec<String> }
+    WorkflowSummary {
+        parent: Option<TaskId>, name: Option<String>, entries: u32, settled: u32, cancelling: bool
+    }
+}
+
+fields! {
+    EntryValue { name: String, task: Option<TaskId>, data: Bytes }
+    GraphTask {
+        name: String, spec: TaskSpec, after: Vec<String>, counts_lost: bool, delay: Duration
+    }
     WithWorkflow<TaskView> {
         task: TaskView, workflow: Option<WorkflowSummary>, waiting: Option<Waiting>
     }
     WorkflowPage {
         tasks: Vec<WithWorkflow<TaskView>>, cursor: Option<String>,
         counts: BTreeMap<TaskState, u64>, stale: bool
-    }
-    WorkflowSummary {
-        parent: Option<TaskId>, name: Option<String>, entries: u32, settled: u32, cancelling: bool
     }
 }
 
@@ -85,6 +88,10 @@ functions! {
     fn Job::spawn_spec(&Job, &str, TaskSpec) -> Result<Child, JobError>;
     fn JobError::is_cancelled(&JobError) -> bool;
     fn JobError::workflow_failure(&JobError) -> Option<&WorkflowFailure>;
+}
+
+functions! {
+    const fn EntryKind::name(EntryKind) -> &'static str;
 }
 
 functions! {
