@@ -18,8 +18,8 @@ use quorate_sim::{
     ARCHIVE_COUNTER, BUGS, Budget, Bug, Failover, Invariant, LEADERLESS_MAX, LeaderExit, Partition,
     PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER, RARE_COUNTERS, Summary,
     Violation, WORKER_COUNTERS, WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch,
-    run_failover, run_full_disk, run_growth, run_hung_disk, run_partition, run_rogue_worker,
-    run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
+    run_blob_churn, run_failover, run_full_disk, run_growth, run_hung_disk, run_partition,
+    run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
 };
 use quorate_types::{Faults, Lane};
 
@@ -86,6 +86,7 @@ sweeps! {
     full_or_hung_disk_of_the_leader_stops_no_work,
     invited_nodes_become_voters_and_a_drained_node_stays_idle,
     restricted_worker_gains_nothing_by_arbitrary_frames,
+    blobs_survive_a_minority_after_any_change_of_voters,
 }
 
 /// Held by each test, so that they run one after another.
@@ -436,6 +437,37 @@ fn invited_nodes_become_voters_and_a_drained_node_stays_idle(tier: Tier) {
     let _serial = serialize();
     for (seed, shards) in (1..=tier.pick(2, 30)).zip([1, 2].into_iter().cycle()) {
         assert_eq!(run_growth(seed, shards).violations, [], "seed {seed}");
+    }
+}
+
+fn blobs_survive_a_minority_after_any_change_of_voters(tier: Tier) {
+    let _serial = serialize();
+    for voters in [3, 5] {
+        let seeds: Vec<u64> = (1..=tier.pick(2, 150)).collect();
+        let changes = Mutex::new(0);
+        with_each(&seeds, |seed| {
+            let outcome = run_blob_churn(*seed, voters, &Faults::none());
+            assert_eq!(outcome.violations, [], "seed {seed}, {voters} voters");
+            assert!(outcome.stats.blobs > 20, "seed {seed}: {:?}", outcome.stats);
+            *changes.lock() += outcome.stats.voter_changes;
+        });
+        let changes = changes.into_inner();
+        log(&format!("{voters} voters: {changes} changes in {} seeds", seeds.len()));
+        assert!(changes > 0);
+    }
+}
+
+#[test]
+fn blob_churn_detects_too_few_copies() {
+    let _serial = serialize();
+    for (bug, voters) in [("two-blob-copies", 5), ("votes-without-blobs", 3)] {
+        let mut faults = Faults::none();
+        quorate_sim::inject_bug(&mut faults, bug).expect("a known bug");
+        let detects = |seed| {
+            let violations = run_blob_churn(seed, voters, &faults).violations;
+            violations.iter().any(|found| found.invariant == Invariant::Blob)
+        };
+        assert!((1..=10).any(detects), "{bug}");
     }
 }
 
