@@ -27,10 +27,11 @@ use crate::harness::{self, KillOnDrop, QUORATE, TestCluster, create_cluster};
 /// Makes a missing toolchain an error. The binary under test does not read this variable.
 const NO_SKIPS: &str = "QUORATE_CI";
 
-/// Variables from cargo, clippy and llvm-cov that must not reach a plugin's build.
-const OUTER_BUILD: [&str; 6] = [
+/// Variables from cargo, clippy, llvm-cov and CI that must not reach a plugin's build.
+const OUTER_BUILD: [&str; 7] = [
     "CARGO_ENCODED_RUSTFLAGS",
     "CARGO_TARGET_DIR",
+    "RUSTC_BOOTSTRAP",
     "RUSTC_WORKSPACE_WRAPPER",
     "RUSTC_WRAPPER",
     "RUSTFLAGS",

@@ -61,6 +61,8 @@ fn build(target: &str, selection: &str) -> PathBuf {
     cargo.arg("--target-dir").arg(&dir).current_dir(super::wit().with_file_name("plugins"));
     // Coverage flags of the outer build do not work for WebAssembly.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "").env_remove("RUSTC_WRAPPER");
+    // `.ci/test-runner` sets this variable, and a change of it rebuilds the binding generator.
+    cargo.env_remove("RUSTC_BOOTSTRAP");
     let output = cargo.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     dir.join(target).join("release/examples")
