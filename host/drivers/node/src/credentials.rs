@@ -1,6 +1,7 @@
 //! A node's admin token and certificates, and the cluster secret that they derive from by default.
 
 pub(crate) mod keyring;
+mod keyring_file;
 pub(crate) mod worker;
 
 use std::path::Path;

@@ -3,7 +3,7 @@
 //! * [`node`]: start and stop. [`config`]: the config file. `secrets`: keys and tokens.
 //! * `directory`: the files of `quorate node start`. `credentials`, `certificates`: the API's.
 //! * `rotation`: replaces those credentials when the cluster secret changes.
-//! * [`toml_file`]: the reader of every TOML file.
+//! * [`toml_file`]: the reader of every TOML file. `location`: paths in any spelling.
 //! * `disk`, `network`, `runtime_thread`: the I/O and the thread that the runtime uses.
 //! * `plugins`: WebAssembly agents and policies.
 //! * [`council`]: the node's BFT replica.
@@ -26,6 +26,7 @@ pub mod disaster_recovery;
 mod disk;
 mod error;
 mod huge_pages;
+mod location;
 mod machine;
 mod metrics;
 mod network;

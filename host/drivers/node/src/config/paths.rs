@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use quorate_wasm::builtin;
 
 use super::NodeConfig;
+use crate::location::is_same;
 
 /// Looks up an environment variable.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -96,12 +97,18 @@ impl Resolver<'_> {
         if path.as_os_str().is_empty() && !self.folder.join("identity").exists() {
             return Err(format!("{KEY}: the path is empty"));
         }
+        // The empty path cannot be opened, and is the folder of a config file with a bare name.
+        let path =
+            if self.folder.join(path).as_os_str().is_empty() { Path::new(".") } else { path };
+
         let chosen = self.resolve(KEY, path, holds_data)?;
         match self.expanded(KEY, path) {
-            Ok(other) if other != chosen && other.join("identity").exists() => Err(format!(
-                "{KEY} is ambiguous: both {chosen:?} and {other:?} hold a node's data; write the \
+            Ok(other) if !is_same(&other, &chosen) && other.join("identity").exists() => {
+                Err(format!(
+                    "{KEY} is ambiguous: both {chosen:?} and {other:?} hold a node's data; write the \
                  full path of the current one"
-            )),
+                ))
+            }
             Ok(_) | Err(_) => Ok(chosen),
         }
     }

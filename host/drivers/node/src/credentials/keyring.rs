@@ -1,8 +1,7 @@
 //! The cluster secrets of a server: those in use, and earlier ones that old backups need.
 //!
-//! A server that has seen only one secret has no keyring file. Otherwise the file is beside the
-//! data directory, as `DATA_DIR.keyring`, so that it survives a restore. A data directory that is
-//! a mount point holds it as `keyring`, because its parent may not last. It is private TOML:
+//! A server that has seen only one secret has no keyring file. Otherwise [`KeyringFile`] gives
+//! its place. The file is private TOML:
 //!
 //! | Key | Content |
 //! |---|---|
@@ -15,7 +14,6 @@
 //! replacement by hand, and overrides the keyring.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,11 +26,11 @@ use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+use super::keyring_file::KeyringFile;
 use super::{ClusterSecret, SECRET_BYTES_MIN};
 use crate::certificates::roots;
 use crate::config::NodeConfig;
 use crate::directory::{PRIVATE, write};
-use crate::disaster_recovery::sibling;
 use crate::error::StartError;
 use crate::secrets::read_secret;
 
@@ -56,12 +54,9 @@ pub(crate) struct Secrets {
     retired: BTreeSet<SecretId>,
 }
 
-fn keyring_file(config: &NodeConfig) -> PathBuf {
-    let dir = &config.node.data_dir;
-    let (beside, inside) = (sibling(dir, "keyring"), dir.join("keyring"));
-    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
-    let is_mounted = device(dir).is_some_and(|own| dir.parent().and_then(device) != Some(own));
-    if !beside.exists() && (is_mounted || inside.exists()) { inside } else { beside }
+fn keyring_file(config: &NodeConfig) -> Option<KeyringFile<'_>> {
+    let secret_file = config.cluster.secret_file.as_deref()?;
+    Some(KeyringFile { data_dir: &config.node.data_dir, secret_file })
 }
 
 impl Secrets {
@@ -72,8 +67,8 @@ impl Secrets {
 
     /// Returns `None` for a node without `cluster.secret_file`.
     pub(crate) fn of(config: &NodeConfig) -> Result<Option<Self>, StartError> {
-        let secret = ClusterSecret::of(config)?;
-        secret.map(|secret| Self::only(secret).with_file(&keyring_file(config))).transpose()
+        let Some(place) = keyring_file(config) else { return Ok(None) };
+        Self::only(ClusterSecret::read(place.secret_file)?).with_file(&place.find()).map(Some)
     }
 
     fn with_file(mut self, file: &Path) -> Result<Self, StartError> {
@@ -183,24 +178,29 @@ struct Shared {
     writing: Mutex<()>,
     file: PathBuf,
     secret_file: PathBuf,
+    /// Whether the secret file is in the node's own directory.
+    is_secret_local: bool,
     has_token_file: bool,
     uses_ca: bool,
 }
 
 impl ServerKeyring {
-    /// Returns `None` for a worker, and for a server without `cluster.secret_file`.
+    /// Returns `None` for a worker, and for a server without `cluster.secret_file`. Call it with the
+    /// data directory locked.
     pub(crate) fn open(config: &NodeConfig) -> Result<Option<Self>, StartError> {
-        let secret_file = config.cluster.secret_file.clone().filter(|_file| !config.is_worker());
-        Ok(Secrets::of(config)?.zip(secret_file).map(|(secrets, secret_file)| {
-            Self(Arc::new(Shared {
-                secrets: Mutex::new(Arc::new(secrets)),
-                writing: Mutex::default(),
-                file: keyring_file(config),
-                secret_file,
-                has_token_file: config.api.token_file.is_some(),
-                uses_ca: config.api.uses_tls() && config.api.tls_cert.is_none(),
-            }))
-        }))
+        let secrets = Secrets::of(config)?.filter(|_secrets| !config.is_worker());
+        let Some((secrets, place)) = secrets.zip(keyring_file(config)) else { return Ok(None) };
+
+        let file = place.settle();
+        Ok(Some(Self(Arc::new(Shared {
+            secrets: Mutex::new(Arc::new(secrets)),
+            writing: Mutex::default(),
+            is_secret_local: place.is_with_secret(&file),
+            file,
+            secret_file: place.secret_file.to_owned(),
+            has_token_file: config.api.token_file.is_some(),
+            uses_ca: config.api.uses_tls() && config.api.tls_cert.is_none(),
+        }))))
     }
 
     pub(crate) fn secrets(&self) -> Arc<Secrets> {
@@ -222,9 +222,9 @@ impl ServerKeyring {
 
     /// Whether the secret file is the node's own. Others may be mounted, shared or provisioned.
     fn manages_secret_file(&self) -> bool {
-        let Shared { file, secret_file, .. } = &*self.0;
+        let Shared { secret_file, is_secret_local, .. } = &*self.0;
         let metadata = secret_file.symlink_metadata();
-        secret_file.parent() == file.parent()
+        *is_secret_local
             && metadata.is_ok_and(|it| it.is_file() && !it.permissions().readonly())
             && access(secret_file, Access::WRITE_OK).is_ok()
     }

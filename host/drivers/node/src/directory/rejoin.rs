@@ -13,6 +13,7 @@ use toml::{Table, Value};
 use super::{NodeDirectory, PUBLIC, SetupError, refuse, write};
 use crate::config::NodeConfig;
 use crate::error::StartError;
+use crate::location::is_same;
 use crate::network::{JoinCredential, Welcome, check_in, join};
 use crate::toml_file;
 
@@ -30,7 +31,8 @@ impl NodeDirectory {
         Box::pin(async move {
             let (data, file) = (&old.node.data_dir, self.config_file());
             // Another directory may hold files that are not the node's.
-            let is_own = *data == self.dir.join("data");
+            let own_data = self.dir.join("data");
+            let is_own = *data == own_data || (!own_data.is_symlink() && is_same(data, &own_data));
             if was_removed && !is_own && data.join("identity").exists() {
                 let data = data.display();
                 return refuse(format!(
@@ -49,7 +51,7 @@ impl NodeDirectory {
                 ));
             }
             if is_own
-                && let Err(error) = fs::remove_dir_all(data)
+                && let Err(error) = fs::remove_dir_all(&own_data)
                 && error.kind() != ErrorKind::NotFound
             {
                 return Err(
