@@ -314,3 +314,15 @@ fn nodes_with_a_shared_secret_form_one_cluster() {
     let flags = ["--secret-file", &wrong, "--seed", &seeds, "--first", "stranger"];
     machine.refused(&Flags::new("stranger"), &flags, 5, "secret");
 }
+
+#[test]
+fn emptied_data_directory_does_not_start_a_new_cluster() {
+    let machine = Machine::new();
+    let node = Flags::new("a");
+    drop(machine.start(&node, &[], 1));
+
+    // A mount point is still there when its content is lost.
+    fs::remove_dir_all(machine.path("a/data")).expect("written");
+    fs::create_dir(machine.path("a/data")).expect("writable");
+    machine.refused(&node, &[], 1, "is missing or empty");
+}

@@ -6,5 +6,6 @@ mod discovery;
 mod feature_levels;
 mod joining;
 mod membership;
+mod mounted;
 pub(crate) mod tls;
 mod worker_nodes;

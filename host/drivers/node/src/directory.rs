@@ -33,6 +33,7 @@ pub(crate) use self::settings::join_offer;
 use self::settings::{SharedSettings, config_text};
 use crate::config::{ConfigError, MemberSection, NodeConfig};
 use crate::credentials::{ClusterSecret, Credentials};
+use crate::disaster_recovery::unfinished;
 use crate::error::StartError;
 use crate::network::{CheckInError, JoinCredential, JoinError, Welcome, check_in, join};
 use crate::secrets::{new_key, read_key};
@@ -127,9 +128,13 @@ impl NodeDirectory {
                 ));
             }
         }
-        if !config.is_worker() && self.has_started() && !config.node.data_dir.exists() {
+
+        // A mount point outlives its content. The node's start reports an interrupted operation.
+        let data = &config.node.data_dir;
+        let is_lost = !data.join("identity").exists() && unfinished(data).is_none();
+        if !config.is_worker() && self.has_started() && is_lost {
             return refuse(format!(
-                "the data directory {} is missing. Put it back, finish an interrupted restore, or \
+                "the data directory {} is missing or empty. Put the data back, restore a backup, or \
                  remove this member from the cluster and join again with an empty --dir",
                 config.node.data_dir.display()
             ));

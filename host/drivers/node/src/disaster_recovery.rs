@@ -4,18 +4,18 @@
 //! The directory holds each group's state as a snapshot after a large index gap (`quorate_ledger`'s
 //! `GenerationReset`), a log purged up to that index, and a vote in a term that the previous
 //! generation cannot have reached. All new voters start from the same position and elect a leader
-//! as after any restart. The directory is built under a temporary name and renamed once durable.
+//! as after any restart. The files are built in a subdirectory, and moved in once they are durable.
 //!
 //! The file `formers` lists the previous generation's members that were left out, one `NODE PEER
 //! ADDRESS` per line. They may connect so that admission can reject them with a reason.
 
 pub mod recover;
 pub mod restore;
+mod staging;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use openraft_rt_tokio::TokioRuntime;
@@ -26,18 +26,19 @@ use quorate_storage::{
     VoterDirectories,
 };
 use quorate_transport::PeerAddress;
+use quorate_types::rotation::SecretId;
 use quorate_types::{Faults, Generation, GroupId, Index, NodeId, Term};
 use serde::Serialize;
 
+pub(crate) use self::staging::unfinished;
+pub use self::staging::{Operation, Unfinished};
 use crate::config::NodeConfig;
+use crate::credentials::keyring::Secrets;
 use crate::disk::FileDisk;
 use crate::error::StartError;
 use crate::secrets::{entropy, read_key};
 
 const FORMER_MEMBERS_FILE: &str = "formers";
-/// Suffixes of the temporary directories.
-const RECOVERED: &str = "recovered";
-const RESTORED: &str = "restored";
 
 /// The end of a group's log in the previous generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -66,9 +67,12 @@ pub struct NewGeneration {
     pub groups: Vec<LogPosition>,
     /// The new data directory.
     pub dir: PathBuf,
-    /// The path that the previous directory was moved to.
+    /// The directory that the previous files were moved to.
     #[serde(rename = "aside")]
     pub old_dir: Option<PathBuf>,
+    /// The cluster secret that the node would use, if the previous generation had retired it.
+    #[serde(skip)]
+    pub retired_secret: Option<SecretId>,
 }
 
 /// A group's state at the end of the previous generation.
@@ -85,6 +89,14 @@ fn member_list_of(states: &[GroupState]) -> Option<&MemberList> {
 /// Returns the highest node id that the previous generation assigned.
 fn max_node_id(states: &[GroupState]) -> NodeId {
     member_list_of(states).map_or(NodeId(0), |member_list| NodeId(member_list.next_id().0 - 1))
+}
+
+/// Returns the node's cluster secret if the state lists it as retired, as after the loss of the
+/// keyring. The new generation forgets that list.
+fn retired_secret(config: &NodeConfig, states: &[GroupState]) -> Option<SecretId> {
+    let system = states.iter().find(|state| state.position.group == GroupId::SYSTEM)?;
+    let current = Secrets::of(config).ok().flatten()?.in_use().current;
+    system.ledger.rotation()?.retired.contains(&current).then_some(current)
 }
 
 /// The parameters of the new generation on one node.
@@ -105,16 +117,15 @@ pub enum CreateDirError {
     /// The node's key is unusable.
     #[error(transparent)]
     Key(#[from] Box<StartError>),
-    /// The directory is a mount point and cannot be replaced.
-    #[error(
-        "`{}` is a mount point and cannot be replaced; set `data_dir` to a subdirectory such as \
-         `{}`, and move the node's files there first",
-        dir.display(), dir.join("node").display()
-    )]
+    /// A subdirectory of the data directory is a mount point.
+    #[error("`{}` is a mount point inside the data directory, and cannot be moved", dir.display())]
     Mounted {
-        /// The directory.
+        /// The subdirectory.
         dir: PathBuf,
     },
+    /// An interrupted operation must be finished first.
+    #[error(transparent)]
+    Unfinished(#[from] Unfinished),
     /// A write failed.
     #[error("cannot write `{}`", path.display())]
     Write {
@@ -231,54 +242,6 @@ pub(crate) fn former_members(root: &Path) -> BTreeMap<NodeId, PeerAddress> {
     text.lines().filter_map(former).collect()
 }
 
-pub(crate) fn sibling(dir: &Path, suffix: &str) -> PathBuf {
-    let mut name = dir.file_name().unwrap_or_default().to_owned();
-    name.push(".");
-    name.push(suffix);
-    dir.with_file_name(name)
-}
-
-/// Detects an interrupted restore or recovery, and returns its subcommand and temporary directory.
-/// A node that started empty in `dir` would block the retry.
-pub(crate) fn unfinished(dir: &Path) -> Option<(&'static str, PathBuf)> {
-    let left = [("recover", RECOVERED), ("restore", RESTORED)];
-    let left = left.map(|(command, suffix)| (command, sibling(dir, suffix)));
-    left.into_iter().find(|(_command, path)| !dir.exists() && path.exists())
-}
-
-/// Removes the leftovers of an interrupted attempt.
-fn clear(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
 fn new_nonce() -> u128 {
     u128::from_le_bytes(entropy()).max(1)
-}
-
-/// Checks that a sibling directory can be renamed to `dir`.
-fn check_replaceable(dir: &Path) -> Result<(), CreateDirError> {
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    match device(dir) {
-        Some(own) if device(&dir.join("..")) != Some(own) => {
-            Err(CreateDirError::Mounted { dir: dir.to_owned() })
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mount_point_cannot_be_replaced() {
-        let refused = check_replaceable(Path::new("/proc"));
-        assert!(matches!(refused, Err(CreateDirError::Mounted { .. })), "{refused:?}");
-        for dir in [std::env::temp_dir().join("is-not-there"), PathBuf::from("src")] {
-            assert!(check_replaceable(&dir).is_ok(), "{}", dir.display());
-        }
-    }
 }

@@ -36,7 +36,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use threads::Threads;
 
-const LOCK: &str = "lock";
+pub(crate) const LOCK: &str = "lock";
 /// Threads for everything but the log: enough for a few concurrent blob and snapshot writers. More
 /// would only queue in the OS.
 const THREADS: usize = 4;
@@ -47,7 +47,7 @@ const DESCRIPTOR_RETRY: Duration = Duration::from_millis(20);
 const ZEROES_BYTES: usize = 1 << 20;
 /// Owner-only access, because the log holds tenants' data.
 const FILE_MODE: u32 = 0o600;
-const DIR_MODE: u32 = 0o700;
+pub(crate) const DIR_MODE: u32 = 0o700;
 /// Bucket bounds in microseconds, from an NVMe drive to a disk that loses elections.
 const SYNC_BUCKETS: &[u64] = &[
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 5_000_000,

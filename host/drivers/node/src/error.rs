@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use quorate_runtime::AdmissionError;
 
+use crate::disaster_recovery::Unfinished;
+
 /// A failure to start a node.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -31,17 +33,8 @@ pub enum StartError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// A restore or recovery was interrupted.
-    #[error(
-        "the data directory is missing, and an interrupted `quorate cluster {command}` has left \
-         `{}`; run the command again, or remove that directory to start empty",
-        left.display()
-    )]
-    Unfinished {
-        /// The `quorate cluster` subcommand.
-        command: &'static str,
-        /// The temporary directory.
-        left: PathBuf,
-    },
+    #[error(transparent)]
+    Unfinished(#[from] Unfinished),
     /// The node may not vote from its data directory.
     #[error("cannot vote from the data directory `{}`", dir.display())]
     Admission {

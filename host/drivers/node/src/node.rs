@@ -314,9 +314,9 @@ async fn open(
     faults: &Faults,
 ) -> Result<(FileDisk, OpenedDir<TokioRuntime, FileDisk>), StartError> {
     let (config, dir) = (connector.config, &connector.config.node.data_dir);
-    if let Some((command, left)) = crate::disaster_recovery::unfinished(dir) {
-        return Err(StartError::Unfinished { command, left });
-    }
+    let check_finished = || crate::disaster_recovery::unfinished(dir).map_or(Ok(()), Err);
+    check_finished()?;
+
     let identity = Identity {
         cluster: config.cluster.id.clone(),
         node: config.id(),
@@ -330,6 +330,9 @@ async fn open(
     let disk =
         if config.is_worker() { FileDisk::open_with_threads(dir, 1) } else { FileDisk::open(dir) };
     let disk = disk.map_err(|error| unusable(error.into()))?;
+    // A restore or recovery may have held the lock until just now.
+    check_finished()?;
+
     let storage = OpenedDir::open(
         (disk.clone(), identity),
         LogOptions::SEGMENT_BYTES,

@@ -10,7 +10,7 @@ use quorate_types::{TaskId, TaskSpec, TaskState};
 use serde_json::{Value, json};
 
 use super::{Flags, Machine, Program};
-use crate::harness::{TIMEOUT, assert_mentions, https, until};
+use crate::harness::{QUORATE, TIMEOUT, assert_mentions, https, until};
 
 /// A client's copy of the cluster's credentials.
 #[derive(Clone, Debug, PartialEq)]
@@ -353,4 +353,61 @@ fn abort_keeps_the_old_secret_and_an_older_backup_revives_no_credentials() {
     assert_eq!(Credentials { ca: new.ca.clone(), ..aborted }.status_at(&nodes[0]), Some(401));
     assert_eq!(machine.run("secret ls")["secrets"][0]["decryptable"], true);
     machine.run("agent deploy dev-echo --secret API_KEY");
+}
+
+impl Machine {
+    /// Starts `quorate node run -f node.toml` in the directory of node `a`.
+    fn run_by_bare_name(&self) -> Program {
+        let script = r#"cd "$1" && exec "$0" node run -f node.toml -o json"#;
+        let dir = self.path("a");
+        let arguments = ["-c", script, QUORATE.as_str(), dir.to_str().expect("UTF-8")];
+        let mut program = Program::start_program("sh", &arguments, self.path("a.log"), &[]);
+        program.first_json();
+        program
+    }
+}
+
+#[test]
+fn keyring_survives_a_restore_when_the_config_has_a_bare_name() {
+    let machine = Machine::new();
+    let nodes = [Flags::new("a")];
+    let mounted = machine.mount("mounted", &quorate_node::new_key());
+    drop(machine.start(&nodes[0], &["--secret-file", &mounted], 1));
+    let old = machine.credentials("a");
+
+    let server = machine.run_by_bare_name();
+    machine.wait_for_rotation(1);
+    machine.run("secret set API_KEY hunter2");
+    let next = machine.mount("next", &quorate_node::new_key());
+    let token = machine.rotate(&format!("--all --from-file {next}"))["admin_token"].take();
+    let token = token.as_str().expect("the new token").to_owned();
+    let new = Credentials { ca: machine.read("a/data/ca.pem"), token };
+    let backup = machine.path("backup").display().to_string();
+    machine.run(&format!("cluster backup {backup}"));
+    drop(server);
+
+    let config = machine.path("a/node.toml").display().to_string();
+    let restore = || {
+        fs::remove_dir_all(machine.path("a/data")).expect("written");
+        fs::create_dir(machine.path("a/data")).expect("writable");
+        let output = machine.output(&format!("cluster restore {backup} -f {config}"));
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    assert!(!restore().contains("retired"));
+    let server = machine.run_by_bare_name();
+    new.assert_replace(&old, &nodes);
+    machine.wait_for_rotation(1);
+    assert_eq!(machine.run("secret ls")["secrets"][0]["decryptable"], true);
+    drop(server);
+
+    // A keyring that an earlier release has put into the data directory is used, and moved out.
+    fs::rename(machine.path("a/data.keyring"), machine.path("a/data/keyring")).expect("written");
+    let server = machine.run_by_bare_name();
+    new.assert_replace(&old, &nodes);
+    assert!(!machine.path("a/data/keyring").exists());
+    drop(server);
+
+    fs::remove_file(machine.path("a/data.keyring")).expect("moved");
+    assert_mentions(&restore(), &["a rotation has retired"]);
 }

@@ -38,6 +38,7 @@ pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> 
     let restored = runtime()?.block_on(restore_dir(&args.backup, &config, args.generation));
     drop(progress);
     let (reset, contents) = restored.map_err(|error| restore_error(error, args, &config))?;
+    warn_of_retired_secret(&reset);
     if contents.head.cluster != reset.cluster {
         warn(format!(
             "the backup is of cluster `{}`, but this node's cluster is `{}`; the old worker nodes can \
@@ -80,6 +81,7 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
     }
     let reset = runtime.block_on(recover_dir(&config));
     let reset = reset.map_err(|error| recover_error(error, &args.file, &config))?;
+    warn_of_retired_secret(&reset);
     let NewGeneration { node, generation, .. } = &reset;
     notice(&format!(
         "recovered as generation {generation} with {node} as the only voter. Acknowledged \
@@ -93,6 +95,16 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
         table.note("make them voters: quorate cluster voters set ID,ID,…".to_owned());
         table
     })
+}
+
+fn warn_of_retired_secret(reset: &NewGeneration) {
+    if let Some(id) = reset.retired_secret {
+        warn(format!(
+            "this node has cluster secret {id}, which a rotation has retired, so it would accept the \
+             retired admin token. Before you start it, put the current secret into \
+             cluster.secret_file, or put the node's keyring back"
+        ));
+    }
 }
 
 fn reset_table(reset: &NewGeneration) -> Table {
@@ -146,11 +158,13 @@ fn layout_advice(error: &CreateDirError, config: &NodeConfig) -> (Exit, String) 
             (Exit::Failed, "create the key with `quorate node key KEY_FILE`".to_owned())
         }
         CreateDirError::Mounted { dir } => {
-            (Exit::Conflict, format!("set `data_dir = {:?}` in the config file", dir.join("node")))
+            let dir = dir.display();
+            (Exit::Conflict, format!("replace the mount at {dir} by a copy of its content"))
         }
+        CreateDirError::Unfinished(_) => (Exit::Conflict, String::new()),
         CreateDirError::Write { .. } => {
             let dir = config.node.data_dir.display();
-            (Exit::Failed, format!("check that {dir} and its parent are writable"))
+            (Exit::Failed, format!("check that {dir} is writable, and run the command again"))
         }
     }
 }
@@ -180,8 +194,11 @@ fn restore_error(error: RestoreError, args: &RestoreArgs, config: &NodeConfig) -
         RestoreError::OtherBackup { .. } => {
             (Exit::Conflict, format!("quorate storage verify {}", quote(args.backup.display())))
         }
-        RestoreError::NotEmpty { .. } => {
-            (Exit::Conflict, format!("stop the cluster, then: mv {dir} {dir}.before"))
+        RestoreError::NotEmpty { files, .. } => {
+            // The directory itself may be a mount point, and may hold the keyring.
+            let files = files.join(" ");
+            let command = format!("(cd {dir} && mv {files} \"$(mktemp -d before.XXXX)\")");
+            (Exit::Conflict, format!("stop the cluster, then: {command}"))
         }
         RestoreError::Running { .. } => {
             (Exit::Conflict, "stop all nodes before restoring the backup".to_owned())

@@ -3,11 +3,12 @@
 //! The survivor's whole log is applied, including entries not known to be committed, because it may
 //! hold the last copy of an acknowledged one. Entries that it lacks are lost without trace. The
 //! survivor with the longest log is therefore the right one, and the others must never take part
-//! again. The old directory is not modified; a new one is built beside it and takes its name.
+//! again. The old files are not modified, but moved aside once the new ones are complete.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_ledger::{ApplyError, ClusterMember, Ledger, RestoreError};
 use quorate_raft::{LogEntry, log_committed, log_entry, snapshot_voters};
@@ -16,15 +17,20 @@ use quorate_types::service::BorrowedFuture;
 use quorate_types::{Faults, Generation, GroupId, Index, NodeId};
 use serde::Serialize;
 
+use super::staging::Staging;
 use super::{
-    BoxError, CreateDirError, FORMER_MEMBERS_FILE, GroupState, LogPosition, NewGeneration, Plan,
-    RECOVERED, check_replaceable, clear, create_dir, max_node_id, member_list_of, members_of,
-    new_nonce, sibling,
+    BoxError, CreateDirError, FORMER_MEMBERS_FILE, GroupState, LogPosition, NewGeneration,
+    Operation, Plan, create_dir, max_node_id, member_list_of, members_of, new_nonce,
+    retired_secret, unfinished,
 };
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
+use crate::location::sibling;
 
-/// A failed recovery. The data directory is unchanged.
+/// The I/O threads of a dropped disk release its lock within milliseconds.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A failed recovery. The data directory is unchanged, or a repeat finishes the change.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The directory is unusable or in use.
@@ -112,29 +118,39 @@ pub fn inspect_survivor(config: &NodeConfig) -> BorrowedFuture<'_, Result<Surviv
 pub fn recover(config: &NodeConfig) -> BorrowedFuture<'_, Result<NewGeneration, RecoverError>> {
     Box::pin(async move {
         let dir = &config.node.data_dir;
-        let staging = sibling(dir, RECOVERED);
-        if let Some(result) = finish(config, &staging, dir).await? {
+        let staging = Staging::of(dir, Operation::Recover);
+        if let Some(result) = finish(config, &staging).await? {
             return Ok(result);
         }
+
         let Replayed { survivor, states, disk } = find(config).await?;
         let node = survivor.node;
         if survivor.groups.iter().all(|group| group.voters == [node]) {
             return Err(RecoverError::Alone { node });
         }
-        check_replaceable(dir)?;
+
         let generation = survivor.generation.next(new_nonce());
         let plan = plan(config, generation, &states);
         let groups = states.iter().map(|state| state.position).collect();
-        let written = |error: io::Error| CreateDirError::at(&staging)(error.into());
-        clear(&staging).map_err(written)?;
-        drop(create_dir(&staging, &plan, states).await?);
-        link_blobs(&dir.join("blobs"), &staging.join("blobs")).map_err(written)?;
-        let old_dir = sibling(dir, &format!("era-{}", survivor.generation.number));
-        let placed = put_in_place(&staging, dir, &old_dir);
-        drop(disk);
-        placed.map_err(|error| CreateDirError::at(dir)(error.into()))?;
-        let (cluster, dir, old_dir) = (survivor.cluster, dir.clone(), Some(old_dir));
-        Ok(NewGeneration { node, cluster, generation, voters: vec![node], groups, dir, old_dir })
+        let retired_secret = retired_secret(config, &states);
+
+        let building = staging.begin()?;
+        let written = |error: io::Error| CreateDirError::at(&building)(error.into());
+        drop(create_dir(&building, &plan, states).await?);
+        link_blobs(&dir.join("blobs"), &building.join("blobs")).map_err(written)?;
+        staging.commit().map_err(written)?;
+
+        let old_dir = put_in_place(&staging, &disk).await.map_err(CreateDirError::at(dir))?;
+        Ok(NewGeneration {
+            node,
+            cluster: survivor.cluster,
+            generation,
+            voters: vec![node],
+            groups,
+            dir: dir.clone(),
+            old_dir,
+            retired_secret,
+        })
     })
 }
 
@@ -157,6 +173,10 @@ async fn find(config: &NodeConfig) -> Result<Replayed, RecoverError> {
     let dir = &config.node.data_dir;
     let corrupt = |source: BoxError| RecoverError::Corrupt { dir: dir.clone(), source };
     let disk = FileDisk::open_to_read(dir)?;
+    if let Some(unfinished) = unfinished(dir) {
+        return Err(CreateDirError::from(unfinished).into());
+    }
+
     let identity = DataDir::read(&disk).await.map_err(|error| corrupt(error.into()))?;
     let identity = identity.ok_or_else(|| corrupt("the identity file is missing".into()))?;
     let Identity { cluster, node, directory, generation, .. } = identity;
@@ -252,29 +272,54 @@ fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
     sync_folder(to)
 }
 
-/// Durably moves the old directory aside and renames the new one into its place.
-fn put_in_place(staging: &Path, dir: &Path, old_dir: &Path) -> io::Result<()> {
-    sync_folder(staging)?;
-    fs::rename(dir, old_dir)?;
-    fs::rename(staging, dir)?;
-    sync_name(dir)
+/// The suffix or name of the directory for the files that `generation` has replaced.
+fn old_name(generation: Generation) -> String {
+    format!("era-{}", generation.number.saturating_sub(1))
 }
 
-/// Completes an attempt that was interrupted between the two renames.
+/// Replaces the old files by the committed ones, and returns the directory that keeps them. `disk`
+/// holds the data directory's lock.
+async fn put_in_place(staging: &Staging<'_>, disk: &FileDisk) -> Result<Option<PathBuf>, BoxError> {
+    staging.install()?;
+
+    let identity = DataDir::read(disk).await?;
+    let generation = identity.and_then(|it| it.generation).ok_or("the new identity is missing")?;
+    let old_dir = staging.keep_previous(&old_name(generation))?;
+    staging.end()?;
+    Ok(old_dir)
+}
+
+/// Completes an attempt that was interrupted after it had written all new files.
 async fn finish(
     config: &NodeConfig,
-    staging: &Path,
-    dir: &Path,
+    staging: &Staging<'_>,
 ) -> Result<Option<NewGeneration>, RecoverError> {
-    // `formers` is the last file written to a new directory.
-    if dir.exists() || !staging.join(FORMER_MEMBERS_FILE).exists() {
+    let dir = &config.node.data_dir;
+    let legacy = Operation::Recover.legacy_dir(dir);
+    let mut old_dir = None;
+    if staging.is_committed() {
+        let disk = FileDisk::open_to_read(dir)?;
+        old_dir = put_in_place(staging, &disk).await.map_err(CreateDirError::at(dir))?;
+        disk.release(RELEASE_TIMEOUT).await;
+    } else if !dir.exists() && legacy.join(FORMER_MEMBERS_FILE).exists() {
+        // An earlier release stopped between its two renames. It writes `formers` last.
+        let placed = fs::rename(legacy, dir).and_then(|()| sync_name(dir));
+        placed.map_err(|error| CreateDirError::at(dir)(error.into()))?;
+    } else {
         return Ok(None);
     }
-    let placed = fs::rename(staging, dir).and_then(|()| sync_name(dir));
-    placed.map_err(|error| CreateDirError::at(dir)(error.into()))?;
+
     let Survivor { node, cluster, generation, groups, dir } = inspect_survivor(config).await?;
-    let groups = groups.into_iter().map(|group| group.position).collect();
-    let old_dir =
-        generation.number.checked_sub(1).map(|number| sibling(&dir, &format!("era-{number}")));
-    Ok(Some(NewGeneration { node, cluster, generation, voters: vec![node], groups, dir, old_dir }))
+    let name = old_name(generation);
+    let moved_before = [dir.join(&name), sibling(&dir, &name)].into_iter().find(|it| it.exists());
+    Ok(Some(NewGeneration {
+        node,
+        cluster,
+        generation,
+        voters: vec![node],
+        groups: groups.into_iter().map(|group| group.position).collect(),
+        dir,
+        old_dir: old_dir.or(moved_before),
+        retired_secret: None,
+    }))
 }

@@ -5,8 +5,8 @@
 //! generation's nonce identifies the backup, so that nodes restored from different backups cannot
 //! mistake each other's state for their own.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader};
+use std::fs::File;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,17 +15,18 @@ use quorate_storage::{BackupError, BackupItem, BackupReader, Blobs, DataDir, rej
 use quorate_types::service::BorrowedFuture;
 use quorate_types::{Digest, Generation, NodeId};
 
-use super::new_nonce;
-use super::{CreateDirError, GroupState, LogPosition, NewGeneration, Plan, RESTORED};
-use super::{check_replaceable, clear, create_dir, max_node_id, members_of, sibling};
+use super::staging::{Staging, state_files};
+use super::{CreateDirError, GroupState, LogPosition, NewGeneration, Operation, Plan};
+use super::{create_dir, max_node_id, members_of, new_nonce, retired_secret, unfinished};
 use crate::config::NodeConfig;
-use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
+use crate::disk::{FileDisk, FileDiskError};
+use crate::secrets::read_key;
 use crate::storage::{BackupReport, inspect_backup, read_group};
 
 /// A running node accepts a connection well within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A failed restore. The data directory is unchanged.
+/// A failed restore. No earlier data was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The backup cannot be read.
@@ -100,6 +101,8 @@ pub enum RestoreError {
         dir: PathBuf,
         /// A description of its content.
         found: String,
+        /// The names of the node's files in it.
+        files: Vec<&'static str>,
     },
     /// Another member is running.
     #[error(
@@ -135,14 +138,23 @@ pub fn restore<'a>(
         let (found, is_first) = (inspect_backup(file)?, generation.is_none());
         let generation = check(&found, file, config, generation)?;
         let dir = &config.node.data_dir;
-        check_replaceable(dir)?;
-        check_empty(dir).await?;
+        let staging = Staging::of(dir, Operation::Restore);
+
+        // Locking creates a missing directory, which a rejected restore must not leave behind.
+        let existing = dir.exists().then(|| FileDisk::open(dir)).transpose()?;
+        if let Some(disk) = &existing {
+            check_empty(dir, disk, &staging).await?;
+        }
         if is_first {
             check_members_stopped(config).await?;
         }
-        let staging = sibling(dir, RESTORED);
-        let written = CreateDirError::at(&staging);
-        clear(&staging).map_err(|error| written(error.into()))?;
+        read_key(&config.node.key_file).map_err(|error| CreateDirError::Key(Box::new(error)))?;
+        let lock = existing.map_or_else(|| FileDisk::open(dir), Ok)?;
+        // A node may have run in the meantime.
+        check_empty(dir, &lock, &staging).await?;
+
+        let building = staging.begin()?;
+        let written = CreateDirError::at(&building);
         let members = members_of(config);
         let (mut reader, head) = BackupReader::open(BufReader::new(open(file)?))?;
         let (mut states, mut next) = (Vec::new(), reader.next_item()?);
@@ -156,10 +168,11 @@ pub fn restore<'a>(
         }
         let former = former_members_of(&states, &members);
         let groups = states.iter().map(|state| state.position).collect();
+        let retired_secret = retired_secret(config, &states);
         let reason = format!("the cluster was restored from a backup of era {}", head.generation);
         let plan =
             Plan { config, generation, members, max_node_id: max_node_id(&states), reason, former };
-        let disk = create_dir(&staging, &plan, states).await?;
+        let disk = create_dir(&building, &plan, states).await?;
         let store = Blobs::open(disk.clone()).await.map_err(|error| written(error.into()))?;
         // Blobs follow the groups, and are held in memory one at a time.
         while let Some(item) = next {
@@ -169,11 +182,22 @@ pub fn restore<'a>(
             next = reader.next_item()?;
         }
         drop((store, disk));
-        put_in_place(&staging, dir).map_err(|error| CreateDirError::at(dir)(error.into()))?;
-        let voters = plan.members.iter().map(|member| member.id).collect();
-        let (node, cluster) = (config.id(), config.cluster.id.clone());
-        let (dir, old_dir) = (dir.clone(), None);
-        Ok((NewGeneration { node, cluster, generation, voters, groups, dir, old_dir }, found))
+
+        let placed = staging.commit().and_then(|()| staging.install()).and_then(|()| staging.end());
+        placed.map_err(|error| CreateDirError::at(dir)(error.into()))?;
+        drop(lock);
+
+        let restored = NewGeneration {
+            node: config.id(),
+            cluster: config.cluster.id.clone(),
+            generation,
+            voters: plan.members.iter().map(|member| member.id).collect(),
+            groups,
+            dir: dir.clone(),
+            old_dir: None,
+            retired_secret,
+        };
+        Ok((restored, found))
     })
 }
 
@@ -224,25 +248,28 @@ fn backup_bits(backup: Digest) -> u128 {
     u128::from_be_bytes(backup.0.first_chunk().copied().unwrap_or_default()) & !RANDOM_BITS
 }
 
-async fn check_empty(dir: &Path) -> Result<(), RestoreError> {
-    let names = match fs::read_dir(dir) {
-        Ok(names) => names.filter_map(Result::ok).map(|name| name.file_name()).collect::<Vec<_>>(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(CreateDirError::at(dir)(error.into()).into()),
+/// Checks that the directory holds no node's data. Other files, such as `lost+found`, do not count.
+async fn check_empty(
+    dir: &Path,
+    disk: &FileDisk,
+    staging: &Staging<'_>,
+) -> Result<(), RestoreError> {
+    if let Some(recovery) = unfinished(dir).filter(|it| it.operation == Operation::Recover) {
+        return Err(CreateDirError::from(recovery).into());
+    }
+    let files = state_files(dir);
+    let Some(first) = files.first().filter(|_first| !staging.is_partly_installed()) else {
+        return Ok(());
     };
-    let Some(first) = names.first() else { return Ok(()) };
-    let found = match FileDisk::open_to_read(dir) {
-        Ok(disk) => match DataDir::read(&disk).await {
-            Ok(Some(identity)) => {
-                let generation = identity.generation.unwrap_or_default();
-                format!("node {} of `{}`, generation {generation}", identity.node, identity.cluster)
-            }
-            Ok(None) | Err(_) => format!("`{}`", first.display()),
-        },
-        Err(in_use @ FileDiskError::InUse { .. }) => return Err(in_use.into()),
-        Err(FileDiskError::Io { .. }) => format!("`{}`", first.display()),
+
+    let found = match DataDir::read(disk).await {
+        Ok(Some(identity)) => {
+            let generation = identity.generation.unwrap_or_default();
+            format!("node {} of `{}`, generation {generation}", identity.node, identity.cluster)
+        }
+        Ok(None) | Err(_) => format!("`{first}`"),
     };
-    Err(RestoreError::NotEmpty { dir: dir.to_owned(), found })
+    Err(RestoreError::NotEmpty { dir: dir.to_owned(), found, files })
 }
 
 /// Checks that all other members are stopped, as they must be for the first restore.
@@ -263,11 +290,4 @@ fn former_members_of(states: &[GroupState], members: &[ClusterMember]) -> Vec<Cl
     let is_member =
         |former: &ClusterMember| members.iter().any(|member| member.peer == former.peer);
     before.filter(|former| !is_member(former)).cloned().collect()
-}
-
-fn put_in_place(staging: &Path, dir: &Path) -> io::Result<()> {
-    sync_folder(staging)?;
-    // A rename replaces only an empty directory.
-    fs::rename(staging, dir)?;
-    sync_name(dir)
 }

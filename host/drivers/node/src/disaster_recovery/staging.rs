@@ -1,0 +1,332 @@
+//! Replaces the node's files in a data directory, so that an interruption loses nothing.
+//!
+//! The directory itself is never renamed, because it may be a mount point or a symbolic link, and
+//! may hold other files, such as the keyring. The work is done in its subdirectory `recover.tmp` or
+//! `restore.tmp`, where the name of the new files' directory records the progress:
+//!
+//! | Name | Meaning |
+//! |---|---|
+//! | `building` | The new files are being written. The old ones are untouched. |
+//! | `complete` | The new files are durable. The old ones are moving to `previous`. |
+//! | `installing` | The old files are gone. The new ones are moving in, `identity` last. |
+//!
+//! No node starts from a mixture of old and new files; see [`unfinished`].
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use super::{CreateDirError, FORMER_MEMBERS_FILE};
+use crate::disk::{DIR_MODE, LOCK, sync_folder, sync_name};
+use crate::location::{is_mount_point, sibling};
+
+const BUILDING: &str = "building";
+const COMPLETE: &str = "complete";
+const INSTALLING: &str = "installing";
+const PREVIOUS: &str = "previous";
+const IDENTITY: &str = "identity";
+
+/// The entries of a data directory that belong to one generation, in the order in which they leave.
+/// Caches, `ca.pem`, the keyring and the operator's own files stay.
+const STATE_FILES: [&str; 12] = [
+    IDENTITY,
+    "log",
+    "snapshots",
+    quorate_storage::BLOBS_DIR,
+    "decisions",
+    "repair",
+    "life",
+    "members",
+    "directories",
+    "disowned",
+    FORMER_MEMBERS_FILE,
+    "learnt",
+];
+
+/// A subcommand of `quorate cluster` that replaces the node's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// `quorate cluster recover`.
+    Recover,
+    /// `quorate cluster restore`.
+    Restore,
+}
+
+impl Operation {
+    /// Returns the subcommand.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Recover => "recover",
+            Self::Restore => "restore",
+        }
+    }
+
+    /// Earlier releases build the new directory here, and may have been interrupted.
+    pub(super) fn legacy_dir(self, dir: &Path) -> PathBuf {
+        match self {
+            Self::Recover => sibling(dir, "recovered"),
+            Self::Restore => sibling(dir, "restored"),
+        }
+    }
+
+    const fn advice(self) -> &'static str {
+        match self {
+            Self::Recover => "run the command again with `--accept-loss`",
+            Self::Restore => "run the command again, or remove that directory to start empty",
+        }
+    }
+}
+
+/// An interrupted restore or recovery, which must be repeated before the directory can be used.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the data directory is incomplete, and an interrupted `quorate cluster {}` has left `{}`; {}",
+    operation.name(), left.display(), operation.advice()
+)]
+pub struct Unfinished {
+    /// The interrupted operation.
+    pub operation: Operation,
+    /// The temporary directory.
+    pub left: PathBuf,
+}
+
+/// Detects an interrupted restore or recovery. A node that started in `dir` would use a part of the
+/// files, or start empty and block the retry.
+pub(crate) fn unfinished(dir: &Path) -> Option<Unfinished> {
+    [Operation::Recover, Operation::Restore].into_iter().find_map(|operation| {
+        let staging = Staging::of(dir, operation);
+        let is_unfinished = match operation {
+            Operation::Recover => staging.is_committed(),
+            Operation::Restore => staging.work.exists() && !dir.join(IDENTITY).exists(),
+        };
+        if is_unfinished {
+            return Some(Unfinished { operation, left: staging.work });
+        }
+
+        let left = operation.legacy_dir(dir);
+        (!dir.exists() && left.exists()).then_some(Unfinished { operation, left })
+    })
+}
+
+/// Returns the names of the generation's files that `dir` has.
+pub(super) fn state_files(dir: &Path) -> Vec<&'static str> {
+    STATE_FILES.into_iter().filter(|name| dir.join(name).symlink_metadata().is_ok()).collect()
+}
+
+/// The work of one operation on a data directory. Changing it needs the directory's lock.
+pub(super) struct Staging<'a> {
+    dir: &'a Path,
+    operation: Operation,
+    work: PathBuf,
+}
+
+impl<'a> Staging<'a> {
+    pub(super) fn of(dir: &'a Path, operation: Operation) -> Self {
+        Self { dir, operation, work: dir.join(format!("{}.tmp", operation.name())) }
+    }
+
+    /// Whether the new files are complete, so that some may have replaced the old ones.
+    pub(super) fn is_committed(&self) -> bool {
+        self.work.join(COMPLETE).exists() || self.work.join(INSTALLING).exists()
+    }
+
+    /// Whether the node's files in the directory are only a part of an attempt's new ones.
+    pub(super) fn is_partly_installed(&self) -> bool {
+        self.work.join(INSTALLING).join(IDENTITY).exists() && !self.dir.join(IDENTITY).exists()
+    }
+
+    /// Discards an earlier attempt, and returns the path at which to create the new files.
+    pub(super) fn begin(&self) -> Result<PathBuf, CreateDirError> {
+        let mut paths = state_files(self.dir).into_iter().map(|name| self.dir.join(name));
+        if let Some(dir) = paths.find(|path| !path.is_symlink() && is_mount_point(path)) {
+            return Err(CreateDirError::Mounted { dir });
+        }
+
+        self.reset().map_err(|error| CreateDirError::at(&self.work)(error.into()))?;
+        Ok(self.work.join(BUILDING))
+    }
+
+    fn reset(&self) -> io::Result<()> {
+        if self.is_partly_installed() {
+            assert_eq!(self.operation, Operation::Restore, "a committed recovery is finished");
+            state_files(self.dir).into_iter().try_for_each(|name| remove(&self.dir.join(name)))?;
+            sync_folder(self.dir)?;
+        }
+        remove(&self.operation.legacy_dir(self.dir))?;
+
+        // The work directory stays, because it keeps a node from starting empty.
+        for name in [INSTALLING, COMPLETE, BUILDING, PREVIOUS] {
+            remove(&self.work.join(name))?;
+        }
+        let previous = self.work.join(PREVIOUS);
+        DirBuilder::new().recursive(true).mode(DIR_MODE).create(&previous)?;
+        // `quorate storage verify` needs a lock file in the old data too.
+        File::create(previous.join(LOCK))?;
+        sync_folder(&self.work)?;
+        sync_folder(self.dir)
+    }
+
+    /// Declares the new files complete.
+    pub(super) fn commit(&self) -> io::Result<()> {
+        let building = self.work.join(BUILDING);
+        sync_folder(&building)?;
+        rename(&building, &self.work.join(COMPLETE))
+    }
+
+    /// Replaces the old files by the committed ones, continuing wherever an earlier call stopped.
+    pub(super) fn install(&self) -> io::Result<()> {
+        while let Some((from, to)) = self.next_move()? {
+            rename(&from, &to)?;
+        }
+        Ok(())
+    }
+
+    fn next_move(&self) -> io::Result<Option<(PathBuf, PathBuf)>> {
+        let complete = self.work.join(COMPLETE);
+        let installing = self.work.join(INSTALLING);
+        if complete.exists() {
+            // A new file never overwrites an old one, even one that is not listed.
+            let mut old = STATE_FILES.into_iter().map(OsString::from).chain(names(&complete)?);
+            let next = old.find(|name| self.dir.join(name).symlink_metadata().is_ok());
+            return Ok(Some(match next {
+                Some(name) => (self.dir.join(&name), self.work.join(PREVIOUS).join(&name)),
+                None => (complete, installing),
+            }));
+        }
+
+        let next = names(&installing)?.into_iter().min_by_key(|name| name == IDENTITY);
+        Ok(next.map(|name| (installing.join(&name), self.dir.join(&name))))
+    }
+
+    /// Moves the old files to `DIR.name`, or to `DIR/name` if they cannot leave the directory, and
+    /// returns that path. Returns `None` if an interrupted attempt has moved them already.
+    pub(super) fn keep_previous(&self, name: &str) -> io::Result<Option<PathBuf>> {
+        let previous = self.work.join(PREVIOUS);
+        if !previous.exists() {
+            return Ok(None);
+        }
+
+        // This fails if the parent is on another mount or read-only, or if the name is taken.
+        let beside = sibling(self.dir, name);
+        if fs::rename(&previous, &beside).is_ok() {
+            sync_name(&beside)?;
+            return Ok(Some(beside));
+        }
+
+        // A restore of an older backup repeats generation numbers.
+        let mut inside = self.dir.join(name);
+        while inside.exists() {
+            inside.add_extension("again");
+        }
+        rename(&previous, &inside)?;
+        Ok(Some(inside))
+    }
+
+    /// Removes the work directory.
+    pub(super) fn end(&self) -> io::Result<()> {
+        remove(&self.work)?;
+        sync_folder(self.dir)
+    }
+}
+
+/// Lists the new files. The data directory keeps its own lock file, which the caller holds.
+fn names(dir: &Path) -> io::Result<Vec<OsString>> {
+    let entries = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
+    let mut names = entries.collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| name != LOCK);
+    Ok(names)
+}
+
+/// Renames durably, so that a power cut cannot reorder two moves.
+fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    sync_name(to)?;
+    sync_name(from)
+}
+
+/// Removes a file or directory, if it exists.
+fn remove(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_file) => fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILES: [&str; 3] = ["identity", "life", "log/0"];
+
+    fn fill(dir: &Path, text: &str) {
+        fs::create_dir_all(dir.join("log")).expect("writable");
+        for name in FILES {
+            fs::write(dir.join(name), text).expect("writable");
+        }
+    }
+
+    #[track_caller]
+    fn assert_holds(dir: &Path, text: &str) {
+        for name in FILES {
+            assert_eq!(fs::read_to_string(dir.join(name)).expect(name), text);
+        }
+    }
+
+    /// Commits new files and makes up to this many moves. Returns whether moves are left.
+    fn interrupt(staging: &Staging<'_>, text: &str, moves: usize) -> bool {
+        fill(&staging.begin().expect("writable"), text);
+        staging.commit().expect("writable");
+        for (from, to) in std::iter::from_fn(|| staging.next_move().expect("readable")).take(moves)
+        {
+            rename(&from, &to).expect("writable");
+        }
+        staging.next_move().expect("readable").is_some()
+    }
+
+    #[test]
+    fn recovery_continues_after_any_move_and_keeps_the_old_files() {
+        for moves in 0.. {
+            let base = tempfile::tempdir().expect("a directory");
+            let dir = base.path().join("data");
+            fill(&dir, "old");
+            fs::write(dir.join("keyring"), "kept").expect("writable");
+            let staging = Staging::of(&dir, Operation::Recover);
+
+            let has_more = interrupt(&staging, "new", moves);
+            assert!(unfinished(&dir).is_some(), "after {moves} moves");
+            staging.install().expect("writable");
+            let previous = staging.keep_previous("era-0").expect("writable").expect("not moved");
+            staging.end().expect("writable");
+
+            assert!(unfinished(&dir).is_none() && dir.join("keyring").exists());
+            assert_holds(&dir, "new");
+            assert_holds(&previous, "old");
+            if !has_more {
+                break;
+            }
+        }
+    }
+
+    #[test]
+    fn restore_starts_over_after_any_move() {
+        for moves in 0.. {
+            let base = tempfile::tempdir().expect("a directory");
+            let dir = base.path();
+            let staging = Staging::of(dir, Operation::Restore);
+            if !interrupt(&staging, "first", moves) {
+                assert!(unfinished(dir).is_none());
+                assert_holds(dir, "first");
+                break;
+            }
+
+            assert!(unfinished(dir).is_some(), "after {moves} moves");
+            assert!(staging.is_partly_installed() || state_files(dir).is_empty());
+            assert!(!interrupt(&staging, "second", usize::MAX));
+            assert_holds(dir, "second");
+        }
+    }
+}
