@@ -13,6 +13,7 @@ mod data;
 mod deferrals;
 mod deployments;
 mod fixture;
+mod large_values;
 mod plugins;
 mod queues;
 mod quotas;

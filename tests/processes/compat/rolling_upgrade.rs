@@ -1,17 +1,20 @@
-//! Replaces the released binary with the current one, node by node, under load.
+//! Replaces the released binary with the current one, node by node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use quorate_client::{CallRequest, Client, GraphTask};
+use quorate_client::{CallRequest, Client, ClientOptions, GraphTask};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::http::Register;
 use quorate_types::service::Consistency::Linearizable;
-use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
+use quorate_types::{Digest, GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 
+use super::large_values::{LargeWorker, Plugin, Record};
 use crate::cluster::tls::{self, ENVOY, START, assert_p256, handshake};
 use crate::harness::{
     Program, QUORATE, TIMEOUT, advances, agent, client, cluster_spec,
@@ -23,6 +26,8 @@ use crate::manual::{Host, Running};
 const NAMESPACE: &str = "default";
 /// The pause after a failed request.
 const BACKOFF: Duration = Duration::from_millis(20);
+/// The pause after each record of large values, which bounds the disk space of a slow run.
+const RECORD_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The load that enters at one node, so that each binary forwards requests to the other.
 #[derive(Default)]
@@ -31,6 +36,7 @@ struct Load {
     writes: AtomicU64,
     completions: AtomicU64,
     calls: AtomicU64,
+    records: AtomicU64,
 }
 
 /// The partition key varies, so the keys fall on both shards.
@@ -53,6 +59,21 @@ async fn write_keys(client: Client, load: Arc<Load>, node: usize) -> Vec<String>
             acknowledged.push(key);
             load.writes.fetch_add(1, Relaxed);
         }
+    }
+    acknowledged
+}
+
+/// Returns the acknowledged records.
+async fn write_records(client: Client, load: Arc<Load>, node: usize) -> Vec<Record> {
+    let mut acknowledged = Vec::new();
+    let mut number = 0;
+    while !load.is_stopped.load(Relaxed) {
+        number += 1;
+        if let Ok(record) = Record::write(&client, format!("{node}-{number}")).await {
+            acknowledged.push(record);
+            load.records.fetch_add(1, Relaxed);
+        }
+        tokio::time::sleep(RECORD_INTERVAL).await;
     }
     acknowledged
 }
@@ -133,20 +154,41 @@ async fn assert_progress(state: &str, loads: &[Arc<Load>]) {
     let operations = scale("QUORATE_UPGRADE_OPERATIONS", 50);
     let mut waits = Vec::new();
     for (node, load) in (1..).zip(loads) {
-        let Load { writes, completions, calls, .. } = &**load;
-        for (kind, counter) in [("writes", writes), ("tasks", completions), ("calls", calls)] {
+        for (kind, counter, more) in [
+            ("writes", &load.writes, operations),
+            ("tasks", &load.completions, operations),
+            ("calls", &load.calls, operations),
+            // The first record may have begun before this state.
+            ("large values", &load.records, 2),
+        ] {
             let what = format!("{state}: {kind} at node {node}");
-            waits.push(async move { advances(&what, counter, operations).await });
+            waits.push(async move { advances(&what, counter, more).await });
         }
     }
     let started = Instant::now();
     futures::future::join_all(waits).await;
-    eprintln!("{state}: every load advanced by {operations} in {:.1?}", started.elapsed());
+    eprintln!("{state}: every load advanced in {:.1?}", started.elapsed());
 }
 
 fn released_binary() -> String {
     std::env::var("QUORATE_RELEASED_BINARY")
         .expect("set QUORATE_RELEASED_BINARY to the path of the released `quorate`")
+}
+
+/// Waits until three nodes use the highest feature level that they support, and returns it.
+async fn settled_level(client: &Client) -> u32 {
+    let settled = async || {
+        let nodes = client.cluster().await.ok().filter(|nodes| nodes.len() == 3)?;
+        let level = nodes[0].knows_level;
+        nodes.iter().all(|node| node.feature_level == level).then_some(level)
+    };
+    until_async("every node is at the highest feature level", settled).await
+}
+
+async fn raise_level(client: &Client) {
+    let raise = async || client.raise_feature_level(None).await.ok();
+    until_async("the feature level is raised", raise).await;
+    assert_eq!(settled_level(client).await, FEATURE_LEVEL_SUPPORTED);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,6 +219,10 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
         String::from_utf8(output.stdout).expect("UTF-8")
     };
     run(&released, "policy apply load-aware --soak 0");
+    let at_any_node = client(urls.clone(), &token);
+    let released_level = settled_level(&at_any_node).await;
+    let plugin = Plugin::deploy(&at_any_node).await;
+    let large_worker = LargeWorker::start(&at_any_node);
 
     let loads: Vec<Arc<Load>> = (0..3).map(|_node| Arc::default()).collect();
     let stop_workers = Arc::new(AtomicBool::new(false));
@@ -187,12 +233,13 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
             tokio::spawn(write_keys(client.clone(), Arc::clone(load), node)),
             tokio::spawn(submit_tasks(client.clone(), Arc::clone(load))),
             tokio::spawn(make_calls(client.clone(), Arc::clone(load))),
+            tokio::spawn(write_records(client.clone(), Arc::clone(load), node)),
         ));
         workers.push(tokio::spawn(work(client, Arc::clone(&stop_workers), node)));
     }
     assert_progress("all nodes released", &loads).await;
 
-    let client = client(urls.clone(), &token);
+    let client = at_any_node;
     for (node, process) in nodes.iter_mut().enumerate() {
         process.signal("TERM");
         assert!(process.end().success(), "node {} shuts down cleanly", node + 1);
@@ -208,16 +255,17 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
             assert_progress(&format!("{} upgraded, node {leader} leads", node + 1), &loads).await;
         }
     }
-    let raise = async || client.raise_feature_level(None).await.ok();
-    until_async("the feature level is raised", raise).await;
+    raise_level(&client).await;
     assert_progress("feature level raised", &loads).await;
 
     loads.iter().for_each(|load| load.is_stopped.store(true, Relaxed));
     let (mut keys, mut tasks) = (Vec::new(), Vec::new());
-    for (writer, submitter, caller) in clients {
+    let mut records = Vec::new();
+    for (writer, submitter, caller, recorder) in clients {
         keys.extend(writer.await.expect("the writer ends"));
         tasks.extend(submitter.await.expect("every acknowledged task completes"));
         caller.await.expect("every reply is correct");
+        records.extend(recorder.await.expect("every task with large values runs"));
     }
     stop_workers.store(true, Relaxed);
     let mut completions = BTreeMap::new();
@@ -243,6 +291,12 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
             assert_eq!(task.result, Some(result_of(*token)), "task {id}");
         }
     }
+    for record in &records {
+        record.verify(&client).await;
+    }
+    large_worker.stop().await;
+    plugin.verify(&client).await;
+
     let converged = async || {
         let nodes = client.cluster().await.ok().filter(|nodes| nodes.len() == 3)?;
         let digests = |node: usize| nodes[node].groups.iter().map(|group| group.state_digest);
@@ -270,7 +324,165 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
         assert!(output.contains(expected), "{command}: {output}");
     }
     let calls: u64 = loads.iter().map(|load| load.calls.load(Relaxed)).sum();
-    eprintln!("verified {} writes, {} tasks and {calls} calls", keys.len(), tasks.len());
+    eprintln!(
+        "level {released_level} to {FEATURE_LEVEL_SUPPORTED}: verified {} writes, {} tasks, \
+         {calls} calls and {} records of large values",
+        keys.len(),
+        tasks.len(),
+        records.len()
+    );
+}
+
+/// A server on loopback that `quorate node start` runs, with the same flags at every start.
+struct Server {
+    dir: PathBuf,
+    listen: String,
+    api: String,
+}
+
+impl Server {
+    fn new(dir: PathBuf) -> Self {
+        let free = || quorate_cli::ports::free().expect("a port").to_string();
+        Self { dir, listen: free(), api: free() }
+    }
+
+    /// Starts the server, and waits until it is ready.
+    async fn start(&self, binary: &str, more: &[&str]) -> Program {
+        let dir = self.dir.to_str().expect("UTF-8");
+        let mut arguments = vec!["node", "start", "-o", "json", "--dir", dir];
+        arguments.extend(["--listen", &self.listen, "--api-listen", &self.api]);
+        arguments.extend(more);
+        // The node saves a CLI context, which must not replace the developer's.
+        let state = format!("{dir}.state");
+        let variables = [
+            ("XDG_STATE_HOME", state.as_str()),
+            ("QUORATE_CONTEXT", ""),
+            ("QUORATE_PLUGINS_UNSIGNED", "true"),
+        ];
+        let log = self.dir.with_extension("log");
+        let mut program = Program::start_program(binary, &arguments, log, &variables);
+
+        // The node has written `ca.pem` when it prints its address.
+        tokio::task::block_in_place(|| program.first_json());
+        let client = self.client(&[self], "unused");
+        until_async("the server is ready", async || client.ready().await.ok()).await;
+        program
+    }
+
+    fn url(&self) -> String {
+        format!("https://{}", self.api)
+    }
+
+    /// A client of these servers, which trusts this server's root certificate.
+    fn client(&self, servers: &[&Self], token: &str) -> Client {
+        let urls = servers.iter().map(|server| server.url());
+        let options = ClientOptions::new(urls, Some(token.to_owned()));
+        let options = ClientOptions { timeout: TIMEOUT / 2, ..options };
+        let root = fs::read(self.dir.join("ca.pem")).expect("a root certificate");
+        Client::with_ca(options, &root).expect("a client")
+    }
+
+    /// Runs `quorate doctor` at this server. Returns its output if it finds a problem.
+    fn doctor(&self, token: &str) -> Result<(), String> {
+        let mut command = Command::new(QUORATE);
+        command.args(["doctor", "--timeout", "60", "--url", &self.url(), "--token", token]);
+        let output = command.arg("--ca-cert").arg(self.dir.join("ca.pem")).output();
+        let output = output.expect("the binary starts");
+        if output.status.success() {
+            return Ok(());
+        }
+        Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+
+    /// The number of these blobs that the data directory lacks.
+    fn missing(&self, digests: &BTreeSet<Digest>) -> usize {
+        let store = self.dir.join("data/blobs");
+        digests.iter().filter(|digest| !blob_file(&store, digest).exists()).count()
+    }
+}
+
+fn blob_file(store: &Path, digest: &Digest) -> PathBuf {
+    let name = digest.to_string();
+    store.join(&name[..2]).join(&name)
+}
+
+/// Waits until `doctor` finds no problem and every server has every blob.
+fn wait_until_healed(servers: &[Server], digests: &BTreeSet<Digest>, token: &str) {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let diagnosis = servers.iter().try_for_each(|server| server.doctor(token));
+        let missing: Vec<usize> = servers.iter().map(|server| server.missing(digests)).collect();
+        if diagnosis.is_ok() && missing.iter().all(|count| *count == 0) {
+            return;
+        }
+        assert!(
+            Instant::now() < deadline,
+            "of {} blobs, the servers lack {missing:?}; doctor: {diagnosis:?}",
+            digests.len()
+        );
+        std::thread::sleep(BACKOFF);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: upgrade"]
+async fn rolling_upgrade_copies_the_blobs_that_only_the_first_server_had() {
+    let released = released_binary();
+    let dir = tempfile::tempdir().expect("a directory");
+    let servers = ["first", "second", "third"].map(|name| Server::new(dir.path().join(name)));
+    let [first, second, third] = &servers;
+    let mut nodes = vec![first.start(&released, &[]).await];
+    let token = fs::read_to_string(first.dir.join("admin-token")).expect("an admin token");
+    let token = token.trim();
+
+    // The first server is alone, so it has the only copy of each value.
+    let client = first.client(&[first], token);
+    // Deployments and workflows are refused until the new cluster has raised its level.
+    until_async("the feature level is raised", async || {
+        client.raise_feature_level(None).await.ok()
+    })
+    .await;
+    let plugin = Plugin::deploy(&client).await;
+    let worker = LargeWorker::start(&client);
+    let mut records = Vec::new();
+    let mut digests = BTreeSet::from([plugin.digest]);
+    for number in 0..20 {
+        let record = Record::write(&client, number.to_string()).await.expect("acknowledged");
+        digests.extend(record.digests(&client).await);
+        records.push(record);
+    }
+    worker.stop().await;
+    assert_eq!(first.missing(&digests), 0, "the test must look where the blobs are");
+
+    let invitation = client.invite(2, TIMEOUT * 10).await.expect("an invitation").token;
+    for server in [second, third] {
+        nodes.push(server.start(&released, &["--join", &invitation]).await);
+    }
+    let have_joined = async || {
+        let groups = client.voters().await.ok()?;
+        groups.values().all(|voters| voters.len() == 3).then_some(())
+    };
+    until_async("all three servers vote", have_joined).await;
+
+    for (server, node) in servers.iter().zip(&mut nodes) {
+        node.signal("TERM");
+        assert!(node.end().success(), "{} shuts down cleanly", server.dir.display());
+        *node = server.start(QUORATE, &[]).await;
+    }
+    raise_level(&first.client(&[first, second, third], token)).await;
+    tokio::task::block_in_place(|| wait_until_healed(&servers, &digests, token));
+
+    // Dropping the process kills it.
+    drop(nodes.remove(0));
+    fs::remove_dir_all(&first.dir).expect("the first server's disk is lost");
+
+    let client = second.client(&[second, third], token);
+    let worker = LargeWorker::start(&client);
+    for record in &records {
+        record.verify(&client).await;
+    }
+    worker.stop().await;
+    plugin.verify(&client).await;
 }
 
 fn upgrade(host: &Host<'_>, node: &mut Running) {
@@ -282,7 +494,7 @@ fn upgrade(host: &Host<'_>, node: &mut Running) {
 
 #[test]
 #[ignore = "soak suite: upgrade"]
-fn upgrade_moves_certificates_to_p256_under_the_same_ca() {
+fn mixed_cluster_issues_p256_certificates_under_the_same_ca() {
     let released = released_binary();
     // Host 0 is the server, and host 1 the worker node.
     for order in [[0, 1], [1, 0]] {
@@ -296,9 +508,7 @@ fn upgrade_moves_certificates_to_p256_under_the_same_ca() {
         nodes[second].stop();
         hosts[second].run("rm -f /srv/quorate/credentials");
         nodes[second] = hosts[second].serve(&START.replacen("quorate", &released, 1));
-        let report = handshake(&hosts[second], "-tls1_3").expect("a handshake");
-        assert!(report.contains("Server public key is 384 bit"), "{report}");
-        assert!(handshake(&hosts[second], ENVOY).is_err());
+        assert_p256(&hosts[second]);
 
         upgrade(&hosts[second], &mut nodes[second]);
         for host in &hosts {
