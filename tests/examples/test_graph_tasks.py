@@ -10,13 +10,22 @@ import time
 import unittest
 import uuid
 from typing import Annotated, Any, TypedDict
+from unittest import mock
 
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import START, StateGraph
 from langgraph.types import interrupt
 from programs import TIMEOUT, code_blocks
 
-from quorate import ConflictError, Job, QuorateError, TaskFailedError, TimedOutError
+from quorate import (
+    ConflictError,
+    Job,
+    QuorateError,
+    TaskFailedError,
+    TimedOutError,
+    UnavailableError,
+)
+from quorate._transport import Transport
 from quorate.langgraph import QuorateSaver, run_graph
 from quorate.testing import LocalCluster
 
@@ -118,6 +127,28 @@ class GraphTasks(unittest.TestCase):
 
     def log(self, task: str) -> list[Any]:
         return self.client.result(task, timeout=TIMEOUT).json()["log"]
+
+    def test_unavailable_state_defers_the_task(self) -> None:
+        large = "x" * 10_000
+        self.serve_graph(self.chain(asking("send?")))
+        task = self.client.submit("graph", large, attempts=1)
+        self.await_suspension(task, "graph/resume/1")
+        send = Transport._open
+
+        def refusing(transport: Transport, node: int, method: str, path: str, *rest: Any) -> Any:
+            if method == "GET" and path.startswith("/v1/blobs/"):
+                raise UnavailableError("its holder is down", "unavailable", 503)
+            return send(transport, node, method, path, *rest)
+
+        with mock.patch.object(Transport, "_open", refusing):
+            self.client.signal(task, "graph/resume/1", "yes")
+            deadline = time.monotonic() + TIMEOUT
+            while (record := self.client.task(task).record)["state"] != "retrying":
+                self.assertLess(time.monotonic(), deadline, record)
+                self.assertNotEqual(record["state"], "dead-letter", record)
+                time.sleep(0.05)
+        self.assertEqual(self.log(task), [large, "yes"])
+        self.assertEqual(self.client.task(task).record["failures"], 0)
 
     def test_interrupt_waits_on_a_signal_and_holds_no_slot(self) -> None:
         self.serve_graph(self.chain(asking({"question": "send?"})))

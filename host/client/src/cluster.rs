@@ -32,7 +32,7 @@ use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
-/// Minimum timeout of a blob transfer. A blob is fsynced on two nodes.
+/// Minimum timeout of a blob transfer. A blob is fsynced on a majority of the voters.
 const BLOB_TIMEOUT: Duration = Duration::from_secs(60);
 
 const COMPONENT: &str = "application/wasm";
@@ -106,7 +106,17 @@ impl Client {
 
     /// Fetches a blob and verifies its digest.
     pub async fn get_blob(&self, digest: Digest) -> Result<Bytes, ClientError> {
+        self.download(digest, u32::MAX).await
+    }
+
+    /// Like [`Self::get_blob`], but gives up once nodes have reported `outages_max` outages.
+    pub(crate) async fn download(
+        &self,
+        digest: Digest,
+        outages_max: u32,
+    ) -> Result<Bytes, ClientError> {
         let request = HttpRequest::get(&["v1", "blobs", &digest.to_string()]);
+        let request = request.outages_max(outages_max);
         let (content, url) =
             self.send_for_bytes(request.timeout(self.0.timeout.max(BLOB_TIMEOUT))).await?;
         if Digest::of(&content) != digest {

@@ -55,6 +55,7 @@ pub(crate) struct HttpRequest {
     trace: Option<TraceId>,
     timeout: Option<Duration>,
     busy_max: Duration,
+    outages_max: u32,
     attempt_timeout_min: Duration,
     streaming: bool,
     prefers_leader: bool,
@@ -74,6 +75,7 @@ impl HttpRequest {
             trace: None,
             timeout: None,
             busy_max: Duration::MAX,
+            outages_max: u32::MAX,
             attempt_timeout_min: ATTEMPT_TIMEOUT_MIN,
             streaming: false,
             prefers_leader: false,
@@ -132,6 +134,12 @@ impl HttpRequest {
     /// rest of the timeout is reserved for the transfer itself.
     pub(crate) fn busy_max(mut self, busy_max: Duration) -> Self {
         self.busy_max = busy_max;
+        self
+    }
+
+    /// Stops retrying once nodes have answered `Unavailable` or `Timeout` this many times.
+    pub(crate) fn outages_max(mut self, outages_max: u32) -> Self {
+        self.outages_max = outages_max;
         self
     }
 
@@ -227,6 +235,7 @@ impl Client {
         let (mut tried, mut untrusted, mut busy_since) = (0, 0, None);
         // The error of a write that may have taken effect, which a later `Busy` must not deny.
         let mut uncertain = None;
+        let mut outages = 0;
         let may_detour = request.prefers_leader && total >= DETOUR_TIMEOUT_MIN;
         let mut leader = may_detour.then(|| self.0.leader.get()).flatten();
         loop {
@@ -272,7 +281,8 @@ impl Client {
             if self.preferred() % nodes == node {
                 self.prefer(node + 1);
             }
-            if !retryable {
+            outages += u32::from(is_outage(&error));
+            if !retryable || outages >= request.outages_max {
                 return Err(error);
             }
             let is_busy = error.kind() == Some(ProblemKind::Busy);
@@ -440,6 +450,11 @@ fn encode_segment(name: &str) -> String {
 pub(crate) fn may_have_applied(error: &ClientError) -> bool {
     let not_sent = matches!(error, ClientError::Unreachable { source, .. } if source.is_connect());
     !not_sent && !error.is_tls() && error.kind() != Some(ProblemKind::Busy)
+}
+
+/// Whether a node has answered that it cannot reach the servers that the request needs.
+pub(crate) fn is_outage(error: &ClientError) -> bool {
+    matches!(error.kind(), Some(ProblemKind::Unavailable | ProblemKind::Timeout))
 }
 
 fn retry_if(retryable: bool, error: ClientError, after: Option<Duration>) -> Attempt {

@@ -22,7 +22,7 @@ use super::Function;
 use super::failure::JobError;
 use super::feed::{CHUNK_BYTES_MAX, Feed};
 use super::job::Job;
-use super::persist::{has_ended, is_transient, persist, persist_upload};
+use super::persist::{OnOutage, has_ended, is_transient, load, persist, persist_upload};
 use super::results::Results;
 use super::slots::{Slot, Slots};
 use super::workflow::{OpenRun, Run};
@@ -157,7 +157,9 @@ impl Attempts {
             run: Some(Arc::clone(run)),
             ..Job::default()
         };
-        let outcome = self.run(slot, &spec.capabilities, &spec.input, job).await;
+        // The ledger refuses to defer a task whose results are compared among nodes.
+        let on_outage = if spec.liars_max > 0 { OnOutage::Wait } else { OnOutage::Defer };
+        let outcome = self.run(slot, &spec.capabilities, &spec.input, on_outage, job).await;
         run.finish(outcome.is_ok()).await?;
         if outcome.is_err() {
             timeout(FLUSH_WAIT, feed.flush(0)).await.ok();
@@ -267,7 +269,7 @@ impl Attempts {
             feed: Some(Arc::clone(feed)),
             ..Job::default()
         };
-        let outcome = self.run(slot, &call.capabilities, &call.input, job).await;
+        let outcome = self.run(slot, &call.capabilities, &call.input, OnOutage::Wait, job).await;
         let outcome = outcome.and_then(|last| feed.finish(last));
         if is_streamed {
             // The caller gets the output before an error. A reply can carry the last chunk itself.
@@ -313,17 +315,12 @@ impl Attempts {
         slot: Slot,
         wanted: &[String],
         input: &Payload,
+        on_outage: OnOutage,
         mut job: Job,
     ) -> Result<Bytes, JobError> {
         let (capability, function) = self.function_for(wanted)?;
         job.capability = capability;
-        job.data = match input {
-            Payload::Inline(data) => data.clone(),
-            Payload::Blob { digest, .. } => {
-                let fetched = persist("fetch an input", || self.client.get_blob(*digest)).await;
-                fetched.map_err(|error| JobError::retryable(error_chain(&error)))?
-            }
-        };
+        job.data = load(&self.client, input.clone(), on_outage).await?;
         slot.run(function, job).await
     }
 

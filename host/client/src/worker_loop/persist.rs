@@ -2,14 +2,33 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use quorate_types::Payload;
 use quorate_types::problem::ProblemKind;
+use quorate_types::text::error_chain;
 use tokio::time::sleep;
 
+use super::failure::JobError;
+use crate::client::Client;
 use crate::error::ClientError;
+use crate::http::retry::is_outage;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Tries at each node before a proxy's 413 is believed.
 const TOO_LARGE_TRIES: u32 = 3;
+/// Answers that a blob is unavailable before its task is deferred. The first node may be cut off.
+const OUTAGE_TRIES: u32 = 2;
+/// The delay of a task whose blob is unavailable: about the time that a server takes to restart.
+const OUTAGE_DELAY: Duration = Duration::from_secs(5);
+
+/// What an attempt does about a blob that no reachable server has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnOutage {
+    /// Ends with an error that defers the task.
+    Defer,
+    /// Waits in its slot, because the work cannot be deferred.
+    Wait,
+}
 
 /// Whether the error says that a lease or a registration has ended.
 pub(super) fn has_ended(error: &ClientError) -> bool {
@@ -56,6 +75,30 @@ where
         too_large < TOO_LARGE_TRIES && is_transient(error)
     };
     repeat(action, request, may_pass).await
+}
+
+/// Returns the bytes of an input or of a journal's value.
+pub(super) async fn load(
+    client: &Client,
+    payload: Payload,
+    on_outage: OnOutage,
+) -> Result<Bytes, JobError> {
+    let digest = match payload {
+        Payload::Inline(data) => return Ok(data),
+        Payload::Blob { digest, .. } => digest,
+    };
+    let defers = |error: &ClientError| on_outage == OnOutage::Defer && is_outage(error);
+
+    let download = || client.download(digest, OUTAGE_TRIES);
+    let fetched = repeat("fetch a blob", download, |error| is_transient(error) && !defers(error));
+    fetched.await.map_err(|error| {
+        let mut failure = JobError::retryable(error_chain(&error));
+        if defers(&error) {
+            failure = JobError::retryable(format!("waiting for a blob: {failure}"));
+            failure.delay = Some(OUTAGE_DELAY);
+        }
+        failure
+    })
 }
 
 async fn repeat<T, F>(

@@ -122,6 +122,22 @@ def get_blob(t: Trial) -> None:
 
 
 @case()
+def unavailable_input_defers_its_task_and_frees_the_slot(t: Trial) -> None:
+    t.worker(concurrency=1)
+    outage = problem(503, "unavailable")
+    t.proxy.rule = lambda request: outage if request.kind == "get-blob" else None
+    data = os.urandom(70_000)
+    id = t.submit(data=data, retry={"attempts_max": 1})
+    t.await_state(id, "retrying")
+    t.complete(t.start())
+
+    t.proxy.rule = lambda _: None
+    t.job(id).send("return", ["input", None])
+    expect(t.result(id, attempts=None), data)
+    expect(t.task(id)["failures"], 0)
+
+
+@case()
 def put_blob(t: Trial) -> None:
     with faulty(t, "put-blob", stalls=False):
         job = t.start()

@@ -388,9 +388,13 @@ export class Client {
   }
 
   /** Fetches a blob and verifies it. */
-  async getBlob(sha256: string): Promise<Uint8Array> {
+  getBlob(sha256: string): Promise<Uint8Array> {
+    return this.#getBlob(sha256);
+  }
+
+  async #getBlob(sha256: string, outagesMax?: number): Promise<Uint8Array> {
     const path = `/v1/blobs/${segment(sha256)}`;
-    return this.http.bytes({ method: "GET", path, waitMs: BLOB_WAIT_MS }, (data) => {
+    return this.http.bytes({ method: "GET", path, waitMs: BLOB_WAIT_MS, outagesMax }, (data) => {
       if (sha256.toLowerCase().endsWith(createHash("sha256").update(data).digest("hex"))) return;
       throw new UnavailableError(`blob ${sha256} arrived corrupt; fetch it again`, "unavailable");
     });
@@ -403,8 +407,8 @@ export class Client {
   }
 
   /** @internal */
-  async load(payload: Stored): Promise<Uint8Array> {
-    return "blob" in payload ? this.getBlob(payload.blob) : fromInline(payload);
+  async load(payload: Stored, outagesMax?: number): Promise<Uint8Array> {
+    return "blob" in payload ? this.#getBlob(payload.blob, outagesMax) : fromInline(payload);
   }
 
   /** Reads a key. Returns `undefined` if the key does not exist. */

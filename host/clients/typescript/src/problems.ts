@@ -85,3 +85,8 @@ export function describe(error: unknown): string {
     return `an unprintable ${typeof error}`;
   }
 }
+
+/** Whether a node has answered that it cannot reach the servers that a request needs. */
+export function isOutage(error: unknown): error is QuorateError {
+  return error instanceof QuorateError && (error.status === 503 || error.status === 504);
+}

@@ -8,7 +8,7 @@ import type { Config } from "./config.js";
 import { QuorateError, TimedOutError, UnavailableError } from "./errors.js";
 import { stringify } from "./json.js";
 import { LeaderHint } from "./leader-hint.js";
-import { describe, foreignAnswer, fromAnswer } from "./problems.js";
+import { describe, foreignAnswer, fromAnswer, isOutage } from "./problems.js";
 import { RoundTrip, type ServerEvent, STREAM_SILENCE_MS } from "./round-trip.js";
 import { hasShape, type Shape } from "./shape.js";
 import { sleep } from "./time.js";
@@ -46,6 +46,8 @@ export interface Request {
   repeatable?: boolean;
   /** Throws the first error. Later requests still fail over to the next node. */
   singleAttempt?: boolean;
+  /** Throws once nodes have reported this many outages. */
+  outagesMax?: number;
   /** The error of an earlier request for the same write, which may have had an effect. */
   uncertain?: QuorateError;
   /** Tries the shard's leader first, if a node has named it. */
@@ -167,6 +169,7 @@ export class Transport {
         query: this.scope({ ...query, cursor }),
         shape: { [field]: [shape] },
         signal,
+        warn: emitWarning,
       });
       yield* page[field] ?? [];
       cursor = page.cursor;
@@ -188,7 +191,7 @@ export class Transport {
     // The error of an attempt that may have had an effect, which a later `busy` must not deny.
     let { uncertain } = request;
     let previous: QuorateError | undefined;
-    for (let failures = 1, tooLarge = 0; ; failures++) {
+    for (let failures = 1, tooLarge = 0, outages = 0; ; failures++) {
       const hinted = request.toLeader && failures === 1 ? this.#leader.node : undefined;
       const node = hinted ?? this.#preferred;
       const left = Math.max(Math.ceil(deadline - performance.now()), 1);
@@ -221,6 +224,7 @@ export class Transport {
         throw error;
       }
       const pause = this.#failOver(node, failures, error);
+      if (isOutage(error) && ++outages === request.outagesMax) throw error;
       const hadNoEffect = !trip.connected || error.kind === "busy";
       if (!hadNoEffect) uncertain = error;
       const mayRepeat = !request.singleAttempt && (repeatable || hadNoEffect);
@@ -348,4 +352,9 @@ async function expectType(trip: RoundTrip, response: http.IncomingMessage, ...ty
   const isExpected = hasType || headers[NODE_HEADER];
   if (statusCode === 200 && isExpected) return;
   throw foreignAnswer(statusCode, (await trip.body()).toString());
+}
+
+/** Reports a node's warning, such as of tasks that a listing has skipped. */
+export function emitWarning(text: string): void {
+  process.emitWarning(text, "QuorateWarning");
 }

@@ -8,4 +8,5 @@ import "./local/coordination.js";
 import "./local/handlers.js";
 import "./local/workflows.js";
 import "./local/workflow-failures.js";
+import "./local/blob-outages.js";
 import "./local/testing.js";

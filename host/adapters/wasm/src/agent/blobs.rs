@@ -1,7 +1,10 @@
 //! The `quorate:host/blobs` interface: blob readers and writers, an agent's only file-like I/O.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_types::limits::BLOB_BYTES_MAX;
+use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, RequestError};
 use wasmtime::component::Resource;
 
@@ -10,6 +13,18 @@ use super::host_calls::fault;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::host::blobs;
 use crate::limits::READ_BYTES_MAX;
+
+/// The delay of a task whose blob is unavailable: about the time that a server takes to restart.
+const UNAVAILABLE_DELAY_MS: u64 = 5_000;
+
+/// The answer to a blob that no reachable server has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnOutage {
+    /// The blob is the task's input, or a value in its journal.
+    Defer,
+    /// The guest chose the blob, and gets the error. A deferral would repeat its earlier effects.
+    Report,
+}
 
 /// An open blob. The whole content is in memory, because its digest was verified.
 #[expect(unreachable_pub, reason = "the generated bindings re-export it")]
@@ -46,10 +61,16 @@ impl AgentState {
     }
 
     /// Reads a blob, reserving its memory before fetching it.
-    pub(super) async fn read_held(&mut self, digest: Digest) -> Result<Bytes, Fault> {
-        let reported = self.env.blob_bytes(digest).await.map_err(fault_of_blob)?;
+    pub(super) async fn read_held(
+        &mut self,
+        digest: Digest,
+        on_outage: OnOutage,
+    ) -> Result<Bytes, Fault> {
+        let reported = self.read_or_defer(self.env.blob_bytes(digest), on_outage).await;
+        let reported = reported.map_err(fault_of_blob)?;
         self.hold_bytes(reported)?;
-        let read = self.env.read_blob(digest).await;
+
+        let read = self.read_or_defer(self.env.read_blob(digest), on_outage).await;
         let content =
             read.inspect_err(|_refusal| self.release_bytes(reported)).map_err(fault_of_blob)?;
         let size = length(content.len());
@@ -59,6 +80,34 @@ impl AgentState {
             self.hold_bytes(size)?;
         }
         Ok(content)
+    }
+
+    /// Awaits a read of a blob. If no reachable server has a required one, the task is deferred and
+    /// this never returns, so that the guest cannot take the outage for a failure of its task.
+    ///
+    /// A call gets the error. So does a task that compares results, which cannot be deferred.
+    pub(super) async fn read_or_defer<T>(
+        &mut self,
+        read: ReplyFuture<Result<T, RequestError>>,
+        on_outage: OnOutage,
+    ) -> Result<T, RequestError> {
+        let error = match read.await {
+            Err(error) if on_outage == OnOutage::Defer && is_outage(&error) => error,
+            answer => return answer,
+        };
+        let env = Arc::clone(&self.env);
+        let Some((run, journals)) = self.workflow.as_ref().zip(env.journals()) else {
+            return Err(error);
+        };
+
+        let deferral = run.deferral(UNAVAILABLE_DELAY_MS, format!("waiting for a blob: {error}"));
+        if journals.defer(deferral).await.is_err() {
+            return Err(error);
+        }
+
+        // The node drops this work once it sees that the lease has ended.
+        self.console.lock().flush();
+        std::future::pending().await
     }
 
     pub(super) fn release_bytes(&mut self, fewer: u64) {
@@ -76,7 +125,10 @@ impl blobs::HostReader for AgentState {
         let Ok(digest) = digest.parse::<Digest>() else {
             return Ok(Err(Fault::Invalid("a digest is 64 hexadecimal digits".to_owned())));
         };
-        Ok(match self.read_held(digest).await {
+
+        let on_outage =
+            if self.input_blob == Some(digest) { OnOutage::Defer } else { OnOutage::Report };
+        Ok(match self.read_held(digest, on_outage).await {
             Ok(rest) => Ok(self.table.push(Reader { size: length(rest.len()), rest })?),
             Err(fault) => Err(fault),
         })
@@ -141,6 +193,14 @@ impl blobs::HostWriter for AgentState {
         self.release_bytes(length(writer.content.len()));
         Ok(())
     }
+}
+
+/// Whether a blob that could not be read may become readable without anybody's help.
+pub(super) const fn is_outage(error: &RequestError) -> bool {
+    matches!(
+        error,
+        RequestError::Unavailable(_) | RequestError::Timeout(_) | RequestError::Busy { .. }
+    )
 }
 
 /// Like `fault`, but a missing blob is retryable because it may still arrive.

@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_types::Payload;
 use quorate_types::limits::BLOB_BYTES_MAX;
+use quorate_types::{Payload, RequestError};
 use wasmtime::{Store, TypedFunc};
 use wasmtime_wasi::p2::bindings::Command;
 use wasmtime_wasi::p2::pipe::MemoryInputPipe;
 use wasmtime_wasi::{I32Exit, WasiView as _};
 use wasmtime_wasi_http::p2::bindings::Proxy;
 
-use super::env::AgentEnv;
+use super::blobs::{OnOutage, is_outage};
 use super::host::AgentState;
 use super::instance::{AgentFault, Work, WorkKind};
 use super::wasi::stdio::Sink;
@@ -46,10 +46,9 @@ impl Program {
         work: Work,
     ) -> Result<Payload, AgentFault> {
         let state = store.data_mut();
-        let env = Arc::clone(&state.env);
         let mut output =
             state.buffers.create(usize::try_from(BLOB_BYTES_MAX).unwrap_or(usize::MAX));
-        let input = read_input(&*env, &work.input, &mut output).await?;
+        let input = read_input(state, &work.input, &mut output).await?;
         let output = Arc::new(Mutex::new(output));
         let mut wasi = state.wasi_builder();
         wasi.arg(name);
@@ -90,7 +89,7 @@ fn fields(work: &Work) -> [(&'static str, String); 6] {
 
 /// Returns the input's bytes. A blob's memory is reserved in `buffer` before it is fetched.
 async fn read_input(
-    env: &dyn AgentEnv,
+    state: &mut AgentState,
     input: &Payload,
     buffer: &mut Buffer,
 ) -> Result<Bytes, AgentFault> {
@@ -98,11 +97,18 @@ async fn read_input(
         Payload::Inline(bytes) => return Ok(bytes.clone()),
         Payload::Blob { digest, .. } => *digest,
     };
-    let failed = |error| AgentFault::Failed(format!("cannot read the input: {error}"));
-    let size = env.blob_bytes(digest).await.map_err(failed)?;
+    let failed = |error: RequestError| {
+        if is_outage(&error) {
+            return AgentFault::Unavailable(RETRY_MS);
+        }
+        AgentFault::Failed(format!("cannot read the input: {error}"))
+    };
+
+    let size =
+        state.read_or_defer(state.env.blob_bytes(digest), OnOutage::Defer).await.map_err(failed)?;
     let reserved = buffer.reserve(usize::try_from(size).unwrap_or(usize::MAX));
     reserved.map_err(|_full| AgentFault::OutOfMemory)?;
-    env.read_blob(digest).await.map_err(failed)
+    state.read_or_defer(state.env.read_blob(digest), OnOutage::Defer).await.map_err(failed)
 }
 
 /// Interprets the way in which a program ended, and frees its instance.

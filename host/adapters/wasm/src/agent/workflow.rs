@@ -3,6 +3,7 @@
 mod calls;
 mod run;
 
+use quorate_types::worker::Deferral;
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
 use quorate_types::{RequestError, TaskId, TaskSpec};
 
@@ -23,6 +24,9 @@ pub trait JournalEnv: Send + Sync {
 
     /// Commits a write to the journal of the agent's task.
     fn write(&self, write: JournalWrite) -> Action<'_, JournalWritten>;
+
+    /// Ends the lease of the agent's task without a failure.
+    fn defer(&self, deferral: Deferral) -> Action<'_, ()>;
 
     /// Signals a task, if it is in the agent's namespace.
     fn signal(&self, signal: Signal) -> Action<'_, ()>;

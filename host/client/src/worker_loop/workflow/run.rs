@@ -1,16 +1,16 @@
 //! The workflow state of one attempt: replays what the journal has, and buffers the rest.
 
 use std::fmt;
+use std::future::pending;
 use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use quorate_types::text::error_chain;
 use quorate_types::view::LeaseGrant;
 use quorate_types::workflow::{EntryKind, JournalEntry};
-use quorate_types::{Payload, TaskId, TaskSpec, Token};
+use quorate_types::{TaskId, TaskSpec, Token};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
@@ -21,7 +21,7 @@ use super::journal::{Checked, Content, Journal};
 use super::waits::{Need, Waits};
 use crate::client::Client;
 use crate::worker_loop::failure::JobError;
-use crate::worker_loop::persist::persist;
+use crate::worker_loop::persist::{OnOutage, load};
 
 /// The blobs that one join fetches at a time.
 const FETCHES_MAX: usize = 8;
@@ -57,6 +57,8 @@ pub(super) struct State {
     pub(super) waits: Waits,
     /// The workflow methods in progress, including the parked ones.
     pub(super) operations: usize,
+    /// One for each method in progress that lacks an unavailable blob.
+    pub(super) deferrals: Vec<JobError>,
     /// Whether the node has sent the journal.
     pub(super) is_loaded: bool,
     pub(super) needs_load: bool,
@@ -83,6 +85,7 @@ impl Drop for OpenRun {
 struct Operation<'a> {
     run: &'a Run,
     wait: Option<u64>,
+    has_deferral: bool,
 }
 
 impl Drop for Operation<'_> {
@@ -91,6 +94,9 @@ impl Drop for Operation<'_> {
         state.operations -= 1;
         if let Some(wait) = self.wait {
             state.waits.wake(wait);
+        }
+        if self.has_deferral {
+            state.deferrals.pop();
         }
         self.run.has_work.notify_one();
     }
@@ -157,14 +163,15 @@ impl Run {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        let _operation = self.begin(Some(&name))?;
+        let mut operation = self.begin(Some(&name))?;
         self.sync(0).await?;
         let recorded = self.state().journal.entry(&name, EntryKind::Step)?.cloned();
         if let Some(entry) = recorded {
             if let Some(error) = entry.error {
                 return Err(JobError::permanent(error).of_step(name));
             }
-            return serde_json::from_slice(&self.value(entry).await?.data).map_err(|error| {
+            let value = operation.fetch(self.value(entry)).await?;
+            return serde_json::from_slice(&value.data).map_err(|error| {
                 JobError::permanent(format!(
                     "the recorded result of the step `{name}` has another type: {error}"
                 ))
@@ -208,7 +215,7 @@ impl Run {
         }
         let fetches: Vec<_> = entries.iter().cloned().map(|entry| self.value(entry)).collect();
         let values: Vec<EntryValue> =
-            stream::iter(fetches).buffered(FETCHES_MAX).try_collect().await?;
+            operation.fetch(stream::iter(fetches).buffered(FETCHES_MAX).try_collect()).await?;
         let outcome = |(entry, value): (JournalEntry, EntryValue)| {
             let Some(error) = entry.error else { return Ok(value) };
             self.state().journal.raise(&entry.name, Content::Handled);
@@ -239,13 +246,13 @@ impl Run {
         }
         let entry = operation.wait(&[name.to_owned()], kind, Need::All).await?.pop();
         match entry.filter(|entry| !entry.timed_out) {
-            Some(entry) => self.value(entry).await.map(Some),
+            Some(entry) => operation.fetch(self.value(entry)).await.map(Some),
             None => Ok(None),
         }
     }
 
     pub(super) async fn dependency(&self, name: &str) -> Result<EntryValue, JobError> {
-        let _operation = self.enter()?;
+        let mut operation = self.enter()?;
         self.state().needs_load = true;
         self.sync(0).await?;
         let entry = self.state().journal.entry(name, EntryKind::Dependency)?.cloned();
@@ -254,7 +261,7 @@ impl Run {
                 "the task has no completed dependency `{name}`; list it in the task's `after`"
             )));
         };
-        self.value(entry).await
+        operation.fetch(self.value(entry)).await
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -276,7 +283,7 @@ impl Run {
         let mut state = self.open_state()?;
         state.needs_load |= self.is_replay;
         state.operations += 1;
-        Ok(Operation { run: self, wait: None })
+        Ok(Operation { run: self, wait: None, has_deferral: false })
     }
 
     /// Begins a step, spawn or wait. That shows that the function has caught its earlier failures.
@@ -308,18 +315,29 @@ impl Run {
     }
 
     async fn value(&self, entry: JournalEntry) -> Result<EntryValue, JobError> {
-        let data = match entry.value.unwrap_or_default() {
-            Payload::Inline(data) => data,
-            Payload::Blob { digest, .. } => {
-                let fetched = persist("fetch a value", || self.client.get_blob(digest)).await;
-                fetched.map_err(|error| JobError::retryable(error_chain(&error)))?
-            }
-        };
+        let data = load(&self.client, entry.value.unwrap_or_default(), OnOutage::Defer).await?;
         Ok(EntryValue { name: entry.name, task: entry.task, data })
     }
 }
 
 impl Operation<'_> {
+    /// Awaits values. If a blob is unavailable, this never returns, so that the function cannot take
+    /// the outage for a failure. The writer defers the task once the other branches wait too.
+    async fn fetch<T>(
+        &mut self,
+        values: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
+        let deferral = match values.await {
+            Err(error) if error.delay.is_some() => error,
+            fetched => return fetched,
+        };
+
+        self.run.state().deferrals.push(deferral);
+        self.has_deferral = true;
+        self.run.has_work.notify_one();
+        pending().await
+    }
+
     /// Returns the settled entries among `names`, in that order, once they meet `need`.
     async fn wait(
         &mut self,

@@ -26,6 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 enum Next {
     Read,
     Write,
+    /// End the attempt, because a branch lacks a blob and no other can go on.
+    Defer(JobError),
     /// Nothing, but a branch waits for entries that only a read would show.
     Poll,
     Nothing,
@@ -43,6 +45,7 @@ impl Run {
                         return Ok(());
                     }
                 }
+                Next::Defer(deferral) => return Err(deferral),
                 Next::Read => self.merge(Vec::new(), true).await?,
                 Next::Poll if last.elapsed() >= POLL_INTERVAL => {
                     self.merge(Vec::new(), true).await?;
@@ -69,6 +72,8 @@ impl Run {
             Next::Read
         } else if is_due || self.may_suspend(&state) {
             Next::Write
+        } else if let Some(deferral) = state.deferrals.first().filter(|_| self.is_blocked(&state)) {
+            Next::Defer(deferral.clone())
         } else if state.waits.count() > 0 {
             Next::Poll
         } else {
@@ -77,8 +82,13 @@ impl Run {
     }
 
     fn may_suspend(&self, state: &State) -> bool {
+        state.deferrals.is_empty() && self.is_blocked(state)
+    }
+
+    /// Whether every branch waits, and all that the function has done is recorded.
+    fn is_blocked(&self, state: &State) -> bool {
         state.operations > 0
-            && state.operations == state.waits.count()
+            && state.operations == state.waits.count() + state.deferrals.len()
             && !state.journal.has_buffered()
             && self.activity.is_idle()
     }

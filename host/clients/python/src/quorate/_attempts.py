@@ -9,6 +9,7 @@ from functools import cached_property, partial
 from typing import Any, TypeVar
 
 from . import _trace
+from ._blobs import load_or_defer
 from ._client import AsyncClient
 from ._errors import Cancelled, ConflictError, NotFoundError, QuorateError
 from ._execution import Executor, Outcome
@@ -214,9 +215,7 @@ class Attempts:
             return Failure.of(LookupError(f"this worker has no handler for {wanted}"))
         async with slots.hold(patient=patient):
             try:
-                data = await self.persist(
-                    "fetch an input", lambda: self._client._load(work["input"])
-                )
+                data = await self._fetch_input(work, may_defer="token" in facts)
                 job = Job(data, capability=capability, content_type=work["content_type"], **facts)
                 execution = self._executors[capability](job, output.write)
             except Exception as error:  # noqa: BLE001 - any error fails only the attempt
@@ -233,6 +232,13 @@ class Attempts:
                 async with asyncio.timeout(_FLUSH_WAIT):
                     await output.flush()
         return outcome
+
+    async def _fetch_input(self, work: Json, *, may_defer: bool) -> bytes:
+        load = partial(self._client._load, work["input"])
+        # The ledger refuses to defer a task whose results are compared among nodes.
+        if may_defer and not work.get("liars_max"):
+            load = partial(load_or_defer, self._client, work["input"])
+        return await self.persist("fetch an input", load)
 
 
 async def _defer(post: Callable[..., Awaitable[None]], delay: float, reason: str) -> bool:

@@ -67,14 +67,17 @@ class Connection:
 
     async def get_blob(self, sha256: str) -> bytes:
         """Fetches a blob and verifies it."""
+        return await self._download(sha256)
 
+    async def _download(self, sha256: str, outages_max: int | None = None) -> bytes:
         def verified(data: bytes) -> bytes:
             if hashlib.sha256(data).hexdigest() != sha256.lower().removeprefix("sha256:"):
                 raise ValueError("the content has another digest")
             return data
 
+        path = f"/v1/blobs/{segment(sha256)}"
         return await self._http.fetch(
-            "GET", f"/v1/blobs/{segment(sha256)}", verified, wait=_BLOB_WAIT, silence=_BLOB_SILENCE
+            "GET", path, verified, wait=_BLOB_WAIT, silence=_BLOB_SILENCE, outages_max=outages_max
         )
 
     async def _task(
@@ -111,7 +114,9 @@ class Connection:
         query = self._scope(**query)
         while limit != 0:
             query["limit"] = min(limit or _PAGE_ITEMS, _PAGE_ITEMS)
-            items, query["cursor"] = await self._http.json("GET", path, parse_page, query=query)
+            items, query["cursor"] = await self._http.json(
+                "GET", path, parse_page, query=query, warn=True
+            )
             for item in items:
                 yield item
             if not query["cursor"]:

@@ -34,6 +34,9 @@ log = logging.getLogger("quorate")
 # The name of the event with which `events` announces each new connection.
 CONNECTED = "connected"
 
+# The answers of a node that cannot reach the servers that a request needs.
+OUTAGE_STATUSES = (503, 504)
+
 _CONNECT_TIMEOUT = 2.0
 # A node sends a comment on an idle stream every ten seconds.
 _STREAM_SILENCE = 25.0
@@ -176,6 +179,7 @@ class Transport:
         repeatable: bool = True,
         to_leader: bool = False,
         final: Container[int | None] = (),
+        outages_max: int | None = None,
         errors: RetryErrors | None = None,
     ) -> T:
         """Tries the nodes in turn until one answers or `timeout` passes.
@@ -186,8 +190,8 @@ class Transport:
         again only if it cannot have had an effect.
 
         `to_leader` tries the hinted leader first. A status in `final` is not retried, even from a
-        proxy. `errors` is shared with other requests for the same write. If `data` is a function,
-        each attempt calls it.
+        proxy, and those in `OUTAGE_STATUSES` are final the `outages_max`th time. `errors` is shared
+        with other requests for the same write. If `data` is a function, each attempt calls it.
         """
         deadline = time.monotonic() + wait + (self.timeout if timeout is None else timeout)
         headers = self._headers() | (headers or {})
@@ -195,7 +199,7 @@ class Transport:
             headers["Content-Type"] = content_type
         if once:
             headers["Idempotency-Key"] = uuid.uuid4().hex
-        failures = too_large = 0
+        failures = too_large = outages = 0
         errors = errors or RetryErrors()
         refusal: QuorateError | None = None
         while True:
@@ -250,6 +254,9 @@ class Transport:
             if too_large >= _TOO_LARGE_TRIES * len(self._config.urls):
                 raise error
             pause = 0 if is_detour else self._fail_over(node, failures, error)
+            outages += error.status in OUTAGE_STATUSES
+            if outages == outages_max:
+                raise error
             if not (repeatable or had_no_effect) or time.monotonic() + pause >= deadline:
                 raise reported
             await asyncio.sleep(pause)

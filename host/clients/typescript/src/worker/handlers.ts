@@ -11,7 +11,7 @@ import type { HeldLease } from "../workflow/journal.js";
 import { Scope, Suspended } from "../workflow/scope.js";
 import { failureOf } from "./failure.js";
 import { drain, isStreamed } from "./generator.js";
-import type { Link } from "./link.js";
+import { BlobUnavailable, type Link } from "./link.js";
 import { checkSize, type Output } from "./output.js";
 import type { Input } from "./protocol.js";
 import { owningStrays } from "./strays.js";
@@ -45,7 +45,10 @@ export class Handlers {
     const capability = wanted.find((name) => this.byCapability.has(name)) ?? "";
     const handler = this.byCapability.get(capability);
     if (!handler) throw new Error(`this worker has no handler for ${wanted.join(", ")}`);
-    const load = () => this.link.client.load(work.input);
+    // The ledger refuses to defer a task whose results are compared among nodes.
+    const mayDefer = lease && !work.liars_max;
+    const load = () =>
+      mayDefer ? this.link.loadOrDefer(work.input) : this.link.client.load(work.input);
     const input = await this.link.persist("fetch an input", facts.signal, load);
     try {
       return await this.#contain(facts, async (signal) => {
@@ -118,7 +121,8 @@ export class Handlers {
         owningStrays(onStray, () => body(own.signal)).then(settle, reject);
       });
     } catch (error) {
-      if (error instanceof Suspended) {
+      // Either leaves the handler waiting for ever in a workflow method.
+      if (error instanceof Suspended || error instanceof BlobUnavailable) {
         fail = undefined;
         owningStrays(onStray, () => own.abort(error));
       }

@@ -1,12 +1,20 @@
 import type { Client } from "../client.js";
 import { QuorateError } from "../errors.js";
-import { describe } from "../problems.js";
+import { RetryLater } from "../job.js";
+import { describe, isOutage } from "../problems.js";
 import { sleep } from "../time.js";
 import type { Request } from "../transport.js";
 import type { Stored } from "../values.js";
 import type { Stalls } from "./stalls.js";
 
 const RETRY_PAUSE_MS = 250;
+// Answers that a blob is unavailable before its task is deferred. The first node may be cut off.
+const OUTAGE_TRIES = 2;
+// The delay of such a task: about the time that a server takes to restart.
+const OUTAGE_DELAY_MS = 5_000;
+
+/** No reachable server has a blob that the task needs. */
+export class BlobUnavailable extends RetryLater {}
 
 /** A worker's requests to the cluster, and its warnings about them. */
 export class Link {
@@ -31,6 +39,14 @@ export class Link {
     return this.client.store(data).catch((error: unknown) => {
       const isTooLarge = error instanceof QuorateError && error.status === 413;
       throw isTooLarge ? new QuorateError(error.message, "too-large", 413) : error;
+    });
+  }
+
+  /** Fetches a value that a task needs, or throws `BlobUnavailable`. */
+  loadOrDefer(payload: Stored): Promise<Uint8Array> {
+    return this.client.load(payload, OUTAGE_TRIES).catch((error: unknown) => {
+      if (!isOutage(error)) throw error;
+      throw new BlobUnavailable(OUTAGE_DELAY_MS, `waiting for a blob: ${error.message}`);
     });
   }
 

@@ -13,6 +13,7 @@ export interface Input {
   input: Stored;
   content_type: string;
   trace: string;
+  liars_max?: number;
 }
 
 export interface Grant {

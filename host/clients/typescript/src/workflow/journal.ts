@@ -121,9 +121,9 @@ export class Journal {
     });
   }
 
-  /** An entry's value, which may be a blob. */
+  /** An entry's value, which may be a blob. Throws `BlobUnavailable` during an outage. */
   async value({ value = { text: "" } }: JournalEntry): Promise<Uint8Array> {
-    return this.#persist("fetch a value", () => this.link.client.load(value));
+    return this.#persist("fetch a value", () => this.link.loadOrDefer(value));
   }
 
   /** Joins the request in flight, or else starts `request`. */

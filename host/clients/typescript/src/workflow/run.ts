@@ -12,7 +12,7 @@ import type { EntryKind, JournalEntry } from "../records.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
 import { encode, fromInline, type Inline, Payload } from "../values.js";
 import { failureOf } from "../worker/failure.js";
-import type { Link } from "../worker/link.js";
+import { BlobUnavailable, type Link } from "../worker/link.js";
 import { CancelledError, ChildFailedError, ChildResult, StepFailedError } from "./api.js";
 import type { Child } from "./api.js";
 import { type Addition, type HeldLease, Journal } from "./journal.js";
@@ -43,12 +43,16 @@ export class Run {
   #wasInterrupted = false;
   #isOver = false;
 
-  /** `onSuspended` is called once the lease may have ended in a suspension. */
+  /**
+   * `onSuspended` is called once the lease may have ended in a suspension, and `onDeferred` once
+   * the task has to be deferred and its running steps are recorded.
+   */
   constructor(
     link: Link,
     private readonly lease: HeldLease,
     signal: AbortSignal,
     onSuspended: () => void,
+    private readonly onDeferred: (outage: BlobUnavailable) => void,
   ) {
     setMaxListeners(0, this.#lost.signal, this.#ended.signal);
     const suspended = () => {
@@ -197,9 +201,20 @@ export class Run {
       if (isOver()) return;
       body().then(
         (value) => isOver() || resolve(value),
-        (error: unknown) => isOver() || reject(error),
+        (error: unknown) => {
+          if (isOver()) return;
+          if (error instanceof BlobUnavailable) this.#defer(error);
+          else reject(error);
+        },
       );
     });
+  }
+
+  /** Ends the attempt as a suspension does, so that no `catch` takes an outage for a failure. */
+  #defer(outage: BlobUnavailable): void {
+    // The next attempt repeats whatever cannot be written now.
+    const deferred = () => this.onDeferred(outage);
+    this.finish(false).then(deferred, deferred);
   }
 
   #check(): void {

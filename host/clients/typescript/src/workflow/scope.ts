@@ -19,6 +19,7 @@ export class Scope {
   // Created by the first workflow method, so that other jobs pay nothing for it.
   #run?: Run;
   #onSuspended?: () => void;
+  #onDeferred?: (outage: Error) => void;
   #hasEnded = false;
 
   /** A call has no `lease`. */
@@ -43,10 +44,14 @@ export class Scope {
     };
   }
 
-  /** Runs the handler, and commits what it leaves buffered. Returns early if the task suspends. */
+  /**
+   * Runs the handler, and commits what it leaves buffered. Returns early if the task suspends, and
+   * throws early if a blob is unavailable.
+   */
   run<T>(handler: () => Promise<T>): Promise<T | Suspended> {
     return new Promise((resolve, reject) => {
       this.#onSuspended = () => resolve(new Suspended());
+      this.#onDeferred = reject;
       this.#toEnd(handler).then(resolve, reject);
     });
   }
@@ -73,7 +78,9 @@ export class Scope {
 
   #started(): Run {
     if (this.#run) return this.#run;
-    this.#run = new Run(this.link, this.#held(), this.signal, () => this.#onSuspended?.());
+    const onSuspended = () => this.#onSuspended?.();
+    const onDeferred = (outage: Error) => this.#onDeferred?.(outage);
+    this.#run = new Run(this.link, this.#held(), this.signal, onSuspended, onDeferred);
     // A callback that outlives the handler must start nothing.
     if (this.#hasEnded) this.#run.finish(false).catch(() => undefined);
     return this.#run;

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::text::clipped;
+use quorate_types::worker::Deferral;
 use quorate_types::workflow::{
     ENTRY_CANCEL, ENTRY_INTERRUPTED, ENTRY_NAME_BYTES_MAX, EntryContent, EntryKind,
     JOURNAL_ENTRIES_MAX, JournalEntry, JournalWrite, NewEntry, WAIT_NAMES_MAX, WRITE_BYTES_MAX,
@@ -88,6 +90,12 @@ impl Run {
             handled: BTreeSet::new(),
             was_interrupted: false,
         }
+    }
+
+    /// Returns the request that hands this delivery back.
+    pub(crate) fn deferral(&self, delay_ms: u64, reason: String) -> Deferral {
+        let reason = clipped(reason, REASON_BYTES_MAX);
+        Deferral { task: self.task, token: self.token, delay_ms, reason }
     }
 
     pub(super) const fn seq(&self) -> u64 {

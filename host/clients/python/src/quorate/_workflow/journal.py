@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, NoReturn, TypeVar
 
 from .. import _loops
+from .._blobs import BlobUnavailable
 from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
 from .._values import from_inline
 from . import dual
@@ -24,7 +25,7 @@ _FETCHES_MAX = 8
 
 
 class AttemptEnded(asyncio.CancelledError):
-    """Unwinds a handler whose task has suspended or lost its lease."""
+    """Unwinds a handler whose task has suspended, is being deferred, or has lost its lease."""
 
 
 @dataclass(frozen=True)
@@ -138,18 +139,27 @@ class Journal:
         return value
 
     async def values(self, entries: list[Json]) -> list[bytes]:
-        """Returns the values of settled entries to the handler, and fetches those in blobs."""
+        """Returns the values of settled entries, and fetches those in blobs.
+
+        `BlobUnavailable` leaves the journal usable, so that running steps are still recorded.
+        """
         payloads = [entry.get("value", {"text": ""}) for entry in entries]
         blobs = {payload["blob"]: payload for payload in payloads if "blob" in payload}
         fetched: dict[str, bytes] = {}
+        outages: list[BlobUnavailable] = []
 
         async def fetch() -> None:
-            while blobs and not self.stopped.done():
+            while blobs and not (outages or self.stopped.done()):
                 digest, payload = blobs.popitem()
-                fetched[digest] = await self._link().load(payload)
+                try:
+                    fetched[digest] = await self._link().load(payload)
+                except BlobUnavailable as outage:
+                    outages.append(outage)
 
         if blobs:
             await self.request(lambda: asyncio.gather(*(fetch() for _ in range(_FETCHES_MAX))))
+        if outages:
+            raise outages[0]
         return [fetched[one["blob"]] if "blob" in one else from_inline(one) for one in payloads]
 
     async def read(self, *, again: bool = False) -> None:

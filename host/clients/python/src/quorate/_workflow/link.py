@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from .._blobs import load_or_defer
 from .._client import AsyncClient
 from .._errors import ConflictError, NotFoundError, QuorateError, from_problem
 from .._retry import persist, within_size_limit
@@ -48,7 +49,7 @@ class Link:
         return await persist("store a value", lambda: within_size_limit(self._client._store(data)))
 
     async def load(self, payload: Json) -> bytes:
-        return await persist("fetch a value", partial(self._client._load, payload))
+        return await persist("fetch a value", partial(load_or_defer, self._client, payload))
 
     async def holds_lease(self, task: str, token: int) -> bool:
         path, parse = f"/v1/tasks/{task}/renew", partial(shaped, term_ms=int)

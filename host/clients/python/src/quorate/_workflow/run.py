@@ -6,8 +6,9 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NoReturn
 
+from .._blobs import BlobUnavailable, in_task
 from .._durations import Duration, invalid, milliseconds
 from .._errors import Cancelled, ChildFailed, PermanentError, QuorateError, StepFailed
 from .._task_fields import task_fields
@@ -58,10 +59,24 @@ class Run:
         # By branch, the failures that were raised to the handler, which may not have caught them.
         self._raised: dict[object, list[Addition]] = {}
         self._is_used = self._was_interrupted = self._has_ended = False
+        self._deferral: BlobUnavailable | None = None
 
     def enter(self) -> None:
         """Marks the caller as the handler's main branch."""
         self._waits.root = dual.branch()
+        in_task.set(True)
+
+    def defer(self, outage: BlobUnavailable) -> NoReturn:
+        """Unwinds the handler as a suspension does, so that it cannot take an outage for a failure.
+
+        Whatever the handler then returns or raises, `finish` raises `outage`.
+        """
+        with self._lock:
+            if not self._has_ended:
+                self._has_ended = True
+                self._deferral = outage
+            self._waits.wake_all()
+        raise AttemptEnded
 
     def release(self) -> None:
         """Reports that the lease has ended in the handler's child process."""
@@ -75,6 +90,7 @@ class Run:
         self._has_ended = True
         if not self._is_used:
             return
+        succeeded = succeeded and not self._deferral
         await self._waits.drain()
         # The handler's error says more than a failure to write.
         with suppress(*[] if succeeded else [PermanentError, QuorateError]):
@@ -83,6 +99,8 @@ class Run:
                 self._keep_failures(list(self._raised))
             if self._journal.holds_up_steps:
                 await self._journal.request(self._journal.flush)
+        if self._deferral:
+            raise self._deferral
 
     async def step(
         self,
@@ -99,7 +117,7 @@ class Run:
             if entry := self._journal.entry(name, "step"):
                 if "error" in entry:
                     raise StepFailed(name, entry["error"])
-                return steps.decode(name, (await self._journal.values([entry]))[0])
+                return steps.decode(name, (await self._values([entry]))[0])
             if self._journal.holds_up_steps:
                 await self._journal.request(self._journal.flush)
             self._interrupt([name])
@@ -112,6 +130,8 @@ class Run:
             fields: Json = {"took_ms": round((time.monotonic() - started) * 1000)}
             if isinstance(outcome, StepFailed):
                 self._journal.check()
+                if isinstance(outcome._original, BlobUnavailable):
+                    self.defer(outcome._original)
                 self._hand_over(Addition(name, "step", fields | {"error": outcome.message}))
                 raise outcome
             self._journal.add(Addition(name, "step", fields, outcome), precedes_steps=False)
@@ -161,7 +181,7 @@ class Run:
             entry = await self._add_and_wait(Addition(name, "signal", fields))
             if entry.get("timed_out"):
                 return None
-            return Payload((await self._journal.values([entry]))[0])
+            return Payload((await self._values([entry]))[0])
 
     async def sleep(self, name: str, duration: Duration) -> None:
         with _permanent("sleep", name):
@@ -180,7 +200,13 @@ class Run:
                 raise PermanentError(
                     f"the task has no completed dependency {name!r}; list it in the task's `after`"
                 )
-            return Payload((await self._journal.values([entry]))[0])
+            return Payload((await self._values([entry]))[0])
+
+    async def _values(self, entries: list[Json]) -> list[bytes]:
+        try:
+            return await self._journal.values(entries)
+        except BlobUnavailable as outage:
+            self.defer(outage)
 
     def _check(self) -> None:
         self._journal.check()
@@ -287,7 +313,7 @@ class Run:
             for entry in entries
             if "error" in entry
         }
-        values = await self._journal.values(entries) if return_exceptions or not failures else []
+        values = await self._values(entries) if return_exceptions or not failures else []
         for name in failures:
             self._hand_over(Addition(name, "handled", {}))
         if failures and not return_exceptions:

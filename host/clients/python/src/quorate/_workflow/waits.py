@@ -98,7 +98,7 @@ class Waits:
     async def drain(self) -> None:
         """Wakes the parked branches of a handler that has ended, and waits for its steps."""
         with self._lock:
-            self._wake_all()
+            self.wake_all()
             if not self._operations or self._journal.stopped.done():
                 return
             drained = self._drained = _loops.promise()
@@ -115,20 +115,21 @@ class Waits:
             suspension.set_result(None)
 
     def _stop(self) -> None:
-        self._wake_all()
+        self.wake_all()
         self._end_suspension()
         self._end_drain()
 
     def _settle(self, entries: list[Json]) -> None:
         for entry in entries:
             if entry["name"] == CANCEL:
-                self._wake_all()
+                self.wake_all()
             for wait in self._by_name.pop(entry["name"], ()):
                 del wait.pending[entry["name"]]
                 if not (wait.needs_all and wait.pending):
                     self._wake(wait)
 
-    def _wake_all(self) -> None:
+    def wake_all(self) -> None:
+        """Call this under the lock."""
         for wait in list(self._parked):
             self._wake(wait)
 

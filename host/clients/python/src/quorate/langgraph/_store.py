@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from .._blobs import fetch_or_defer, in_task
 from .._client import AsyncClient
 from .._errors import ConflictError, QuorateError
 from .._values import Entry, to_inline
@@ -176,12 +177,18 @@ class Store:
     async def _decode(self, entry: Entry) -> Record:
         line, _, body = entry.data.partition(b"\n")
         if digest := json.loads(line).get("blob"):
-            line, _, body = (await self._client.get_blob(digest)).partition(b"\n")
+            line, _, body = (await self._fetch(digest)).partition(b"\n")
         header, parts, start = json.loads(line), [], 0
         for kind, size in header["parts"]:
             parts.append((kind, body[start : start + size]))
             start += size
         return Record(header["fields"], parts)
+
+    async def _fetch(self, digest: str) -> bytes:
+        """Outside a task, nothing can be deferred, so the client's timeout applies."""
+        if in_task.get():
+            return await fetch_or_defer(self._client, digest)
+        return await self._client.get_blob(digest)
 
 
 def _prefix(thread: str) -> str:

@@ -9,6 +9,7 @@ from langchain_core.runnables import RunnableConfig
 from langgraph.pregel import Pregel
 from langgraph.types import Command
 
+from .._blobs import BlobUnavailable
 from .._durations import Duration
 from .._errors import PermanentError, TimedOutError
 from .._job import Job
@@ -66,7 +67,10 @@ async def run_graph(
             answers[interrupt["id"]] = _parse(answer)
     # Another task may have continued the thread since an earlier attempt finished the graph.
     config["configurable"]["checkpoint_id"] = stop["checkpoint"]
-    return (await graph.aget_state(config)).values
+    try:
+        return (await graph.aget_state(config)).values
+    except BlobUnavailable as outage:
+        job._workflow("step").defer(outage)
 
 
 @dataclass(frozen=True)

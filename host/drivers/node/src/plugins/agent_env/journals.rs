@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_types::service::{Consistency, WorkflowRequest, op};
+use quorate_types::worker::{Deferral, WorkerRequest};
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
 use quorate_types::{Request, RequestError, TaskId, TaskSpec};
 use quorate_wasm::agent::actions::Action;
@@ -50,6 +51,11 @@ impl JournalEnv for AgentEnvironment {
             let write = op::write_journal(write.clone());
             async move { self.shared_env.service()?.send(write, REQUEST_TIMEOUT_MS).await }
         }))
+    }
+
+    fn defer(&self, deferral: Deferral) -> Action<'_, ()> {
+        let request = Request::Worker(WorkerRequest::DeferTask(deferral));
+        Box::pin(persist(move || self.commit(request.clone())))
     }
 
     fn signal(&self, signal: Signal) -> Action<'_, ()> {
