@@ -14,6 +14,7 @@ mod switched;
 
 mod agents;
 mod api;
+mod blobs;
 mod cli;
 mod cluster;
 mod compat;
