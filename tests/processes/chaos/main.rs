@@ -1,7 +1,7 @@
 //! Chaos test of real nodes and workers. Each node runs in its own network namespace, clients
 //! record their operations, and a seed determines the fault schedule. After all faults are healed,
-//! the history must be linearizable (Herlihy and Wing), no acknowledged write or task may be
-//! missing, no task may be completed twice, and all nodes must hold the same state.
+//! the history must be linearizable (Herlihy and Wing), no acknowledged write, task or blob
+//! may be missing, no task may be completed twice, and all nodes must hold the same state.
 //!
 //! The default run checks the reports of [`partitions`], and then injects each network fault once.
 //! The filter `partitions` runs only the first part. `docs/internals/chaos.md` lists the flags.
@@ -114,6 +114,11 @@ async fn run(plan: &Plan, only_partitions: bool) -> bool {
         plan.tasks,
         Arc::clone(&stop),
     ));
+    let submitting_large = tokio::spawn(workload::submit_large(
+        chaos.client.clone(),
+        task_log.clone(),
+        Arc::clone(&stop),
+    ));
     let mut workers = Workers::start(&urls, chaos.cluster.token(), task_log.clone(), plan.workers);
 
     let faults = inject_faults(&mut chaos, &mut workers, plan, &meter).await;
@@ -122,6 +127,7 @@ async fn run(plan: &Plan, only_partitions: bool) -> bool {
     let ran = recorder.started_at.elapsed();
     stop.store(true, Ordering::Relaxed);
     submitting.await.expect("the submitter finishes");
+    submitting_large.await.expect("the submitter finishes");
     let mut history = recorder.stop(clients).await;
     let served = meter.total();
     let mut violations = check_all(plan, &chaos, &task_log, &recorder, &mut history).await;
@@ -265,6 +271,13 @@ async fn check_all(
             violations.extend(tasks.lost);
             violations.extend(tasks.twice);
             violations.extend(tasks.missing_events);
+
+            let unreadable = verify::blobs(chaos, &tasks.blobs).await;
+            println!("blobs: {} read back, {} lost", tasks.blobs.len(), unreadable.len());
+            if tasks.blobs.is_empty() {
+                violations.push("no task had a blob, so the blob check proves nothing".to_owned());
+            }
+            violations.extend(unreadable);
         }
         Err(why) => violations.push(why),
     }

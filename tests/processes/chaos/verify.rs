@@ -1,6 +1,6 @@
 //! Final checks, after the load has stopped and all faults are healed. Every acknowledged task must
-//! be completed under exactly one lease, all nodes must hold the same state, and their data
-//! directories must be valid.
+//! be completed under exactly one lease, its blobs must be readable, all nodes must hold the same
+//! state, and their data directories must be valid.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cluster::ChaosCluster;
-use crate::harness::quorate;
+use crate::harness::{client, quorate};
 use crate::history::caller::Caller;
-use crate::workload::{Record, TaskLog};
+use crate::workload::{Record, TaskLog, large};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const PAGE: u32 = 1_000;
@@ -32,13 +32,16 @@ pub(crate) struct Tasks {
     pub(crate) twice: Vec<String>,
     /// Completions missing from the event stream.
     pub(crate) missing_events: Vec<String>,
+    /// The inputs and results that are blobs.
+    pub(crate) blobs: Vec<Digest>,
 }
 
 /// A task as the ledger stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredTask {
     pub(crate) state: TaskState,
-    pub(crate) result: Option<String>,
+    pub(crate) input: Payload,
+    pub(crate) result: Option<Payload>,
 }
 
 /// Waits for all tasks to complete, and checks them.
@@ -66,11 +69,8 @@ async fn all_tasks(chaos: &ChaosCluster) -> Result<BTreeMap<TaskId, StoredTask>,
         let page = chaos.client.tasks(&filter, Consistency::Linearizable).await;
         let page = page.map_err(|error| format!("tasks cannot be listed: {error}"))?;
         for task in page.tasks {
-            let result = task.result.map(|result| match result {
-                Payload::Inline(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-                Payload::Blob { digest, .. } => digest.to_string(),
-            });
-            stored.insert(task.id, StoredTask { state: task.state, result });
+            let input = task.spec.input;
+            stored.insert(task.id, StoredTask { state: task.state, input, result: task.result });
         }
         filter.cursor = page.cursor;
         if filter.cursor.is_none() {
@@ -84,6 +84,7 @@ pub(crate) fn compare(record: &Record, stored: &BTreeMap<TaskId, StoredTask>) ->
     let mut tasks = Tasks {
         acknowledged: record.acked.len(),
         completions: record.completed.len(),
+        blobs: stored.values().flat_map(blobs_of).collect(),
         ..Tasks::default()
     };
     for task in &record.acked {
@@ -107,15 +108,44 @@ pub(crate) fn compare(record: &Record, stored: &BTreeMap<TaskId, StoredTask>) ->
         }
     }
     for (task, tokens) in &record.completed {
-        let result = stored.get(task).and_then(|stored| stored.result.as_deref());
+        let result = stored.get(task).and_then(|stored| stored.result.as_ref());
         let streamed = tokens.iter().map(ToString::to_string).collect::<Vec<_>>();
-        if streamed.len() != 1 || result != Some(streamed[0].as_str()) {
+        if streamed.len() != 1 || !result.is_some_and(|result| names(result, &streamed[0])) {
             tasks
                 .twice
                 .push(format!("{task}: {streamed:?} were acknowledged, {result:?} is stored"));
         }
     }
     tasks
+}
+
+fn blobs_of(task: &StoredTask) -> impl Iterator<Item = Digest> {
+    [&task.input].into_iter().chain(&task.result).filter_map(|payload| match payload {
+        Payload::Inline(_) => None,
+        Payload::Blob { digest, .. } => Some(*digest),
+    })
+}
+
+/// Whether a result is the one that a worker produces under this token.
+fn names(result: &Payload, token: &str) -> bool {
+    match result {
+        Payload::Inline(bytes) => bytes == token,
+        Payload::Blob { digest, .. } => *digest == Digest::of(&large(token)),
+    }
+}
+
+/// Reads the blobs from the nodes in turn, and returns the errors. The client verifies each digest.
+pub(crate) async fn blobs(chaos: &ChaosCluster, digests: &[Digest]) -> Vec<String> {
+    let token = chaos.cluster.token();
+    let nodes: Vec<_> = chaos.cluster.urls().into_iter().map(|url| client([url], token)).collect();
+
+    let mut errors = Vec::new();
+    for (digest, node) in digests.iter().zip(nodes.iter().cycle()) {
+        if let Err(error) = node.get_blob(*digest).await {
+            errors.push(format!("cannot read blob {digest}: {error}"));
+        }
+    }
+    errors
 }
 
 /// Reads every key in the history, and appends the reads to it.

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_client::{Client, EventStream, StreamEvent};
+use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::rng::Rng;
 use quorate_types::{EventKind, Payload, TaskId, TaskSpec, TaskState, Token};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{MissedTickBehavior, timeout};
 
 use crate::harness::{client_with_timeout, external_worker};
 use crate::history::meter::Meter;
@@ -22,6 +24,10 @@ use crate::plan::shuffle;
 pub(crate) const WORKER: &str = "--worker";
 /// Tasks submitted at once.
 const BATCH: u64 = 10;
+/// The time between tasks whose input and result are blobs.
+const LARGE_INTERVAL: Duration = Duration::from_secs(1);
+/// Their number is limited, so that their 130 MB leave the smallest disk enough space for its log.
+const LARGE_MAX: u32 = 1_000;
 /// Leases that a worker holds at once.
 const SLOTS: u32 = 16;
 /// Short enough for a worker to try another node before its lease expires.
@@ -77,6 +83,48 @@ pub(crate) async fn submit(
         task_log.meter.served(u64::try_from(acked.len()).expect("in range"));
         task_log.record().acked.extend(acked);
     }
+}
+
+/// Submits tasks with large inputs until stopped. An upload may take as long as a fault lasts, so
+/// this is separate from [`submit`], which keeps up the load.
+pub(crate) async fn submit_large(client: Client, task_log: TaskLog, stop: Arc<AtomicBool>) {
+    let mut pace = tokio::time::interval(LARGE_INTERVAL);
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for number in 0..LARGE_MAX {
+        pace.tick().await;
+        if stop.load(Ordering::Relaxed) {
+            return;
+        }
+
+        let Some(input) = upload(&client, large(&format!("input {number}"))).await else {
+            continue;
+        };
+        if let Ok(submitted) = client.submit(TaskSpec { input, ..spec() }).await {
+            task_log.record().acked.insert(submitted.id);
+        }
+    }
+}
+
+/// Pads a text until it has to be a blob.
+pub(crate) fn large(text: &str) -> Bytes {
+    let mut padded = text.as_bytes().to_vec();
+    padded.resize(INLINE_BYTES_MAX + 1, b' ');
+    padded.into()
+}
+
+async fn upload(client: &Client, content: Bytes) -> Option<Payload> {
+    let stored = timeout(REQUEST_TIMEOUT, client.put_blob(content)).await.ok()?.ok()?;
+    Some(Payload::Blob { digest: stored.sha256, size: stored.size })
+}
+
+/// Returns a result that names the lease, and is a blob if the input is one. Returns `None` if a
+/// fault keeps the worker from transferring either.
+async fn execute(client: &Client, input: &Payload, token: Token) -> Option<Payload> {
+    let Payload::Blob { digest, .. } = input else {
+        return Some(Payload::Inline(token.to_string().into()));
+    };
+    timeout(REQUEST_TIMEOUT, client.get_blob(*digest)).await.ok()?.ok()?;
+    upload(client, large(&token.to_string())).await
 }
 
 /// Records the completions on the event stream.
@@ -190,8 +238,10 @@ pub(crate) async fn worker(number: &str) {
             let Ok(leases) = taken else { break };
             for grant in leases {
                 let (task, token) = (grant.lease.task, grant.lease.token);
-                // The result names the lease that produced it.
-                let result = Payload::Inline(token.to_string().into());
+                // The next poll delivers the task again, or its lease expires.
+                let Some(result) = execute(&client, &grant.spec.input, token).await else {
+                    continue;
+                };
                 if client.complete(task, token, result).await.is_ok() {
                     let line = format!("{task} {token}\n");
                     std::io::stdout().write_all(line.as_bytes()).expect("the parent reads stdout");

@@ -4,6 +4,7 @@
 //! fills in only what a reader would: tokens, ids and names.
 
 mod host;
+mod large;
 mod operations;
 mod page;
 mod workers;

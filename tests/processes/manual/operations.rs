@@ -13,7 +13,7 @@ fn on_node(id: usize, text: &str) -> String {
     text.replace("10.0.0.", "10.77.0.").replace("node-1.toml", &format!("node-{id}.toml"))
 }
 
-/// A cluster as the page sets it up. The node with id N is on host N - 1.
+/// A cluster as the page sets it up, with large values. The node with id N is on host N - 1.
 struct Cluster<'a> {
     hosts: Vec<Host<'a>>,
     /// The first node's config file.
@@ -40,6 +40,7 @@ impl<'a> Cluster<'a> {
         }
         let nodes = cluster.start_three();
         cluster.host(1).run(&steps.take("cluster status"));
+        cluster.host(1).store_large_values();
         (cluster, nodes)
     }
 
@@ -107,6 +108,9 @@ fn members_change_and_a_removed_server_exits() {
     admin.await_voters(&[1, 2, 5]);
     assert!(run("leader transfer", "").contains("n2 is the leader"));
     four.assert_ends(5, REMOVED);
+
+    drop(one);
+    cluster.host(5).assert_large_values();
 }
 
 #[test]
@@ -139,6 +143,7 @@ fn nodes_are_drained_upgraded_and_watched() {
     admin.run(&upgrade.take("feature-level raise"));
     let monitoring = OPERATIONS.steps("Monitoring");
     assert!(admin.run(&monitoring.inline("audit ls")).contains("drain"));
+    cluster.host(3).assert_large_values();
 }
 
 #[test]
@@ -168,6 +173,7 @@ fn cluster_is_backed_up_restored_and_recovered() {
     }
     let [mut survivor, two, three] = cluster.start_three();
     assert_eq!(admin.run("quorate kv get app/key"), "backed-up");
+    cluster.host(2).assert_large_values();
 
     drop((two, three));
     let mut recovery = OPERATIONS.steps("Recovering from a lost quorum");
@@ -180,4 +186,5 @@ fn cluster_is_backed_up_restored_and_recovered() {
     let _survivor = admin.serve(&recovery.take("node run"));
     admin.await_voters(&[1]);
     assert_eq!(admin.run("quorate kv get app/key"), "backed-up");
+    admin.assert_large_values();
 }

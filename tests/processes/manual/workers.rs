@@ -24,9 +24,11 @@ fn await_worker(admin: &Host<'_>, worker: &Host<'_>, id: u64) {
     });
 }
 
-/// Starts a server and a worker node, whose label is only in its config file from then on.
+/// Starts a server with large values, and a worker node, whose label is only in its config file
+/// from then on.
 fn server_and_worker(server: &Host<'_>, worker: &Host<'_>) -> [Running; 2] {
     let first = server.serve(START);
+    server.store_large_values();
     let second = worker.serve(&format!("{} --label gpu=a100", join(server, "worker")));
     await_worker(server, worker, 2);
     [first, second]
@@ -38,6 +40,7 @@ fn three_machines_form_a_cluster_replace_a_node_and_recover() {
     let [first, second, third, laptop] = [0, 1, 2, 3].map(|index| Host::new(&lan, index));
     let mut steps = DEPLOYMENT.steps("Three machines");
     let one = first.serve(&steps.take("node start"));
+    first.store_large_values();
     let token = first.run(&steps.take("cluster invite"));
     let joining = steps.take("--join").replace("TOKEN", &token);
     let [mut two, three] = [&second, &third].map(|host| host.serve(&joining));
@@ -73,6 +76,7 @@ fn three_machines_form_a_cluster_replace_a_node_and_recover() {
     let _two = second.serve(&joining);
     second.await_voters(&[2]);
     assert_eq!(second.run("quorate kv get app/key"), "value");
+    second.assert_large_values();
 }
 
 #[test]
@@ -80,6 +84,7 @@ fn worker_nodes_join_host_agents_and_are_removed() {
     let Some(lan) = Lan::new(3) else { return };
     let [server, worker, by_hand] = [0, 1, 2].map(|index| Host::new(&lan, index));
     let _server = server.serve(START);
+    server.store_large_values();
     let mut steps = WORKERS.steps("Worker nodes");
     let token = server.run(&steps.take("cluster invite"));
     let joining = steps.take("--join").replace("TOKEN", &token);
@@ -90,6 +95,7 @@ fn worker_nodes_join_host_agents_and_are_removed() {
     let token = server.run("quorate token create local --role operator");
     worker.run(&WORKERS.steps("Using a worker's API").take("context add").replace("TOKEN", &token));
     assert!(worker.run("quorate call echo --input hello").contains("hello"));
+    worker.assert_large_values();
 
     let mut removal = WORKERS.steps("Removing a worker");
     server.run(&removal.take("node drain 7").replace('7', "2"));
@@ -112,6 +118,7 @@ fn worker_nodes_join_host_agents_and_are_removed() {
     node.assert_ends(5, "it was removed");
     let _node = worker.serve(&joining);
     await_worker(&server, &worker, 8);
+    server.assert_large_values();
 }
 
 #[test]
@@ -134,6 +141,7 @@ fn worker_node_joins_a_restored_cluster_with_a_fresh_token() {
     let token = new.run(&next("--role worker"));
     let _worker = worker.serve(&next("--join").replace("TOKEN", &token));
     await_worker(&new, &worker, 3);
+    new.assert_large_values();
 }
 
 #[test]
@@ -154,4 +162,5 @@ fn worker_node_finds_replaced_servers_with_a_fresh_token() {
     await_worker(&new, &worker, 2);
     // The config file of a cluster's first node lists no other server.
     old.spawn(START).assert_ends(5, "was removed from the cluster");
+    new.assert_large_values();
 }

@@ -118,6 +118,7 @@ fn requeued_and_lost_nothing(options: &[&str]) -> u64 {
     assert!(number(&summary, "calls_at_kill") >= 32, "{summary}");
     assert!(number(&summary, "calls_at_swap") >= 32, "{summary}");
     assert!(number(&summary, "queries_compared") >= 1000, "{summary}");
+    assert_eq!(number(&summary, "large_files_read_back"), u64::from(FILES / 20));
     let [before, after] = ["before", "after"].map(|phase| &summary["failure_policy_swap"][phase]);
     assert_eq!([&before["policy"], &after["policy"]], ["fixed-retry", "standard"]);
     assert_eq!([number(before, "calls"), number(after, "calls")], [1_000, 1_000]);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use code_index_format::Query;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_client::{CallRequest, Client, EventStream};
+use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{Digest, Payload, TaskId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -42,6 +43,14 @@ impl CallCounters {
         self.in_flight.subscribe().wait_for(|calls| *calls >= count).await?;
         Ok(())
     }
+}
+
+/// The large files that were downloaded again at the end.
+#[derive(Debug, Default)]
+pub(crate) struct ReadBack {
+    pub(crate) files: u64,
+    /// The files that were missing or had changed.
+    pub(crate) wrong: u64,
 }
 
 pub(crate) struct Demo {
@@ -153,6 +162,22 @@ impl Demo {
             join_one(&mut in_flight, &mut fetched).await?;
         }
         Ok(fetched.into_values().collect())
+    }
+
+    /// Downloads the uploaded files that are too large for the log, and compares them with `files`.
+    pub(crate) async fn read_back(&self, files: &[Bytes]) -> ReadBack {
+        let mut read_back = ReadBack::default();
+        for file in files.iter().filter(|file| file.len() > INLINE_BYTES_MAX) {
+            let digest = Digest::of(file);
+            read_back.files += 1;
+            match self.client.get_blob(digest).await {
+                Ok(content) if content == *file => continue,
+                Ok(_other) => tracing::error!(%digest, "a file was read back with other content"),
+                Err(error) => tracing::error!(%digest, %error, "cannot read a file back"),
+            }
+            read_back.wrong += 1;
+        }
+        read_back
     }
 
     pub(crate) async fn store_index(

@@ -2,8 +2,8 @@
 //!
 //! Node processes on loopback index files as durable tasks. Meanwhile calls run continuously, the
 //! leader is killed and restarted, and the policy is swapped. Finally 1,000 queries are compared
-//! with an independent scan, and the index with a reference built in this process. Then the failure
-//! policy is swapped while an agent is failing.
+//! with an independent scan, the index with a reference built in this process, and the large files
+//! with their originals. Then the failure policy is swapped while an agent is failing.
 
 mod callers;
 mod chaos;
@@ -33,7 +33,7 @@ use tokio::task::JoinHandle;
 
 use self::callers::Queries;
 use self::chaos::ChaosReport;
-use self::context::{Demo, STALL_TIMEOUT};
+use self::context::{Demo, ReadBack, STALL_TIMEOUT};
 use self::corpus::Corpus;
 use self::council::{BftReport, Council, ResultCounts};
 use self::failure_swap::FailureSwap;
@@ -234,6 +234,7 @@ struct Outcome {
     lost: u64,
     applied_twice: u64,
     index_differs: bool,
+    read_back: ReadBack,
 }
 
 async fn compare(args: &DemoArgs, demo: &Arc<Demo>, corpus: &Corpus) -> anyhow::Result<Outcome> {
@@ -255,7 +256,8 @@ async fn compare(args: &DemoArgs, demo: &Arc<Demo>, corpus: &Corpus) -> anyhow::
     let index_differs = oracle::digest(&built) != oracle::digest(&reference);
     let queries = Arc::new(Queries { shards: digests, words, expected });
     callers::run_all(Arc::clone(demo), queries).await?;
-    Ok(Outcome { lost, applied_twice, index_differs })
+    let read_back = demo.read_back(&corpus.files).await;
+    Ok(Outcome { lost, applied_twice, index_differs, read_back })
 }
 
 fn unpack(shards: &[Bytes]) -> anyhow::Result<oracle::Index> {
@@ -282,7 +284,7 @@ fn summarise(
     let record = demo.record();
     let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
     let read = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
-    let wrong = read(&demo.counters.wrong);
+    let wrong = read(&demo.counters.wrong) + outcome.read_back.wrong;
     Summary {
         submitted: count(record.submitted()),
         completed: count(record.completed()),
@@ -292,6 +294,7 @@ fn summarise(
         calls: read(&demo.counters.calls),
         failed_calls: read(&demo.counters.failed),
         queries_compared: read(&demo.counters.compared),
+        large_files_read_back: outcome.read_back.files,
         mismatches: wrong + u64::from(outcome.index_differs) + record.stale_decisions,
         decisions_per_policy_version: record.decisions_by_name(),
         failover_time: record.failover.map(|elapsed| elapsed.as_secs_f64()),

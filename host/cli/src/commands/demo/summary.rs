@@ -24,7 +24,10 @@ pub(crate) struct Summary {
     /// Calls without a valid reply by their deadline.
     pub(crate) failed_calls: u64,
     pub(crate) queries_compared: u64,
-    /// Wrong replies, plus assignments under a stale policy epoch, plus 1 if the index is wrong.
+    /// Files over 64 KiB that were downloaded at the end, and compared with their originals.
+    pub(crate) large_files_read_back: u64,
+    /// Wrong replies and files, plus assignments under a stale policy epoch, plus 1 if the index is
+    /// wrong.
     pub(crate) mismatches: u64,
     pub(crate) decisions_per_policy_version: BTreeMap<String, u64>,
     /// Time from the kill until a submission sent right after it was acknowledged.
@@ -71,6 +74,7 @@ impl Summary {
         table.field("calls", self.calls);
         table.field("failed calls", self.failed_calls);
         table.field("queries compared", self.queries_compared);
+        table.field("large files read back", self.large_files_read_back);
         table.field("mismatches", self.mismatches);
         for (policy, count) in &self.decisions_per_policy_version {
             table.field(&format!("decisions by {policy}"), count);
