@@ -1,5 +1,5 @@
-//! Kills nodes ten times with SIGKILL while an HTTP client submits tasks and an HTTP worker
-//! completes them. Every acknowledged task must end up completed under exactly one lease.
+//! Kills nodes with SIGKILL while an HTTP client submits tasks and an HTTP worker completes them.
+//! Every acknowledged task must end up completed under exactly one lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,6 @@ use tokio::sync::watch;
 
 use crate::harness::{TIMEOUT, TestCluster, client_with_timeout, external_worker, until_async};
 
-const KILLS: usize = 10;
 const LEADER_KILLS_MIN: usize = 3;
 const IN_FLIGHT: usize = 50;
 
@@ -99,7 +98,17 @@ async fn leader(client: &Client) -> Option<NodeId> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn four_kills_lose_nothing_and_complete_nothing_twice() {
+    kill_under_load(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
+    kill_under_load(10).await;
+}
+
+async fn kill_under_load(kills: usize) {
     let mut cluster = TestCluster::of(3).await;
     let client = client(&cluster);
     let shared = Shared::default();
@@ -112,11 +121,11 @@ async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
 
     let mut rng = Rng::new(1);
     let mut leaders = 0;
-    for kill in 0..KILLS {
+    for kill in 0..kills {
         let leads = until_async("a leader that all agree on", async || leader(&client).await).await;
         let leader_at = usize::try_from(leads.0 - 1).expect("few nodes");
         // The last kills target the leader if too few have so far.
-        let must = KILLS - kill <= LEADER_KILLS_MIN.saturating_sub(leaders);
+        let must = kills - kill <= LEADER_KILLS_MIN.saturating_sub(leaders);
         let sampled = usize::try_from(rng.below(3)).expect("few nodes");
         let victim = if must { leader_at } else { sampled };
         leaders += usize::from(victim == leader_at);
@@ -162,5 +171,5 @@ async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
         .filter(|(_task, tokens)| tokens.iter().collect::<BTreeSet<_>>().len() > 1)
         .collect();
     assert!(twice.is_empty(), "completed under two leases: {twice:?}");
-    println!("{} tasks, {KILLS} kills, {leaders} of them of the leader", acked.len());
+    println!("{} tasks, {kills} kills, {leaders} of them of the leader", acked.len());
 }
