@@ -138,6 +138,7 @@ fn dropped_completion_is_detected() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn duplicate_completion_is_detected() {
     let output =
         demo(env!("CARGO_BIN_EXE_quorate-faulty"), &["--fault", "double-completion=40"], &[]);
