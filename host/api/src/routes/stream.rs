@@ -7,6 +7,7 @@
 
 pub(super) mod stream_access;
 pub(super) mod stream_fallback;
+mod stream_submit;
 pub(super) mod stream_work;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +29,7 @@ use quorate_types::stream_protocol::{
     ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, permits_for,
     read_frame, take_frame,
 };
-use quorate_types::{GroupId, RequestError, Retry, Submission, TaskSpec, TraceId};
+use quorate_types::{GroupId, RequestError, TaskSpec, TraceId};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -402,22 +403,9 @@ impl Session {
         specs: Vec<TaskSpec>,
         bytes: usize,
     ) -> ServerFrame {
-        let submission = |mut spec: TaskSpec| {
-            if spec.trace == TraceId::default() {
-                // An exported trace must end, but a session can submit tasks for days.
-                let is_exported = self.api.node.tracer().is_some();
-                spec.trace = if is_exported { self.api.ids.trace() } else { self.trace };
-            }
-            // A frame always carries every field, so only a changed policy shows a choice.
-            let counts_lost = spec.retry != Retry::default();
-            Submission { spec, nonce: self.api.ids.nonce(), counts_lost, delay_ms: 0 }
-        };
-        let submissions = specs.into_iter().map(submission).collect();
-        let (work, request) = ((NewWork::Submission, bytes), op::submit(submissions));
-        ServerFrame::Submitted(
-            id,
-            self.api.request_admitted(work, request, bounded(timeout_ms)).await,
-        )
+        let result =
+            stream_submit::submit(&self.api, self.trace, specs, bytes, bounded(timeout_ms));
+        ServerFrame::Submitted(id, result.await)
     }
 
     async fn watch(self: Arc<Self>, id: u64, watch: KvWatch) {

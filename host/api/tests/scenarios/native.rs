@@ -11,7 +11,7 @@ use quorate_types::kv::{
 use quorate_types::limits::KV_UNACKED_MAX;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::Consistency;
-use quorate_types::{Request, RequestError};
+use quorate_types::{Request, RequestError, Retry, TaskSpec};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -277,4 +277,29 @@ async fn full_and_closed_servers_report_errors() {
     server.close().await;
     let closed = short.connect_stream().await.expect_err("nobody there");
     assert!(matches!(closed, ClientError::Broken { .. }), "{closed}");
+}
+
+#[tokio::test]
+async fn lost_attempts_count_alike_on_every_transport() {
+    let server = Server::open().await;
+    let client = client(&[&server.url]);
+    let link = link(&server).await;
+    let counted = || {
+        let Some((Request::Submit(batch), _)) = server.toy.inside().asked.pop() else { panic!() };
+        batch[0].counts_lost
+    };
+
+    for (retry, counts) in [
+        (Retry::default(), false),
+        (Retry { backoff_ms: 1000, ..Retry::default() }, false),
+        (Retry { attempts_max: 5, ..Retry::default() }, true),
+    ] {
+        let spec = TaskSpec { retry, ..task("echo", "x") };
+        link.submit(vec![spec.clone()]).await.expect("answered");
+        let on_stream = counted();
+        client.submit(spec.clone()).await.expect("submitted");
+        let alone = counted();
+        client.submit_many(vec![spec.clone()]).await.expect("answered");
+        assert_eq!([on_stream, alone, counted()], [counts; 3], "{:?}", spec.retry);
+    }
 }

@@ -17,7 +17,7 @@ use quorate_types::problem::Problem;
 use quorate_types::query::Consistency;
 use quorate_types::stream_protocol::{ClientFrame, ServerFrame};
 use quorate_types::view::Submitted;
-use quorate_types::{Payload, RequestError, TaskSpec, cbor};
+use quorate_types::{RequestError, TaskSpec, cbor};
 
 use super::StreamSession;
 use crate::error::ClientError;
@@ -254,7 +254,7 @@ impl StreamSession {
                 format!("too many tasks in one request: {}, limit {SUBMIT_BATCH_MAX}", specs.len());
             return Err(rejected(RequestError::Invalid(what)));
         }
-        check_size(specs.iter().map(spec_bytes).sum())?;
+        // The limit of a log entry applies to each shard's part, so only the node can check it.
         let specs = specs.into_iter().map(|spec| self.with_idempotency_key(spec)).collect();
         match self.send(|header| ClientFrame::Submit { header, specs }).await? {
             ServerFrame::Submitted(_, Ok(each)) => {
@@ -283,11 +283,4 @@ impl StreamSession {
 /// Checks that a request fits in one log command. The node validates each key and value.
 fn check_size(bytes: usize) -> Result<(), ClientError> {
     quorate_types::error::check_size("the request", bytes, COMMAND_BYTES_MAX).map_err(rejected)
-}
-
-fn spec_bytes(spec: &TaskSpec) -> usize {
-    match &spec.input {
-        Payload::Inline(bytes) => bytes.len(),
-        Payload::Blob { .. } => 0,
-    }
 }
