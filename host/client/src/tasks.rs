@@ -11,8 +11,7 @@ pub(crate) mod workflows;
 use std::time::{Duration, Instant};
 
 use quorate_types::http::{
-    ExplanationResponse, SubmitMany, SubmitOutcome, SubmittedMany, TaskCounts, TaskResponse,
-    WhyResponse,
+    ExplanationResponse, SubmitOutcome, SubmittedMany, TaskCounts, TaskResponse, WhyResponse,
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::progress::Progress;
@@ -22,12 +21,14 @@ use quorate_types::task::Retry;
 use quorate_types::view::{Submitted, TaskPage};
 use quorate_types::{TaskId, TaskSpec, TaskState, Time, TraceId, parse};
 use reqwest::Method;
+use serde::{Serialize, Serializer};
 use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
 use crate::tasks::queues::with_conditions;
+use crate::tasks::workflows::WorkflowPage;
 
 /// Minimum timeout of a change by filter, which takes one log entry per thousand tasks.
 const BULK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,12 +56,12 @@ impl Client {
     /// ```
     pub async fn submit(&self, spec: TaskSpec) -> Result<Submitted, ClientError> {
         let spec = self.with_ids(spec);
-        self.submit_merged(spec.trace, &spec).await
+        self.submit_merged(spec.trace, &SpecBody(&spec)).await
     }
 
     /// Like [`Self::submit`], and chooses whether attempts lost with a worker count against
-    /// `retry.attempts_max`. With [`Self::submit`], they count if `retry` is not the default.
-    /// A limit other than the default always counts them.
+    /// `retry.attempts_max`. With [`Self::submit`], they count only if that is not the default,
+    /// and such a limit always counts them.
     pub async fn submit_counting_lost(
         &self,
         spec: TaskSpec,
@@ -97,12 +98,12 @@ impl Client {
             if pending.is_empty() {
                 break;
             }
-            let tasks = pending.iter().map(|index| specs[*index].clone()).collect();
+            let tasks = pending.iter().map(|index| SpecBody(&specs[*index])).collect();
             let remaining = self.0.timeout.saturating_sub(started.elapsed());
             let request = HttpRequest::post(&["v1", "tasks"])
                 .prefer_leader()
                 .timeout(remaining)
-                .json(&SubmitMany { tasks })?;
+                .json(&BatchBody { tasks })?;
             let response: SubmittedMany = self.send(request).await?;
             let mut pause_ms = 0;
             for (index, outcome) in pending.into_iter().zip(response.tasks) {
@@ -158,7 +159,7 @@ impl Client {
             .query_if("state", filter.state)
             .query_if("queue", filter.queue.as_ref())
             .query_if("cursor", filter.cursor.as_ref());
-        self.send(request).await
+        self.send(request).await.map(WorkflowPage::into_plain)
     }
 
     /// Reads a task's routing history.
@@ -263,6 +264,24 @@ impl Client {
 fn plain_query(namespace: &str, state: Option<TaskState>, queue: Option<&str>) -> TaskQuery {
     let (namespace, queue) = (namespace.to_owned(), queue.map(str::to_owned));
     TaskFilter { namespace, state, queue, ..TaskFilter::default() }.into()
+}
+
+/// A task whose submitter has chosen `retry.attempts_max` only if it is not the default.
+struct SpecBody<'a>(&'a TaskSpec);
+
+impl Serialize for SpecBody<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // The node sees no choice in a whole default policy, so the usual task needs no editing.
+        if self.0.retry == Retry::default() {
+            return self.0.serialize(serializer);
+        }
+        task_body(self.0, false).serialize(serializer)
+    }
+}
+
+#[derive(Serialize)]
+struct BatchBody<'a> {
+    tasks: Vec<SpecBody<'a>>,
 }
 
 /// A task as the JSON of a request.

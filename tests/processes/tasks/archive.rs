@@ -3,17 +3,20 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate_client::{Job, Worker};
+use quorate_types::http::{Exchange, TaskReport};
 use quorate_types::problem::ProblemKind;
 use quorate_types::queue::TaskQuery;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::view::TaskView;
-use quorate_types::{Payload, TaskSpec};
+use quorate_types::{Payload, TaskSpec, Token};
+use serde_json::{Value, json};
 
 use crate::harness::{
-    TIMEOUT, TestCluster, create_sharded_cluster, finished, leader_index, metric, read_task,
-    start_all, until, until_async, worker,
+    TIMEOUT, TestCluster, create_sharded_cluster, external_worker, finished, http, leader_index,
+    metric, read_task, start_all, until, until_async, worker,
 };
 
 const TASKS: usize = 60;
@@ -183,4 +186,113 @@ async fn full_archive_spares_a_small_namespace_and_says_so() {
     assert_eq!(read_task(&cluster.client, quiet[0].id).await, quiet[0]);
     cluster.exits(&format!("task get {}", busy[0].id), 3, &["record expired"]);
     cluster.exits("doctor", 7, &["retention-shortened", "`busy`", "archived_tasks_max"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_and_signals_can_be_repeated_for_an_archived_task() {
+    let cluster = cluster(1, 1, 0, "").await;
+    let client = &cluster.client;
+    let agent =
+        client.register(&external_worker("manual", &["manual"], 1)).await.expect("an agent");
+    let mut task = TaskSpec { capabilities: vec!["manual".into()], ..TaskSpec::default() };
+    task.retry.backoff_ms = 1;
+    task.timeouts.heartbeat_ms = Some(600_000);
+    let id = client.submit(task).await.expect("submitted").id;
+
+    let lease = async || {
+        let take = async || {
+            let wait = Duration::from_secs(1);
+            client.take(agent.id, agent.incarnation, &[], 1, wait).await.expect("polled").pop()
+        };
+        until_async("a lease", take).await.lease.token
+    };
+    let post = async |action: &str, body: Value| {
+        let url = format!("{}/v1/tasks/{id}/{action}", cluster.urls()[0]);
+        let request = http().post(url).bearer_auth(cluster.token()).json(&body);
+        request.send().await.expect("a response").status().as_u16()
+    };
+    let defer = async |token: Token| post("defer", json!({ "token": token, "delay_ms": 1 })).await;
+    let suspend = async |token: Token| {
+        let entries = json!([{ "name": "go", "signal": true }]);
+        post("journal", json!({ "token": token, "entries": entries, "suspend": { "on": ["go"] } }))
+            .await
+    };
+
+    let deferred = lease().await;
+    assert_eq!(defer(deferred).await, 204);
+    let suspended = lease().await;
+    assert_eq!(suspend(suspended).await, 200);
+    client.signal(id, "go", "yes".into()).await.expect("sent");
+    let failed = lease().await;
+    client.fail(id, failed, "once", true).await.expect("failed");
+    let completed = lease().await;
+    client.complete(id, completed, Payload::default()).await.expect("completed");
+
+    // The task that completed first is the first to leave memory.
+    fill(&cluster).await;
+    client.complete(id, completed, Payload::default()).await.expect("a repeated completion");
+    client.fail(id, failed, "once", true).await.expect("a repeated failure");
+    client.signal(id, "go", "yes".into()).await.expect("a repeated signal");
+    assert_eq!((defer(deferred).await, suspend(suspended).await), (204, 200));
+
+    let conflict = Some(ProblemKind::Conflict);
+    let stale = client.complete(id, failed, Payload::default()).await;
+    assert_eq!(stale.expect_err("a stale token").kind(), conflict);
+    assert_eq!(
+        client.signal(id, "go", "no".into()).await.expect_err("a new value").kind(),
+        conflict
+    );
+
+    let report = |token| TaskReport { task: id, token, result: None, error: None, retry: true };
+    let mut exchange = Exchange::new(agent.incarnation, 0, 0);
+    exchange.results = vec![report(deferred), report(completed)];
+    let receipts = client.exchange(agent.id, &exchange).await.expect("exchanged").results;
+    assert_eq!(Vec::from_iter(receipts.iter().map(|receipt| receipt.accepted)), [false, true]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listing_and_removal_go_on_past_a_lost_pack_and_say_so() {
+    let cluster = cluster(1, 1, 1, "").await;
+    let tasks = fill(&cluster).await;
+    let client = &cluster.client;
+
+    // Packs are lost until one of them is the first task's.
+    for file in packs(&cluster, 0) {
+        fs::remove_file(data(&cluster, 0).join(file)).expect("removed");
+        if client.task(tasks[0].id, Linearizable).await.is_err() {
+            break;
+        }
+    }
+    let mut unreadable = Vec::new();
+    for task in &tasks {
+        if client.task(task.id, Linearizable).await.is_err() {
+            unreadable.push(task.id);
+        }
+    }
+    assert_eq!(unreadable.first(), Some(&tasks[0].id));
+
+    // The second node is a worker node, which gets its pages from the server.
+    for (node, newest_first) in [(0, false), (1, true)] {
+        let mut query = TaskQuery { newest_first, ..TaskQuery::default() };
+        query.filter.namespace = "default".into();
+        query.filter.limit = 100;
+        let page =
+            cluster.at(node).find_with_workflows(&query, Linearizable).await.expect("a page");
+
+        let mut all: Vec<_> = page.tasks.iter().map(|listed| listed.task.id).collect();
+        all.extend(&page.skipped.ids);
+        all.sort_unstable();
+        assert!(all.iter().eq(tasks.iter().map(|task| &task.id)), "{page:?}");
+        assert!(unreadable.iter().all(|id| page.skipped.ids.contains(id)), "{page:?}");
+    }
+
+    let request = http().get(format!("{}/v1/tasks", cluster.urls()[0]));
+    let response = request.bearer_auth(cluster.token()).send().await.expect("a response");
+    assert!(response.headers().contains_key("quorate-warning"), "{response:?}");
+    let last = tasks[TASKS - 1].id;
+    cluster.exits("task ls --limit 100", 0, &["warning: skipped", "doctor", &last.to_string()]);
+
+    cluster.exits("task rm --label parity=1", 0, &["the filter skipped"]);
+    cluster.exits(&format!("task get {last}"), 3, &[]);
+    cluster.exits(&format!("task get {}", tasks[0].id), 4, &["valid copy"]);
 }

@@ -5,3 +5,4 @@ mod caps;
 mod delivery;
 mod fairness;
 mod queues;
+mod submissions;

@@ -14,6 +14,7 @@ import {
   labels,
   link,
   mono,
+  notice,
   pager,
   table,
   tabs,
@@ -56,15 +57,16 @@ function retryAllButton(namespace, queue) {
 
 /** Continues a search until it has filled a page. */
 async function search(query) {
-  const page = { tasks: [], cursor: query.cursor };
+  const page = { tasks: [], cursor: query.cursor, skipped: 0 };
   for (let searches = query.roots ? SEARCHES_MAX : 1; searches > 0; searches--) {
     const limit = PAGE_SIZE - page.tasks.length;
-    const { tasks, cursor, counts } = await get("/v1/tasks", {
+    const { tasks, cursor, counts, skipped } = await get("/v1/tasks", {
       ...query,
       cursor: page.cursor,
       limit,
     });
     Object.assign(page, { tasks: [...page.tasks, ...tasks], cursor, counts });
+    page.skipped += skipped?.count ?? 0;
     if (!cursor || tasks.length === limit) break;
   }
   return page;
@@ -123,6 +125,13 @@ export async function tasks(route) {
       childrenToggle(route),
       canRetryAll && retryAllButton(namespace, queue),
     ),
+    page.skipped > 0 &&
+      notice(
+        "warn",
+        `Skipped ${plural(page.skipped, "completed task")} whose pack is lost. Run `,
+        mono("quorate doctor"),
+        ".",
+      ),
     stateTabs(route, page.counts),
     card(
       null,

@@ -2,7 +2,7 @@
 
 use quorate_types::query::Consistency;
 use quorate_types::queue::{Listing, QueuePage, QueueView, ScopedName, TaskQuery};
-use quorate_types::view::TaskPage;
+use quorate_types::view::{SkippedTasks, TaskPage};
 use reqwest::Method;
 
 use crate::client::Client;
@@ -56,10 +56,7 @@ impl Client {
         query: &TaskQuery,
         consistency: Consistency,
     ) -> Result<TaskPage, ClientError> {
-        let WorkflowPage { tasks, cursor, counts, stale } =
-            self.fill_page(query, false, consistency).await?;
-        let tasks = tasks.into_iter().map(|listed| listed.task).collect();
-        Ok(TaskPage { tasks, cursor, counts, stale })
+        self.fill_page(query, false, consistency).await.map(WorkflowPage::into_plain)
     }
 
     pub(super) async fn fill_page(
@@ -71,6 +68,7 @@ impl Client {
         let (filter, mut tasks) = (&query.filter, Vec::new());
         let (namespace, cursor) = (filter.namespace.clone(), filter.cursor.clone());
         let mut rest = Listing { namespace, cursor, limit: filter.limit };
+        let mut skipped = SkippedTasks::default();
         loop {
             let request = with_conditions(list("tasks", &rest, consistency), query)
                 .query_if("roots", only_roots.then_some(true))
@@ -79,8 +77,9 @@ impl Client {
             let found = u32::try_from(page.tasks.len()).unwrap_or(u32::MAX);
             rest.limit = rest.limit.saturating_sub(found);
             tasks.append(&mut page.tasks);
+            skipped.merge(std::mem::take(&mut page.skipped));
             if rest.limit == 0 || page.cursor.is_none() {
-                return Ok(WorkflowPage { tasks, ..page });
+                return Ok(WorkflowPage { tasks, skipped, ..page });
             }
             rest.cursor = page.cursor;
         }

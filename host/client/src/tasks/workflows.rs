@@ -10,7 +10,7 @@ use quorate_types::http::{SendSignal, TaskCounts, TaskResponse};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::query::Consistency;
 use quorate_types::queue::TaskQuery;
-use quorate_types::view::TaskView;
+use quorate_types::view::{SkippedTasks, TaskPage, TaskView};
 use quorate_types::workflow::{
     GraphSubmitted, JournalEntry, JournalPage, TaskTree, Waiting, WorkflowSummary,
 };
@@ -52,6 +52,38 @@ pub struct WorkflowPage {
     pub counts: BTreeMap<TaskState, u64>,
     /// Whether the read skipped the leader and may be stale.
     pub stale: bool,
+    /// The tasks that the page leaves out because their pack is lost.
+    #[serde(default, skip_serializing_if = "SkippedTasks::is_empty")]
+    pub skipped: SkippedTasks,
+}
+
+impl WorkflowPage {
+    /// A [`TaskPage`] has no field for skipped tasks, so they are logged.
+    pub(super) fn into_plain(self) -> TaskPage {
+        let Self { tasks, cursor, counts, stale, skipped } = self;
+        log_skipped(&skipped);
+
+        let tasks = tasks.into_iter().map(|listed| listed.task).collect();
+        TaskPage { tasks, cursor, counts, stale }
+    }
+}
+
+/// A task and its descendants, for [`Client::tree_with_skipped`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WorkflowTree {
+    /// The tree.
+    #[serde(flatten)]
+    pub tree: TaskTree,
+    /// The descendants that the tree leaves out because their pack is lost.
+    #[serde(default, skip_serializing_if = "SkippedTasks::is_empty")]
+    pub skipped: SkippedTasks,
+}
+
+fn log_skipped(skipped: &SkippedTasks) {
+    if let Some(warning) = skipped.warning() {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// One task of a graph, for [`Client::submit_graph`].
@@ -143,6 +175,18 @@ impl Client {
         limit: u32,
         consistency: Consistency,
     ) -> Result<TaskTree, ClientError> {
+        let WorkflowTree { tree, skipped } = self.tree_with_skipped(id, limit, consistency).await?;
+        log_skipped(&skipped);
+        Ok(tree)
+    }
+
+    /// Like [`Self::tree`], but returns the tasks of lost packs instead of logging a warning.
+    pub async fn tree_with_skipped(
+        &self,
+        id: TaskId,
+        limit: u32,
+        consistency: Consistency,
+    ) -> Result<WorkflowTree, ClientError> {
         let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "tree"]);
         let request = request.query("limit", limit);
         self.send(request.query("consistency", consistency_name(consistency))).await
@@ -158,7 +202,7 @@ impl Client {
         self.send(request.query("consistency", consistency_name(consistency))).await
     }
 
-    /// Like [`Self::find_tasks`], with each task's workflow fields.
+    /// Like [`Self::find_tasks`], with each task's workflow fields and the skipped tasks.
     pub async fn find_with_workflows(
         &self,
         query: &TaskQuery,

@@ -5,6 +5,7 @@ pub(crate) mod swarm;
 
 use bytes::Bytes;
 use quorate_dispatch::Delivery;
+use quorate_ledger::TaskBatch;
 use quorate_signing::revocation::SignedRevocation;
 use quorate_types::kv::LeaseId;
 use quorate_types::limits::FRAME_BYTES_MAX;
@@ -24,8 +25,8 @@ use crate::io::DiskHealth;
 
 /// The protocol version at the start of every kernel frame.
 pub const FRAME_VERSION: u16 = 1;
-/// Margin between the largest response and the largest frame.
-const FRAME_SPARE_BYTES: usize = 1 << 10;
+/// The largest request or response, which leaves a margin to the largest frame.
+pub(crate) const FORWARDED_BYTES_MAX: usize = FRAME_BYTES_MAX - (1 << 10);
 
 /// The key of a request in this node's table of pending requests.
 pub(crate) type PendingId = u64;
@@ -40,10 +41,13 @@ pub(crate) enum Operation {
     Barrier,
     /// Return those of these blobs that no record refers to. A node sends this only to itself.
     Unused(Vec<Digest>),
-    /// Check that the cluster retains all of the recipient's blobs once it is removed.
+    /// Check that the cluster retains all of the recipient's blobs once it is removed. Only a leader
+    /// that supports less than feature level 26 sends this.
     Leave,
     /// Fail a hosted agent's attempt, and tell the failure policy why. Needs feature level 11.
     Abort { task: TaskId, token: Token, reason: String, cause: Abort },
+    /// A `Request::Submit` that fits a frame only with shared templates. Needs feature level 26.
+    SubmitBatches(Vec<TaskBatch>),
 }
 
 /// The reason why a hosted agent's attempt ended without an answer from the agent.
@@ -172,6 +176,9 @@ pub(crate) struct Sighting {
     pub(crate) ago_ms: u64,
     /// The reporting node's wall clock at the contact.
     pub(crate) at: Time,
+    /// Whether the worker's poll there asks for no work. Older nodes ignore the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_paused: bool,
 }
 
 /// A frame between a worker node and a server.
@@ -324,7 +331,7 @@ pub(crate) fn encode<T: Serialize>(body: &T) -> Bytes {
 /// write as invalid, because their leader omits values first.
 pub(crate) fn encode_response(id: u64, result: OpResult) -> Bytes {
     let frame = encode(&ControlFrame::Response { id, result });
-    let (size, limit) = (frame.len(), FRAME_BYTES_MAX - FRAME_SPARE_BYTES);
+    let (size, limit) = (frame.len(), FORWARDED_BYTES_MAX);
     if size <= limit {
         return frame;
     }

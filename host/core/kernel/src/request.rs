@@ -9,6 +9,7 @@ mod archive;
 mod blob_gc;
 mod execute;
 mod fan_out;
+mod forward;
 mod intake;
 mod keyed;
 mod kv;
@@ -19,6 +20,7 @@ mod poll;
 mod queues;
 mod quotas;
 mod read_index;
+mod repeats;
 mod route;
 mod secrets;
 mod tasks;
@@ -41,9 +43,7 @@ use self::kv::KvBatches;
 use self::pending::{BACKOFF_INITIAL, Origin, Pending, PendingTable, Stage};
 use self::read_index::Reads;
 use crate::context::{Ctx, NodeState};
-use crate::frame::{
-    self, ControlFrame, OpResult, Operation, OperationError, Response, reject, reply,
-};
+use crate::frame::{self, OpResult, Operation, OperationError, Response, reject, reply};
 use crate::io::{ApiRequestId, Effect, LogFailure, ProposalResult, Ticket};
 use crate::message::{Message, PendingId, Purpose, Target, ToAgents, ToRequests};
 use crate::screen;
@@ -158,9 +158,19 @@ impl Requests {
         // Ignore a resend of a slow request. It would become a second log entry, and one of the two
         // could be rejected while the other takes effect.
         let origin = Origin::Peer(from, remote_id);
-        if self.pending.find(origin).is_none() {
-            let target = group.map_or(Target::Node(cx.config.node), Target::Leader);
-            self.start(cx, origin, target, operation, Duration::from_millis(timeout_ms));
+        if self.pending.find(origin).is_some() {
+            return;
+        }
+
+        match forward::expand(operation) {
+            Ok(operation) => {
+                let target = group.map_or(Target::Node(cx.config.node), Target::Leader);
+                self.start(cx, origin, target, operation, Duration::from_millis(timeout_ms));
+            }
+            Err(error) => {
+                let response = frame::encode_response(remote_id, reject(error));
+                cx.emit(Effect::Send(from, Lane::Control, response));
+            }
         }
     }
 
@@ -239,11 +249,13 @@ impl Requests {
             }
             (hint, Origin::Peer(..)) => self.finish(cx, id, Err(OperationError::NotLeader(hint))),
             (Some(node), _) if cx.state.connected.contains(&node) => {
-                let left = pending.deadline.since(cx.now.mono);
-                let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-                let (group, operation) = (pending.target.group(), pending.forwarded(cx));
-                self.pending.set_stage(id, Stage::Sent(node, cx.now.mono));
-                cx.send_control(node, &ControlFrame::Request { id, group, operation, timeout_ms });
+                match forward::encode(cx, id, pending) {
+                    Ok(frame) => {
+                        self.pending.set_stage(id, Stage::Sent(node, cx.now.mono));
+                        cx.emit(Effect::Send(node, Lane::Control, frame));
+                    }
+                    Err(error) => self.finish(cx, id, reject(error)),
+                }
             }
             (Some(node), _)
                 if pending.target == Target::Node(node) && !pending.follows_upstream =>
@@ -393,7 +405,7 @@ impl Requests {
 
     pub(crate) fn on_proposed(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, result: ProposalResult) {
         match (self.unbind(ticket), result.map(|(_index, outcome)| outcome)) {
-            (Some(id), Ok(outcome)) => self.on_outcome(cx, id, outcome),
+            (Some(id), Ok(outcome)) => self.on_committed(cx, id, outcome),
             (Some(id), Err(failure)) => self.on_log_failure(cx, id, failure),
             (None, result) => self.on_kv_proposed(cx, ticket, result),
         }
@@ -417,10 +429,7 @@ impl Requests {
         let result = match failure {
             LogFailure::Busy => busy("the log", 20),
             LogFailure::DiskFull => busy("the leader's disk", 1_000),
-            // This text is replicated when it becomes the error of a failed task.
-            LogFailure::TooLarge => {
-                reject(too_large("the request as it would lie in the log", COMMAND_BYTES_MAX))
-            }
+            LogFailure::TooLarge => reject(too_large_for_the_log()),
             // The forwarding node retries, because it knows the client's deadline.
             LogFailure::NotLeader | LogFailure::Unknown => {
                 if !matches!(pending.origin, Origin::Peer(..)) {
@@ -441,6 +450,11 @@ fn busy(what: &str, retry_after_ms: u64) -> OpResult {
 fn too_large(what: &str, limit: usize) -> RequestError {
     let limit = u64::try_from(limit).unwrap_or(u64::MAX);
     RequestError::TooLarge { what: what.to_owned(), got: limit + 1, limit }
+}
+
+/// This text is replicated when it becomes the error of a failed task.
+fn too_large_for_the_log() -> RequestError {
+    too_large("the request as it would lie in the log", COMMAND_BYTES_MAX)
 }
 
 /// The error of a removed node. `Unavailable` makes the client try another node.

@@ -85,6 +85,7 @@ pub(crate) fn check_operation(
     let resources = match operation {
         Operation::NodeUp { .. } | Operation::Barrier => return Ok(()),
         Operation::Unused(_) | Operation::Leave => return Err(deny("it holds no blobs")),
+        Operation::SubmitBatches(_) => unreachable!("batches are expanded on arrival"),
         // This node's state has more than the worker's copy, such as the variables of deployments.
         Operation::Api(request) if is_local_read(request) => {
             return Err(deny("it must answer this request from its own copy"));

@@ -1,18 +1,16 @@
 //! The I/O of the archive of completed tasks: storing packs, and loading records from them. The
-//! ledger encodes and decodes packs, on a blocking thread. `keeper` maintains this server's copies.
-
-mod keeper;
+//! ledger encodes and decodes packs, on a blocking thread. Packs are blobs, so the blob exchange
+//! maintains their copies.
 
 use std::sync::Arc;
 
 use futures::future::try_join_all;
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::StoredPacks;
-use quorate_ledger::{ArchiveRead, Ledger, PackDraft, Views, WantedPack};
+use quorate_ledger::{ArchiveRead, Ledger, PackDraft, PackError, Views, WantedPack};
 use quorate_raft::run_blocking;
 use quorate_types::{Disk, Network, RequestError};
 
-pub(crate) use self::keeper::{Suspects, keep};
 use crate::blobs::BlobExchange;
 
 /// Packs that are stored at once, so that their syncs overlap.
@@ -32,7 +30,7 @@ pub(crate) async fn store<RT: AsyncRuntime, D: Disk, W: Network>(
 ) -> Result<StoredPacks, RequestError> {
     let drafts = blocking::<RT, _>(move || ledger.draft_packs(memory_max)).await?;
     let store = async |draft: PackDraft| {
-        let digest = blobs.put_on_majority(draft.content.clone()).await?;
+        let digest = blobs.put_for_agent(draft.content.clone()).await?;
         Ok::<_, RequestError>(draft.into_command(digest))
     };
     let mut commands = Vec::new();
@@ -45,7 +43,6 @@ pub(crate) async fn store<RT: AsyncRuntime, D: Disk, W: Network>(
 
 pub(crate) async fn load<RT: AsyncRuntime, D: Disk, W: Network>(
     blobs: &BlobExchange<RT, D, W>,
-    suspects: &Suspects,
     mut read: ArchiveRead,
 ) -> Result<Views, RequestError> {
     loop {
@@ -55,11 +52,13 @@ pub(crate) async fn load<RT: AsyncRuntime, D: Disk, W: Network>(
             return Ok(read.into_views());
         }
         for pack in wanted {
-            let digest = pack.digest;
-            match load_pack(blobs, read.clone(), pack).await {
+            match load_pack(blobs, read.clone(), pack.clone()).await {
                 Ok(loaded) => read = loaded,
-                Err(error) => {
-                    suspects.add(digest);
+                Err(LoadError { error, is_lost }) => {
+                    if is_lost && read.skip(&pack) {
+                        continue;
+                    }
+
                     let current = read.clone();
                     let may_end = blocking::<RT, _>(move || current.has_partial_answer()).await?;
                     return if may_end { Ok(read.into_views()) } else { Err(error) };
@@ -69,28 +68,43 @@ pub(crate) async fn load<RT: AsyncRuntime, D: Disk, W: Network>(
     }
 }
 
+struct LoadError {
+    error: RequestError,
+    /// False if the pack may be readable later, or at another node.
+    is_lost: bool,
+}
+
+impl From<RequestError> for LoadError {
+    fn from(error: RequestError) -> Self {
+        Self { error, is_lost: false }
+    }
+}
+
 async fn load_pack<RT: AsyncRuntime, D: Disk, W: Network>(
     blobs: &BlobExchange<RT, D, W>,
     read: ArchiveRead,
     wanted: WantedPack,
-) -> Result<ArchiveRead, RequestError> {
+) -> Result<ArchiveRead, LoadError> {
     let WantedPack { digest, first, last, .. } = wanted;
     // The whole digest would let a client of another namespace download the pack.
     let pack = digest.short();
     // The task exists, so this must not be `NotFound`, and a retry would not help.
-    let lost = |cause: &dyn std::fmt::Display| {
+    let unreadable = |cause: &dyn std::fmt::Display| {
         RequestError::Conflict(format!(
             "task {first} has completed, but its record cannot be read from pack {pack}, which \
              has tasks up to {last}: {cause}; run `quorate doctor`"
         ))
     };
-    let content = blobs
-        .get_existing(digest)
-        .await?
-        .ok_or_else(|| lost(&"no reachable server has a valid copy"))?;
+    let content = blobs.get_existing(digest).await?.ok_or_else(|| LoadError {
+        error: unreadable(&"no reachable server has a valid copy"),
+        is_lost: true,
+    })?;
     let loaded = blocking::<RT, _>(move || {
         let mut read = read.clone();
         read.load(&wanted, &content).map(|()| read)
     });
-    loaded.await?.map_err(|error| lost(&error))
+    loaded.await?.map_err(|error| LoadError {
+        error: unreadable(&error),
+        is_lost: !matches!(error, PackError::Version(_)),
+    })
 }

@@ -7,12 +7,16 @@ use quorate_types::http::{
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::service::{Consistency, WorkflowRequest, op};
 use quorate_types::text::clipped;
+use quorate_types::view::SkippedTasks;
 use quorate_types::workflow::{
     EntryContent, JournalPage, JournalWrite, JournalWritten, NewEntry, Signal, TaskTree,
     WRITE_ENTRIES_MAX,
 };
 use quorate_types::{Request, RequestError, Submission, TaskId, TaskSpec, cbor};
+use schemars::JsonSchema;
+use serde::Serialize;
 
+use super::listing::report_skipped;
 use crate::routes::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::{self, Resource};
@@ -27,12 +31,26 @@ pub(crate) async fn read(input: &Input) -> ApiResult<Json<JournalPage>> {
     input.request(op::journal(input.id()?, after, input.params.consistency()?)).await.map(Json)
 }
 
-pub(crate) async fn tree(input: &Input) -> ApiResult<Json<TaskTree>> {
+/// A task and those of its descendants that are still stored.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "TaskTree")]
+pub(crate) struct Tree {
+    #[serde(flatten)]
+    tree: TaskTree,
+    /// The descendants that the tree leaves out because their pack is lost; absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<SkippedTasks>,
+}
+
+pub(crate) async fn tree(input: &Input) -> ApiResult<Json<Tree>> {
     let limit = match input.params.text("limit") {
         Some(_limit) => input.params.page_size()?,
         None => LIMIT_MAX,
     };
-    input.request(op::tree(input.id()?, limit, input.params.consistency()?)).await.map(Json)
+
+    let request = op::tree(input.id()?, limit, input.params.consistency()?);
+    let (tree, skipped) = input.request(request.with_skipped()).await?;
+    Ok(Json(Tree { tree, skipped: report_skipped(input, skipped) }))
 }
 
 pub(crate) async fn signal(input: &Input, body: SendSignal) -> ApiResult<NoContent> {

@@ -6,7 +6,7 @@ use quorate_types::feature_level::NEEDS_UPGRADE;
 use quorate_types::http::TaskResponse;
 use quorate_types::queue::TaskQuery;
 use quorate_types::service::{TaskFilter, op};
-use quorate_types::view::{TaskPage, TaskView};
+use quorate_types::view::{SkippedTasks, TaskPage, TaskView};
 use quorate_types::workflow::WorkflowFields;
 use quorate_types::{RequestError, TaskState};
 use schemars::JsonSchema;
@@ -39,6 +39,15 @@ pub(crate) struct Listing {
     counts: BTreeMap<TaskState, u64>,
     /// Whether the read skipped the leader and may be stale.
     stale: bool,
+    /// The tasks that the page leaves out because their pack is lost; absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<SkippedTasks>,
+}
+
+/// Warns of skipped tasks, and returns them as the field of a response.
+pub(super) fn report_skipped(input: &Input, skipped: SkippedTasks) -> Option<SkippedTasks> {
+    input.warn(skipped.warning()?);
+    Some(skipped)
 }
 
 pub(crate) async fn one(input: &Input) -> ApiResult<Json<WithWorkflow<TaskResponse>>> {
@@ -48,16 +57,18 @@ pub(crate) async fn one(input: &Input) -> ApiResult<Json<WithWorkflow<TaskRespon
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Listing>> {
-    let TaskPage { tasks, cursor, counts, stale } = page(input).await?;
+    let (TaskPage { tasks, cursor, counts, stale }, skipped) = page(input).await?;
+    let skipped = report_skipped(input, skipped);
+
     let fields = workflow_fields(input, &tasks).await?;
     let tasks = tasks.into_iter().zip(fields).map(|(task, fields)| WithWorkflow { task, fields });
-    Ok(Json(Listing { tasks: tasks.collect(), cursor, counts, stale }))
+    Ok(Json(Listing { tasks: tasks.collect(), cursor, counts, stale, skipped }))
 }
 
-async fn page(input: &Input) -> ApiResult<TaskPage> {
+async fn page(input: &Input) -> ApiResult<(TaskPage, SkippedTasks)> {
     let (query, consistency) = (query(input)?, input.params.consistency()?);
     if input.params.flag("roots")? == Some(true) {
-        let roots = op::root_tasks(query.clone(), consistency);
+        let roots = op::root_tasks(query.clone(), consistency).with_skipped();
         if let Some(page) = unless_too_old(input.api.request_raw(roots, input.deadline()).await)? {
             return Ok(page);
         }
@@ -68,7 +79,7 @@ async fn page(input: &Input) -> ApiResult<TaskPage> {
     } else {
         op::find_tasks(query, consistency)
     };
-    input.request(request).await
+    input.request(request.with_skipped()).await
 }
 
 fn query(input: &Input) -> ApiResult<TaskQuery> {

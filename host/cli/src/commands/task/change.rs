@@ -82,7 +82,13 @@ impl Session<'_> {
         let tasks = if counts.count == 1 { "task" } else { "tasks" };
         self.output
             .emit(&counts, |counts| format!("{} {tasks} {}", counts.count, change.done()))?;
-        if counts.skipped > 0 {
+        if counts.skipped > 0 && change == Change::Remove {
+            warn(format!(
+                "the filter skipped {} of the completed tasks: no reachable server has a valid copy \
+                 of the pack; run `quorate doctor`",
+                counts.skipped
+            ));
+        } else if counts.skipped > 0 {
             let message = format!("{} more cannot be retried after their deadline", counts.skipped);
             notice(&format!("note: {message}; submit them again"));
         }

@@ -20,7 +20,7 @@ use quorate_types::{TaskId, TaskState};
 use self::change::{Change, warn_of_query};
 use super::{Session, consistency, now, or_dash, time_text};
 use crate::args::task::{TaskCommand, TaskLsArgs};
-use crate::output::{Table, notice};
+use crate::output::{Table, notice, warn};
 
 /// The attempts that a task's record keeps.
 const DECISIONS_MAX: u32 = 16;
@@ -110,6 +110,7 @@ impl Session<'_> {
             let counts = page.counts.iter().map(|(state, count)| format!("{count} {state}"));
             notice(&format!("in this namespace: {}", counts.collect::<Vec<_>>().join(", ")));
         }
+        page.skipped.warning().into_iter().for_each(warn);
         self.output.more(page.cursor.as_deref());
         Ok(())
     }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{duration_text, first_line, payload_text};
 use crate::commands::{Session, consistency, content, now, or_dash, time_text};
-use crate::output::{Table, notice};
+use crate::output::{Table, notice, warn};
 
 impl Session<'_> {
     pub(super) async fn signal(
@@ -27,9 +27,11 @@ impl Session<'_> {
 
     pub(super) async fn tree(&self, id: TaskId, limit: u32, stale: bool) -> anyhow::Result<()> {
         self.check_task_namespace(id, stale).await?;
-        let tree = self.client.tree(id, limit, consistency(stale)).await?;
-        self.output.list(&tree, &tree.tasks, tree_rows)?;
-        if tree.truncated {
+        let found = self.client.tree_with_skipped(id, limit, consistency(stale)).await?;
+
+        self.output.list(&found, &found.tree.tasks, tree_rows)?;
+        found.skipped.warning().into_iter().for_each(warn);
+        if found.tree.truncated {
             notice(&format!(
                 "note: only the first {limit} tasks are shown; `quorate task journal {id}` lists \
                  every child"

@@ -103,7 +103,7 @@ class Workflows(Connection):
     async def tree(self, id: str, *, limit: int | None = None) -> TaskTree:
         """Reads a task and its descendants, up to `limit` tasks."""
         path = f"/v1/tasks/{segment(id)}/tree"
-        return await self._http.json("GET", path, TaskTree.parse, query={"limit": limit})
+        return await self._http.json("GET", path, TaskTree.parse, query={"limit": limit}, warn=True)
 
     async def submit_graph(
         self, tasks: Mapping[str, GraphTask], *, key: str | None = None

@@ -8,7 +8,7 @@ import type { GraphTask } from "../options.js";
 import type { JournalEntry, TaskTree } from "../records.js";
 import type { Shape } from "../shape.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
-import { segment, type Transport } from "../transport.js";
+import { emitWarning, segment, type Transport } from "../transport.js";
 import { encode } from "../values.js";
 
 export interface JournalPage {
@@ -50,7 +50,7 @@ export async function journal(http: Transport, id: string): Promise<JournalEntry
 export async function tree(http: Transport, id: string, limit?: number): Promise<TaskTree> {
   const shape: Shape = { tasks: [{ id: "string" }], truncated: "boolean" };
   const path = `/v1/tasks/${segment(id)}/tree`;
-  return http.json({ method: "GET", path, query: { limit }, shape });
+  return http.json({ method: "GET", path, query: { limit }, shape, warn: emitWarning });
 }
 
 export async function signal(client: Client, id: string, name: string, value: unknown) {

@@ -159,3 +159,16 @@ scenario("a cron expression that is probably misread gives a warning", async ({ 
   assert.equal(name, "QuorateWarning");
   assert.match(message, /^schedule slow: .*@every 90m/);
 });
+
+scenario("a listing and a tree report the tasks that they skipped", async ({ proxy }) => {
+  const { client } = await proxy((_request, response) =>
+    response
+      .writeHead(200, { "quorate-warning": "skipped 2 completed tasks" })
+      .end(JSON.stringify({ tasks: [], truncated: false })),
+  );
+  for (const read of [() => all(client.tasks()), () => client.tree("t0-1")]) {
+    const warned = once(process, "warning", { signal: AbortSignal.timeout(60_000) });
+    await read();
+    assert.match((await warned)[0].message, /skipped 2/);
+  }
+});

@@ -89,8 +89,10 @@ impl Requests {
             (Operation::NodeUp { .. } | Operation::Abort { .. }, Some(group)) => {
                 self.finish(cx, id, reject(misrouted(group)))
             }
+            (Operation::SubmitBatches(_), _) => unreachable!("batches are expanded on arrival"),
             (Operation::Leave, _) => {
-                self.tickets.insert(cx.change_group(GroupId::SYSTEM, GroupChange::Leave), id);
+                let leave = GroupChange::Leave(cx.config.node);
+                self.tickets.insert(cx.change_group(GroupId::SYSTEM, leave), id);
             }
             (Operation::NodeUp { .. } | Operation::Barrier | Operation::Abort { .. }, None) => {
                 self.finish(cx, id, Err(OperationError::NotLeader(None)));
@@ -210,7 +212,10 @@ impl Requests {
             // Returning a task succeeds even if its lease had already ended.
             Outcome::Requeued { .. } => reply(Reply::Done),
             Outcome::Recorded(answer) => reply(Reply::Recorded(answer)),
-            Outcome::TasksChanged(changed) => reply(Reply::TasksChanged(changed)),
+            Outcome::TasksChanged(mut changed) => {
+                changed.skipped += self.pending.get(id).map_or(0, |one| one.skipped_tasks);
+                reply(Reply::TasksChanged(changed))
+            }
             Outcome::JournalWritten(written) => reply(Reply::JournalWritten(written)),
             Outcome::GraphSubmitted(graph) => reply(Reply::GraphSubmitted(graph)),
             Outcome::Promoted(promoted) => reply(Reply::Promoted(promoted)),

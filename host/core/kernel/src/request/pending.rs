@@ -91,6 +91,8 @@ pub(super) struct Pending {
     pub(super) actor: Option<String>,
     /// Whether this is a worker node's stale read, which goes to the server that it follows.
     pub(super) follows_upstream: bool,
+    /// The tasks that a removal left out of its command, because their pack is lost.
+    pub(super) skipped_tasks: u64,
 }
 
 impl Pending {
@@ -204,6 +206,7 @@ impl PendingTable {
             unrecorded: None,
             actor: None,
             follows_upstream: false,
+            skipped_tasks: 0,
         };
         self.last_id += 1;
         let id = self.last_id;

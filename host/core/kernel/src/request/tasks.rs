@@ -1,8 +1,8 @@
 //! The plans of requests about tasks.
 
 use quorate_ledger::{
-    FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_TEMPLATES, Ledger,
-    ShardCommand, TaskBatch, TaskRead,
+    FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_GRAPH_KEYS,
+    FEATURE_LEVEL_TEMPLATES, Ledger, ShardCommand, TaskBatch, TaskRead,
 };
 use quorate_types::queue::TaskQuery;
 use quorate_types::recovery::TaskSelector;
@@ -53,6 +53,9 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
             let (node, trace) = (cx.config.node, submission.spec.trace);
             tracing::debug!(%node, %group, %trace, "submission proposed");
         }
+        if cx.supports(FEATURE_LEVEL_GRAPH_KEYS) {
+            return Ok(ShardCommand::SubmitTasks(TaskBatch::group(batch)).into());
+        }
         if cx.supports(FEATURE_LEVEL_TEMPLATES) {
             return Ok(ShardCommand::SubmitBatches(TaskBatch::group(batch)).into());
         }
@@ -73,8 +76,9 @@ pub(super) fn list(
 ) -> Plan {
     let records = TaskRead::Page { query: Box::new(query.clone()), only_roots };
     let plan = Plan::read(consistency, cx.config.layout.shards(), move |cx, stale| {
-        let page = if only_roots { cx.view.find_roots(&query) } else { cx.view.find_tasks(&query) };
-        Ok(Reply::Tasks(TaskPage { stale, ..page? }))
+        let (page, skipped) = cx.view.find_with_skipped(&query, only_roots)?;
+        let page = TaskPage { stale, ..page };
+        Ok(if skipped.is_empty() { Reply::Tasks(page) } else { Reply::PartialTasks(page, skipped) })
     });
     plan.with_records(records)
 }
@@ -88,12 +92,21 @@ pub(super) fn remove(cx: &Ctx<'_>, selector: TaskSelector) -> Planned {
         return Ok(Plan::propose(group, ShardCommand::RemoveTasks(selector)));
     }
     let records = TaskRead::Removal(Box::new(selector.clone()));
-    let plan = Plan::propose_with(group, move |cx| {
+    let plan = Plan::run(move |requests, cx, id| {
         let shard =
-            cx.view.group(group).ok_or_else(|| RequestError::NotFound(format!("shard {group}")))?;
-        Ok(shard.listed_removal(&selector)?.into())
+            cx.view.group(group).ok_or_else(|| RequestError::NotFound(format!("shard {group}")));
+        match shard.and_then(|shard| shard.listed_removal(&selector)) {
+            Ok((command, lost)) => {
+                requests.pending.update(id, |pending| pending.skipped_tasks = lost);
+                requests.propose(cx, id, group, command);
+            }
+            Err(error) => requests.finish(cx, id, reject(error)),
+        }
     });
-    Ok(plan.with_records(records).after(Consistency::Linearizable, [group]))
+    Ok(plan
+        .at(Target::Leader(group))
+        .with_records(records)
+        .after(Consistency::Linearizable, [group]))
 }
 
 /// The error for a task that a read did not find.

@@ -38,8 +38,15 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
         }
         WorkflowRequest::Tree { task, limit, consistency } => {
             let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-            read(cx, task, consistency, move |shard| shard.tree(task, limit).map(Reply::Tree))?
-                .with_records(TaskRead::Tree(task, limit))
+            read(cx, task, consistency, move |shard| {
+                let (tree, skipped) = shard.tree_with_skipped(task, limit)?;
+                Some(if skipped.is_empty() {
+                    Reply::Tree(tree)
+                } else {
+                    Reply::PartialTree(tree, skipped)
+                })
+            })?
+            .with_records(TaskRead::Tree(task, limit))
         }
         WorkflowRequest::Fields(tasks) => {
             let records = TaskRead::Fields(tasks.clone());

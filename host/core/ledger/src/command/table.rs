@@ -306,6 +306,10 @@ commands! {
         } = 132 in Alone, FEATURE_LEVEL_ARCHIVE;
         /// Like `Submit`, for tasks that are grouped by their template.
         SubmitBatches(batches: Vec<TaskBatch>) = 133 in Shared, FEATURE_LEVEL_TEMPLATES;
+        /// Records that these digests in values are blobs, skipping those that no value mentions.
+        RecordBlobs(blobs: Vec<Digest>) = 140 in Bypass, FEATURE_LEVEL_BLOBS;
+        /// Like `SubmitBatches`, but a task conflicts with a graph that has its idempotency key.
+        SubmitTasks(batches: Vec<TaskBatch>) = 134 in Shared, FEATURE_LEVEL_GRAPH_KEYS;
     }
 
     // The other variants of `Command`, with their decoders.

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use quorate_types::{Payload, Retry, Submission, TaskSpec, Timeouts, TraceId};
+use quorate_types::{Payload, Retry, Submission, TaskSpec, Timeouts, TraceId, cbor};
 
 use crate::shard::spec::SubmitNonce;
 
@@ -49,6 +49,20 @@ impl TaskBatch {
             }
         }
         batches
+    }
+
+    /// An upper bound on the size of the templates once each task has its own copy, bytes.
+    pub fn expanded_bytes(&self) -> usize {
+        cbor::length(&self.template).saturating_mul(self.tasks.len())
+    }
+
+    /// Reverses [`Self::group`].
+    pub fn into_submissions(self) -> impl Iterator<Item = Submission> {
+        let Self { template, counts_lost, delay_ms, tasks } = self;
+        tasks.into_iter().map(move |BatchedTask { input, idempotency_key, trace, nonce }| {
+            let spec = TaskSpec { input, idempotency_key, trace, ..template.clone() };
+            Submission { spec, nonce, counts_lost, delay_ms }
+        })
     }
 }
 

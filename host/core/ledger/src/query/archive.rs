@@ -1,6 +1,4 @@
-//! The size of the archive, and its packs.
-
-use imbl::ordmap::DiffItem;
+//! The size of the archive, its packs, and the commands that need their records.
 
 use quorate_types::doctor::Evictions;
 use quorate_types::recovery::TaskSelector;
@@ -8,6 +6,8 @@ use quorate_types::{Digest, RequestError, TaskId};
 
 use crate::command::ShardCommand;
 use crate::ledger::Ledger;
+use crate::outcome::Outcome;
+use crate::shard::archive::refusal_of_archived;
 
 impl Ledger {
     /// The number of archived tasks.
@@ -25,16 +25,6 @@ impl Ledger {
         self.shard.archive.packs().values().map(|pack| pack.digest)
     }
 
-    /// The packs that an earlier state of this group lacks. The cost depends on their number.
-    pub fn packs_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Digest> {
-        earlier.shard.archive.packs().diff(self.shard.archive.packs()).filter_map(|item| match item
-        {
-            DiffItem::Add(_number, new) => Some(new.digest),
-            DiffItem::Update { old, new } => Some(new.1.digest).filter(|it| *it != old.1.digest),
-            DiffItem::Remove(..) => None,
-        })
-    }
-
     /// The tasks that limits have removed early, with the civil time of the latest eviction.
     pub fn evictions(&self) -> Option<Evictions> {
         let evictions = self.shard.counters.evictions.clone()?;
@@ -42,12 +32,29 @@ impl Ledger {
     }
 
     /// Evaluates one page of a removal, and returns the command that removes exactly those tasks.
+    /// Also returns the number of tasks that stay because their pack is lost.
     ///
     /// # Errors
     /// Those of `RemoveTasks`.
-    pub fn listed_removal(&self, selector: &TaskSelector) -> Result<ShardCommand, RequestError> {
-        let (tasks, next) = self.shard.select_removed(selector)?;
+    pub fn listed_removal(
+        &self,
+        selector: &TaskSelector,
+    ) -> Result<(ShardCommand, u64), RequestError> {
+        let (mut tasks, next) = self.shard.select_removed(selector)?;
+        let lost = tasks.extract_if(.., |id| self.shard.archive.is_lost(*id)).count();
+
         let state = if let TaskSelector::Matching { state, .. } = selector { *state } else { None };
-        Ok(ShardCommand::RemoveListed { tasks, state, next })
+        let command = ShardCommand::RemoveListed { tasks, state, next };
+        Ok((command, u64::try_from(lost).unwrap_or(u64::MAX)))
+    }
+
+    /// Whether a command may have got this error only because the task's record was archived.
+    pub fn may_need_record(task: TaskId, error: &RequestError) -> bool {
+        *error == refusal_of_archived(task)
+    }
+
+    /// The outcome that a command would have in this state, which does not change.
+    pub fn dry_run(&self, command: ShardCommand) -> Outcome {
+        self.shard.clone().apply(self.position(), command, &mut Vec::new())
     }
 }

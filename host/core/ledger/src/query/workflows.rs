@@ -2,6 +2,7 @@
 
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::text::clipped;
+use quorate_types::view::SkippedTasks;
 use quorate_types::workflow::{
     EntryKind, JournalEntry, JournalPage, TaskTree, TreeTask, Waiting, WorkflowFields,
     WorkflowSummary,
@@ -132,18 +133,33 @@ impl Ledger {
 
     /// A task and its descendants, up to `limit` of them in all.
     pub fn tree(&self, task: TaskId, limit: usize) -> Option<TaskTree> {
+        self.tree_with_skipped(task, limit).map(|(tree, _skipped)| tree)
+    }
+
+    /// Like [`Self::tree`], with the descendants that it leaves out because their pack is lost.
+    pub fn tree_with_skipped(
+        &self,
+        task: TaskId,
+        limit: usize,
+    ) -> Option<(TaskTree, SkippedTasks)> {
         let shard = &self.shard;
+        let mut skipped = SkippedTasks::default();
         let (mut tasks, mut bytes) = (vec![shard.tree_task(shard.task(task)?, 0)], 0);
         for (id, depth) in shard.walk(task).skip(1) {
+            if shard.archive.is_lost(id) {
+                skipped.push(id);
+                continue;
+            }
+
             let fits = tasks.len() < limit && bytes < PAGE_BYTES_MAX;
             let Some(child) = shard.task(id).filter(|_child| fits) else {
-                return Some(TaskTree { tasks, truncated: true });
+                return Some((TaskTree { tasks, truncated: true }, skipped));
             };
             let child = shard.tree_task(child, depth);
             bytes += cbor::length(&child);
             tasks.push(child);
         }
-        Some(TaskTree { tasks, truncated: false })
+        Some((TaskTree { tasks, truncated: false }, skipped))
     }
 
     /// The task that spawned this one, if any.

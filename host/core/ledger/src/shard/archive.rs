@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_types::doctor::Evictions;
-use quorate_types::{Digest, Payload, TaskId, Time};
+use quorate_types::{Digest, Payload, RequestError, TaskId, Time};
 
 pub(crate) use self::draft::memory_of;
 pub use self::draft::{Drafts, PackDraft};
@@ -40,6 +40,12 @@ pub(super) const DROPPED_MAX: usize = 4;
 
 fn blob_of(payload: &Payload) -> Option<Digest> {
     if let Payload::Blob { digest, .. } = payload { Some(*digest) } else { None }
+}
+
+/// The answer to a command that needs the record of an archived task. An idempotency key stores
+/// this text, so it cannot be reworded.
+pub(crate) fn refusal_of_archived(id: TaskId) -> RequestError {
+    RequestError::Conflict(format!("task {id} has already ended: completed"))
 }
 
 impl Shard {

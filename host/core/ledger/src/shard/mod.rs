@@ -51,6 +51,7 @@ use self::fairness::{KeyIndex, QuotaTable};
 use self::index::TaskIndex;
 use self::schedules::Schedules;
 use self::spec::SpecCache;
+use self::submit::GraphKeys;
 use self::task::Task;
 use self::workflows::WorkflowTable;
 use crate::clock::CivilClock;
@@ -220,7 +221,12 @@ impl Shard {
         let first_event = events.len();
         let step = match command {
             ShardCommand::Submit(submissions) => Ok(self.submit(at, submissions, events)),
-            ShardCommand::SubmitBatches(batches) => Ok(self.submit_batches(at, batches, events)),
+            ShardCommand::SubmitBatches(batches) => {
+                Ok(self.submit_batches(at, batches, GraphKeys::Shared, events))
+            }
+            ShardCommand::SubmitTasks(batches) => {
+                Ok(self.submit_batches(at, batches, GraphKeys::Exclusive, events))
+            }
             ShardCommand::Assign(assignments) => Ok(self.assign(at, assignments, events)),
             ShardCommand::AssignIf(predicted, assignments) => {
                 self.assign_if(at, (predicted, assignments), events)
@@ -275,6 +281,12 @@ impl Shard {
             }
             ShardCommand::Kv(requests) => Ok(self.kv.apply(at, requests)),
             ShardCommand::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
+            ShardCommand::RecordBlobs(blobs) => {
+                for blob in blobs {
+                    self.kv.blob_refs.record(blob);
+                }
+                Ok(Outcome::Done)
+            }
         };
         self.follow_up(at, events, first_event);
         step.unwrap_or_else(Outcome::Rejected)
@@ -300,7 +312,7 @@ impl Shard {
     fn find(&self, id: TaskId) -> Result<Arc<Task>, RequestError> {
         self.task(id).cloned().ok_or_else(|| {
             if self.archive.contains(id) {
-                return RequestError::Conflict(format!("task {id} has already ended: completed"));
+                return archive::refusal_of_archived(id);
             }
             let note = if self.allocated(id) { " (finished and purged)" } else { "" };
             RequestError::NotFound(format!("task {id}{note}"))

@@ -168,6 +168,7 @@ impl Shard {
     }
 
     /// Selects one page. It ends before an archived task whose labels or capabilities would decide.
+    /// A task of a lost pack stays in the page, for the reader to take out.
     fn select(&self, selector: &TaskSelector, accepted: &Accepted) -> Result<Page, RequestError> {
         let Accepted { states, default, rule } = *accepted;
         let (namespace, state, queue, from, labels, capabilities) = match selector {
@@ -191,7 +192,8 @@ impl Shard {
         let mut ids: Vec<_> = states.iter().flat_map(of).collect();
         ids.sort_unstable();
         let reads_spec = !labels.is_empty() || !capabilities.is_empty();
-        let unread = ids.iter().position(|id| reads_spec && self.archive.contains(*id));
+        let is_unread = |id: TaskId| self.archive.contains(id) && !self.archive.is_lost(id);
+        let unread = ids.iter().position(|id| reads_spec && is_unread(*id));
         let end = unread.unwrap_or(PAGE_MAX).min(PAGE_MAX);
         let next =
             ids.get(end).copied().or_else(|| self.next_shard.map(|shard| TaskId::new(shard, 0)));

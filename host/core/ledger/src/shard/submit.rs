@@ -25,6 +25,16 @@ fn same_but_trace(one: &TaskSpec, other: &TaskSpec) -> bool {
     *one == TaskSpec { trace: one.trace, ..other.clone() }
 }
 
+/// The treatment of a task whose idempotency key belongs to a graph.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum GraphKeys {
+    /// The task passes for a repetition of the graph's first task. Entries below feature level 26
+    /// must keep this outcome.
+    Shared,
+    /// The task is a conflict.
+    Exclusive,
+}
+
 struct Duplicate {
     id: TaskId,
     /// True if the idempotency key matched, and false if a node proposed the same nonce again.
@@ -46,6 +56,7 @@ impl Shard {
         &mut self,
         at: ApplyAt,
         batches: Vec<TaskBatch>,
+        graph_keys: GraphKeys,
         events: &mut Events,
     ) -> Outcome {
         let mut responses = Vec::with_capacity(batches.iter().map(|batch| batch.tasks.len()).sum());
@@ -57,7 +68,13 @@ impl Shard {
                 let Submission { spec, nonce: current, .. } = &mut submission;
                 (spec.input, spec.idempotency_key, spec.trace) = (input, idempotency_key, trace);
                 *current = nonce;
-                responses.push(self.submit_like(at, &mut submission, &mut template, events));
+                responses.push(self.submit_like(
+                    at,
+                    &mut submission,
+                    &mut template,
+                    graph_keys,
+                    events,
+                ));
             }
         }
         Outcome::Submitted(responses)
@@ -69,7 +86,7 @@ impl Shard {
         mut submission: Submission,
         events: &mut Events,
     ) -> Result<Submitted, RequestError> {
-        self.submit_like(at, &mut submission, &mut None, events)
+        self.submit_like(at, &mut submission, &mut None, GraphKeys::Shared, events)
     }
 
     /// Submits a task, and takes its input and key. The first new task of a batch sets `template`.
@@ -78,6 +95,7 @@ impl Shard {
         at: ApplyAt,
         submission: &mut Submission,
         template: &mut Option<Template>,
+        graph_keys: GraphKeys,
         events: &mut Events,
     ) -> Result<Submitted, RequestError> {
         let Submission { ref mut spec, nonce, counts_lost, delay_ms } = *submission;
@@ -89,7 +107,7 @@ impl Shard {
             spec.not_before = Some(submitted + Duration::from_millis(delay_ms));
         }
         let body = body_digest(spec);
-        if let Some(Duplicate { id, by_key }) = self.prior(spec, nonce, body)? {
+        if let Some(Duplicate { id, by_key }) = self.prior(spec, nonce, body, graph_keys)? {
             return Ok(Submitted { id, existed: by_key });
         }
         self.admit(spec, at.civil)?;
@@ -136,6 +154,7 @@ impl Shard {
         spec: &TaskSpec,
         nonce: SubmitNonce,
         body: Digest,
+        graph_keys: GraphKeys,
     ) -> Result<Option<Duplicate>, RequestError> {
         let archived = || self.archive.find(self.number, spec, nonce);
         let Some(key) = &spec.idempotency_key else {
@@ -143,6 +162,19 @@ impl Shard {
             return Ok(prior.map(|id| Duplicate { id, by_key: false }));
         };
         let in_memory = self.indexes.identities.by_key(spec).and_then(|id| self.task(id));
+
+        // The stub of an archived graph has the graph's fingerprint, which no single task matches.
+        if let Some(first) = in_memory
+            && graph_keys == GraphKeys::Exclusive
+            && self.workflows.get(first.id).is_some_and(|workflow| workflow.graph.is_some())
+        {
+            return Err(RequestError::Conflict(format!(
+                "idempotency key `{key}` already belongs to the graph that starts with task {}; \
+                 use another key, or resend the original request",
+                first.id
+            )));
+        }
+
         let prior = in_memory
             .map(|task| (task.id, task.body == body || same_but_trace(&task.spec.expand(), spec)))
             .or_else(|| {

@@ -199,6 +199,7 @@ fn shard_commands() -> Samples<ShardCommand> {
     variants!(ShardCommand;
         "submit" => Submit(submissions()),
         "submit-batches" => SubmitBatches(crate::TaskBatch::group(batched_submissions())),
+        "submit-tasks" => SubmitTasks(crate::TaskBatch::group(batched_submissions())),
         "assign" => Assign(vec![assignment(Some(WITNESS)), assignment(None)]),
         "assign-if" => AssignIf(DIGEST, vec![assignment(None)]),
         "complete" => Complete { task: task(), token: TOKEN, result: inline() },
@@ -252,6 +253,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "sweep-by-namespace" => SweepByNamespace,
         "archive" => Archive(DIGEST, vec![(task(), u64::MAX)]),
         "trim-archive" => TrimArchive(1000),
+        "record-blobs" => RecordBlobs(vec![quorate_types::Digest([0xd1; 32])]),
         "remove-listed" => RemoveListed {
             tasks: vec![task()], state: Some(quorate_types::TaskState::Completed), next: Some(task()),
         },

@@ -146,7 +146,12 @@ impl World {
         let mut read = ArchiveRead::new(self.views(), read);
         while let wanted @ [_, ..] = read.wanted().as_slice() {
             assert!(may_need, "the cheap check missed {wanted:?}");
-            wanted.iter().for_each(|it| read.load(it, &self.packs[&it.digest]).expect("a pack"));
+            for pack in wanted {
+                match self.packs.get(&pack.digest) {
+                    Some(content) => read.load(pack, content).expect("a pack"),
+                    None => assert!(read.skip(pack), "the read needs {pack:?}"),
+                }
+            }
         }
         read.into_views()
     }

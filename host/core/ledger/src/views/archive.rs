@@ -1,15 +1,17 @@
 //! Prepares a read that involves archived tasks, by loading their records into a copy of the views.
-//! The caller fetches the packs: it asks which are wanted and loads them, until none is.
+//! The caller fetches the packs: it asks which are wanted and loads or skips them, until none is.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_types::feature_level::FEATURE_LEVEL_SKIPPED_TASKS;
 use quorate_types::queue::TaskQuery;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::{Digest, TaskId, TaskState};
 
 use super::Views;
 use super::search::{namespace_of, page_size};
+use crate::ledger::Ledger;
 use crate::shard::Shard;
 use crate::shard::archive::{Pack, PackError};
 use crate::shard::select;
@@ -26,6 +28,8 @@ const PACK_COST: usize = 64 << 10;
 pub enum TaskRead {
     /// One task, with its journal.
     Task(TaskId),
+    /// The tasks of reports that may be repetitions, with their journals.
+    Reported(Vec<TaskId>),
     /// The workflow fields of these tasks.
     Fields(Vec<TaskId>),
     /// A task and its descendants, up to this many in all.
@@ -76,6 +80,15 @@ impl Views {
         self.pack_of(task).is_some()
     }
 
+    /// Whether a task is archived, and this read has neither loaded it nor found its pack lost.
+    pub fn is_unread(&self, task: TaskId) -> bool {
+        self.is_archived(task) && !self.is_lost(task)
+    }
+
+    fn is_lost(&self, task: TaskId) -> bool {
+        self.shard_of(task).is_some_and(|it| it.shard.archive.is_lost(task))
+    }
+
     /// A task's namespace, whether or not the task is archived.
     pub fn namespace_of(&self, task: TaskId) -> Option<&str> {
         let in_memory = self.shard_of(task)?.shard.task(task).map(|task| &*task.spec.namespace);
@@ -93,6 +106,7 @@ impl Views {
         };
         match read {
             TaskRead::Task(task) => self.is_archived(*task),
+            TaskRead::Reported(tasks) => tasks.iter().any(|task| self.is_archived(*task)),
             TaskRead::Fields(tasks) => tasks.iter().any(|task| self.has_archived_workflow(*task)),
             TaskRead::Tree(task, _limit) => {
                 self.shard_of(*task).is_some_and(|it| !it.shard.archive.is_empty())
@@ -120,7 +134,7 @@ impl ArchiveRead {
     pub fn wanted(&self) -> Vec<WantedPack> {
         let (mut wanted, mut per_shard) = (Vec::<WantedPack>::new(), BTreeMap::<u16, usize>::new());
         let packs_max = (ROUND_PACKS_MAX / usize::from(self.views.layout.shard_count())).max(1);
-        for task in self.next_tasks() {
+        for task in self.next_tasks().into_iter().filter(|task| !self.views.is_lost(*task)) {
             let Some(pack) = self.views.pack_of(task) else { continue };
             let packs = per_shard.entry(task.shard()).or_default();
             if let Some(known) = wanted.iter_mut().rfind(|known| known.digest == pack.digest) {
@@ -149,12 +163,14 @@ impl ArchiveRead {
                 tasks.iter().copied().filter(|task| views.has_archived_workflow(*task)).collect()
             }
             _ if self.cost >= COST_MAX => Vec::new(),
+            TaskRead::Reported(tasks) => tasks.clone(),
             TaskRead::Tree(root, limit) => {
                 let tasks = views.shard_of(*root).into_iter().flat_map(|it| it.shard.walk(*root));
-                tasks.map(|(id, _depth)| id).take((*limit).max(1)).collect()
+                let shown = tasks.map(|(id, _depth)| id).filter(|id| !views.is_lost(*id));
+                shown.take((*limit).max(1)).collect()
             }
             TaskRead::Page { query, only_roots } => {
-                let unread = views.page(query, *only_roots).map(|(_page, unread)| unread);
+                let unread = views.page(query, *only_roots).map(|filled| filled.unread);
                 // A selective query doubles the number in each round.
                 let count = self.loaded.max(page_size(query));
                 let following = |first: TaskId| {
@@ -184,18 +200,43 @@ impl ArchiveRead {
     /// # Errors
     /// Fails, and changes nothing, unless the content has all wanted records.
     pub fn load(&mut self, wanted: &WantedPack, content: &[u8]) -> Result<(), PackError> {
-        let group = self.views.layout.group_of_task(wanted.first);
-        let ledger = group.and_then(|it| self.views.groups.get_mut(usize::try_from(it.0).ok()?));
-        let ledger = Arc::make_mut(ledger.ok_or(PackError::Lacks(wanted.first))?);
-        self.cost += PACK_COST + ledger.shard.unarchive(content, &wanted.tasks)?;
+        let ledger = self.ledger_mut(wanted.first).ok_or(PackError::Lacks(wanted.first))?;
+        let bytes = ledger.shard.unarchive(content, &wanted.tasks)?;
+        self.cost += PACK_COST + bytes;
         self.loaded += wanted.tasks.len();
         Ok(())
+    }
+
+    /// Goes on without a pack that is lost. Returns false if the read has no answer without it.
+    pub fn skip(&mut self, wanted: &WantedPack) -> bool {
+        // A worker node of an older release could not decode the reply that lists skipped tasks.
+        let can_report = self.views.system().feature_level() >= FEATURE_LEVEL_SKIPPED_TASKS;
+        let may_skip = match &*self.read {
+            TaskRead::Task(_) | TaskRead::Fields(_) => false,
+            TaskRead::Tree(root, _limit) => can_report && wanted.first != *root,
+            TaskRead::Page { .. } => can_report,
+            TaskRead::Reported(_) | TaskRead::Removal(_) => true,
+        };
+        if !may_skip {
+            return false;
+        }
+
+        let Some(ledger) = self.ledger_mut(wanted.first) else { return false };
+        ledger.shard.archive.mark_lost(wanted.digest);
+        self.cost += PACK_COST;
+        true
+    }
+
+    /// This read's own copy of a task's shard.
+    fn ledger_mut(&mut self, task: TaskId) -> Option<&mut Ledger> {
+        let group = self.views.layout.group_of_task(task)?;
+        self.views.groups.get_mut(usize::try_from(group.0).ok()?).map(Arc::make_mut)
     }
 
     /// Whether the read is a page that already has tasks, and can end before a pack that failed.
     pub fn has_partial_answer(&self) -> bool {
         let TaskRead::Page { query, only_roots } = &*self.read else { return false };
-        self.views.page(query, *only_roots).is_ok_and(|(page, _unread)| !page.tasks.is_empty())
+        self.views.page(query, *only_roots).is_ok_and(|filled| !filled.page.tasks.is_empty())
     }
 
     /// The views with the loaded records in memory.

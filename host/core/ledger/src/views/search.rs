@@ -1,5 +1,6 @@
 //! Pages of tasks. A page reads a bounded number of records, so a selective query gives short
-//! pages rather than slow ones. A page also ends before a task that is archived and not loaded.
+//! pages rather than slow ones. A page also ends before a task that is archived and not loaded,
+//! and skips one whose pack is lost.
 
 use std::collections::BinaryHeap;
 
@@ -7,7 +8,7 @@ use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::queue::TaskQuery;
 use quorate_types::service::TaskFilter;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::view::TaskPage;
+use quorate_types::view::{SkippedTasks, TaskPage};
 use quorate_types::{RequestError, TaskId, Time, cbor};
 
 use super::Views;
@@ -30,6 +31,15 @@ struct Filling<'a> {
     scans: usize,
     /// The archived tasks that ended the page before its limits did, at most one per shard.
     unread: Vec<TaskId>,
+    skipped: SkippedTasks,
+}
+
+/// A page, and the archived tasks that it lacks.
+pub(super) struct Filled {
+    pub(super) page: TaskPage,
+    /// The tasks with which the page would continue.
+    pub(super) unread: Vec<TaskId>,
+    pub(super) skipped: SkippedTasks,
 }
 
 impl Filling<'_> {
@@ -38,6 +48,11 @@ impl Filling<'_> {
         if self.tasks == 0 || self.scans == 0 {
             return false;
         }
+        if shard.archive.is_lost(id) {
+            self.skip(shard, id);
+            return true;
+        }
+
         let Some(task) = shard.task(id) else {
             self.unread.push(id);
             return false;
@@ -54,6 +69,16 @@ impl Filling<'_> {
             self.page.tasks.push(view);
         }
         true
+    }
+
+    /// Reports a task of a lost pack, unless its queue, which is known without the pack, rules it out.
+    fn skip(&mut self, shard: &Shard, id: TaskId) {
+        self.scans -= 1;
+
+        let queue = shard.archive.pack_of(id).and_then(|pack| pack.queue_of(id));
+        if self.query.filter.queue.as_deref().is_none_or(|wanted| queue == Some(wanted)) {
+            self.skipped.push(id);
+        }
     }
 }
 
@@ -83,7 +108,7 @@ impl Views {
     /// # Errors
     /// `Invalid` for a malformed cursor.
     pub fn find_tasks(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
-        Ok(self.page(query, false)?.0)
+        Ok(self.page(query, false)?.page)
     }
 
     /// Like [`Self::find_tasks`], without the children of other tasks.
@@ -91,15 +116,23 @@ impl Views {
     /// # Errors
     /// `Invalid` for a malformed cursor.
     pub fn find_roots(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
-        Ok(self.page(query, true)?.0)
+        Ok(self.page(query, true)?.page)
     }
 
-    /// Returns the page, and the archived tasks with which it would continue.
-    pub(super) fn page(
+    /// Like [`Self::find_tasks`] or [`Self::find_roots`], with the tasks that the page leaves out
+    /// because their pack is lost.
+    ///
+    /// # Errors
+    /// `Invalid` for a malformed cursor.
+    pub fn find_with_skipped(
         &self,
         query: &TaskQuery,
         only_roots: bool,
-    ) -> Result<(TaskPage, Vec<TaskId>), RequestError> {
+    ) -> Result<(TaskPage, SkippedTasks), RequestError> {
+        self.page(query, only_roots).map(|filled| (filled.page, filled.skipped))
+    }
+
+    pub(super) fn page(&self, query: &TaskQuery, only_roots: bool) -> Result<Filled, RequestError> {
         let namespace = namespace_of(query);
         let mut filling = Filling {
             query,
@@ -109,13 +142,15 @@ impl Views {
             bytes: PAGE_BYTES_MAX,
             scans: SCAN_MAX,
             unread: Vec::new(),
+            skipped: SkippedTasks::default(),
         };
         let cursor = if query.newest_first {
             self.fill_newest_first(namespace, &mut filling)?
         } else {
             self.fill_by_id(namespace, &mut filling)?
         };
-        Ok((TaskPage { cursor, ..filling.page }, filling.unread))
+        let page = TaskPage { cursor, ..filling.page };
+        Ok(Filled { page, unread: filling.unread, skipped: filling.skipped })
     }
 
     /// Each shard's ids precede the next shard's, so the last id examined is the cursor.

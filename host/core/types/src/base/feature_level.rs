@@ -32,7 +32,7 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 23 | restricted worker nodes, signed revocations, and the node in the audit log |
 /// | 24 | rotation of the cluster secret |
 /// | 25 | submissions that share a template in the log |
-/// | 26 | a record of every acknowledged blob; a graph's idempotency key belongs to the graph alone; reports can be repeated for archived tasks |
+/// | 26 | a record of the digests in keys that are blobs; a graph's idempotency key belongs to the graph alone; listings skip lost packs; submissions are forwarded with shared templates |
 pub const FEATURE_LEVEL_SUPPORTED: u32 = 26;
 
 /// The level that adds voter reservations.
@@ -119,14 +119,17 @@ pub const FEATURE_LEVEL_ROTATION: u32 = 24;
 /// The level from which the log holds the common fields of a submission's tasks once.
 pub const FEATURE_LEVEL_TEMPLATES: u32 = 25;
 
-/// The level from which the log records every acknowledged blob.
+/// The level from which the log records which digests in keys are blobs.
 pub const FEATURE_LEVEL_BLOBS: u32 = 26;
 
 /// The level from which a graph and a single task cannot share an idempotency key.
 pub const FEATURE_LEVEL_GRAPH_KEYS: u32 = 26;
 
-/// The level from which a worker can repeat its report on a task that has been archived.
-pub const FEATURE_LEVEL_REPEATED_REPORTS: u32 = 26;
+/// The level from which a page or a tree of tasks skips those of a lost pack.
+pub const FEATURE_LEVEL_SKIPPED_TASKS: u32 = 26;
+
+/// The level from which a node can forward the common fields of a submission's tasks once.
+pub const FEATURE_LEVEL_FORWARDED_TEMPLATES: u32 = 26;
 
 /// A part of the message with which this release refuses a request above the cluster's level.
 pub const NEEDS_UPGRADE: &str = "requires a higher feature level";

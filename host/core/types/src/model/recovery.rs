@@ -160,7 +160,8 @@ impl TaskSelector {
 pub struct TasksChanged {
     /// The tasks that were retried or removed, at most 1,000.
     pub tasks: Vec<TaskId>,
-    /// The number of matching tasks that were not retried because their deadline has passed.
+    /// The number of matching tasks that were not retried because their deadline has passed, or of
+    /// those that a removal could not examine because their pack is lost.
     pub skipped: u64,
     /// The start of the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]

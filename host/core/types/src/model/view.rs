@@ -143,6 +143,53 @@ pub struct TaskPage {
     pub stale: bool,
 }
 
+/// The completed tasks that a listing left out, because the pack with their records is lost.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SkippedTasks {
+    /// The number of tasks. Some may not match the listing's filters.
+    pub count: u64,
+    /// The ids of the first 100.
+    pub ids: Vec<TaskId>,
+}
+
+impl SkippedTasks {
+    /// Keeps the list small beside the page that it comes with.
+    const IDS_MAX: usize = 100;
+
+    /// Whether the listing is complete.
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Counts one more task.
+    pub fn push(&mut self, id: TaskId) {
+        self.count += 1;
+        if self.ids.len() < Self::IDS_MAX {
+            self.ids.push(id);
+        }
+    }
+
+    /// Adds the tasks that the next page skipped.
+    pub fn merge(&mut self, next: Self) {
+        self.count += next.count;
+        self.ids.extend(next.ids);
+        self.ids.truncate(Self::IDS_MAX);
+    }
+
+    /// A sentence for the reader of the listing, unless it is complete.
+    pub fn warning(&self) -> Option<String> {
+        let first = self.ids.first()?;
+        let tasks = match self.count {
+            1 => format!("the completed task {first}"),
+            count => format!("{count} completed tasks, starting with {first}"),
+        };
+        Some(format!(
+            "skipped {tasks}: no reachable server has a valid copy of the pack; run `quorate doctor`"
+        ))
+    }
+}
+
 /// A registered agent and its load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentView {

@@ -26,7 +26,7 @@ use quorate_types::service::{
 };
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
-    PolicyView, RoutingHistory, TaskPage, TaskView,
+    PolicyView, RoutingHistory, SkippedTasks, TaskPage, TaskView,
 };
 use quorate_types::workflow::{JournalPage, TaskTree, TreeTask};
 use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Term, Time};
@@ -386,6 +386,7 @@ fn requests() -> Samples<Request> {
         "leader" => Lead(NewLeader { group: GROUP, to: Some(NODE) }),
         "level" => Level(NewLevel { to: Some(9) }),
         "reserve" => Reserve(voters()),
+        "force-remove" => ForceRemove(NODE),
     );
     requests.extend(wrap("membership", membership, Request::Membership));
     requests.extend(wrap("queue", queue_requests(), Request::Queue));
@@ -431,6 +432,12 @@ fn task_view() -> TaskView {
         finished: Some(Time(TIME.0 + 2)),
         found: vec![attestation],
     }
+}
+
+fn skipped_tasks() -> SkippedTasks {
+    let mut skipped = SkippedTasks::default();
+    skipped.push(task());
+    skipped
 }
 
 fn task_page() -> TaskPage {
@@ -511,6 +518,7 @@ fn node_facts() -> doctor::NodeFacts {
         is_alone: false,
         work: Some(work),
         unreadable_packs: Vec::new(),
+        blobs: None,
         secret: None,
     }
 }
@@ -664,6 +672,8 @@ fn replies() -> Samples<Reply> {
         "graph-submitted" => GraphSubmitted(graph_submitted()),
         "journal" => Journal(JournalPage { entries: journal_entries(), more: true }),
         "tree" => Tree(task_tree()),
+        "partial-tasks" => PartialTasks(task_page(), skipped_tasks()),
+        "partial-tree" => PartialTree(task_tree(), skipped_tasks()),
         "workflow-fields" => WorkflowFields(vec![workflow_fields()]),
         "encrypted-secret" => EncryptedSecret(encrypted_secret()),
         "secrets" => Secrets(secrets()),
@@ -694,6 +704,7 @@ fn control_frames_match_frozen_samples() {
         "barrier" => Barrier,
         "unused-blobs" => Unused(vec![DIGEST]),
         "leave" => Leave,
+        "submit-batches" => SubmitBatches(quorate_ledger::TaskBatch::group(submissions())),
         "crash" => Abort { task: task(), token: TOKEN, reason: "why".into(), cause: Abort::Crash },
         "timeout" => Abort {
             task: task(), token: TOKEN, reason: "why".into(), cause: Abort::Timeout,
@@ -738,7 +749,7 @@ fn control_frames_match_frozen_samples() {
         "leader-pinned" => Pin(GROUP),
         "mirror" => Mirror(MirrorFrame::Ping(TIME)),
         "lease-times" => LeaseTimes(LeaseTimes { group: GROUP, term: Term(4), left_ms }),
-        "seen" => Seen(vec![Sighting { agent: AGENT, incarnation: INCARNATION, ago_ms: 20, at: TIME }]),
+        "seen" => Seen(vec![Sighting { agent: AGENT, incarnation: INCARNATION, ago_ms: 20, at: TIME, is_paused: false }]),
     );
     let request =
         |operation| ControlFrame::Request { id: 1, group: Some(GROUP), operation, timeout_ms: 500 };

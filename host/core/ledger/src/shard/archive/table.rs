@@ -1,6 +1,6 @@
 //! The references to a shard's packs, with their digest and indexes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -130,6 +130,8 @@ pub(crate) struct Archive {
     shares: Shares<u32>,
     prefixes: [Prefixes; 2],
     nonces_until: OrdSet<(Time, u32)>,
+    /// The packs that a read has found to be lost. Only a reader's copy of the state has any.
+    lost: BTreeSet<Digest>,
 }
 
 impl Archive {
@@ -158,6 +160,17 @@ impl Archive {
 
     pub(crate) fn contains(&self, task: TaskId) -> bool {
         self.pack_of(task).is_some()
+    }
+
+    /// Whether this read has found the task's pack to be lost.
+    pub(crate) fn is_lost(&self, task: TaskId) -> bool {
+        !self.lost.is_empty()
+            && self.pack_of(task).is_some_and(|pack| self.lost.contains(&pack.digest))
+    }
+
+    /// Only a reader's copy of the state may do this.
+    pub(crate) fn mark_lost(&mut self, pack: Digest) {
+        self.lost.insert(pack);
     }
 
     /// The task in `shard` that has the idempotency key of `spec`, or this nonce if there is no key.

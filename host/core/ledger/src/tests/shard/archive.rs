@@ -89,6 +89,48 @@ fn reads_are_the_same_after_archiving() {
 }
 
 #[test]
+fn pages_account_for_each_task_of_a_lost_pack_once() {
+    let (mut world, worker) = world();
+    let ids = mixed(&mut world, worker);
+    world.archive();
+    let lost = ArchiveRead::new(world.views(), TaskRead::Task(ids[1])).wanted().remove(0).digest;
+    world.packs.remove(&lost);
+
+    // The packs divide the tasks by their retention, and so lie between each other.
+    let is_lost = |nth: usize| nth % 3 == 1 && !nth.is_multiple_of(5);
+    for case in 0..4 {
+        let mut query = TaskQuery { newest_first: case & 1 != 0, ..TaskQuery::default() };
+        query.filter.limit = 4;
+        query.filter.queue = (case & 2 != 0).then(|| "queue-1".into());
+
+        let mut listed = Vec::new();
+        let mut skipped = Vec::new();
+        loop {
+            let read = TaskRead::Page { query: Box::new(query.clone()), only_roots: false };
+            let (page, left_out) =
+                world.views_for(read).find_with_skipped(&query, false).expect("a page");
+            assert_eq!(page.counts, world.ledger.counts("default"));
+            listed.extend(page.tasks.iter().map(|task| task.id));
+            skipped.extend(left_out.ids);
+            query.filter.cursor = page.cursor;
+            if query.filter.cursor.is_none() {
+                break;
+            }
+        }
+        if query.newest_first {
+            listed.reverse();
+            skipped.reverse();
+        }
+
+        let expected = |lost: bool| {
+            let matching = (0..ids.len()).filter(|nth| case & 2 == 0 || nth % 2 == 1);
+            Vec::from_iter(matching.filter(|nth| is_lost(*nth) == lost).map(|nth| ids[nth]))
+        };
+        assert_eq!((listed, skipped), (expected(false), expected(true)), "case {case}");
+    }
+}
+
+#[test]
 fn key_deduplicates_until_its_pack_expires() {
     let (mut world, worker) = world();
     let delayed = Submission { delay_ms: 1, ..Submission::new(keyed("later"), (1, 2, 1)) };
@@ -163,7 +205,7 @@ fn removal_by_filter_takes_the_same_tasks_and_frees_their_keys() {
             }
             if is_archived && label.is_some() {
                 let views = world.views_for(TaskRead::Removal(Box::new(selector.clone())));
-                command = views.system().listed_removal(&selector).expect("a page");
+                command = views.system().listed_removal(&selector).expect("a page").0;
             }
             let outcome = world.outcome(command);
             world.restart();
@@ -209,7 +251,8 @@ fn full_archive_evicts_from_its_largest_namespace() {
         let id = run(&mut world, worker, TaskSpec { namespace: namespace.into(), ..task(&[]) });
         let earlier = world.ledger.clone();
         world.pack().into_iter().for_each(|command| _ = world.apply(command));
-        assert_eq!(world.ledger.packs_since(&earlier).count(), 1);
+        let added = world.ledger.references_since(&earlier);
+        assert_eq!(world.ledger.packs().filter(|pack| added.contains(pack)).count(), 1);
         id
     });
     world.apply(ShardCommand::TrimArchive(3));

@@ -108,6 +108,7 @@ pub struct ExplanationResponse {
 pub struct TaskCounts {
     /// Tasks that were retried, cancelled or removed.
     pub count: u64,
-    /// Matching tasks that could not be retried, because their deadline has passed.
+    /// Matching tasks that could not be retried, because their deadline has passed. For a removal,
+    /// the tasks that the filter could not examine, because their pack is lost.
     pub skipped: u64,
 }

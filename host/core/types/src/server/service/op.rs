@@ -35,7 +35,7 @@ use crate::schedule::{SchedulePage, ScheduleRequest};
 use crate::secret::{EncryptedSecret, SecretRequest, SecretValue, SecretValues, Secrets};
 use crate::swarm::{Envelope, SwarmDetail, SwarmLeader, SwarmReply, SwarmRequest, SwarmSummary};
 use crate::task::Submission;
-use crate::view::{MemberView, NodeView, PolicyView, Submitted, TaskPage, TaskView};
+use crate::view::{MemberView, NodeView, PolicyView, SkippedTasks, Submitted, TaskPage, TaskView};
 use crate::worker::{OutputPart, OutputPosition, WorkerRequest};
 use crate::workflow::{
     GraphSubmitted, GraphTask, JournalPage, JournalWrite, JournalWritten, TaskTree, WorkflowFields,
@@ -71,6 +71,38 @@ impl<T> TypedRequest<T> {
     #[must_use]
     pub fn wrap(self, wrap: impl FnOnce(Box<Request>) -> Request) -> Self {
         Self { request: wrap(Box::new(self.request)), ..self }
+    }
+}
+
+impl TypedRequest<TaskPage> {
+    /// Also accepts a page that skipped tasks.
+    pub fn with_skipped(self) -> TypedRequest<(TaskPage, SkippedTasks)> {
+        let unwrap_reply = |reply| {
+            if let Reply::PartialTasks(page, skipped) = reply {
+                Ok((page, skipped))
+            } else if let Reply::Tasks(page) = reply {
+                Ok((page, SkippedTasks::default()))
+            } else {
+                Err(unexpected_reply())
+            }
+        };
+        TypedRequest { request: self.request, unwrap_reply }
+    }
+}
+
+impl TypedRequest<TaskTree> {
+    /// Also accepts a tree that skipped tasks.
+    pub fn with_skipped(self) -> TypedRequest<(TaskTree, SkippedTasks)> {
+        let unwrap_reply = |reply| {
+            if let Reply::PartialTree(tree, skipped) = reply {
+                Ok((tree, skipped))
+            } else if let Reply::Tree(tree) = reply {
+                Ok((tree, SkippedTasks::default()))
+            } else {
+                Err(unexpected_reply())
+            }
+        };
+        TypedRequest { request: self.request, unwrap_reply }
     }
 }
 

@@ -385,6 +385,10 @@ pub enum Reply {
     WorkflowFields(Vec<WorkflowFields>),
     /// To `QuotaRequest::List`.
     Quotas(crate::quota::QuotaList),
+    /// Instead of `Tasks`, if the page skipped any. Needs feature level 26.
+    PartialTasks(TaskPage, crate::view::SkippedTasks),
+    /// Instead of `Tree`, if the tree skipped any tasks. Needs feature level 26.
+    PartialTree(TaskTree, crate::view::SkippedTasks),
     /// To every other request: success.
     Done,
 }

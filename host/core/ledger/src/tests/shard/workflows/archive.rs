@@ -7,7 +7,7 @@ use quorate_types::{RequestError, Submission, TaskSpec};
 
 use super::{Run, adds, awaits, child, spawn, step};
 use crate::tests::fixture::{complete, task, text};
-use crate::{Outcome, ShardCommand, TaskRead};
+use crate::{ArchiveRead, Outcome, ShardCommand, TaskBatch, TaskRead};
 
 #[test]
 fn journal_and_tree_read_the_same_as_their_tasks_leave_memory() {
@@ -96,4 +96,61 @@ fn archived_graph_deduplicates() {
     let Outcome::GraphSubmitted(again) = run.outcome(graph("a")) else { panic!("no graph") };
     assert_eq!((again.tasks, again.existed, run.ledger.archived_tasks()), (first.tasks, true, 1));
     assert!(matches!(run.refusal(graph("b")), RequestError::Conflict(_)));
+}
+
+#[test]
+fn graph_and_task_never_share_a_key() {
+    let mut run = Run::new();
+    let keyed = |key: &str| {
+        let spec = TaskSpec { idempotency_key: Some(key.into()), ..task(&["work"]) };
+        Submission::new(spec, (1, 1, 1))
+    };
+    let graph = |key| {
+        let only = GraphTask { name: "a".into(), after: Vec::new(), submission: keyed(key) };
+        ShardCommand::SubmitGraph(vec![only])
+    };
+    let Outcome::GraphSubmitted(first) = run.outcome(graph("graph")) else { panic!("no graph") };
+    let single = run.try_submit(keyed("task")).expect("a task").id;
+    let batch = || TaskBatch::group(vec![keyed("graph"), keyed("task")]);
+
+    // Entries of earlier feature levels keep their outcome.
+    let old = run.outcome(ShardCommand::SubmitBatches(batch()));
+    assert!(matches!(&old, Outcome::Submitted(each) if each.iter().all(Result::is_ok)), "{old:?}");
+
+    let assert_conflicts = |run: &mut Run| {
+        let outcome = run.outcome(ShardCommand::SubmitTasks(batch()));
+        let Outcome::Submitted(each) = outcome else { panic!("{outcome:?}") };
+        assert!(matches!(each[0], Err(RequestError::Conflict(_))), "{each:?}");
+        assert_eq!(each[1].as_ref().map(|again| again.id), Ok(single));
+        assert!(matches!(run.refusal(graph("task")), RequestError::Conflict(_)));
+    };
+    assert_conflicts(&mut run);
+
+    run.finish(first.tasks["a"], Some(""));
+    run.finish(single, Some(""));
+    run.archive();
+    assert_eq!(run.ledger.archived_tasks(), 2);
+    assert_conflicts(&mut run);
+}
+
+#[test]
+fn tree_skips_a_lost_child_but_not_a_lost_root() {
+    let mut run = Run::new();
+    let (root, token) = run.begin();
+    run.write(awaits((root, token), [child("a"), child("b")]));
+    let [a, b] = ["a", "b"].map(|name| run.child(root, name));
+    run.finish(a, Some("done"));
+    run.archive();
+    run.packs.clear();
+    run.finish(b, Some("done"));
+    run.archive();
+
+    let views = run.views_for(TaskRead::Tree(root, 2));
+    let (tree, skipped) = views.system().tree_with_skipped(root, 2).expect("a tree");
+    assert_eq!(Vec::from_iter(tree.tasks.iter().map(|task| task.id)), [root, b]);
+    assert_eq!((tree.truncated, skipped.ids), (false, vec![a]));
+
+    let mut read = ArchiveRead::new(run.views(), TaskRead::Tree(a, 2));
+    let wanted = read.wanted().remove(0);
+    assert!(!read.skip(&wanted));
 }
