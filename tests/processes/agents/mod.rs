@@ -2,6 +2,7 @@
 
 mod actions;
 mod deployments;
+mod egress;
 mod hosted;
 mod interfaces;
 pub(crate) mod programs;

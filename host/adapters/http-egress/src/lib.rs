@@ -5,6 +5,10 @@
 //! default. `*.example.org` matches every subdomain, and an entry with a scheme allows only that
 //! scheme. An allowed name is trusted whatever it resolves to. Redirects are not followed, since
 //! they could leave the allowlist, and proxy environment variables are ignored.
+//!
+//! Once a request has a connection, the server may act on it. Every later failure is therefore
+//! [in doubt](RequestError::is_in_doubt), whatever the method: only the agent knows whether the
+//! server takes a repetition well.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -15,7 +19,7 @@ use hyper::body::Body as _;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, Request, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::{HttpConnector, capture_connection};
 use hyper_util::client::legacy::{Builder, Client};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use quorate_types::RequestError;
@@ -85,60 +89,52 @@ impl HttpEgress {
     ///
     /// # Errors
     /// `Invalid` for a malformed request, `Denied` for a host that is not allowed, `TooLarge`,
-    /// `Timeout`, or `Unavailable` if the host is unreachable.
+    /// `Timeout`, or `Unavailable` if the connection fails. The last two are in doubt unless the
+    /// request was not sent.
     pub async fn send(
         &self,
         hosts: &[String],
         request: EgressRequest,
     ) -> Result<EgressResponse, RequestError> {
-        let deadline = Duration::from_millis(request.timeout_ms);
+        let timeout = Duration::from_millis(request.timeout_ms);
         let url = request.url.clone();
-        let late = |_elapsed| RequestError::Timeout(format!("no response from {url} in time"));
-        tokio::time::timeout(deadline, self.exchange(hosts, request)).await.map_err(late)?
+        let mut request = checked(hosts, request)?;
+        let connection = capture_connection(&mut request);
+
+        let exchanged = tokio::time::timeout(timeout, self.exchange(&url, request)).await;
+        exchanged.unwrap_or_else(|_elapsed| {
+            let reason = if connection.connection_metadata().is_some() {
+                RequestError::with_doubt(&format!("no response from {url} in time"))
+            } else {
+                format!("no connection to {url} in time")
+            };
+            Err(RequestError::Timeout(reason))
+        })
     }
 
     async fn exchange(
         &self,
-        hosts: &[String],
-        request: EgressRequest,
+        url: &str,
+        request: Request<Body>,
     ) -> Result<EgressResponse, RequestError> {
-        let EgressRequest { method, url, headers, body, timeout_ms: _ } = request;
-        let invalid = |what: &str| RequestError::Invalid(format!("`{url}`: {what}"));
-        let uri: Uri = url.parse().map_err(|_bad| invalid("invalid URL"))?;
-        let authority = uri
-            .authority()
-            .ok_or_else(|| invalid("the URL must start with http:// or https://"))?;
-        let scheme = uri.scheme_str().unwrap_or_default();
-        let mut rules = hosts.iter().filter_map(|rule| rule_for(rule, scheme));
-        if !rules.any(|rule| rule_matches(rule, authority.as_str())) {
-            return Err(RequestError::Denied(format!(
-                "host `{authority}` is not allowed (this agent may reach {}); add it to `http` \
-         under [[agent]] in the config file, or deploy the agent with `--http`",
-                if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
-            )));
-        }
-        let tls = (scheme == "https").then(|| self.tls()).transpose()?;
-        let method =
-            Method::from_bytes(method.as_bytes()).map_err(|_bad| invalid("invalid method"))?;
-        let mut sent = Request::new(Full::new(body));
-        (*sent.method_mut(), *sent.uri_mut()) = (method, uri);
-        for (name, value) in headers {
-            let bad = || invalid(&format!("invalid name or value for header `{name}`"));
-            let named = HeaderName::try_from(&name).map_err(|_bad| bad())?;
-            if RESERVED_HEADERS.contains(&named.as_str()) {
-                return Err(invalid(&format!("the header `{named}` is reserved for the node")));
-            }
-            let value = HeaderValue::try_from(value).map_err(|_bad| bad())?;
-            sent.headers_mut().append(named, value);
-        }
+        let describe = |error: &dyn std::error::Error| format!("{url}: {}", error_chain(error));
         let lost = |error: &dyn std::error::Error| {
-            RequestError::Unavailable(format!("{url}: {}", error_chain(error)))
+            RequestError::Unavailable(RequestError::with_doubt(&describe(error)))
         };
-        let response = match tls {
-            Some(client) => client.request(sent),
-            None => self.plain.request(sent),
+
+        let response = if request.uri().scheme_str() == Some("https") {
+            self.tls()?.request(request)
+        } else {
+            self.plain.request(request)
         };
-        let response = response.await.map_err(|error| lost(&error))?;
+        let response = response.await.map_err(|error| {
+            if error.is_connect() {
+                RequestError::Unavailable(describe(&error))
+            } else {
+                lost(&error)
+            }
+        })?;
+
         let (head, body) = response.into_parts();
         let limit = u64::try_from(EGRESS_BYTES_MAX).unwrap_or(u64::MAX);
         // Report the announced length, or one byte over the limit if that is larger.
@@ -160,6 +156,38 @@ impl HttpEgress {
         let headers = head.headers.iter().filter_map(text).collect();
         Ok(EgressResponse { status: head.status.as_u16(), headers, body })
     }
+}
+
+/// Builds the request to send, if it is valid and its host is in the `hosts` allowlist.
+fn checked(hosts: &[String], request: EgressRequest) -> Result<Request<Body>, RequestError> {
+    let EgressRequest { method, url, headers, body, timeout_ms: _ } = request;
+    let invalid = |what: &str| RequestError::Invalid(format!("`{url}`: {what}"));
+    let uri: Uri = url.parse().map_err(|_bad| invalid("invalid URL"))?;
+    let authority =
+        uri.authority().ok_or_else(|| invalid("the URL must start with http:// or https://"))?;
+    let scheme = uri.scheme_str().unwrap_or_default();
+    let mut rules = hosts.iter().filter_map(|rule| rule_for(rule, scheme));
+    if !rules.any(|rule| rule_matches(rule, authority.as_str())) {
+        return Err(RequestError::Denied(format!(
+            "host `{authority}` is not allowed (this agent may reach {}); add it to `http` \
+             under [[agent]] in the config file, or deploy the agent with `--http`",
+            if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
+        )));
+    }
+
+    let method = Method::from_bytes(method.as_bytes()).map_err(|_bad| invalid("invalid method"))?;
+    let mut sent = Request::new(Full::new(body));
+    (*sent.method_mut(), *sent.uri_mut()) = (method, uri);
+    for (name, value) in headers {
+        let bad = || invalid(&format!("invalid name or value for header `{name}`"));
+        let named = HeaderName::try_from(&name).map_err(|_bad| bad())?;
+        if RESERVED_HEADERS.contains(&named.as_str()) {
+            return Err(invalid(&format!("the header `{named}` is reserved for the node")));
+        }
+        let value = HeaderValue::try_from(value).map_err(|_bad| bad())?;
+        sent.headers_mut().append(named, value);
+    }
+    Ok(sent)
 }
 
 /// Returns the host and port of an allowlist rule, unless the rule names another scheme.
@@ -352,6 +380,40 @@ mod tests {
             .send(&[address], EgressRequest { timeout_ms: 60_000, ..request })
             .await;
         assert!(matches!(gone, Err(RequestError::Unavailable(_))), "{gone:?}");
+        assert!(!gone.is_err_and(|error| error.is_in_doubt()), "nothing was sent");
+    }
+
+    #[tokio::test]
+    async fn request_that_may_have_been_sent_is_in_doubt() {
+        for answer in ["", "no HTTP\r\n", "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut"] {
+            let (address, serving) = serve_once(answer).await;
+            let url = format!("http://{address}/");
+            let post = EgressRequest { method: "POST".to_owned(), ..get(&url) };
+
+            let error = HttpEgress::default().send(&[address], post).await.expect_err(answer);
+            assert!(error.is_in_doubt(), "{error}");
+            serving.await.expect("server task");
+        }
+    }
+
+    #[tokio::test]
+    async fn timeout_is_in_doubt_once_the_request_is_sent() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("bound").to_string();
+        let request = get(&format!("http://{address}/"));
+        let staying_silent = async {
+            let (mut stream, _peer) = listener.accept().await.expect("a client");
+            assert_ne!(stream.read(&mut [0; 4096]).await.expect("a request"), 0);
+            // The clock now jumps to the request's deadline.
+            tokio::time::pause();
+            stream
+        };
+
+        let egress = HttpEgress::default();
+        let hosts = [address];
+        let (late, _open) = tokio::join!(egress.send(&hosts, request), staying_silent);
+        let error = late.expect_err("no response");
+        assert!(matches!(error, RequestError::Timeout(_)) && error.is_in_doubt(), "{error}");
     }
 
     #[test]

@@ -26,7 +26,10 @@ pub(super) const EGRESS_MS_MAX: u32 = 60_000;
 pub(super) type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
 
 pub(super) fn fault(error: RequestError) -> Fault {
+    let is_in_doubt = error.is_in_doubt();
     match error {
+        // An agent that passes `unavailable` on runs again, and would repeat the effect.
+        RequestError::Unavailable(reason) if is_in_doubt => Fault::Internal(reason),
         RequestError::Busy { retry_after_ms, .. } => Fault::Unavailable(retry_after_ms),
         RequestError::Unavailable(_) => Fault::Unavailable(50),
         RequestError::Invalid(_)

@@ -45,6 +45,10 @@ impl ClusterEnv for Node {
     }
 
     fn send(&self, message: AgentMessage) -> ReplyFuture<Result<SwarmReply, RequestError>> {
+        if matches!(&message.to, Recipients::Agent(name) if name == "lost") {
+            let reason = RequestError::with_doubt("node n2 was lost during the call");
+            return Box::pin(ready(Err(RequestError::Unavailable(reason))));
+        }
         self.messages.lock().push(message);
         let agent = AgentId(1);
         let absent = |name: &str| MissingMember { agent, name: name.into(), reason: "why".into() };
@@ -120,6 +124,16 @@ fn each_interface_needs_its_own_grant() {
         assert!(error.contains(&format!("grant `{}`", withheld.name())), "{error}");
     }
     assert!(host.admit(CLUSTER_PROBE, needed.into_iter().collect()).is_ok());
+}
+
+#[tokio::test]
+async fn call_that_may_have_run_is_not_unavailable() {
+    let host = AgentHost::new(AgentLimits::trial(), None).unwrap();
+    let component = host.admit(CLUSTER_PROBE, Grant::ALL.into_iter().collect()).unwrap();
+    let mut agent = component.start(Arc::new(Node::default()), 7);
+
+    let fault = run(&mut agent, "call lost charge").await.unwrap_err();
+    assert!(matches!(&fault, AgentFault::Failed(text) if text.contains("may have run")), "{fault}");
 }
 
 #[tokio::test]

@@ -61,6 +61,17 @@ fn client() -> ClientId {
     ClientId(u128::from_le_bytes(entropy()))
 }
 
+/// Marks the error of an unanswered write, which may have been committed. An agent that repeats the
+/// write gets a new request id, so the log would apply both.
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other error is an answer")]
+fn in_doubt(error: RequestError) -> RequestError {
+    match error {
+        RequestError::Unavailable(why) => RequestError::Unavailable(RequestError::with_doubt(&why)),
+        RequestError::Timeout(why) => RequestError::Timeout(RequestError::with_doubt(&why)),
+        other => other,
+    }
+}
+
 impl SharedEnv {
     pub(crate) fn open(&self, service: &Arc<dyn NodeService>) {
         let is_first = self.service.set(Arc::downgrade(service)).is_ok();
@@ -85,10 +96,12 @@ impl SharedEnv {
         op: Op,
         writer: Option<(AgentId, Incarnation)>,
     ) -> Result<OpResult, RequestError> {
+        let service = self.service()?;
         if let Op::Put { key, value, .. } = &op {
-            self.service()?.check_agents_key(&namespace, key, value.0.len())?;
+            service.check_agents_key(&namespace, key, value.0.len())?;
         }
-        let result = self.apply(namespace, KvOperation::Op(op), writer).await?;
+
+        let result = self.apply(namespace, KvOperation::Op(op), writer).await.map_err(in_doubt)?;
         let OperationResult::Op(done) = result else { return Err(unexpected_reply()) };
         Ok(done)
     }
@@ -321,3 +334,6 @@ impl AgentEnv for AgentEnvironment {
         Box::pin(async move { shared_env.http.send(&hosts, request).await })
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -66,10 +66,17 @@ impl From<BufferError> for Failure {
 impl From<RequestError> for Failure {
     #[expect(clippy::wildcard_enum_match_arm, reason = "WASI has codes for only a few errors")]
     fn from(error: RequestError) -> Self {
+        let is_in_doubt = error.is_in_doubt();
         let code = match error {
             RequestError::Denied(_) => Error::HttpRequestDenied,
             RequestError::Timeout(_) => Error::HttpResponseTimeout,
-            RequestError::Unavailable(_) => Error::DestinationUnavailable,
+            // The error's own text is about the cluster's leader, so only its reason applies.
+            RequestError::Unavailable(reason) if is_in_doubt => {
+                return Self { code: Error::ConnectionTerminated, reason };
+            }
+            RequestError::Unavailable(reason) => {
+                return Self { code: Error::DestinationUnavailable, reason };
+            }
             RequestError::TooLarge { got, .. } => Error::HttpResponseBodySize(Some(got)),
             _ => return Self::other(error.to_string()),
         };

@@ -20,7 +20,7 @@ use quorate_wasm::{AgentMessage, Level};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{AgentEnvironment, locks};
+use super::{AgentEnvironment, in_doubt, locks};
 use crate::secrets::entropy;
 
 /// Timeout of one request, which outlasts an election.
@@ -124,15 +124,18 @@ impl ActionsEnv for AgentEnvironment {
             quorate_ledger::check_task(&submission.spec)?;
             let service = self.shared_env.service()?;
             if let Payload::Blob { digest, size } = submission.spec.input {
-                let got = service.blob_bytes(digest).await?;
+                let got = service.retain_blob(digest).await?;
                 if got != size {
                     return Err(RequestError::Invalid(format!(
                         "the input refers to blob {digest}, which has {got} bytes, not {size}"
                     )));
                 }
             }
-            let mut each = service.send(op::submit(vec![submission]), REQUEST_TIMEOUT_MS).await?;
-            Ok(each.pop().ok_or_else(unexpected_reply)??.id)
+
+            let has_key = submission.spec.idempotency_key.is_some();
+            let sent = service.send(op::submit(vec![submission]), REQUEST_TIMEOUT_MS).await;
+            let submitted = sent.and_then(|mut each| each.pop().ok_or_else(unexpected_reply)?);
+            Ok(submitted.map_err(|error| if has_key { error } else { in_doubt(error) })?.id)
         })
     }
 
@@ -208,11 +211,13 @@ impl ActionsEnv for AgentEnvironment {
 
     fn propose(&self, mut proposal: Proposal, timeout_ms: u64) -> Action<'_, Decided> {
         proposal.topic = scoped_topic(&self.namespace, &proposal.topic);
-        if proposal.key.is_empty() {
+        let has_key = !proposal.key.is_empty();
+        if !has_key {
             proposal.key = format!("{:032x}", u128::from_le_bytes(entropy()));
         }
         Box::pin(async move {
-            let reply = self.council(CouncilRequest::Decide(proposal), timeout_ms).await?;
+            let reply = self.council(CouncilRequest::Decide(proposal), timeout_ms).await;
+            let reply = reply.map_err(|error| if has_key { error } else { in_doubt(error) })?;
             let CouncilReply::Decided(decided) = reply else { return Err(unexpected_reply()) };
             Ok(*decided)
         })
