@@ -70,6 +70,8 @@ parameters! {
     AFTER_CLUSTER_EVENT: String = "after", "Starts after the event with this id, or `now`.",
         matching("^(now|[0-9]+)$");
     BLOBS: bool = "blobs", "With `false`, the backup omits the blobs.";
+    ACCEPT_DATA_LOSS: bool = "accept_data_loss",
+        "Removes the server even if it may have the only copy of a blob.";
     EPOCH: PolicyEpoch = "epoch", "The version's epoch, from `GET /v1/policies`.", required();
     POLICY_NAME: String = "name", "The policy's name. Required if the body is a component.";
     FORCE: bool = "force", "Applies the component even if a live member is not ready.";
@@ -92,6 +94,7 @@ parameters! {
     AFTER_REVISION: Revision = "after", "Starts the watch after this revision.";
     LEASE: LeaseId = "lease", "Deletes the key when this lease ends.";
     HOLDER: LeaseId = "lease", "The lease that holds the lock or waits for it.", required();
+    KEEP_PLACE: bool = "keep_place", "Leaves the lease in the queue when the request ends.";
     ABSENT: bool = "absent", "Requires that the key does not exist.";
     PRESENT: bool = "present", "Requires that the key exists.";
     VERSION: u64 = "version", "Requires that the key has this version.";

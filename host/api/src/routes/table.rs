@@ -254,6 +254,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "groups of every reachable node: leader, applied_index, state_digest").shared(),
     route!(Get "/v1/cluster/diagnosis", VIEWER, Cluster, doctor::diagnosis(),
         "the cluster's problems, each with its cause and repair").params(&[doctor::QUICK]),
+    route!(Get "/v1/cluster/blobs", VIEWER, Cluster, doctor::blobs(),
+        "the number of blobs that each reachable server lacks").shared(),
     route!(Get "/v1/cluster/events", VIEWER, Cluster, events::cluster(),
         "SSE: failures, partitions, breakers and promotions, as seen by this node")
         .params(&[AFTER_CLUSTER_EVENT]),
@@ -263,7 +265,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/cluster/members", ADMIN, Cluster, membership::add(body),
         "add a node, or update its address: {id, name, peer, address, role}"),
     route!(Delete "/v1/cluster/members/{id}", ADMIN, Cluster, membership::remove(),
-        "remove a node that votes in no group")
+        "remove a node that votes in no group").params(&[ACCEPT_DATA_LOSS])
         .variable::<NodeId>(),
     route!(Post "/v1/cluster/members/{id}/drain", OPERATOR, Cluster, membership::drain(true),
         "move leadership and work away from a node, and wait until they have moved")
@@ -395,7 +397,7 @@ pub(crate) static ROUTES: &[Route] = &[
 
     route!(Get "/v1/locks", VIEWER, Namespace, locks::list(Lock), "list locks").params(PAGE),
     route!(Post "/v1/locks/{*name}", WORKER, Namespace, locks::acquire(body, Lock),
-        "acquire: {lease, wait_ms}; returns a fencing token"),
+        "acquire: {lease, wait_ms}; returns a fencing token").params(&[KEEP_PLACE]),
     route!(Get "/v1/locks/{*name}", VIEWER, Namespace, locks::show(Lock),
         "get the holder and waiters; SSE with watch=true").params(&[WATCH, AFTER_REVISION]),
     route!(Delete "/v1/locks/{*name}", WORKER, Namespace, locks::release(Lock),
@@ -404,7 +406,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/elections", VIEWER, Namespace, locks::list(Election),
         "list elections").params(PAGE),
     route!(Post "/v1/elections/{*name}", WORKER, Namespace, locks::acquire(body, Election),
-        "campaign: {lease, wait_ms, value}"),
+        "campaign: {lease, wait_ms, value}").params(&[KEEP_PLACE]),
     route!(Put "/v1/elections/{*name}", WORKER, Namespace, locks::proclaim(body),
         "update the leader's value: {lease, value}"),
     route!(Get "/v1/elections/{*name}", VIEWER, Namespace, locks::show(Election),

@@ -242,6 +242,32 @@ async fn lock_is_handed_over_in_order() {
 }
 
 #[tokio::test]
+async fn waiter_keeps_its_place_across_requests() {
+    let server = Server::open().await;
+    for kind in ["locks", "elections"] {
+        let holder = lease(&server).await;
+        let first = lease(&server).await;
+        let second = lease(&server).await;
+        let path = format!("/v1/{kind}/app/seat");
+        let take = async |lease: &str, wait_ms: u64| {
+            let body = json!({ "lease": lease, "wait_ms": wait_ms });
+            server.post(&format!("{path}?keep_place=true"), &body).await
+        };
+
+        body(take(&holder, 1).await, 200).await;
+        for (waiter, wait_ms) in [(&first, 1), (&second, 1), (&first, 1), (&first, 0)] {
+            problem(take(waiter, wait_ms).await, ProblemKind::Timeout).await;
+        }
+
+        // The lock passes on while no request of the waiter is open.
+        let release = server.auth(Method::DELETE, &format!("{path}?lease={holder}"));
+        assert_eq!(release.send().await.expect("response").status(), 204);
+        problem(take(&second, 1).await, ProblemKind::Timeout).await;
+        assert!(body(take(&first, 1).await, 200).await["holds"]["token"].is_u64());
+    }
+}
+
+#[tokio::test]
 async fn disconnected_waiter_is_withdrawn() {
     let server = Server::open().await;
     let (one, two) = (lease(&server).await, lease(&server).await);

@@ -11,7 +11,7 @@ import tempfile
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from signal import SIGKILL
@@ -19,6 +19,7 @@ from unittest import mock
 
 import quorate
 from quorate import AsyncClient, Client, QuorateError, TaskFailedError, TimedOutError
+from quorate._transport import Transport
 
 HERE = Path(__file__).parent
 URLS = os.environ["QUORATE_URL"].split(",")
@@ -139,6 +140,36 @@ class Clients(Case):
             return False
 
         self.assertTrue(any(map(outlasts, TTLS)))
+
+    def test_lock_waiter_keeps_its_place_between_requests(self):
+        client, order = self.client, []
+
+        def take(name):
+            with client.lock("fair/a", ttl=WAIT):
+                order.append(name)
+
+        def waiting():
+            return client.request("GET", "/v1/locks/fair/a")["waiting"]
+
+        def shorten_first(transport, method, path, parse, body=None, **options):
+            if path.startswith("/v1/locks/") and (not rounds or body["lease"] == rounds[0]):
+                rounds.append(body["lease"])
+                body = {**body, "wait_ms": 100}
+            return send(transport, method, path, parse, body, **options)
+
+        send, rounds = Transport.json, []
+        with ThreadPoolExecutor(2) as pool, ExitStack() as held:
+            held.enter_context(client.lock("fair/a", ttl=WAIT))
+            held.enter_context(mock.patch.object(Transport, "json", shorten_first))
+            waiters = [pool.submit(take, "first")]
+            until(waiting)
+            waiters.append(pool.submit(take, "second"))
+            until(lambda: len(waiting()) == 2)
+            seen = len(rounds)
+            until(lambda: len(rounds) >= seen + 2)
+        for waiter in waiters:
+            waiter.result()
+        self.assertEqual(order, ["first", "second"])
 
     def test_submit_options(self):
         def record(**options):

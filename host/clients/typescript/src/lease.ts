@@ -3,11 +3,11 @@
 import { duration, timeLimit } from "./checks.js";
 import { ConflictError, TimedOutError } from "./errors.js";
 import type { LockOptions } from "./options.js";
-import { isTransient } from "./problems.js";
+import { hasKind, isTransient } from "./problems.js";
 import { sleep } from "./time.js";
 import { segment, type Transport } from "./transport.js";
 
-// A waiter queues again after this time, which bounds its wait at a silent node.
+// A waiter repeats its request after this time, which bounds its wait at a silent node.
 const LOCK_WAIT_MS = 60_000;
 const KEPT = { term_ms: "number" } as const;
 
@@ -80,16 +80,13 @@ export class Lock {
   /** @internal */
   static async acquire(http: Transport, name: string, options: LockOptions): Promise<Lock> {
     const deadline = performance.now() + (timeLimit("timeoutMs", options.timeoutMs) ?? Infinity);
-    const [path, query] = [`/v1/locks/${segment(name)}`, http.scope()];
+    const path = `/v1/locks/${segment(name)}`;
     const lease = await Lease.grant(http, name, options.ttlMs);
     try {
       for (;;) {
         const waitMs = Math.ceil(Math.min(Math.max(deadline - performance.now(), 0), LOCK_WAIT_MS));
         try {
-          const status = await http.json<{ holds?: { token: number } }>(
-            { method: "POST", path, query, waitMs, signal: options.signal, shape: {} },
-            { lease: lease.id, wait_ms: waitMs },
-          );
+          const status = await requestLock(http, path, lease, waitMs, options.signal);
           if (status.holds && !lease.lost) return new Lock(lease, status.holds.token);
           throw new ConflictError(`the lease ended while it waited for lock "${name}"`, "conflict");
         } catch (error) {
@@ -118,4 +115,32 @@ export class Lock {
   release(): Promise<void> {
     return this.lease.release();
   }
+}
+
+interface LockStatus {
+  holds?: { token: number };
+}
+
+/** Waits for a lock once. The lease then stays in the queue until it ends. */
+async function requestLock(
+  http: Transport,
+  path: string,
+  lease: Lease,
+  waitMs: number,
+  signal?: AbortSignal,
+): Promise<LockStatus> {
+  const request = { method: "POST", path, waitMs, signal, shape: {} };
+  const body = { lease: lease.id, wait_ms: waitMs };
+
+  if (waitMs > 0) {
+    try {
+      const query = http.scope({ keep_place: true });
+      return await http.json<LockStatus>({ ...request, query }, body);
+    } catch (error) {
+      // A node of an earlier release rejects the parameter.
+      if (!hasKind(error, "invalid")) throw error;
+    }
+  }
+
+  return http.json<LockStatus>({ ...request, query: http.scope() }, body);
 }

@@ -1,6 +1,6 @@
 //! `/v1/locks` and `/v1/elections`: one lease holds a lock while others queue in order. A waiter
 //! watches from a revision before its acquire, so it misses no handover. A waiter that times out or
-//! disconnects is withdrawn from the queue.
+//! disconnects is withdrawn from the queue, unless it has asked to keep its place.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -73,6 +73,8 @@ struct Claim {
     kind: LockKind,
     name: String,
     lease: LeaseId,
+    /// Whether the lease stays in the queue after the request, because its client will ask again.
+    keeps_place: bool,
 }
 
 impl Claim {
@@ -139,8 +141,13 @@ impl Claim {
     /// Waits for the lock and replies. Withdraws on failure, or the lease could later acquire the
     /// lock without anyone knowing.
     async fn serve(self, how: (Value, Revision, Duration), mut reply: ReplySender) {
-        let withdraw = || self.apply([LockOp::Withdraw]);
         let mut outcome = self.wait(how, &mut reply).await;
+        if self.keeps_place {
+            reply.send(outcome).ok();
+            return;
+        }
+
+        let withdraw = || self.apply([LockOp::Withdraw]);
         if let Ok(waits @ LockStatus::Waits { .. }) = outcome {
             // Withdraw keeps a lock acquired meanwhile: another request may have been told of it.
             outcome = withdraw().await.map(|now| if now == LockStatus::Gone { waits } else { now });
@@ -171,7 +178,8 @@ pub(crate) async fn acquire(
     let Acquire { lease, wait_ms, value } = body;
     let (api, deadline_ms) = (Arc::clone(&input.api), input.deadline());
     let (namespace, name) = (input.namespace(), input.segment.clone());
-    let claim = Claim { api, deadline_ms, namespace, kind, name, lease };
+    let keeps_place = input.params.flag("keep_place")?.unwrap_or(false);
+    let claim = Claim { api, deadline_ms, namespace, kind, name, lease, keeps_place };
     let operation = claim.operation(LockOp::Acquire { value: value.clone() });
     operation.check()?;
     key_warning(&claim.name).into_iter().for_each(|warning| input.warn(warning));
@@ -180,7 +188,7 @@ pub(crate) async fn acquire(
     }
     let identity = input.identity(&claim.namespace, &operation);
     let status = match wait_ms {
-        0 => input.once(identity, try_once(claim, value)).await?,
+        0 if !keeps_place => input.once(identity, try_once(claim, value)).await?,
         _ => input.once(identity, queue(input, claim, value, wait_ms.min(DEADLINE_MS_MAX))).await?,
     };
     Ok(Json(status))

@@ -13,7 +13,7 @@ from ._errors import ConflictError, QuorateError, TimedOutError
 from ._transport import Transport, segment
 from ._values import shaped
 
-# A waiter queues again after this many seconds, which bounds its wait at a silent node.
+# A waiter repeats its request after this many seconds, which bounds its wait at a silent node.
 _LOCK_WAIT = 60.0
 
 
@@ -82,13 +82,11 @@ async def lock(
     http: Transport, name: str, ttl: Duration, timeout: Duration | None
 ) -> AsyncIterator[Lock]:
     deadline = time.monotonic() + limit("timeout", timeout)
-    path, query = f"/v1/locks/{segment(name)}", {"namespace": http.namespace}
     async with lease(http, name, ttl) as held:
         while True:
             wait = min(max(deadline - time.monotonic(), 0), _LOCK_WAIT)
-            body = {"lease": held.id, "wait_ms": round(wait * 1000)}
             try:
-                token = await http.json("POST", path, _fencing_token, body, query=query, wait=wait)
+                token = await _acquire(http, name, held, wait)
                 break
             except (TimedOutError, ConflictError) as error:
                 if time.monotonic() >= deadline - 0.001:
@@ -98,6 +96,24 @@ async def lock(
         if token is None:
             raise ConflictError(f"the lease ended while it waited for lock {name!r}", "conflict")
         yield Lock(held, token)
+
+
+async def _acquire(http: Transport, name: str, held: Lease, wait: float) -> int | None:
+    """Waits for the lock once. The lease then stays in the queue until it ends."""
+    path = f"/v1/locks/{segment(name)}"
+    body = {"lease": held.id, "wait_ms": round(wait * 1000)}
+    query = {"namespace": http.namespace}
+
+    if body["wait_ms"]:
+        keeping = {**query, "keep_place": True}
+        try:
+            return await http.json("POST", path, _fencing_token, body, query=keeping, wait=wait)
+        except QuorateError as error:
+            # A node of an earlier release rejects the parameter.
+            if error.kind != "invalid":
+                raise
+
+    return await http.json("POST", path, _fencing_token, body, query=query, wait=wait)
 
 
 def _fencing_token(status: Any) -> int | None:

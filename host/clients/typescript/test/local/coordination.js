@@ -1,9 +1,9 @@
-// Gossip keys and swarm leaders.
+// Gossip keys, swarm leaders and locks.
 import assert from "node:assert/strict";
 
 import { NotFoundError } from "quorate";
 
-import { next, patient, range, scenario, until } from "./support.js";
+import { next, patient, problem, range, scenario, until } from "./support.js";
 
 const stateOf = ({ key, values }) => [key, ...values.map(({ text }) => text).sort()];
 
@@ -95,4 +95,42 @@ scenario("a swarm's leader is read, watched and called", async ({ client, serve,
   const last = leaders.next();
   stop.abort();
   assert.ok((await last).done);
+});
+
+scenario("a lock's waiter keeps its place between requests", async ({ client }) => {
+  const lasting = { ttlMs: patient.timeoutMs };
+  const read = () => client.request("GET", "/v1/locks/fair/a", undefined, client.http.scope());
+  const queued = async () => (await read()).waiting.length;
+  const held = await client.lock("fair/a", lasting);
+
+  // The first waiter's requests are short.
+  const send = client.http.json.bind(client.http);
+  const rounds = [];
+  client.http.json = (request, body) => {
+    const isFirst = body?.wait_ms && body.lease === (rounds[0] ?? body.lease);
+    if (isFirst) rounds.push(body.lease);
+    return send(request, isFirst ? { ...body, wait_ms: 100 } : body);
+  };
+
+  const order = [];
+  const take = (name) => client.withLock("fair/a", () => order.push(name), lasting);
+  const waiters = [take("first")];
+  await until(queued);
+  waiters.push(take("second"));
+  await until(async () => (await queued()) === 2);
+  const seen = rounds.length;
+  await until(() => rounds.length >= seen + 2);
+
+  await held.release();
+  await Promise.all(waiters);
+  assert.deepEqual(order, ["first", "second"]);
+});
+
+scenario("a lock works with a node that cannot keep a waiter's place", async ({ proxy }) => {
+  const { client } = await proxy(
+    ({ url }, response) =>
+      url.includes("keep_place") &&
+      response.writeHead(400).end(JSON.stringify(problem("invalid", 400))),
+  );
+  assert.ok(await client.withLock("old/a", ({ token }) => token));
 });
