@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_cli::local::LocalAgent;
 use quorate_client::Client;
 use quorate_types::agent::{AgentDetail, AgentStatus};
-use quorate_types::http::{Leases, Registered};
+use quorate_types::http::Registered;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::view::LeaseView;
 use quorate_types::{Payload, TaskId, TaskSpec, TaskState, Timeouts, Token};
@@ -92,15 +92,10 @@ async fn drain_mixed_backlog(
     let expected: Vec<_> = expected.into_iter().map(|(_rank, task)| task).collect();
     assert!(expected.iter().map(|task| task.shard()).collect::<BTreeSet<_>>().len() > 1);
     let (client, mut order) = (env.at(0), Vec::new());
-    let path = format!("/v1/agents/{}/leases", agent.id);
     until_async("all tasks run", async || {
-        // With `holding`, a lease that is granted between two polls would come a second late.
-        let poll = json!({"incarnation": agent.incarnation, "max": max, "wait_ms": 0});
-        let (status, body) = api(env, 0, Method::POST, &path, Some(poll)).await;
-        assert_eq!(status, 200, "{body}");
-        for grant in serde_json::from_value::<Leases>(body).expect("leases").leases {
-            complete(&client, &grant.lease).await;
-            order.push(grant.lease);
+        for lease in take(&client, agent, max, Duration::ZERO).await {
+            complete(&client, &lease).await;
+            order.push(lease);
         }
         (order.len() == expected.len()).then_some(())
     })

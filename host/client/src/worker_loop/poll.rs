@@ -94,9 +94,7 @@ impl Poller {
                 let joined = self.jobs.join_next().await;
                 self.remember(joined);
             }
-            let mut exchange = Exchange::new(agent.incarnation, slots, POLL_WAIT_MS);
-            exchange.holding = Some(self.leases.keys().map(|(_task, token)| *token).collect());
-            exchange.running = self.calls.keys().copied().take(EXCHANGE_ITEMS_MAX).collect();
+            let mut exchange = self.next_exchange(agent);
             exchange.max_leases = self.attempts.task_slots.limit(self.leases.len());
             exchange.max_calls = self.attempts.call_slots.limit(self.calls.len());
             match exchange.max_leases.into_iter().chain(exchange.max_calls).min() {
@@ -123,6 +121,14 @@ impl Poller {
                 Err(error) => return error,
             }
         }
+    }
+
+    /// A poll for all slots, which lists the running jobs.
+    fn next_exchange(&self, agent: Registered) -> Exchange {
+        let mut exchange = Exchange::new(agent.incarnation, self.registration.slots, POLL_WAIT_MS);
+        exchange.holding = Some(self.leases.keys().map(|(_task, token)| *token).collect());
+        exchange.running = self.calls.keys().copied().take(EXCHANGE_ITEMS_MAX).collect();
+        exchange
     }
 
     fn accept(&mut self, agent: Registered, work: Exchanged) {
@@ -169,9 +175,33 @@ impl Poller {
         }
     }
 
-    /// Waits for the running jobs.
+    /// Waits for the running jobs. Meanwhile it polls for nothing, which tells the cluster to route
+    /// no calls here, and learns which running ones are cancelled.
     pub(super) async fn drain(&mut self) {
-        while self.jobs.join_next().await.is_some() {}
+        let client = self.client.clone();
+        while let Some(agent) = self.agent {
+            self.reap();
+            let mut exchange = self.next_exchange(agent);
+            exchange.max_leases = Some(0);
+            exchange.max_calls = Some(0);
+
+            let polled = tokio::select! {
+                biased;
+                () = self.join_jobs() => return,
+                polled = persist("poll", || client.exchange(agent.id, &exchange)) => polled,
+            };
+            // The registration has ended, or a node of an earlier release rejects the limits.
+            let Ok(work) = polled else { break };
+            self.accept(agent, work);
+        }
+
+        self.join_jobs().await;
+    }
+
+    async fn join_jobs(&mut self) {
+        while let joined @ Some(_) = self.jobs.join_next().await {
+            self.remember(joined);
+        }
     }
 
     /// Cancels the remaining jobs and deregisters, which hands their tasks to other agents at once.

@@ -52,6 +52,29 @@ def sigterm_drains_while_leases_are_renewed(t: Trial) -> None:
 
 
 @case()
+def draining_worker_attracts_no_calls(t: Trial) -> None:
+    draining = t.worker(concurrency=16)
+    first, held = t.call(), t.job()
+    other = t.worker(concurrency=16)
+    draining.signal(SIGTERM)
+    t.until(
+        "a poll for nothing",
+        lambda: any(one.json().get("max_calls") == 0 for one in t.proxy.requests("exchange")),
+    )
+
+    # These calls stay open, so that the draining worker is the one with the least load.
+    calls = [t.call() for _ in range(8)]
+    jobs = [t.job() for _ in calls]
+    expect({job.worker for job in jobs}, {other.name})
+
+    for job in [held, *jobs]:
+        job.finish()
+    for call in [first, *calls]:
+        expect(call.read(), b"done")
+    expect(t.exit_status(draining), 0)
+
+
+@case()
 def idle_worker_exits_and_deregisters(t: Trial) -> None:
     worker = t.worker()
     t.complete(t.start())

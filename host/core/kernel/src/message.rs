@@ -56,7 +56,6 @@ pub(crate) enum Purpose {
     /// Log an agent's retirement, its new capabilities, or a denial.
     Report,
     RecordResult(WorkId),
-    CheckLeave(PendingId, NodeId),
     Status(PendingId),
     ReserveVoters(PendingId),
     TrimReservation(PendingId),
@@ -83,7 +82,6 @@ impl Purpose {
             Self::RegisterAgent(index) => ToAgents::Registered(index, operation, result).into(),
             Self::Report => ToAgents::Reported(operation, result).into(),
             Self::RecordResult(work) => ToAgents::ResultRecorded(work, result).into(),
-            Self::CheckLeave(id, node) => ToCluster::LeaveChecked(id, node, result).into(),
             Self::WorkerBarrier(node, session) => {
                 ToWorkers::BarrierFinished(node, session, result.is_ok()).into()
             }
@@ -119,6 +117,8 @@ pub(crate) enum Message {
     ReachabilityChanged,
     WeightChanged(AgentId),
     LoadChanged(AgentId),
+    /// An external worker now asks for no work, or with `false` asks for work again.
+    WorkerPaused((AgentId, Incarnation), bool),
     /// A node that is still connected has stopped responding.
     NodeSuspected(NodeId),
     /// The active or the candidate version of a policy changed.
@@ -216,8 +216,9 @@ pub(crate) enum CatchUp {
     /// The barrier starts at this time, unless the poll has its work by then.
     At(Time),
     Running,
-    /// The barrier has ended, or the poll needs none.
     Done,
+    /// The poll waits long enough to need no barrier.
+    Skipped,
 }
 
 #[derive(Debug)]
@@ -281,7 +282,6 @@ pub(crate) enum ToCluster {
     Workers(ToWorkers),
     PublishLoad(AgentId, LoadSample),
     PublishWeight(AgentId, u32),
-    LeaveChecked(PendingId, NodeId, OpResult),
     StatusReceived(PendingId, OpResult),
     VotersReserved(PendingId, OpResult),
     ReservationTrimmed(PendingId, OpResult),

@@ -13,7 +13,7 @@ use quorate_ledger::{AgentFeed, Tag};
 use quorate_policy::Snapshot;
 use quorate_types::replay::RecordedDecision;
 use quorate_types::view::CallSpec;
-use quorate_types::{AgentId, CallId, NodeId, Time};
+use quorate_types::{AgentId, CallId, Incarnation, NodeId, Time};
 
 use crate::cluster::Cluster;
 use crate::context::Ctx;
@@ -32,6 +32,8 @@ pub(crate) struct Routing {
     agents: AgentFeed,
     /// The reachable nodes at the last refresh, and whether each was drained.
     nodes: BTreeSet<(NodeId, bool)>,
+    /// The external workers that ask for no work.
+    paused: BTreeSet<(AgentId, Incarnation)>,
     /// Agents whose entries the next refresh recomputes.
     outdated: BTreeSet<AgentId>,
     /// Agents with a load sample that the registry lacks; merged at `merge_load_at`.
@@ -56,6 +58,7 @@ impl Routing {
             stale: true,
             agents: AgentFeed::default(),
             nodes: BTreeSet::new(),
+            paused: BTreeSet::new(),
             outdated: BTreeSet::new(),
             load_changed: BTreeSet::new(),
             merge_load_at: Time::ZERO,
@@ -153,6 +156,16 @@ impl Routing {
         self.outdated.insert(agent);
     }
 
+    pub(crate) fn on_worker_paused(&mut self, worker: (AgentId, Incarnation)) {
+        self.paused.insert(worker);
+        self.outdated.insert(worker.0);
+    }
+
+    pub(crate) fn on_worker_resumed(&mut self, worker: (AgentId, Incarnation)) {
+        self.paused.remove(&worker);
+        self.outdated.insert(worker.0);
+    }
+
     /// Updates the entries of the agents that have changed, and merges load samples. Merging is
     /// rate-limited because each sample voids the picks that the agent's pools have leased.
     pub(crate) fn refresh(&mut self, cx: &Ctx<'_>, cluster: &Cluster) {
@@ -174,6 +187,7 @@ impl Routing {
                 agent.takes_calls()
                     && agent.is_active()
                     && !system.is_draining(agent)
+                    && !self.paused.contains(&(id, agent.incarnation))
                     && cluster.is_reachable(cx, agent.spec.node)
             });
             match usable {

@@ -82,6 +82,7 @@ class Runner:
             if polling.done():
                 polling.result()
             polling.cancel()
+            chores.append(asyncio.create_task(self._poll_for_nothing()))
             log.info("draining %d jobs", len(self._jobs))
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._drain_timeout):
@@ -128,17 +129,29 @@ class Runner:
             await asyncio.sleep(pause)
             pause = min(pause * 2, _REGISTER_PAUSE_MAX)
 
+    async def _poll_for_nothing(self) -> None:
+        """Tells the cluster to route no calls here, and learns which running ones are cancelled."""
+        if not (agent := self._agent):
+            return
+
+        exchange = partial(self._exchange, agent, Reports(self._http, agent), is_draining=True)
+        with suppress(QuorateError):  # the jobs handle an ended registration themselves
+            while True:
+                await self._attempts.persist("poll", exchange)
+
     async def _register(self) -> Json:
         parse, scope = partial(shaped, id=int, incarnation=int), self._client._scope()
         return await self._http.json(
             "POST", "/v1/agents", parse, self._registration, query=scope, once=True
         )
 
-    async def _exchange(self, agent: Json, reports: Reports) -> None:
+    async def _exchange(self, agent: Json, reports: Reports, is_draining: bool = False) -> None:
         most = min(self._slots, _EXCHANGE_ITEMS_MAX)
         kinds = {"max_leases": self._attempts.task_slots, "max_calls": self._attempts.call_slots}
         limits = {name: min(it.limit, most) for name, it in kinds.items() if it.limit is not None}
         wait = _LIMITED_POLL_WAIT if 0 in limits.values() else _POLL_WAIT
+        if is_draining:
+            limits = dict.fromkeys(kinds, 0)
         if not limits:
             self._node_takes_limits = True  # it may have been upgraded by the next time
         elif not self._node_takes_limits:

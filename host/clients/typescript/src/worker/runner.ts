@@ -80,6 +80,8 @@ export class Runner {
       await this.#poll(this.#stopping.signal).catch((error: unknown) => {
         if (!this.#stopping.signal.aborted) throw error;
       });
+      // The jobs handle an ended registration themselves.
+      if (this.busy) this.#pollForNothing(done.signal).catch(() => undefined);
       const deadline = performance.now() + (this.options.drainTimeoutMs ?? 25_000);
       while (this.busy && !this.#aborting && performance.now() < deadline) await sleep(20);
     } finally {
@@ -127,6 +129,17 @@ export class Runner {
     }
   }
 
+  /** Tells the cluster to route no calls here, and learns which running ones are cancelled. */
+  async #pollForNothing(signal: AbortSignal): Promise<void> {
+    const agent = this.#agent;
+    if (!agent) return;
+
+    for (;;) {
+      const work = await this.#link.persist("poll", signal, () => this.#exchange(agent, signal));
+      if (work && !signal.aborted) this.#accept(work);
+    }
+  }
+
   #register(signal: AbortSignal): Promise<Agent> {
     const { queues, swarms, calls = true, standbyFor: standby_for } = this.options;
     const [name, slots, capabilities] = [this.name, this.#slots, [...this.handlers.keys()]];
@@ -135,23 +148,24 @@ export class Runner {
     return this.#link.ask("/v1/agents", body, { query, once: true, signal, shape: AGENT });
   }
 
-  /** Polls for as much work as there are free slots. */
+  /** Polls for as much work as there are free slots, or for none while the worker drains. */
   async #exchange({ id, incarnation }: Agent, signal: AbortSignal): Promise<Work | undefined> {
     const { taskSlots, callSlots } = this.#attempts;
-    const isLimited = () => (taskSlots.limit ?? callSlots.limit) !== undefined;
+    const isDraining = this.#stopping.signal.aborted;
+    const isLimited = () => isDraining || (taskSlots.limit ?? callSlots.limit) !== undefined;
     const isRecent = performance.now() - this.#cancelledAt < CANCEL_GRACE_MS;
     if (isRecent && isLimited()) await sleep(CANCEL_GRACE_MS, signal);
     this.#lacksLimits &&= isLimited();
 
     const all = Math.min(this.#slots, EXCHANGE_ITEMS_MAX);
-    const [max_leases, max_calls] = [taskSlots, callSlots].map(
-      ({ limit }) => limit && Math.min(limit, all),
+    const [max_leases, max_calls] = [taskSlots, callSlots].map(({ limit }) =>
+      isDraining ? 0 : limit && Math.min(limit, all),
     );
     const sendsLimits = isLimited() && !this.#lacksLimits;
     const max = sendsLimits ? all : Math.min(max_leases ?? all, max_calls ?? all);
     // An exchange that asks for nothing is a heartbeat, and would renew a lease that was given up.
     if (max === 0) return sleep(LIMITED_POLL_WAIT_MS, signal).then(() => undefined);
-    const waitMs = isLimited() ? LIMITED_POLL_WAIT_MS : POLL_WAIT_MS;
+    const waitMs = isLimited() && !isDraining ? LIMITED_POLL_WAIT_MS : POLL_WAIT_MS;
     const body = {
       incarnation,
       max,

@@ -3,6 +3,7 @@
 mod call_polls;
 mod calls;
 mod liveness;
+mod pauses;
 mod polls;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,8 +70,13 @@ impl ExternalWorkers {
         self.liveness.on_registered(cx, agent, incarnation);
     }
 
-    pub(crate) fn on_seen(&mut self, cx: &Ctx<'_>, from: NodeId, workers: &[Sighting]) {
-        workers.iter().for_each(|sighting| self.liveness.note(cx, *sighting, from));
+    pub(crate) fn on_seen(&mut self, cx: &mut Ctx<'_>, from: NodeId, workers: &[Sighting]) {
+        workers.iter().for_each(|sighting| self.liveness.on_seen(cx, from, *sighting));
+    }
+
+    /// Returns a paused worker's queued calls to their routers in this step.
+    pub(crate) const fn on_worker_paused(&mut self) {
+        self.calls.check_now();
     }
 
     pub(super) fn describe(&self, cx: &Ctx<'_>, cluster: &Cluster, detail: &mut AgentDetail) {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quorate_dispatch::{CallEffect, FailureEvent};
-use quorate_ledger::Agent;
+use quorate_ledger::{Agent, FEATURE_LEVEL_BLOBS, ShardCommand};
 use quorate_types::view::{CallSpec, NodeView};
-use quorate_types::{CallId, Lane, NodeId, Reply, Request};
+use quorate_types::{CallId, Digest, GroupId, Lane, NodeId, Reply, Request};
 
 use super::Subsystems;
 use crate::agents::{CallAttempt, CallKey};
@@ -38,6 +38,11 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
             s.leader.invalidate_placement();
         }
         Message::LoadChanged(agent) => s.routing.on_load_changed(agent),
+        Message::WorkerPaused(worker, true) => {
+            s.routing.on_worker_paused(worker);
+            s.agents.external.on_worker_paused();
+        }
+        Message::WorkerPaused(worker, false) => s.routing.on_worker_resumed(worker),
         Message::NodeSuspected(node) => {
             s.routing.refresh(cx, &s.cluster);
             s.routing.on_node_suspected(cx, node);
@@ -120,6 +125,14 @@ pub(super) fn on_proposed(
         s.requests.on_proposed(cx, ticket, result);
     } else if !s.cluster.on_proposed(cx, ticket, &result) {
         s.leader.on_proposed(cx, ticket, result);
+    }
+}
+
+/// Logs that digests in a group's values are blobs. No subsystem awaits the result, because the
+/// runtime reports the blobs again until it sees their record.
+pub(super) fn record_blobs(cx: &mut Ctx<'_>, group: GroupId, blobs: Vec<Digest>) {
+    if cx.state.leads(group) && cx.supports(FEATURE_LEVEL_BLOBS) {
+        cx.propose(group, ShardCommand::RecordBlobs(blobs));
     }
 }
 

@@ -99,10 +99,12 @@ impl Requests {
                     holding: poll.holding.clone(),
                     running: poll.running.clone(),
                     reported: poll.reported.clone(),
-                    catch_up: if may_put_off && step < Some(Step::CatchUp) {
+                    catch_up: if step >= Some(Step::CatchUp) {
+                        CatchUp::Done
+                    } else if may_put_off {
                         CatchUp::At(started_at + CATCH_UP_DELAY)
                     } else {
-                        CatchUp::Done
+                        CatchUp::Skipped
                     },
                 }));
             }

@@ -3,9 +3,9 @@
 //! Routers send an attempt here as they do for a hosted agent, and get the same answers. It waits
 //! in the worker's queue until a poll at any node pulls it, and then until the reply arrives.
 //!
-//! A call that no poll has taken has not run. So if the worker stops polling, the call is refused
-//! as busy, and its router picks another agent. A call that was taken may have run: it fails when
-//! the worker's registration ends, or when the worker falls silent and a repetition is harmless.
+//! A call that no poll has taken has not run. So if the worker pauses or stops polling, the call is
+//! refused as busy, and its router picks another agent. A call that was taken may have run: it fails
+//! when the worker's registration ends, or when the worker falls silent and a repetition is harmless.
 
 mod one_way;
 mod reports;
@@ -384,6 +384,10 @@ impl WorkerCalls {
         }
         if self.by_key.contains_key(&key) {
             return;
+        }
+        if key.is_routed() && liveness.is_paused(worker) {
+            // The router has not heard of the pause yet, or is a worker node, which hears of none.
+            return key.send(cx, CallUpdate::Busy);
         }
         let (now, one_way) = (cx.now.mono, !wants_reply(&spec));
         let per_slot = 1 + usize::try_from(QUEUED_PER_SLOT).unwrap_or_default();

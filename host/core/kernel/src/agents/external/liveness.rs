@@ -12,7 +12,7 @@
 //! A worker node hears of and assesses only the workers whose calls wait there, so that it can
 //! move those calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_ledger::{Agent, AgentMove, FEATURE_LEVEL_FAILURE_HANDLING, SystemCommand, Tag};
@@ -21,9 +21,11 @@ use quorate_policy::failure::{HeartbeatStats, Peer};
 use quorate_types::agent::{AgentDetail, AgentStatus, LivenessChange};
 use quorate_types::{AgentId, GroupId, Incarnation, NodeId, Request, Time};
 
+use super::pauses::Pauses;
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::frame::{ControlFrame, Sighting};
+use crate::message::Poll;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A contact is reported at every check for this long, so that lost frames do not matter. After
@@ -85,6 +87,7 @@ impl Contact {
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
     contacts: BTreeMap<AgentId, Contact>,
+    pauses: Pauses,
     check_at: Time,
     /// The time from which this node has led the system group without a pause.
     leading_since: Option<Time>,
@@ -92,20 +95,45 @@ pub(super) struct Liveness {
 
 impl Liveness {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        (!self.contacts.is_empty()).then_some(self.check_at)
+        (!self.contacts.is_empty() || !self.pauses.is_empty()).then_some(self.check_at)
     }
 
     pub(super) fn is_suspect(&self, agent: AgentId) -> bool {
         self.contacts.get(&agent).is_some_and(|contact| contact.is_suspect)
     }
 
+    pub(super) fn is_paused(&self, worker: (AgentId, Incarnation)) -> bool {
+        self.pauses.contains(worker)
+    }
+
     /// Notes that a worker has just contacted this node.
     pub(super) fn on_contact(&mut self, cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) {
-        self.note(
-            cx,
-            Sighting { agent, incarnation, ago_ms: 0, at: cx.cluster_time() },
-            cx.config.node,
-        );
+        self.note(cx, sighting_now(cx, agent, incarnation), cx.config.node);
+    }
+
+    /// Notes a worker's newest poll at this node.
+    pub(super) fn on_poll(&mut self, cx: &mut Ctx<'_>, poll: &Poll) {
+        self.on_contact(cx, poll.agent, poll.incarnation);
+
+        let worker = (poll.agent, poll.incarnation);
+        let is_paused = poll.max_leases == 0 && poll.max_calls == 0;
+        if is_paused && !self.pauses.contains(worker) {
+            self.report_soon(cx.now.mono);
+        }
+        self.pauses.on_poll(cx, worker, is_paused);
+    }
+
+    /// Notes a peer's report.
+    pub(super) fn on_seen(&mut self, cx: &mut Ctx<'_>, from: NodeId, sighting: Sighting) {
+        self.note(cx, sighting, from);
+        if sighting.is_paused {
+            self.pauses.extend(cx, (sighting.agent, sighting.incarnation));
+        }
+    }
+
+    /// Reports soon, but not once per request of a thousand returning workers.
+    fn report_soon(&mut self, now: Time) {
+        self.check_at = self.check_at.min(now + CHECK_INTERVAL / 25);
     }
 
     /// Counts a registration as a worker's first contact. Every node sees it in the log.
@@ -114,13 +142,13 @@ impl Liveness {
         if known.is_none_or(|contact| contact.at.is_none())
             && let Some(node) = cx.view.agent(agent).map(|one| one.spec.node)
         {
-            self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.cluster_time() }, node);
+            self.note(cx, sighting_now(cx, agent, incarnation), node);
         }
     }
 
     /// Notes that `node` has heard from a worker.
-    pub(super) fn note(&mut self, cx: &Ctx<'_>, sighting: Sighting, node: NodeId) {
-        let Sighting { agent, incarnation, ago_ms, at } = sighting;
+    fn note(&mut self, cx: &Ctx<'_>, sighting: Sighting, node: NodeId) {
+        let Sighting { agent, incarnation, ago_ms, at, .. } = sighting;
         let is_current = |one: &&Agent| is_worker(one) && one.incarnation == incarnation;
         let Some(worker) = cx.view.agent(agent).filter(is_current) else { return };
         let (now, age) = (cx.now.mono, Duration::from_millis(ago_ms));
@@ -140,8 +168,7 @@ impl Liveness {
         (contact.noted_at, contact.age, contact.at) = (now, age, Some(at));
         (contact.node, contact.is_suspect) = (Some(node), false);
         if may_move || is_news && node == cx.config.node {
-            // Report soon, but not once per request of a thousand returning workers.
-            self.check_at = self.check_at.min(now + CHECK_INTERVAL / 25);
+            self.report_soon(now);
         }
     }
 
@@ -153,12 +180,8 @@ impl Liveness {
         contact
     }
 
-    /// Reports contacts and assesses silences. `polling` yields the workers with an open poll.
-    pub(super) fn tick(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        polling: impl Iterator<Item = (AgentId, Incarnation)>,
-    ) {
+    /// Reports contacts and assesses silences. `polls` yields each worker's newest open poll.
+    pub(super) fn tick<'a>(&mut self, cx: &mut Ctx<'_>, polls: impl Iterator<Item = &'a Poll>) {
         let now = cx.now.mono;
         if now < self.check_at {
             return;
@@ -168,11 +191,15 @@ impl Liveness {
         let leads = cx.state.leads(GroupId::SYSTEM);
         self.leading_since =
             leads.then(|| self.leading_since.filter(|_| is_on_time).unwrap_or(now));
-        polling.for_each(|(agent, incarnation)| self.on_contact(cx, agent, incarnation));
+
+        polls.for_each(|poll| self.on_poll(cx, poll));
+        self.pauses.expire(cx);
+        let paused = self.pauses.take_unreported();
+
         self.check_at = now + CHECK_INTERVAL;
         self.contacts.retain(|agent, _contact| cx.view.agent(*agent).is_some_and(is_worker));
         if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
-            self.report(cx);
+            self.report(cx, &paused);
             let changes = self.assess(cx);
             if leads && !changes.is_empty() {
                 cx.report(Request::SetLiveness(changes));
@@ -198,13 +225,14 @@ impl Liveness {
         }
     }
 
-    fn report(&self, cx: &mut Ctx<'_>) {
+    fn report(&self, cx: &mut Ctx<'_>, paused: &BTreeSet<(AgentId, Incarnation)>) {
         let recent = self.contacts.iter().filter_map(|(&agent, contact)| {
             let silence = contact.silence(cx.now.mono);
             let is_local = contact.node == Some(cx.config.node);
             let at = contact.at.filter(|_at| is_local && silence < REPORT_PERIOD)?;
             let ago_ms = u64::try_from(silence.as_millis()).ok()?;
-            Some(Sighting { agent, incarnation: contact.incarnation, ago_ms, at })
+            let is_paused = paused.contains(&(agent, contact.incarnation));
+            Some(Sighting { agent, incarnation: contact.incarnation, ago_ms, at, is_paused })
         });
         let recent: Vec<_> = recent.collect();
         for batch in recent.chunks(BATCH) {
@@ -283,6 +311,10 @@ impl Liveness {
             detail.status = AgentStatus::Ejected;
         }
     }
+}
+
+fn sighting_now(cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) -> Sighting {
+    Sighting { agent, incarnation, ago_ms: 0, at: cx.cluster_time(), is_paused: false }
 }
 
 const fn is_worker(agent: &Agent) -> bool {

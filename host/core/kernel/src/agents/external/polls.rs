@@ -5,6 +5,8 @@
 //!
 //! If that response is lost, the worker's heartbeats renew a lease that it does not know about. So
 //! a poll may list the leases that the worker holds, and any that stay missing are redelivered.
+//! Only a lease that this node has delivered, or has seen listed, can be missing. Any other answers
+//! the next poll, at whichever node.
 //!
 //! An exchange polls while its results are on their way, and offers their slots. The results reach
 //! the leader first, so they and the next leases can share an entry.
@@ -109,8 +111,7 @@ impl ExternalWorkers {
     }
 
     pub(super) fn tick_liveness(&mut self, cx: &mut Ctx<'_>) {
-        let polling = self.table.iter().filter(|(_agent, worker)| !worker.polls.is_empty());
-        self.liveness.tick(cx, polling.map(|(agent, worker)| (*agent, worker.incarnation)));
+        self.liveness.tick(cx, self.table.values().filter_map(|worker| worker.polls.back()));
     }
 
     pub(in crate::agents) fn resend_offers(&mut self) {
@@ -254,17 +255,14 @@ impl ExternalWorkers {
         mut poll: Poll,
     ) {
         let Poll { agent, incarnation, .. } = poll;
-        self.liveness.on_contact(cx, agent, incarnation);
-        let first_seen = || {
-            // A worker that does not list its leases gets all of them again.
-            let (held, none) = (leases_of(cx, agent, incarnation), BTreeSet::new());
-            let (undelivered, delivered) =
-                if poll.holding.is_some() { (none, held) } else { (held, none) };
-            Worker { incarnation, undelivered, delivered, ..Worker::default() }
-        };
-        let worker = self.table.entry(agent).or_insert_with(first_seen);
-        if worker.incarnation != incarnation {
-            *worker = first_seen();
+        self.liveness.on_poll(cx, &poll);
+
+        let is_new = self.table.get(&agent).is_none_or(|known| known.incarnation != incarnation);
+        let worker = self.table.entry(agent).or_default();
+        if is_new {
+            // A lease that the worker does not list was probably granted since its last poll.
+            let undelivered = leases_of(cx, agent, incarnation);
+            *worker = Worker { incarnation, undelivered, ..Worker::default() };
         }
         for lease in &poll.reported {
             // Another node has delivered it.
@@ -275,11 +273,18 @@ impl ExternalWorkers {
             // A worker whose polls never wait has none open when the offers are repeated.
             worker.requeue_missing(cx.now.mono);
         }
-        if matches!(poll.catch_up, CatchUp::At(_)) && !worker.undelivered.is_empty() {
+
+        let may_lag = match poll.catch_up {
+            CatchUp::At(_) => true,
+            CatchUp::Skipped => is_new,
+            CatchUp::Running | CatchUp::Done => false,
+        };
+        if may_lag && !worker.undelivered.is_empty() {
             // Another node may have delivered these leases, and they may have ended since.
             poll.catch_up = CatchUp::Running;
             cx.post(ToRequests::CatchUpPoll(poll.id));
         }
+
         self.call_polls.open(cx, &poll, || poll.expects_lease(cx));
         self.polls.insert(poll.id, agent);
         let until = poll.until.min(cx.now.mono + POLL_WAIT_MAX);

@@ -69,30 +69,29 @@ fn missing_lease_is_redelivered_to_polls_that_never_wait() {
     assert_eq!(tokens(&mut env), [lost]);
 }
 
-/// The node has forgotten the idle worker, so another node may have delivered the lease.
 #[test]
-fn lease_granted_between_polls_waits_for_redelivery_only_with_holding() {
+fn lease_granted_between_polls_answers_the_next_poll_at_once() {
     for holding in [Some(Vec::new()), None] {
-        let mut env = Harness::with_agents(&[]);
-        let (agent, incarnation) = env.register("echo");
-        let task = env.submit("echo");
-        env.held = Some(Vec::new());
-        let poll = env.take((agent, incarnation), 0);
-        env.advance(Duration::from_millis(2_100));
-        assert!(env.leases(poll).is_empty(), "the assignment has not committed");
-        env.release();
-        assert_eq!(env.state(task), TaskState::Leased);
+        for wait_ms in [0, 500, 4_000] {
+            let mut env = Harness::with_agents(&[]);
+            let (agent, incarnation) = env.register("echo");
+            let task = env.submit("echo");
+            env.held = Some(Vec::new());
+            let poll = env.take((agent, incarnation), 0);
+            env.advance(Duration::from_millis(2_100));
+            assert!(env.leases(poll).is_empty(), "the assignment has not committed");
+            env.release();
+            assert_eq!(env.state(task), TaskState::Leased);
 
-        let waits = holding.is_some();
-        let poll =
-            env.request(Request::Take { agent, incarnation, max: 1, wait_ms: 4_000, holding });
-        env.advance(Duration::from_millis(500));
-        if waits {
-            assert!(env.response(poll).is_none());
-            env.advance(Duration::from_secs(1));
+            let later = env.submit("echo");
+            env.barriers = 0;
+            let holding = holding.clone();
+            let poll = env.request(Request::Take { agent, incarnation, max: 1, wait_ms, holding });
+
+            let lease = env.leases(poll).remove(0).lease;
+            assert_eq!((lease.task, lease.attempt), (task, 1), "before {later}");
+            assert_eq!(env.barriers, 1, "the lease may have ended through another node");
         }
-        let lease = env.leases(poll).remove(0).lease;
-        assert_eq!((lease.task, lease.attempt), (task, 1));
     }
 }
 

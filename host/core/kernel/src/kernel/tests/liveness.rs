@@ -68,7 +68,7 @@ fn contacts_are_shared_between_nodes() {
     assert!(env.take_frames().iter().any(is_report));
     for _poll in 0..4 {
         env.advance(10 * SECOND);
-        let sighting = Sighting { agent, incarnation, ago_ms: 0, at: env.now };
+        let sighting = Sighting { agent, incarnation, ago_ms: 0, at: env.now, is_paused: false };
         env.control(PEER, &ControlFrame::Seen(vec![sighting]));
         let seen = detail(&mut env, agent);
         assert_eq!((seen.status, seen.last_seen), (AgentStatus::Up, Some(sighting.at)));

@@ -9,7 +9,7 @@ use quorate_types::worker::{
 };
 
 use super::*;
-use crate::frame::{CallFrame, CallUpdate, Pull, RelayFrame};
+use crate::frame::{CallFrame, CallUpdate, Pull, RelayFrame, Sighting};
 
 const PEER: NodeId = NodeId(2);
 
@@ -344,4 +344,85 @@ fn calls_pass_over_a_worker_that_polls_only_for_leases() {
     let taking = poll(&mut env, free, &[]);
     assert_eq!(work(&mut env, taking).calls.len(), 4);
     assert!(env.response(only_leases).is_none());
+}
+
+/// Opens the poll of a draining worker.
+fn poll_for_nothing(env: &mut Harness, (agent, incarnation): Worker) -> ApiRequestId {
+    let poll = WorkPoll::new(agent, incarnation, 16, 30_000);
+    let poll = WorkPoll { max_leases: Some(0), max_calls: Some(0), ..poll };
+    env.request(Request::Worker(WorkerRequest::Poll(poll)))
+}
+
+#[test]
+fn draining_worker_attracts_no_calls_and_gives_up_its_queue() {
+    let mut env = Harness::with_failure_handling(&[]);
+    let draining = register(&mut env, "draining", 16);
+    start(&mut env, 1, false);
+    let running = take_one(&mut env, draining);
+    start(&mut env, 2, false);
+    let free = register(&mut env, "free", 16);
+
+    poll_for_nothing(&mut env, draining);
+    assert_eq!(take_one(&mut env, free).attempt, 2, "the queued call moves");
+
+    env.advance(5 * SECOND);
+    let taking = poll(&mut env, free, &[]);
+    start(&mut env, 3, false);
+    let mut calls = work(&mut env, taking).calls;
+    (4..=10).for_each(|id| start(&mut env, id, false));
+    let taking = poll(&mut env, free, &[]);
+    calls.extend(work(&mut env, taking).calls);
+    let attempts: Vec<_> = calls.iter().map(|call| call.attempt).collect();
+    assert_eq!(attempts, [1; 8], "the router never picks the draining worker");
+
+    assert_eq!(answer(&mut env, running.id, Ok(Payload::default())), Ok(()));
+}
+
+#[test]
+fn draining_worker_refuses_a_router_that_has_not_heard_of_it() {
+    let mut env = Harness::with_failure_handling(&[]);
+    let (agent, incarnation) = register(&mut env, "draining", 4);
+    poll_for_nothing(&mut env, (agent, incarnation));
+
+    let spec = Box::new(call("echo"));
+    let call = CallId(1);
+    let start = CallFrame::Start { call, attempt: 3, agent, incarnation, timeout_ms: 60_000, spec };
+    let answers = from_peer(&mut env, &start);
+    assert!(matches!(answers[..], [CallFrame::Update { update: CallUpdate::Busy, .. }]));
+}
+
+#[test]
+fn paused_worker_gets_calls_once_it_asks_for_work_again() {
+    let mut env = Harness::with_failure_handling(&[]);
+    let worker = register(&mut env, "w", 1);
+    let paused = poll_for_nothing(&mut env, worker);
+    start(&mut env, 1, false);
+    env.feed(Input::CancelRequest(paused));
+
+    let taking = poll(&mut env, worker, &[]);
+    env.advance(SECOND / 4);
+    assert_eq!(work(&mut env, taking).calls.len(), 1);
+}
+
+#[test]
+fn pause_is_reported_to_peers_and_ends_unless_it_is_repeated() {
+    let reports_pause = |env: &mut Harness| {
+        let is_pause = |frame: &_| matches!(frame, ControlFrame::Seen(all) if all[0].is_paused);
+        env.take_frames().iter().any(is_pause)
+    };
+    let mut env = Harness::with_failure_handling(&[]);
+    env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
+    let (agent, incarnation) = register(&mut env, "w", 1);
+
+    let sighting = Sighting { agent, incarnation, ago_ms: 0, at: env.now, is_paused: true };
+    env.control(PEER, &ControlFrame::Seen(vec![sighting]));
+    start(&mut env, 1, false);
+    env.advance(3 * SECOND);
+    assert!(!reports_pause(&mut env), "only the node with the poll reports");
+    let call = take_one(&mut env, (agent, incarnation));
+    assert_eq!(call.attempt, 1, "the call has waited at its router");
+
+    poll_for_nothing(&mut env, (agent, incarnation));
+    env.advance(SECOND / 20);
+    assert!(reports_pause(&mut env));
 }

@@ -74,7 +74,7 @@ fn live_worker_moves_with_its_lease_and_gets_new_tasks() {
 fn only_a_detached_worker_moves_to_the_node_that_reports_it() {
     let (mut env, worker @ (agent, incarnation), task) = with_lease();
     let report = |env: &mut Harness, from| {
-        let sighting = Sighting { agent, incarnation, ago_ms: 0, at: env.now };
+        let sighting = Sighting { agent, incarnation, ago_ms: 0, at: env.now, is_paused: false };
         env.control(from, &ControlFrame::Seen(vec![sighting]));
         env.advance(SECOND);
     };

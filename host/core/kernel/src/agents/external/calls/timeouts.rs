@@ -45,6 +45,10 @@ impl WorkerCalls {
         displaced.inspect(|nonce| self.refuse_as_late(cx, *nonce)).is_some()
     }
 
+    pub(in crate::agents::external) const fn check_now(&mut self) {
+        self.check_at = Time::ZERO;
+    }
+
     /// Ends the calls that have expired or whose workers have gone. Callers need no notice of a
     /// deadline, because they enforce it with their own clocks.
     pub(in crate::agents::external) fn tick(&mut self, cx: &mut Ctx<'_>, liveness: &Liveness) {
@@ -100,6 +104,10 @@ impl WorkerCalls {
         match (call.taken_by, has_ended(cx, call.worker)) {
             (None, true) => Some(CallUpdate::Unknown),
             (Some(_), true) => Some(lost("was removed or replaced")),
+            // A deferred call first waits out its delay.
+            (None, false) if call.key.is_routed() && liveness.is_paused(call.worker) => {
+                (call.received_at <= now).then_some(CallUpdate::Busy)
+            }
             (None, false) => {
                 let is_absent = self.inboxes.get(&call.worker)?.is_absent(now);
                 let has_waited = call.received_at + PICKUP_MAX <= now;
@@ -124,7 +132,10 @@ pub(super) fn has_other_agents(
 ) -> bool {
     let wanted = spec.requirements();
     let mut others = cx.view.agents_for(&wanted).filter(|other| {
-        other.id != worker.0 && other.takes_calls() && !liveness.is_suspect(other.id)
+        other.id != worker.0
+            && other.takes_calls()
+            && !liveness.is_suspect(other.id)
+            && !liveness.is_paused((other.id, other.incarnation))
     });
     key.is_routed() && (0..count).all(|_| others.next().is_some())
 }
