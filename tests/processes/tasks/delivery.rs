@@ -402,10 +402,19 @@ async fn work(client: Client, name: String, acknowledged: Acknowledged) {
     }
 }
 
-/// Kills one of four workers every 200 ms, twenty times, while they work through 10,000 tasks.
 #[tokio::test(flavor = "multi_thread")]
+async fn four_thousand_tasks_complete_exactly_once_despite_worker_kills() {
+    complete_despite_worker_kills(4_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn ten_thousand_tasks_complete_exactly_once_despite_worker_kills() {
-    let count = 10_000;
+    complete_despite_worker_kills(10_000).await;
+}
+
+/// Kills one of four workers every 200 ms, twenty times, while they work through `count` tasks.
+async fn complete_despite_worker_kills(count: usize) {
     let env = TestCluster::sharded(3, 2).await;
     let acknowledged = Acknowledged::default();
     let start = |nth: usize| {
