@@ -69,14 +69,22 @@ impl<D: Disk> TemporaryFile<D> {
     }
 
     /// Durably makes this file `dir`/`name`.
-    pub(crate) async fn persist(mut self, dir: &str, name: &str) -> Result<(), DiskError> {
+    pub(crate) async fn persist(self, dir: &str, name: &str) -> Result<(), DiskError> {
+        let disk = self.disk.clone();
+        self.rename(dir, name).await?;
+
+        let shown = if dir.is_empty() { "the data directory" } else { dir };
+        disk.sync_dir(dir).await.map_err(failed("sync", shown))
+    }
+
+    /// Syncs this file and makes it `dir`/`name`. The name is durable once `dir` is synced.
+    pub(crate) async fn rename(mut self, dir: &str, name: &str) -> Result<(), DiskError> {
         self.sync().await?;
         let Self { disk, path: temporary, file, .. } = self;
         drop(file);
+
         let path = if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") };
-        disk.rename(&temporary, &path).await.map_err(failed("rename", &temporary))?;
-        let shown = if dir.is_empty() { "the data directory" } else { dir };
-        disk.sync_dir(dir).await.map_err(failed("sync", shown))
+        disk.rename(&temporary, &path).await.map_err(failed("rename", &temporary))
     }
 }
 

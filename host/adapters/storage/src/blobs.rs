@@ -2,7 +2,9 @@
 //!
 //! `put` returns once the content and its directory entry are durable. `get` verifies the digest,
 //! so bit rot is detected on read and never served; another `put`, with a peer's copy, repairs it.
-//! `part` reads a range without verification, so the caller must verify the reassembled blob.
+//! `write` and `sync_folder` are the two halves of `put`, with which many blobs share one sync of
+//! their folder. `part` reads a range without verification, so the caller must verify the
+//! reassembled blob.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +17,7 @@ use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, DiskFile};
 use sha2::{Digest as _, Sha256};
 
-use crate::atomic_file::{CHUNK_BYTES, make_dir, open_if_exists, write_atomic};
+use crate::atomic_file::{CHUNK_BYTES, TemporaryFile, make_dir, open_if_exists};
 use crate::disk_error::{DiskError, failed};
 
 /// The directory of the blob store, within the data directory.
@@ -55,6 +57,51 @@ impl BlobError {
             Self::Disk(error) => error.is_full(),
             Self::TooLarge { .. } | Self::Mismatch { .. } => false,
         }
+    }
+}
+
+/// Content together with its digest, so that storing it needs no second pass of the hash.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VerifiedBlob {
+    digest: Digest,
+    content: Bytes,
+}
+
+impl VerifiedBlob {
+    /// Hashes the content.
+    ///
+    /// # Errors
+    /// The content exceeds the size limit.
+    pub async fn new(content: Bytes) -> Result<Self, BlobError> {
+        let got = u64::try_from(content.len()).unwrap_or(u64::MAX);
+        if got > BLOB_BYTES_MAX {
+            return Err(BlobError::TooLarge { got, limit: BLOB_BYTES_MAX });
+        }
+        Ok(Self { digest: Digest::of_yielding(&content).await, content })
+    }
+
+    /// Like [`Self::new`], and checks that the content has the digest `wanted`.
+    pub async fn expecting(wanted: Digest, content: Bytes) -> Result<Self, BlobError> {
+        let blob = Self::new(content).await?;
+        if blob.digest != wanted {
+            return Err(BlobError::Mismatch { wanted, found: blob.digest });
+        }
+        Ok(blob)
+    }
+
+    /// The SHA-256 of the content.
+    pub const fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    /// The content.
+    pub const fn content(&self) -> &Bytes {
+        &self.content
+    }
+
+    /// The length of the content, bytes.
+    pub fn size(&self) -> u64 {
+        u64::try_from(self.content.len()).unwrap_or(u64::MAX)
     }
 }
 
@@ -106,28 +153,33 @@ impl<D: Disk> Blobs<D> {
 
     /// Stores `content` durably. Keeps a valid existing copy and replaces a corrupt one.
     pub async fn put(&self, digest: Digest, content: Bytes) -> Result<(), BlobError> {
-        let got = u64::try_from(content.len()).unwrap_or(u64::MAX);
-        if got > BLOB_BYTES_MAX {
-            return Err(BlobError::TooLarge { got, limit: BLOB_BYTES_MAX });
-        }
-        let found = Digest::of_yielding(&content).await;
-        if found != digest {
-            return Err(BlobError::Mismatch { wanted: digest, found });
-        }
-        let (dir, name) = blob_path(&digest);
+        self.write(&VerifiedBlob::expecting(digest, content).await?).await?;
+        self.sync_folder(digest.0[0]).await
+    }
+
+    /// Like [`Self::put`], but the blob's name is durable only after [`Self::sync_folder`].
+    pub async fn write(&self, blob: &VerifiedBlob) -> Result<(), BlobError> {
+        let (dir, name) = blob_path(&blob.digest);
         self.make_folder(&dir).await?;
-        match self.get(digest).await {
-            // The content is durable, but a process may have died before syncing the directory.
-            Ok(Some(_)) => {
-                return Ok(self.disk.sync_dir(&dir).await.map_err(failed("sync", &dir))?);
-            }
-            Ok(None) | Err(BlobError::Mismatch { .. }) => {}
-            Err(error @ (BlobError::Disk(_) | BlobError::TooLarge { .. })) => return Err(error),
+        // A copy that cannot be read is as useless as a corrupt one.
+        if let Ok(Some(_valid)) = self.get(blob.digest).await {
+            return Ok(());
         }
-        let _reservation = self.reserve(got, 1).await?;
+
+        let _reservation = self.reserve(blob.size(), 1).await?;
         let number = self.shared.writes.fetch_add(1, Ordering::Relaxed);
         let temporary = format!("{TEMPORARY}/{number}");
-        Ok(write_atomic(&self.disk, &temporary, (&dir, &name), [content]).await?)
+        let mut file = TemporaryFile::create(self.disk.clone(), temporary).await?;
+        file.append(blob.content.clone()).await?;
+        Ok(file.rename(&dir, &name).await?)
+    }
+
+    /// Makes the names of the blobs whose first byte is `first` durable. That includes the names
+    /// which an earlier process wrote before it died.
+    pub async fn sync_folder(&self, first: u8) -> Result<(), BlobError> {
+        let dir = folder_path(first);
+        self.make_folder(&dir).await?;
+        Ok(self.disk.sync_dir(&dir).await.map_err(failed("sync", &dir))?)
     }
 
     /// Checks that an agent may write `bytes` more. Agents are stopped early, so that an operator
@@ -137,6 +189,15 @@ impl<D: Disk> Blobs<D> {
     /// An error for which [`BlobError::is_full`] is true, if there is too little space.
     pub async fn check_space_for_agents(&self, bytes: u64) -> Result<(), BlobError> {
         self.reserve(bytes, 2).await.map(drop)
+    }
+
+    /// Checks that a copy of a peer's blob may write `bytes` more. It is stopped even earlier than
+    /// agents, so that copies of old blobs never take the space that new work needs.
+    ///
+    /// # Errors
+    /// An error for which [`BlobError::is_full`] is true, if there is too little space.
+    pub async fn check_space_for_copies(&self, bytes: u64) -> Result<(), BlobError> {
+        self.reserve(bytes, 3).await.map(drop)
     }
 
     /// Reserves `bytes` unless that would leave less than `reserves` times the log's reserve free.
@@ -159,6 +220,11 @@ impl<D: Disk> Blobs<D> {
 
     /// Reads and verifies a blob. Returns `None` if it is absent.
     pub async fn get(&self, digest: Digest) -> Result<Option<Bytes>, BlobError> {
+        Ok(self.get_verified(digest).await?.map(|blob| blob.content))
+    }
+
+    /// Like [`Self::get`], with the proof that the content was verified.
+    pub async fn get_verified(&self, digest: Digest) -> Result<Option<VerifiedBlob>, BlobError> {
         let (dir, name) = blob_path(&digest);
         let path = format!("{dir}/{name}");
         let Some(file) = open_if_exists(&self.disk, &path).await? else {
@@ -183,7 +249,7 @@ impl<D: Disk> Blobs<D> {
         if found != digest {
             return Err(BlobError::Mismatch { wanted: digest, found });
         }
-        Ok(Some(content.freeze()))
+        Ok(Some(VerifiedBlob { digest, content: content.freeze() }))
     }
 
     /// Returns the total length and up to `bytes_max` unverified bytes from `offset`, if present.
@@ -220,7 +286,7 @@ impl<D: Disk> Blobs<D> {
 
     /// Lists the stored digests whose first byte is `first`, sorted.
     pub async fn list_folder(&self, first: u8) -> Result<Vec<Digest>, BlobError> {
-        let dir = format!("{DIR}/{first:02x}");
+        let dir = folder_path(first);
         let names = self.disk.list(&dir).await.map_err(failed("list", &dir))?;
         Ok(names.iter().filter_map(|name| name.parse::<Digest>().ok()).collect())
     }
@@ -249,8 +315,12 @@ impl<D: Disk> Blobs<D> {
     }
 }
 
+fn folder_path(first: u8) -> String {
+    format!("{DIR}/{first:02x}")
+}
+
 fn blob_path(digest: &Digest) -> (String, String) {
-    (format!("{DIR}/{:02x}", digest.0[0]), digest.to_string())
+    (folder_path(digest.0[0]), digest.to_string())
 }
 
 #[cfg(test)]
