@@ -2,10 +2,12 @@
 
 mod agents;
 mod archive;
+mod blobs;
 mod cluster;
 mod deployments;
 mod kv;
 mod placement;
+mod referrers;
 mod secrets;
 mod timing;
 mod work;
@@ -18,8 +20,7 @@ use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::plugin::{AuditEntry, PluginRegistry, Trust};
 use quorate_types::view::{LeaseGrant, LeaseView, TaskView};
 use quorate_types::{
-    AgentId, Digest, Incarnation, NodeId, PolicyEpoch, TaskId, TaskState, Time, Timeouts, Token,
-    TraceId,
+    AgentId, Incarnation, NodeId, PolicyEpoch, TaskId, TaskState, Time, Timeouts, Token, TraceId,
 };
 
 pub use self::placement::PlacementInputs;
@@ -86,42 +87,6 @@ impl Ledger {
         let in_memory = &self.shard.indexes.by_state;
         let archived = self.shard.archive.shares().iter().map(|(namespace, _packs)| namespace);
         in_memory.keys().map(Arc::as_ref).chain(archived.filter(|it| !in_memory.contains_key(*it)))
-    }
-
-    /// The blobs that this group's tasks, schedules, slots and releases refer to.
-    pub fn blobs(&self) -> impl Iterator<Item = Digest> {
-        self.shard.indexes.blobs.keys().copied().chain(self.components())
-    }
-
-    /// The components that are active, in a rollout, kept for rollback, released or deployed.
-    fn components(&self) -> impl Iterator<Item = Digest> {
-        let rollouts = self.system.rollouts.values().flat_map(|history| {
-            let offered = history.rollout.as_ref().map(|rollout| rollout.policy.digest);
-            offered.into_iter().chain(history.before.as_ref().map(|before| before.digest))
-        });
-        let now = self.system.policies.values().map(|policy| policy.digest);
-        let deployed = self.system.deployments().flat_map(|deployment| {
-            deployment
-                .previous
-                .map(|(digest, _version)| digest)
-                .into_iter()
-                .chain([deployment.digest])
-        });
-        let held = self.system.releases().map(|release| release.digest).chain(deployed);
-        // The native default has no component.
-        now.chain(rollouts).chain(held).filter(|digest| *digest != Digest::default())
-    }
-
-    /// The digests that appear in this group's values. Any of them that is a blob must be retained.
-    pub fn kv_blob_refs(&self) -> impl Iterator<Item = Digest> {
-        self.shard.kv.blob_refs.all()
-    }
-
-    /// Returns whether any record of this group refers to the blob.
-    pub fn refers_to(&self, blob: &Digest) -> bool {
-        self.shard.indexes.blobs.contains_key(blob)
-            || self.shard.kv.blob_refs.contains(blob)
-            || self.components().any(|digest| digest == *blob)
     }
 }
 

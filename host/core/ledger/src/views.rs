@@ -120,6 +120,16 @@ impl Views {
         self.groups.iter().any(|group| group.refers_to(blob))
     }
 
+    /// Returns whether a record refers to the digest, and it is known to be a blob.
+    pub fn needs_blob(&self, blob: &Digest) -> bool {
+        self.groups.iter().any(|group| group.needs_blob(blob))
+    }
+
+    /// The ledgers of all groups, ordered by id.
+    pub fn ledgers(&self) -> impl Iterator<Item = &Arc<Ledger>> {
+        self.groups.iter()
+    }
+
     /// A task's lease.
     pub fn lease(&self, task: TaskId) -> Option<LeaseView> {
         self.shard_of(task)?.lease(task)

@@ -10,7 +10,7 @@
 //! The errors of operations are cached in [`dedup`] and hashed into the digest, so their text must
 //! be the same in every release.
 
-mod blob_refs;
+pub(crate) mod blob_refs;
 mod caps;
 mod change_log;
 mod dedup;
@@ -173,8 +173,8 @@ pub(crate) struct Kv {
     /// Derived: sessions with and without cached responses, by the second of their last request.
     idle: OrdSet<(u64, ClientId)>,
     evicted: OrdSet<(u64, ClientId)>,
-    /// Derived from the records, like `quotas` and `totals`.
     pub(crate) blob_refs: BlobRefs,
+    /// Derived from the records, like `totals`.
     pub(crate) quotas: QuotaUsage,
     totals: Totals,
     /// Derived: the number of leases by namespace, and of sessions by owner.
@@ -390,6 +390,7 @@ impl Kv {
 
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
+        sum.merge(self.blob_refs.sum());
         sum.add(RecordHash::of("kv", &self.counters));
         sum
     }
@@ -406,6 +407,7 @@ impl Kv {
         self.leases.values().for_each(|lease| sum.add(RecordHash::of("kv-lease", &**lease)));
         self.session_hashes().for_each(|hash| sum.add(hash));
         self.change_log.hashes().for_each(|hash| sum.add(hash));
+        self.blob_refs.hashes().for_each(|hash| sum.add(hash));
         sum
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use quorate_types::Digest;
 use quorate_types::kv::{ClientId, Holder, KvRecord, LockKind, Revision};
 
 use super::change_log::ChangeKind;
@@ -30,6 +31,8 @@ pub(crate) enum Record {
     #[serde(rename = "Spent")]
     EvictedSession(ClientId, Session),
     Change(Revision, Arc<str>, StoredChange),
+    /// A digest in a value that is known to be a blob.
+    Blob(Digest),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -50,7 +53,8 @@ impl Kv {
             + self.leases.len()
             + self.responses.len()
             + self.evicted.len()
-            + self.change_log.changes.len();
+            + self.change_log.changes.len()
+            + self.blob_refs.recorded().len();
         KvHeader { counters: self.counters, records: u64::try_from(records).unwrap_or(u64::MAX) }
     }
 
@@ -75,7 +79,8 @@ impl Kv {
             let changed = self.changed(&logged.namespace, &logged.change);
             Record::Change(*revision, Arc::clone(&logged.namespace), changed)
         });
-        leases.chain(keys).chain(locks).chain(responses).chain(evicted).chain(changes)
+        let blobs = self.blob_refs.recorded().map(Record::Blob);
+        leases.chain(keys).chain(locks).chain(responses).chain(evicted).chain(changes).chain(blobs)
     }
 
     fn changed(&self, namespace: &str, change: &ChangeKind) -> StoredChange {
@@ -121,6 +126,7 @@ impl Kv {
                 }
                 self.store_lock(lock);
             }
+            Record::Blob(digest) => return self.blob_refs.record(digest),
             Record::Response(cached) => return self.restore_response(cached),
             Record::EvictedSession(id, session) => {
                 if self.sessions.contains_key(&id) {

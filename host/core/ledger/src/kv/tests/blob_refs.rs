@@ -67,6 +67,30 @@ fn blob_is_referenced_until_last_key_is_gone() {
 }
 
 #[test]
+fn recorded_blob_is_needed_until_last_key_is_gone() {
+    let mut store = Store::new(KvLimits::default());
+    let [one, checksum] = ["one", "two"].map(blob);
+    let needed = |store: &Store| store.restored().blobs().collect::<Vec<_>>();
+    store.put("a", &format!("{one} {checksum}")).expect("put");
+    store.put("b", &one.to_string()).expect("put");
+    assert_eq!(needed(&store), []);
+
+    let before = store.ledger.clone();
+    store.apply(crate::ShardCommand::RecordBlobs(vec![one, one, blob("unmentioned")]));
+    assert_eq!(needed(&store), [one]);
+    assert_eq!([one, checksum].map(|it| store.ledger.is_unrecorded(&it)), [false, true]);
+    assert_eq!(store.ledger.references_since(&before), [one].into());
+
+    store.put("a", "").expect("put");
+    store.put("b", &format!("still {one}")).expect("put");
+    assert_eq!(needed(&store), [one]);
+    store.put("b", "").expect("put");
+    assert_eq!(needed(&store), []);
+    store.put("b", &one.to_string()).expect("put");
+    assert!(store.ledger.is_unrecorded(&one), "the blob may have been collected meanwhile");
+}
+
+#[test]
 fn digests_are_found_within_text() {
     let mut store = Store::new(KvLimits::default());
     let (one, two) = (blob("one"), blob("two"));

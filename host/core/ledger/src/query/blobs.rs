@@ -1,0 +1,82 @@
+//! The blobs that a group's records refer to.
+//!
+//! The reference of a task, a schedule, a pack or a plugin is always to a blob. A digest in a value
+//! may be only a checksum, until it is recorded.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use quorate_types::Digest;
+
+use crate::kv::blob_refs::added_keys;
+use crate::ledger::Ledger;
+
+impl Ledger {
+    /// The blobs that this group needs. A blob may be listed more than once.
+    pub fn blobs(&self) -> impl Iterator<Item = Digest> {
+        let of_tasks = self.shard.indexes.blobs.keys().copied();
+        of_tasks.chain(self.shard.kv.blob_refs.recorded()).chain(self.components())
+    }
+
+    /// Returns whether [`Self::blobs`] lists the blob.
+    pub fn needs_blob(&self, blob: &Digest) -> bool {
+        self.shard.indexes.blobs.contains_key(blob)
+            || self.shard.kv.blob_refs.is_recorded(blob)
+            || self.components().any(|digest| digest == *blob)
+    }
+
+    /// The digests that appear in this group's values. Any of them that is a blob must be retained.
+    pub fn kv_blob_refs(&self) -> impl Iterator<Item = Digest> {
+        self.shard.kv.blob_refs.all()
+    }
+
+    /// Returns whether a value mentions the digest, and it is not recorded as a blob.
+    pub fn is_unrecorded(&self, digest: &Digest) -> bool {
+        let values = &self.shard.kv.blob_refs;
+        values.contains(digest) && !values.is_recorded(digest)
+    }
+
+    /// Returns whether any record of this group refers to the blob.
+    pub fn refers_to(&self, blob: &Digest) -> bool {
+        self.shard.kv.blob_refs.contains(blob) || self.needs_blob(blob)
+    }
+
+    /// The digests in a range that this group refers to. A digest may be listed more than once.
+    pub fn references_in(&self, range: &RangeInclusive<Digest>) -> impl Iterator<Item = Digest> {
+        let of_tasks = self.shard.indexes.blobs.range(range.clone()).map(|(blob, _count)| *blob);
+        let of_values = self.shard.kv.blob_refs.within(range.clone());
+        of_tasks.chain(of_values).chain(self.components().filter(|blob| range.contains(blob)))
+    }
+
+    /// The digests that this group refers to and an earlier state of it did not, and those whose
+    /// record has changed. The cost depends on the changes, not on the number of blobs.
+    pub fn references_since(&self, earlier: &Self) -> BTreeSet<Digest> {
+        let mut added: BTreeSet<Digest> = self.components().collect();
+        for known in earlier.components() {
+            added.remove(&known);
+        }
+
+        added.extend(added_keys(&earlier.shard.indexes.blobs, &self.shard.indexes.blobs));
+        added.extend(self.shard.kv.blob_refs.changed_since(&earlier.shard.kv.blob_refs));
+        added
+    }
+
+    /// The components that are active, in a rollout, kept for rollback, released or deployed.
+    fn components(&self) -> impl Iterator<Item = Digest> {
+        let rollouts = self.system.rollouts.values().flat_map(|history| {
+            let offered = history.rollout.as_ref().map(|rollout| rollout.policy.digest);
+            offered.into_iter().chain(history.before.as_ref().map(|before| before.digest))
+        });
+        let now = self.system.policies.values().map(|policy| policy.digest);
+        let deployed = self.system.deployments().flat_map(|deployment| {
+            deployment
+                .previous
+                .map(|(digest, _version)| digest)
+                .into_iter()
+                .chain([deployment.digest])
+        });
+        let held = self.system.releases().map(|release| release.digest).chain(deployed);
+        // The native default has no component.
+        now.chain(rollouts).chain(held).filter(|digest| *digest != Digest::default())
+    }
+}
