@@ -18,7 +18,7 @@ use crate::server::preconditions::{Conditional, failed};
 use crate::server::state::timed_out;
 use crate::server::{Api, ApiError, ApiResult, Input, body};
 
-/// A blob is fsynced on two nodes; the largest takes seconds.
+/// A blob is fsynced on a majority of the voters; the largest takes seconds.
 const DEADLINE_MS_DEFAULT: u64 = 60_000;
 
 /// Reads the body within the budget for blobs in flight. The permit must outlive the content.
@@ -38,7 +38,7 @@ pub(crate) async fn store(input: &Input, content: Bytes) -> Result<Stored, ApiEr
     Ok(Stored { sha256: with_deadline(input, input.api.node.put_blob(content)).await?, size })
 }
 
-/// Checks that a payload fits the log, or that its blob exists here or on a peer, so that no
+/// Checks that a payload fits the log, or that a majority of the voters have its blob, so that no
 /// acknowledged record waits for a missing one.
 pub(crate) async fn check_payload(
     input: &Input,
@@ -60,9 +60,9 @@ pub(crate) async fn check_payload_within(
     };
     let _permit = api.blob_permit(*size, deadline_ms).await?;
     let found =
-        tokio::time::timeout(Duration::from_millis(deadline_ms), api.node.get_blob(*digest));
-    let content = match found.await {
-        Ok(Ok(content)) => content,
+        tokio::time::timeout(Duration::from_millis(deadline_ms), api.node.retain_blob(*digest));
+    let got = match found.await {
+        Ok(Ok(got)) => got,
         Ok(Err(RequestError::NotFound(_))) => {
             return Err(ApiError::from(Problem::new(
                 ProblemKind::NotFound,
@@ -73,7 +73,6 @@ pub(crate) async fn check_payload_within(
         Ok(Err(error)) => return Err(error.into()),
         Err(_elapsed) => return Err(timed_out()),
     };
-    let got = u64::try_from(content.len()).unwrap_or(u64::MAX);
     if got != *size {
         return Err(ApiError::invalid(
             format!("{what} refers to blob {digest}, which has {got} bytes, not {size}"),

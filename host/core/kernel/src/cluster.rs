@@ -121,9 +121,6 @@ impl Cluster {
             ToCluster::Workers(message) => self.on_worker_message(cx, message),
             ToCluster::PublishLoad(agent, load) => self.gossip.publish_reading(agent, load),
             ToCluster::PublishWeight(agent, weight) => self.publish_weight(cx, agent, weight),
-            ToCluster::LeaveChecked(id, node, result) => {
-                membership::on_leave_checked(cx, id, node, result);
-            }
             ToCluster::StatusReceived(id, result) => self.on_status(cx, requests, id, result),
             ToCluster::VotersReserved(id, result) => self.on_reserved(cx, requests, id, result),
             ToCluster::ReservationTrimmed(id, result) => self.on_trimmed(cx, id, result),

@@ -150,8 +150,8 @@ pub enum GroupChange {
     Rebalance(NodeId),
     /// Transfer leadership to this voter, or else to the voter with the longest log.
     TransferLeadership(Option<NodeId>),
-    /// Make sure that other nodes store all of this node's blobs, before it is removed.
-    Leave,
+    /// Make sure that the voters store all blobs without this server, before it is removed.
+    Leave(NodeId),
 }
 
 /// The failure of a [`GroupChange`].
@@ -323,6 +323,10 @@ pub enum Input {
     Prepared(Ticket, Digest, Result<PreparedComponent, PreparationError>),
     /// Local blobs that have looked unreferenced for their whole grace period.
     UnusedBlobs(Vec<Digest>),
+    /// Digests in the group's values for which this server has a blob.
+    FoundBlobs(GroupId, Vec<Digest>),
+    /// The state of this server's copies of blobs has changed.
+    BlobFacts(Box<quorate_types::doctor::BlobFacts>),
     /// The result of `Effect::ReadLogs`.
     Logs(Ticket, Vec<LogLine>),
     /// The result of `Effect::StorePacks`.

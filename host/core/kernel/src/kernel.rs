@@ -18,7 +18,7 @@ use quorate_types::{DisconnectReason, EventKind, GroupId, Index, NetworkEvent, N
 
 use self::deliver::{
     deliver, forget_departed_agents, on_call, on_call_effect, on_failure_event, on_frame,
-    on_proposed, on_request,
+    on_proposed, on_request, record_blobs,
 };
 use crate::agents::Agents;
 use crate::clock::{ClusterClock, LedgerClock};
@@ -201,6 +201,10 @@ impl Kernel {
                 self.run(now, |s, cx| s.requests.on_archive_read(cx, ticket, result))
             }
             Input::UnusedBlobs(blobs) => self.run(now, |s, cx| s.requests.check_unused(cx, blobs)),
+            Input::FoundBlobs(group, blobs) => {
+                self.run(now, |_s, cx| record_blobs(cx, group, blobs));
+            }
+            Input::BlobFacts(facts) => self.subsystems.cluster.on_blob_facts(*facts),
         }
     }
 

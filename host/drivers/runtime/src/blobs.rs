@@ -1,100 +1,84 @@
-//! Exchanges blobs between nodes. Blobs are addressed by SHA-256 and verified on arrival.
+//! Keeps blobs as durable as the log. Blobs are addressed by SHA-256 and verified on arrival.
 //!
-//! All content is pulled one chunk at a time (`pull`), so a transfer never blocks the connection's
-//! other lanes. A writer stores a blob locally and offers it to a peer, which pulls it (small blobs
-//! travel inside the offer), stores it durably and confirms (`server`). `put` returns only when two
-//! servers hold the blob, or one if there is only one.
+//! The invariant is that a majority of the system group's voters store every acknowledged blob.
 //!
-//! `replication` replaces lost copies, and `gc` deletes unreferenced blobs.
+//! * `upload` writes a blob to all servers, and acknowledges it once a majority has synced it.
+//! * `handover` makes the new voters copy every blob before the voters change.
+//! * `keeper` fetches the referenced blobs that this server lacks, and replaces corrupt copies.
+//! * `pull` reads one blob from the peers, and `copy` many. `server` answers the peers.
+//! * `gc` deletes unreferenced blobs.
 
 #[cfg(test)]
 mod compat_tests;
+mod copy;
+mod frame;
 mod gc;
+mod handover;
+mod keeper;
+mod peers;
 mod pull;
-mod replication;
 mod server;
+mod upload;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
+use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender};
 use parking_lot::{Mutex, MutexGuard};
-use quorate_storage::{BlobError, Blobs};
-use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES, FRAME_BYTES_MAX};
-use quorate_types::{Digest, Disk, Lane, Network, NodeId, RequestError, cbor};
-use serde::{Deserialize, Serialize};
+use quorate_storage::{BlobError, Blobs, VerifiedBlob};
+use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::{Digest, Disk, Faults, Lane, Network, NodeId, RequestError, cbor};
 
-use gc::Candidates;
-use replication::Holders;
+pub(crate) use self::frame::FRAME_VERSION;
+use self::frame::Frame;
+use self::gc::Candidates;
+use self::handover::{Rounds, SyncRuns};
+pub(crate) use self::keeper::keep;
+use self::peers::Peers;
+use self::server::Load;
+use self::upload::Uploads;
+use crate::discovery::workers::WorkerRights;
+use crate::groups::Groups;
+use crate::queue::Queue;
 
-/// A peer that does not answer a chunk request or an offer within this time is skipped.
+/// A peer that does not answer a request within this time is skipped.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Copies of an acknowledged blob, if the cluster is large enough.
-const COPIES: usize = 2;
+/// The largest blob that travels in one frame. A larger one is pulled in chunks, so that it neither
+/// fills the lane nor delays the lane's other frames.
+const WHOLE_BYTES_MAX: u64 = 256 << 10;
+/// Limit on the suspect blobs between two steps of the keeper. Its periodic checks find the others.
+const SUSPECTS_MAX: usize = 1024;
 
-#[derive(Debug, Serialize, Deserialize)]
-enum Frame {
-    /// Requests one chunk.
-    Get { id: u64, digest: Digest, offset: u64 },
-    /// A chunk, with the blob's total size.
-    Part { id: u64, total: u64, bytes: Bytes },
-    /// The sender does not have the blob.
-    Absent { id: u64 },
-    /// Asks the receiver to store a blob. It is inline if it fits a chunk, and pulled otherwise.
-    Offer { id: u64, digest: Digest, total: u64, inline: Option<Bytes> },
-    /// The offered blob is durable.
-    Stored { id: u64 },
-    /// The offered blob was not stored.
-    Refused {
-        id: u64,
-        #[serde(rename = "why")]
-        reason: String,
-    },
-}
-
-/// The version at the start of every blob frame.
-pub(crate) const FRAME_VERSION: u16 = 1;
-
-/// The outcome of a request. `TimedOut` also covers a disconnected peer.
-enum Outcome {
-    TimedOut,
-    Part { total: u64, bytes: Bytes },
-    Absent,
-    Stored,
-    Refused(String),
-}
-
-struct ChunkRequest {
-    from: NodeId,
-    id: u64,
-    digest: Digest,
-    offset: u64,
-}
-
-type OutcomeSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Outcome>;
+/// A peer's response, or `None` if the peer is disconnected or has not answered in time.
+type Response = Option<Frame>;
+type ResponseSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Frame>;
 
 struct ExchangeShared<RT: AsyncRuntime, D: Disk, W: Network> {
     node: NodeId,
-    members: AtomicUsize,
     store: Blobs<D>,
     network: W,
-    state: Mutex<ExchangeState<RT>>,
+    /// Wakes the keeper before its next step is due.
+    wake: Queue<()>,
+    state: Mutex<ExchangeState<RT, D>>,
 }
 
-struct ExchangeState<RT: AsyncRuntime> {
-    up: BTreeSet<NodeId>,
-    /// The worker nodes, which only cache blobs: they are never asked for one, or counted.
-    workers: BTreeSet<NodeId>,
-    pending: BTreeMap<u64, (NodeId, OutcomeSender<RT>)>,
-    next: u64,
-    serving: usize,
-    queued: VecDeque<ChunkRequest>,
-    accepting: usize,
+struct ExchangeState<RT: AsyncRuntime, D: Disk> {
+    /// Set while the event loop runs.
+    groups: Option<Groups<RT, D>>,
+    faults: Faults,
+    peers: Peers,
+    pending: BTreeMap<u64, (NodeId, ResponseSender<RT>)>,
+    last_id: u64,
+    load: Load,
+    uploads: Uploads<RT::Instant>,
+    rounds: Rounds<RT::Instant>,
+    runs: SyncRuns,
     candidates: Candidates<RT::Instant>,
-    holders: Holders,
+    /// The blobs whose local copies a read has failed on, for the keeper to check.
+    suspects: BTreeSet<Digest>,
+    /// The blobs whose files are corrupt. A file stays until a valid copy replaces it.
+    corrupt: BTreeSet<Digest>,
 }
 
 /// One node's access to the cluster's blobs. Clones share state.
@@ -112,203 +96,83 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for BlobExchange<RT,
     }
 }
 
+/// Lends the exchange the node's groups until it is dropped. The groups refer to the exchange too,
+/// and that cycle would keep the data directory locked.
+pub(crate) struct Attachment<RT: AsyncRuntime, D: Disk, W: Network>(BlobExchange<RT, D, W>);
+
+impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for Attachment<RT, D, W> {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        let groups = state.groups.take();
+        let pending = std::mem::take(&mut state.pending);
+        state.peers.disconnect_all();
+        drop(state);
+
+        // Outside the lock, because their destructors wake other tasks.
+        drop((groups, pending));
+    }
+}
+
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
-    /// Creates the exchange for a node in a cluster of `members` nodes.
-    pub fn new(node: NodeId, members: usize, store: Blobs<D>, network: W) -> Self {
+    /// Creates the exchange for a node that knows these servers, which may include itself.
+    pub fn new(node: NodeId, servers: BTreeSet<NodeId>, store: Blobs<D>, network: W) -> Self {
         let state = ExchangeState {
-            up: BTreeSet::new(),
-            workers: BTreeSet::new(),
+            groups: None,
+            faults: Faults::none(),
+            peers: Peers::new(servers),
             pending: BTreeMap::new(),
-            next: 0,
-            serving: 0,
-            queued: VecDeque::new(),
-            accepting: 0,
+            last_id: 0,
+            load: Load::default(),
+            uploads: Uploads::default(),
+            rounds: Rounds::default(),
+            runs: SyncRuns::default(),
             candidates: Candidates::default(),
-            holders: Holders::default(),
+            suspects: BTreeSet::new(),
+            corrupt: BTreeSet::new(),
         };
-        let members = AtomicUsize::new(members);
-        Self(Arc::new(ExchangeShared { node, members, store, network, state: Mutex::new(state) }))
+        let wake = Queue::new(1);
+        Self(Arc::new(ExchangeShared { node, store, network, wake, state: Mutex::new(state) }))
     }
 
-    pub(crate) fn set_workers(&self, workers: BTreeSet<NodeId>) {
-        self.lock().workers = workers;
+    /// Uploads are possible from this call until the result is dropped.
+    pub(crate) fn attach(&self, groups: Groups<RT, D>) -> Attachment<RT, D, W> {
+        self.lock().groups = Some(groups);
+        Attachment(self.clone())
     }
 
-    fn is_worker(&self) -> bool {
-        self.lock().workers.contains(&self.0.node)
+    pub(crate) fn inject(&self, faults: &Faults) {
+        self.lock().faults = faults.clone();
     }
 
-    fn reachable_servers(&self) -> Vec<NodeId> {
-        let state = self.lock();
-        state.up.difference(&state.workers).copied().collect()
+    pub(crate) fn set_members(&self, servers: BTreeSet<NodeId>, workers: BTreeSet<NodeId>) {
+        self.lock().peers.set_members(servers, workers);
     }
 
-    /// Updates the number of servers.
-    pub fn set_members(&self, members: usize) {
-        self.0.members.store(members, Ordering::Relaxed);
+    pub(crate) fn set_rights(&self, rights: Arc<WorkerRights>) {
+        self.lock().peers.set_rights(rights);
     }
 
-    /// The number of copies needed before a blob is acknowledged.
-    fn copies_wanted(&self) -> usize {
-        match self.lock().holders.nodes.len() {
-            0 => COPIES.min(self.0.members.load(Ordering::Relaxed)),
-            holders => COPIES.min(holders),
-        }
-    }
-
-    /// Whether a copy on `node` counts towards the required number.
-    fn is_holder(&self, node: NodeId) -> bool {
-        let ExchangeState { holders, workers, .. } = &*self.lock();
-        holders.nodes.is_empty() && !workers.contains(&node) || holders.nodes.contains(&node)
+    /// Sets the system group's voters, as far as this node knows them.
+    pub(crate) fn set_voters(&self, voters: BTreeSet<NodeId>) {
+        self.lock().peers.set_voters(voters);
     }
 
     /// Marks a peer as reachable.
     pub fn peer_up(&self, peer: NodeId) {
-        self.lock().up.insert(peer);
+        if self.lock().peers.connect(peer) {
+            self.wake_keeper();
+        }
     }
 
     /// Marks a peer as unreachable and fails the requests pending on it.
     pub fn peer_gone(&self, peer: NodeId) {
-        let lost = {
-            let mut state = self.lock();
-            state.up.remove(&peer);
-            let pending = std::mem::take(&mut state.pending).into_iter();
-            let (lost, rest): (BTreeMap<_, _>, _) = pending.partition(|(_, (to, _))| *to == peer);
-            state.pending = rest;
-            lost
-        };
-        for (_id, (_to, sender)) in lost {
-            respond::<RT>(sender, Outcome::TimedOut);
-        }
-    }
+        let mut state = self.lock();
+        state.peers.disconnect(peer);
+        let lost: Vec<_> = state.pending.extract_if(.., |_id, (to, _sender)| *to == peer).collect();
+        drop(state);
 
-    /// Stores a blob on this node and, if the cluster has more nodes, on one other.
-    pub async fn put(&self, content: Bytes) -> Result<Digest, RequestError> {
-        self.put_copies(content, || self.copies_wanted()).await
-    }
-
-    /// Like `put_for_agent`, on a majority of the voters, so that the blob is as durable as the log.
-    pub(crate) async fn put_on_majority(&self, content: Bytes) -> Result<Digest, RequestError> {
-        let available = self.0.store.check_space_for_agents(size_of(&content)).await;
-        available.map_err(|error| self.write_error("this", &error))?;
-        let majority = || self.lock().holders.nodes.len() / 2 + 1;
-        self.put_copies(content, || self.copies_wanted().max(majority())).await
-    }
-
-    async fn put_copies(
-        &self,
-        content: Bytes,
-        wanted: impl Fn() -> usize,
-    ) -> Result<Digest, RequestError> {
-        let size = size_of(&content);
-        if size > BLOB_BYTES_MAX {
-            let what = "the blob".to_owned();
-            return Err(RequestError::TooLarge { what, got: size, limit: BLOB_BYTES_MAX });
-        }
-        let digest = Digest::of_yielding(&content).await;
-        self.store_local(digest, content.clone()).await?;
-        let mut copies = usize::from(self.is_holder(self.0.node));
-        for peer in self.holders_for(digest) {
-            if copies >= wanted() {
-                break;
-            }
-            match self.offer(peer, digest, &content).await {
-                Outcome::Stored => copies += 1,
-                Outcome::Refused(reason) => {
-                    tracing::warn!(%peer, %digest, reason, "a peer rejected a blob")
-                }
-                Outcome::TimedOut | Outcome::Absent | Outcome::Part { .. } => {
-                    tracing::debug!(%peer, %digest, "a peer did not answer an offer");
-                }
-            }
-        }
-        if copies >= wanted() {
-            Ok(digest)
-        } else {
-            Err(RequestError::Unavailable(format!(
-                "blob {} was stored on {copies} node but needs {}",
-                digest.short(),
-                wanted()
-            )))
-        }
-    }
-
-    /// Like `put`, but fails before the disk is full, so that agents cannot exhaust it.
-    pub async fn put_for_agent(&self, content: Bytes) -> Result<Digest, RequestError> {
-        let available = self.0.store.check_space_for_agents(size_of(&content)).await;
-        available.map_err(|error| self.write_error("this", &error))?;
-        self.put(content).await
-    }
-
-    /// Returns a blob's size in bytes without fetching it. A peer's answer is not verified.
-    pub async fn bytes(&self, digest: Digest) -> Result<u64, RequestError> {
-        let local = self.0.store.part(digest, 0, 0).await;
-        if let Some((total, _bytes)) = local.map_err(|error| read_error(&digest.short(), &error))? {
-            return Ok(total);
-        }
-        for peer in self.peers_for(digest) {
-            let request = |id| Frame::Get { id, digest, offset: replication::SIZE_ONLY };
-            let pending = self.request(peer, REQUEST_TIMEOUT, request);
-            if let Outcome::Part { total, .. } = pending.await {
-                return Ok(total);
-            }
-        }
-        // A full fetch retries, and can tell a missing blob from an unreachable one.
-        self.get(digest).await.map(|content| size_of(&content))
-    }
-
-    /// Returns a blob, fetching it from a peer and storing it locally if needed.
-    pub async fn get(&self, digest: Digest) -> Result<Bytes, RequestError> {
-        let (content, is_fetched) = self.find(digest).await?;
-        if is_fetched {
-            self.store_local(digest, content.clone()).await?;
-        }
-        Ok(content)
-    }
-
-    /// Like `get`, but succeeds on a full disk, so that a component can still run. The component is
-    /// then fetched again after a restart.
-    pub async fn get_component(&self, digest: Digest) -> Result<Bytes, RequestError> {
-        let (content, is_fetched) = self.find(digest).await?;
-        let stored =
-            if is_fetched { self.store_local(digest, content.clone()).await } else { Ok(()) };
-        match stored {
-            Ok(()) | Err(RequestError::Busy { .. }) => Ok(content),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Like `get`, but does not store a fetched blob. One without a valid copy is not found.
-    pub async fn read(&self, digest: Digest) -> Result<Bytes, RequestError> {
-        match self.read_local(digest).await {
-            Ok(Some(content)) => Ok(content),
-            Ok(None) | Err(_) => self.fetch(digest).await,
-        }
-    }
-
-    /// Returns a blob that is known to exist, or `None` if every copy is missing or corrupt.
-    pub(crate) async fn get_existing(&self, digest: Digest) -> Result<Option<Bytes>, RequestError> {
-        if let Ok(Some(content)) = self.read_local(digest).await {
-            return Ok(Some(content));
-        }
-        match self.fetch(digest).await {
-            Ok(content) => {
-                // A read needs no local copy, so it also succeeds on a full disk.
-                self.store_local(digest, content.clone()).await.ok();
-                Ok(Some(content))
-            }
-            Err(RequestError::NotFound(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Reads the local copy, or a peer's if that is missing or corrupt. The flag marks a peer's.
-    async fn find(&self, digest: Digest) -> Result<(Bytes, bool), RequestError> {
-        match self.read_local(digest).await {
-            Ok(Some(content)) => Ok((content, false)),
-            Ok(None) => Ok((self.fetch(digest).await?, true)),
-            Err(error) => self.fetch(digest).await.map(|content| (content, true)).or(Err(error)),
-        }
+        // A dropped sender ends its request.
+        drop(lost);
     }
 
     /// Whether the blob is stored on this node.
@@ -318,39 +182,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
     /// Handles a frame of the blob lane. Responses are matched here; requests run in spawned tasks.
     pub fn deliver(&self, from: NodeId, frame: &[u8]) {
-        let decoded = cbor::decode::<(u16, Frame)>(frame, FRAME_BYTES_MAX);
-        let (FRAME_VERSION, frame) = (match decoded {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                tracing::warn!(%from, %error, "cannot decode a blob frame");
-                return;
-            }
-        }) else {
-            tracing::warn!(%from, "dropped a blob frame of an unknown version");
-            return;
-        };
-        match frame {
-            Frame::Part { id, total, bytes } => {
-                self.complete(from, id, Outcome::Part { total, bytes })
-            }
-            Frame::Absent { id } => self.complete(from, id, Outcome::Absent),
-            Frame::Stored { id } => self.complete(from, id, Outcome::Stored),
-            Frame::Refused { id, reason } => self.complete(from, id, Outcome::Refused(reason)),
-            Frame::Get { id, digest, offset } => {
-                self.serve(ChunkRequest { from, id, digest, offset });
-            }
-            Frame::Offer { id, digest, total, inline } => {
-                self.handle_offer(from, id, digest, total, inline);
-            }
+        match cbor::decode::<(u16, Frame)>(frame, FRAME_BYTES_MAX) {
+            Ok((FRAME_VERSION, frame)) => self.handle(from, frame),
+            Ok(_other) => tracing::warn!(%from, "dropped a blob frame of an unknown version"),
+            Err(error) => tracing::warn!(%from, %error, "cannot decode a blob frame"),
         }
-    }
-
-    async fn offer(&self, peer: NodeId, digest: Digest, content: &Bytes) -> Outcome {
-        let total = size_of(content);
-        let inline = (content.len() <= BLOB_CHUNK_BYTES).then(|| content.clone());
-        // The peer's pull takes longer for large blobs; the peer times out each chunk itself.
-        let timeout = REQUEST_TIMEOUT * (1 + u32::try_from(total >> 22).unwrap_or(u32::MAX));
-        self.request(peer, timeout, |id| Frame::Offer { id, digest, total, inline }).await
     }
 
     async fn request(
@@ -358,92 +194,112 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         peer: NodeId,
         timeout: Duration,
         frame: impl FnOnce(u64) -> Frame,
-    ) -> Outcome {
+    ) -> Response {
         let (sender, receiver) = <RT::Oneshot as Oneshot>::channel();
         let id = {
             let mut state = self.lock();
-            state.next += 1;
-            let id = state.next;
+            if !state.peers.is_up(peer) {
+                return None;
+            }
+            state.last_id += 1;
+            let id = state.last_id;
             state.pending.insert(id, (peer, sender));
             id
         };
-        self.send(peer, &frame(id));
-        let response = RT::timeout(timeout, receiver).await;
-        self.lock().pending.remove(&id);
-        match response {
-            Ok(Ok(response)) => response,
-            Ok(Err(_)) | Err(_) => Outcome::TimedOut,
+        let _entry = PendingEntry { exchange: self, id };
+
+        if !self.send(peer, &frame(id)) {
+            return None;
         }
+        RT::timeout(timeout, receiver).await.ok()?.ok()
     }
 
-    fn complete(&self, from: NodeId, id: u64, response: Outcome) {
-        let pending = {
-            let mut state = self.lock();
-            match state.pending.get(&id) {
-                Some((to, _sender)) if *to == from => state.pending.remove(&id),
-                Some(_) | None => None,
-            }
-        };
+    fn complete(&self, from: NodeId, id: u64, response: Frame) {
+        let mut state = self.lock();
+        let is_expected = state.pending.get(&id).is_some_and(|(to, _sender)| *to == from);
+        let pending = if is_expected { state.pending.remove(&id) } else { None };
+        drop(state);
+
         if let Some((_to, sender)) = pending {
-            respond::<RT>(sender, response);
+            // The request may have just timed out.
+            drop(sender.send(response));
         }
     }
 
-    fn send(&self, to: NodeId, frame: &Frame) {
+    /// Returns whether the network has queued the frame.
+    fn send(&self, to: NodeId, frame: &Frame) -> bool {
         let bytes = cbor::encode(&(FRAME_VERSION, frame));
-        if let Err(error) = self.0.network.send(to, Lane::Blob, bytes.into()) {
-            tracing::debug!(%to, %error, "cannot send a blob frame");
+        let sent = self.0.network.send(to, Lane::Blob, bytes.into());
+        sent.inspect_err(|error| tracing::debug!(%to, %error, "cannot send a blob frame")).is_ok()
+    }
+
+    /// Reads and verifies the local copy. The keeper repairs a copy that fails.
+    async fn read_local(&self, digest: Digest) -> Result<Option<VerifiedBlob>, BlobError> {
+        self.0.store.get_verified(digest).await.inspect_err(|_error| self.suspect(digest))
+    }
+
+    /// Stores a blob durably on this node.
+    async fn store_local(&self, blob: &VerifiedBlob) -> Result<(), BlobError> {
+        self.write_local(blob).await?;
+        self.0.store.sync_folder(blob.digest().0[0]).await
+    }
+
+    /// Like `store_local`, but leaves it to the caller to sync the blob's folder.
+    async fn write_local(&self, blob: &VerifiedBlob) -> Result<(), BlobError> {
+        self.clear(blob.digest()).await;
+        self.0.store.write(blob).await?;
+        self.lock().corrupt.remove(&blob.digest());
+        Ok(())
+    }
+
+    /// Has the keeper check the local copy of a blob.
+    fn suspect(&self, digest: Digest) {
+        let suspects = &mut self.lock().suspects;
+        if suspects.len() < SUSPECTS_MAX {
+            suspects.insert(digest);
         }
     }
 
-    async fn read_local(&self, digest: Digest) -> Result<Option<Bytes>, RequestError> {
-        self.0.store.get(digest).await.map_err(|error| read_error(&digest.short(), &error))
+    fn wake_keeper(&self) {
+        // A full queue already holds a wake-up.
+        self.0.wake.push(()).ok();
     }
 
-    async fn store_local(&self, digest: Digest, content: Bytes) -> Result<(), RequestError> {
-        self.clear(digest).await;
-        let stored = self.0.store.put(digest, content).await;
-        stored.map_err(|error| self.write_error(&digest.short(), &error))
+    fn groups(&self) -> Option<Groups<RT, D>> {
+        self.lock().groups.clone()
     }
 
-    fn write_error(&self, blob: &str, error: &BlobError) -> RequestError {
-        if error.is_full() {
-            let what = format!("the disk of {}", self.0.node);
-            return RequestError::Busy { what, retry_after_ms: 1_000 };
-        }
-        read_error(blob, error)
+    /// Whether a record in this node's state refers to the digest.
+    fn is_referenced(&self, digest: &Digest) -> bool {
+        self.groups().is_some_and(|groups| groups.views().refers_to(digest))
     }
 
-    /// Returns the reachable servers, in an order that spreads blobs across them.
-    fn peers_for(&self, digest: Digest) -> Vec<NodeId> {
-        let mut peers = self.reachable_servers();
-        if !peers.is_empty() {
-            let first = usize::from(digest.0[0]) % peers.len();
-            peers.rotate_left(first);
-        }
-        peers
-    }
-
-    fn holders_for(&self, digest: Digest) -> Vec<NodeId> {
-        let mut peers = self.peers_for(digest);
-        peers.retain(|peer| self.is_holder(*peer));
-        peers
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ExchangeState<RT>> {
+    fn lock(&self) -> MutexGuard<'_, ExchangeState<RT, D>> {
         self.0.state.lock()
     }
 }
 
-fn read_error(blob: &str, error: &BlobError) -> RequestError {
-    RequestError::Unavailable(format!("blob {blob}: {error}"))
+/// Removes a request from the table of pending ones, also if its future is dropped.
+struct PendingEntry<'a, RT: AsyncRuntime, D: Disk, W: Network> {
+    exchange: &'a BlobExchange<RT, D, W>,
+    id: u64,
 }
 
-fn respond<RT: AsyncRuntime>(sender: OutcomeSender<RT>, response: Outcome) {
-    // The receiver is gone if the request has timed out.
-    drop(sender.send(response));
+impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for PendingEntry<'_, RT, D, W> {
+    fn drop(&mut self) {
+        let unanswered = self.exchange.lock().pending.remove(&self.id);
+        drop(unanswered);
+    }
 }
 
-fn size_of(content: &[u8]) -> u64 {
-    u64::try_from(content.len()).unwrap_or(u64::MAX)
+fn now<RT: AsyncRuntime>() -> RT::Instant {
+    <RT::Instant as Instant>::now()
+}
+
+fn unavailable(digest: Digest, cause: impl std::fmt::Display) -> RequestError {
+    RequestError::Unavailable(format!("blob {}: {cause}", digest.short()))
+}
+
+fn to_u64(count: usize) -> u64 {
+    u64::try_from(count).unwrap_or(u64::MAX)
 }

@@ -249,8 +249,11 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         }
         let step = if role.is_worker() { "starting the worker" } else { "replaying the log" };
         connector.report_wait(step.to_owned());
-        let blobs = BlobExchange::new(node, file.len(), blobs, network.clone());
-        blobs.set_workers(role.is_worker().then_some(node).into_iter().collect());
+        let blobs = BlobExchange::new(node, discovery.listed(), blobs, network.clone());
+        blobs.set_rights(discovery.rights());
+        if role.is_worker() {
+            blobs.set_members(discovery.listed(), [node].into());
+        }
         Ok(Admitted {
             log,
             admission,
@@ -349,17 +352,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admitted<RT, D, W> {
         options: RaftOptions,
         observe: impl FnOnce(DiscoveryObserver<W>) -> O,
     ) -> Result<Groups<RT, D>, quorate_raft::StartError> {
-        let counted = self.blobs.clone();
+        self.blobs.inject(&options.faults);
+        let blobs = self.blobs.clone();
         self.discovery.on_members(move |list| {
-            counted.set_members(list.servers().count());
-            counted.set_workers(list.workers().clone());
+            let servers = list.servers().map(|server| server.id).collect();
+            blobs.set_members(servers, list.workers().clone());
         });
         if self.role.is_worker() {
             let (discovery, blobs) = (self.discovery.clone(), self.blobs.clone());
             let tunnel = self.mailbox.tunnel.clone();
             let on_change = move |system: &Ledger, upstream: &Upstream| {
                 discovery.follow_server(system, upstream);
-                blobs.set_holders(upstream.voters.iter().copied().collect());
+                blobs.set_voters(upstream.voters.iter().copied().collect());
                 tunnel.follow(upstream.server);
             };
             let groups = Groups::of_worker(options.layout, Box::new(on_change));

@@ -23,7 +23,8 @@ use quorate_raft::{ProposeError, Raft, ReadError};
 use quorate_types::span::SpanId;
 use quorate_types::{Disk, GroupId, Lane, Network, Time};
 
-use crate::archive::{self, Suspects};
+use crate::archive;
+use crate::blobs::{self, Attachment};
 use crate::handle::{Handle, Waiters};
 use crate::inbox::Mailbox;
 use crate::parts::Parts;
@@ -58,9 +59,9 @@ pub struct EventLoop<RT: AsyncRuntime, D: Disk, W: Network> {
     timer: Option<(Time, Pin<Box<RT::Sleep>>)>,
     /// Dropped with the loop, which ends blob garbage collection.
     _running: CancelSender<RT>,
-    /// The same for the archive's keeper, which starts with the first pack.
-    keeping: Option<CancelSender<RT>>,
-    suspects: Suspects,
+    /// The same for the keeper of a server's blobs.
+    _keeping: CancelSender<RT>,
+    _attachment: Attachment<RT, D, W>,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for EventLoop<RT, D, W> {
@@ -80,10 +81,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         let handle = Handle::new(parts.clone(), Arc::clone(&waiters), Arc::clone(&telemetry));
         let (_running, ended) = <RT::Oneshot as Oneshot>::channel();
         drop(RT::spawn(scan_blobs(parts.clone(), ended)));
+        let _attachment = parts.blobs.attach(parts.groups.clone());
+        let (_keeping, keeper_ended) = <RT::Oneshot as Oneshot>::channel();
         let (tunnel, events) = (parts.mailbox.tunnel.clone(), parts.mailbox.events.clone());
         if parts.groups.is_worker() {
             tunnel.start_ids_at((parts.wall)().0);
         } else {
+            drop(RT::spawn(blobs::keep(parts.clone(), keeper_ended)));
             let (network, service) = (parts.network.clone(), Arc::new(handle.clone()));
             let groups = parts.groups.clone();
             let denial = move |node, restriction: &_, reason: &_| {
@@ -107,8 +111,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             disk: DiskWatch::default(),
             timer: None,
             _running,
-            keeping: None,
-            suspects: Suspects::default(),
+            _keeping,
+            _attachment,
         };
         drop(RT::spawn(event_loop.run()));
         handle
@@ -192,7 +196,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             self.running_work.remove(work);
         }
         if let Input::GroupMembers { group: GroupId::SYSTEM, voters, .. } = &input {
-            self.parts.blobs.set_holders(voters.iter().copied().collect());
+            self.parts.blobs.set_voters(voters.iter().copied().collect());
         }
         if let Input::Leadership { group, leader, .. } = &input {
             self.telemetry.on_leadership(*group, *leader == Some(self.kernel.node()));
@@ -201,11 +205,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             // The clock may have been corrected since the start.
             let civil = self.kernel.clock_correction().apply(now.wall);
             self.telemetry.on_applied(*group, events, view, civil - now.mono.since(Time::ZERO));
-            if self.keeping.is_none() && view.archived_tasks() > 0 {
-                let (keeping, ended) = <RT::Oneshot as Oneshot>::channel();
-                drop(RT::spawn(archive::keep(self.parts.clone(), self.suspects.clone(), ended)));
-                self.keeping = Some(keeping);
-            }
         }
         self.kernel.handle(now, input);
     }
@@ -239,8 +238,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                 let (raft, inputs) = (self.raft(group), self.parts.mailbox.inputs.clone());
                 let blobs = self.parts.blobs.clone();
                 drop(RT::spawn(async move {
-                    let leave = async || blobs.leave().await;
-                    let result = group_change::change(&raft, group, change, leave).await;
+                    let result = group_change::change(&raft, &blobs, group, change).await;
                     inputs.push_always(Input::GroupChanged(ticket, result));
                 }));
             }
@@ -266,9 +264,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             }
             Effect::ReadArchive(ticket, read) => {
                 let (blobs, inputs) = (self.parts.blobs.clone(), self.parts.mailbox.inputs.clone());
-                let suspects = self.suspects.clone();
                 drop(RT::spawn(async move {
-                    let result = archive::load(&blobs, &suspects, read).await;
+                    let result = archive::load(&blobs, read).await;
                     inputs.push_always(Input::ArchiveRead(ticket, result));
                 }));
             }
@@ -342,7 +339,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         let (blobs, plugins) = (self.parts.blobs.clone(), Arc::clone(&self.parts.plugins));
         let inputs = self.parts.mailbox.inputs.clone();
         drop(RT::spawn(async move {
-            let result = match blobs.get_component(digest).await {
+            let result = match blobs.get(digest).await {
                 Ok(component) => plugins.prepare(preparation, component).await,
                 Err(error) => Err(PreparationError::Absent(error.to_string())),
             };
@@ -364,7 +361,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
     fn end(&mut self) {
         self.running_work.clear();
         self.parts.mailbox.tunnel.close();
-        self.parts.blobs.stop_replication();
         self.with_waiters(Waiters::end);
     }
 }

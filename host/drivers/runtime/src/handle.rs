@@ -247,6 +247,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         Box::pin(async move { blobs.bytes(digest).await })
     }
 
+    fn retain_blob(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
+        let blobs = self.parts.blobs.clone();
+        Box::pin(async move { blobs.retain(digest).await })
+    }
+
     fn get_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
         let blobs = self.parts.blobs.clone();
         Box::pin(async move { blobs.get(digest).await })

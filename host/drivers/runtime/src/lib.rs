@@ -9,7 +9,7 @@
 //! * [`discovery`]: the peers to connect to. [`generation`]: the cluster generation.
 //! * [`relay`]: detours around cut links. `worker_filter`: drops what no worker node may send.
 //! * [`blobs`]: blob transfer, replication and garbage collection.
-//! * `archive`: stores, reads and repairs the packs of completed tasks.
+//! * `archive`: stores and reads the packs of completed tasks.
 //! * [`gossip`]: the gossip keys, which run beside the kernel.
 //! * `tunnel`: the watches, backups and council requests that servers run for worker nodes.
 //! * `telemetry`: the metrics and trace spans of tasks, calls and members.

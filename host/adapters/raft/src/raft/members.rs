@@ -73,6 +73,13 @@ pub enum MembersError {
 }
 
 impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
+    /// The voters according to this node's log: one set, or two during joint consensus. Empty while
+    /// the group does not run.
+    pub fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
+        let instance = self.inner.slot.current();
+        instance.map(|instance| MemberConfig::of(&instance).sets).unwrap_or_default()
+    }
+
     /// Adds a learner. Returns once the change is committed, even if the node has not responded.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), MembersError> {
         let (instance, _guard) = self.lock_membership()?;

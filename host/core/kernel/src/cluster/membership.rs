@@ -16,9 +16,8 @@ use quorate_types::{GroupId, NodeId, Reply, RequestError, Time};
 
 use super::{Cluster, feature_level};
 use crate::context::Ctx;
-use crate::frame::{OpResult, Operation, OperationError};
 use crate::io::{ChangeResult, GroupChange, GroupChangeError, MemberInfo, ProposalResult, Ticket};
-use crate::message::{Message, PendingId, Purpose, Target, ToRequests};
+use crate::message::{Message, PendingId, ToRequests};
 use crate::request::Requests;
 
 /// From this level a group may drop a lost voter, because every leader can grow an even number.
@@ -100,7 +99,7 @@ impl Cluster {
                 let member = ClusterMember { id: node, name, peer, address: address.to_string() };
                 return cx.propose_for(id, SystemCommand::AdmitMember(member));
             }
-            MemberRequest::Remove(node) => {
+            MemberRequest::Remove(node) | MemberRequest::ForceRemove(node) => {
                 if let Some(group) = self.voter_in(cx, node) {
                     let mut reason = format!(
                         "node {node} votes in group {group}, or is about to; first set the voters \
@@ -112,13 +111,13 @@ impl Cluster {
                     }
                     return cx.reject(id, RequestError::Conflict(reason));
                 }
-                // Only a connected server can hand over its blobs. A worker's are mere copies.
-                if cx.servers().any(|server| server == node) {
-                    let timeout = requests.time_left(cx, id).unwrap_or_default();
-                    let purpose = Purpose::CheckLeave(id, node);
-                    return cx.request(purpose, Target::Node(node), Operation::Leave, timeout);
+
+                // A worker's blobs are mere copies.
+                let is_forced = matches!(request, MemberRequest::ForceRemove(_));
+                if is_forced || !self.members.servers.contains(&node) {
+                    return cx.propose_for(id, SystemCommand::RemoveMember(node));
                 }
-                return cx.propose_for(id, SystemCommand::RemoveMember(node));
+                GroupChange::Leave(node)
             }
             MemberRequest::Reserve(NewVoters { group, voters }) => {
                 return cx
@@ -206,12 +205,7 @@ impl Cluster {
         match result {
             Ok(()) => match voters.filter(|_| super::voter_reservation::is_enabled(cx)) {
                 Some(voters) => self.trim_reservation(cx, requests, id, voters),
-                None => {
-                    if let Some(MemberRequest::Lead(transfer)) = requests.member_request(id) {
-                        self.on_manual_transfer(cx, transfer);
-                    }
-                    cx.reply(id, Reply::Done);
-                }
+                None => self.finish_change(cx, requests, id),
             },
             Err(GroupChangeError::NotLeader) => cx.post(ToRequests::NotLeader(id)),
             Err(GroupChangeError::Refused(error)) => cx.reject(id, error),
@@ -225,6 +219,18 @@ impl Cluster {
                 cx.post(ToRequests::RetryOrReject(id, error));
             }
         }
+    }
+
+    /// Completes a request whose group change has succeeded, and left no reservation to trim.
+    fn finish_change(&mut self, cx: &mut Ctx<'_>, requests: &Requests, id: PendingId) {
+        let request = requests.member_request(id);
+        if let Some(MemberRequest::Remove(node)) = request {
+            return cx.propose_for(id, SystemCommand::RemoveMember(*node));
+        }
+        if let Some(MemberRequest::Lead(transfer)) = request {
+            self.on_manual_transfer(cx, transfer);
+        }
+        cx.reply(id, Reply::Done);
     }
 
     /// Adopts a changed member list from the ledger, and returns it for the node's configuration.
@@ -315,20 +321,5 @@ impl Cluster {
             Some(error) => tracing::debug!(?step, error, "membership reconciliation failed"),
         }
         self.members.paused.insert(step, cx.now.mono + STEP_PAUSE);
-    }
-}
-
-/// Removes a member once it confirms that other nodes store all of its blobs.
-pub(super) fn on_leave_checked(cx: &mut Ctx<'_>, id: PendingId, node: NodeId, result: OpResult) {
-    match result {
-        // If the node went down meanwhile, blobs that only it stores remain on its disk.
-        Ok(_) | Err(OperationError::Refused(RequestError::Unavailable(_))) => {
-            cx.propose_for(id, SystemCommand::RemoveMember(node));
-        }
-        Err(OperationError::Refused(error)) => {
-            let reason = format!("node {node} stores blobs with too few other replicas: {error}");
-            cx.reject(id, RequestError::Conflict(reason));
-        }
-        Err(OperationError::NotLeader(_)) => cx.post(ToRequests::NotLeader(id)),
     }
 }

@@ -192,13 +192,19 @@ pub enum MemberRequest {
     /// Protects these nodes from removal until the group's next reservation. A group's leader sends
     /// this before changing its voters; the API never does.
     Reserve(NewVoters),
+    /// Like `Remove`, even if the node may have the only copy of a blob.
+    ForceRemove(NodeId),
 }
 
 impl MemberRequest {
     /// The group whose leader executes the request.
     pub const fn group(&self) -> GroupId {
         match self {
-            Self::Add(_) | Self::Remove(_) | Self::Level(_) | Self::Reserve(_) => GroupId::SYSTEM,
+            Self::Add(_)
+            | Self::Remove(_)
+            | Self::ForceRemove(_)
+            | Self::Level(_)
+            | Self::Reserve(_) => GroupId::SYSTEM,
             Self::Voters(voters) => voters.group,
             Self::Lead(leader) => leader.group,
         }

@@ -142,6 +142,25 @@ pub struct NodeFacts {
     /// The cluster secrets that the node uses, once its API has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<SecretReport>,
+    /// The state of a server's copies of blobs, once the server has checked them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blobs: Option<BlobFacts>,
+}
+
+/// The state of one server's copies of the blobs that records refer to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlobFacts {
+    /// The referenced blobs of which the server has no valid copy.
+    pub missing: u64,
+    /// The missing blobs for which every server has answered that it has no valid copy.
+    pub lost: u64,
+    /// Up to ten of the missing blobs, the lost ones first.
+    pub examples: Vec<Digest>,
+    /// The blobs that remain of the copy in progress. Before a change of the members, this includes
+    /// uploads that no record refers to yet.
+    pub copying: u64,
+    /// Whether the last copy stopped for lack of disk space.
+    pub lacks_space: bool,
 }
 
 /// The work that cannot proceed, by one server's applied state. Each list is bounded.

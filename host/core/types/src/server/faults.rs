@@ -135,6 +135,10 @@ pub struct Bugs {
     pub link_not_relayed: bool,
     /// kernel: the requests and frames of a restricted worker node are not checked.
     pub restriction_ignored: bool,
+    /// runtime: an upload is acknowledged with two copies, whatever the number of voters.
+    pub two_blob_copies: bool,
+    /// runtime: the voters change before the new ones have the blobs.
+    pub votes_without_blobs: bool,
 }
 
 impl Faults {

@@ -81,7 +81,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// Routes a call. The first error ends the stream, and dropping the stream cancels the call.
     fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, RequestError>>>;
 
-    /// Stores a blob durably on at least two nodes (one, in a cluster of one).
+    /// Stores a blob durably on a majority of the voters. The other servers get it soon after.
     fn put_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>>;
 
     /// Stores a blob for an agent. On a nearly full disk, this fails earlier than `put_blob`.
@@ -102,6 +102,12 @@ pub trait NodeService: Send + Sync + 'static {
 
     /// Returns a blob's length in bytes. For a remote blob, a peer's unverified answer is returned.
     fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>>;
+
+    /// Makes sure that a majority of the voters store an existing blob, before a record refers to
+    /// it. Returns its length in bytes.
+    fn retain_blob(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
+        self.blob_bytes(digest)
+    }
 
     /// Reads a blob, from a peer if it is not stored locally, and verifies its digest.
     fn get_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>>;

@@ -1,13 +1,15 @@
 //! Every blob frame keeps the encoding of its frozen sample.
 
-use quorate_types::{Digest, cbor};
+use quorate_types::{Digest, NodeId, cbor};
 
-use super::{FRAME_VERSION, Frame};
+use super::frame::{FRAME_VERSION, Frame, SyncReport};
 use crate::samples::{check, variants, wrap};
 
 #[test]
 fn frames_match_frozen_samples() {
     let (id, digest) = (1000, Digest([0xd1; 32]));
+    let nodes = || [NodeId(1), NodeId(3)].into();
+    let report = SyncReport { sources: nodes(), unavailable: 2, error: Some("why".into()) };
     let frames = variants!(Frame;
         "get" => Get { id, digest, offset: 65_536 },
         "part" => Part { id, total: 100_000, bytes: "data".into() },
@@ -16,6 +18,16 @@ fn frames_match_frozen_samples() {
         "offer-inline" => Offer { id, digest, total: 4, inline: Some("data".into()) },
         "stored" => Stored { id },
         "rejected" => Refused { id, reason: "why".into() },
+        "hello" => Hello { id },
+        "get-voters" => GetVoters { id },
+        "voters" => Voters { id, sets: vec![nodes()] },
+        "list" => List { id, folder: 0xd1 },
+        "listed" => Listed { id, digests: vec![digest], next: Some(0xd2) },
+        "fetch" => Fetch { id, digests: vec![digest] },
+        "fetched" => Fetched { id, answered: 2, found: vec![(digest, Some("data".into()))] },
+        "sync" => Sync { id, run: Some(4) },
+        "syncing" => Syncing { id, run: 4, left: 100 },
+        "synced" => Synced { id, report },
     );
     let frames = wrap("blob", frames, |frame| (FRAME_VERSION, frame));
     check("blob-frames", &frames, cbor::encode, |frame| {

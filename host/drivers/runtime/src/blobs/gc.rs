@@ -14,6 +14,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 use quorate_types::{Digest, Disk, Network};
 
 use super::BlobExchange;
+use super::keeper::folder_range;
 
 /// Time from a blob's upload or last reference until it may be deleted.
 pub(super) const GRACE: Duration = Duration::from_secs(3600);
@@ -38,9 +39,7 @@ impl<I> Default for Candidates<I> {
 impl<I: Instant> Candidates<I> {
     /// Records one folder's unreferenced blobs, and returns those whose grace period has expired.
     fn seen(&mut self, now: I, folder: u8, unused: &BTreeSet<Digest>) -> Vec<Digest> {
-        let (mut first, mut last) = ([0; 32], [u8::MAX; 32]);
-        (first[0], last[0]) = (folder, folder);
-        let known = self.since.range(Digest(first)..=Digest(last));
+        let known = self.since.range(folder_range(folder));
         let cleared: Vec<Digest> =
             known.map(|(blob, _since)| *blob).filter(|blob| !unused.contains(blob)).collect();
         for blob in cleared {
@@ -99,7 +98,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
                 }
                 Err(error) => tracing::warn!(%blob, %error, "cannot delete a blob"),
             }
-            self.lock().candidates.dropping.remove(&blob);
+            let mut state = self.lock();
+            state.candidates.dropping.remove(&blob);
+            state.corrupt.remove(&blob);
         }
     }
 

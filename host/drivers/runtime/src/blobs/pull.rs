@@ -1,22 +1,26 @@
-//! Fetches a blob from peers, one chunk at a time.
+//! Reads a blob from this node's store, or else from the peers, one chunk at a time.
 //!
 //! If a peer stops responding, the transfer resumes at the same offset from the next peer, or from
 //! the same one later. If chunks from several peers fail verification, the last peer is asked for
 //! the whole blob.
 //!
-//! A node that has just started connects to its peers one by one. A blob is therefore reported as
-//! not found only when too few nodes remain unasked to hold all its copies.
+//! A blob is *not found* only if it certainly does not exist: every server has answered, or no
+//! record refers to the blob and a majority of the voters lack it. Otherwise it is *unavailable*.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures::future::join_all;
 use openraft_rt::AsyncRuntime;
+use quorate_storage::VerifiedBlob;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, Network, NodeId, RequestError};
 
-use super::{BlobExchange, COPIES, Frame, Outcome, REQUEST_TIMEOUT, size_of};
+use super::frame::{Frame, SIZE_ONLY};
+use super::peers::has_majority;
+use super::server::SERVED_MAX;
+use super::{BlobExchange, REQUEST_TIMEOUT, to_u64, unavailable};
 
 /// Passes over the peers while one that may have the blob is unresponsive.
 const ROUNDS: u32 = 3;
@@ -24,39 +28,136 @@ const ROUNDS: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) enum Pulled {
-    Whole(Bytes),
-    /// The peer does not have the blob, or has different content under its digest.
-    Absent,
+    Whole(VerifiedBlob),
+    /// The peer has no valid copy.
+    Absent {
+        /// Whether the peer has shown that the blob once existed.
+        is_known: bool,
+    },
     TimedOut,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
-    pub(super) async fn fetch(&self, digest: Digest) -> Result<Bytes, RequestError> {
-        let mut received = BytesMut::new();
-        let own = (!self.is_worker()).then_some(self.0.node);
-        let (mut silent, mut without) = (BTreeSet::new(), BTreeSet::from_iter(own));
-        for round in 1..=ROUNDS {
-            for peer in self.peers_for(digest) {
-                match self.pull(peer, digest, &mut received).await {
-                    Pulled::Whole(content) => return Ok(content),
-                    Pulled::Absent => {
-                        silent.remove(&peer);
-                        without.insert(peer);
-                    }
-                    Pulled::TimedOut => drop(silent.insert(peer)),
-                }
-            }
-            let unasked = self.0.members.load(Ordering::Relaxed).saturating_sub(without.len());
-            if silent.is_empty() && unasked < COPIES {
-                return Err(RequestError::NotFound(format!("blob {digest}")));
-            }
-            if round < ROUNDS {
-                RT::sleep(PAUSE).await;
+    /// Returns a blob. One that was fetched from a peer is stored on this node if there is space.
+    pub async fn get(&self, digest: Digest) -> Result<Bytes, RequestError> {
+        if let Ok(Some(blob)) = self.read_local(digest).await {
+            return Ok(blob.content().clone());
+        }
+
+        let blob = self.fetch(digest).await?;
+        if let Err(error) = self.store_local(&blob).await {
+            tracing::debug!(%digest, %error, "cannot keep a copy of a fetched blob");
+        }
+        Ok(blob.content().clone())
+    }
+
+    /// Like `get`, but does not store a fetched blob.
+    pub async fn read(&self, digest: Digest) -> Result<Bytes, RequestError> {
+        Ok(self.find(digest).await?.content().clone())
+    }
+
+    /// Like `get`, but returns `None` if every copy is missing or corrupt.
+    pub(crate) async fn get_existing(&self, digest: Digest) -> Result<Option<Bytes>, RequestError> {
+        match self.get(digest).await {
+            Ok(content) => Ok(Some(content)),
+            Err(RequestError::NotFound(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns a blob's size in bytes without fetching it. A peer's answer is not verified.
+    pub async fn bytes(&self, digest: Digest) -> Result<u64, RequestError> {
+        if let Ok(Some((total, _bytes))) = self.0.store.part(digest, 0, 0).await {
+            return Ok(total);
+        }
+        for peer in self.peers_for(digest) {
+            let request = |id| Frame::Get { id, digest, offset: SIZE_ONLY };
+            let response = self.request(peer, REQUEST_TIMEOUT, request).await;
+            if let Some(Frame::Part { total, .. }) = response {
+                return Ok(total);
             }
         }
+
+        // A full fetch retries, and can tell a missing blob from an unreachable one.
+        Ok(self.find(digest).await?.size())
+    }
+
+    /// Returns the digests whose blobs this node or a reachable server has. Any value can look like
+    /// a digest, so requests are batched, and a peer that times out is not asked again.
+    pub(crate) async fn existing(&self, mut digests: BTreeSet<Digest>) -> BTreeSet<Digest> {
+        let mut unknown = self.lacking(&digests).await;
+        for peer in self.reachable_servers() {
+            let asked: Vec<Digest> = unknown.iter().copied().collect();
+            for some in asked.chunks(SERVED_MAX) {
+                let request = |&digest: &Digest| {
+                    let get = move |id| Frame::Get { id, digest, offset: SIZE_ONLY };
+                    self.request(peer, REQUEST_TIMEOUT, get)
+                };
+                let responses = join_all(some.iter().map(request)).await;
+                for (digest, response) in some.iter().zip(&responses) {
+                    if matches!(response, Some(Frame::Part { .. })) {
+                        unknown.remove(digest);
+                    }
+                }
+                if responses.iter().any(Option::is_none) {
+                    break;
+                }
+            }
+        }
+
+        digests.retain(|digest| !unknown.contains(digest));
+        digests
+    }
+
+    /// Reads the local copy, or a peer's if that is missing or corrupt.
+    pub(super) async fn find(&self, digest: Digest) -> Result<VerifiedBlob, RequestError> {
+        match self.read_local(digest).await {
+            Ok(Some(blob)) => Ok(blob),
+            Ok(None) | Err(_) => self.fetch(digest).await,
+        }
+    }
+
+    async fn fetch(&self, digest: Digest) -> Result<VerifiedBlob, RequestError> {
+        let mut is_known = self.is_referenced(&digest);
+        if is_known {
+            self.suspect(digest);
+        }
+
+        let mut received = BytesMut::new();
+        let mut without = BTreeSet::from([self.0.node]);
+        let mut silent = BTreeSet::new();
+        for round in 1..=ROUNDS {
+            silent.clear();
+            for peer in self.peers_for(digest) {
+                match self.pull(peer, digest, &mut received).await {
+                    Pulled::Whole(blob) => return Ok(blob),
+                    Pulled::Absent { is_known: by_peer } => {
+                        is_known |= by_peer;
+                        without.insert(peer);
+                    }
+                    Pulled::TimedOut => _ = silent.insert(peer),
+                }
+            }
+            // A peer that has sent a part of the blob has all of it.
+            is_known |= !received.is_empty();
+
+            let is_outvoted = {
+                let peers = &self.lock().peers;
+                silent.extend(peers.servers().difference(&without));
+                has_majority(&without, peers.voters())
+            };
+            if silent.is_empty() || (is_outvoted && !is_known) {
+                return Err(RequestError::NotFound(format!("blob {digest}")));
+            }
+            if round == ROUNDS || !self.lock().peers.may_answer_soon(&silent) {
+                break;
+            }
+            RT::sleep(PAUSE).await;
+        }
+
+        self.lock().peers.on_waited_in_vain();
         let nodes: Vec<String> = silent.iter().map(ToString::to_string).collect();
-        let who = if nodes.is_empty() { "nodes that may have it".into() } else { nodes.join(", ") };
-        Err(RequestError::Unavailable(format!("blob {}: no answer from {who}", digest.short())))
+        Err(unavailable(digest, format!("no answer from {}, which may have it", nodes.join(", "))))
     }
 
     /// Resumes a transfer from `received`, which other peers may have filled. The buffer is
@@ -69,32 +170,33 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     ) -> Pulled {
         let mut is_mixed = !received.is_empty();
         loop {
-            let offset = size_of(received);
-            let pending =
-                self.request(peer, REQUEST_TIMEOUT, |id| Frame::Get { id, digest, offset });
-            let (total, bytes) = match pending.await {
-                Outcome::Part { total, bytes } => (total, bytes),
-                Outcome::TimedOut => return Pulled::TimedOut,
-                Outcome::Absent | Outcome::Stored | Outcome::Refused(_) => return Pulled::Absent,
+            let offset = to_u64(received.len());
+            let request = |id| Frame::Get { id, digest, offset };
+            let (total, bytes) = match self.request(peer, REQUEST_TIMEOUT, request).await {
+                Some(Frame::Part { total, bytes, .. }) => (total, bytes),
+                Some(other) => {
+                    return Pulled::Absent { is_known: matches!(other, Frame::Refused { .. }) };
+                }
+                None => return Pulled::TimedOut,
             };
             if total > BLOB_BYTES_MAX || (bytes.is_empty() && offset < total) {
-                return Pulled::Absent;
+                return Pulled::Absent { is_known: true };
             }
             received.extend_from_slice(&bytes);
-            if size_of(received) < total {
+            if to_u64(received.len()) < total {
                 continue;
             }
-            let content = received.split().freeze();
-            if Digest::of_yielding(&content).await == digest {
-                return Pulled::Whole(content);
+
+            if let Ok(blob) = VerifiedBlob::expecting(digest, received.split().freeze()).await {
+                return Pulled::Whole(blob);
             }
             if !std::mem::take(&mut is_mixed) {
                 tracing::warn!(%peer, %digest, "a peer sent a blob that does not match its digest");
-                return Pulled::Absent;
+                return Pulled::Absent { is_known: true };
             }
         }
     }
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -3,20 +3,29 @@
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::{GroupChange, GroupChangeError};
 use quorate_raft::{MembersError, Raft, TransferError};
-use quorate_types::{Disk, GroupId, RequestError};
+use quorate_types::{Disk, GroupId, Network, RequestError};
 
-pub(crate) async fn change<RT: AsyncRuntime, D: Disk>(
+use crate::blobs::BlobExchange;
+
+pub(crate) async fn change<RT: AsyncRuntime, D: Disk, W: Network>(
     raft: &Raft<RT, D>,
+    blobs: &BlobExchange<RT, D, W>,
     group: GroupId,
     change: GroupChange,
-    leave: impl AsyncFnOnce() -> Result<(), RequestError>,
 ) -> Result<(), GroupChangeError> {
     tracing::info!(%group, ?change, "changing group membership");
     match change {
         GroupChange::AddLearner(node) => raft.add_learner(node).await.map_err(members_error),
         GroupChange::RemoveLearner(node) => raft.remove_learner(node).await.map_err(members_error),
-        GroupChange::Voters(voters) => raft.change_voters(voters).await.map_err(members_error),
-        GroupChange::Leave => leave().await.map_err(GroupChangeError::NotYet),
+        GroupChange::Voters(voters) => {
+            // Blobs follow the system group's voters, without a majority of which nothing runs.
+            let _prepared = match group {
+                GroupId::SYSTEM => blobs.prepare_voters(raft, &voters).await?,
+                _shard => None,
+            };
+            raft.change_voters(voters).await.map_err(members_error)
+        }
+        GroupChange::Leave(node) => blobs.prepare_removal(raft, node).await,
         GroupChange::Rebalance(to) => raft.transfer_if_ready(to).await.map_err(transfer_error),
         GroupChange::TransferLeadership(to) => {
             raft.transfer_leadership(to).await.map_err(transfer_error)

@@ -126,7 +126,7 @@ async fn convert_output<RT: AsyncRuntime, D: Disk, W: Network>(
         }
         // An agent may return a blob that has since been deleted.
         Payload::Blob { digest, size } => {
-            match Box::pin(blobs.bytes(digest)).await.map_err(retryable)? {
+            match Box::pin(blobs.retain(digest)).await.map_err(retryable)? {
                 total if total == size => Ok(Payload::Blob { digest, size }),
                 total => Err(WorkFailure::retryable(format!(
                     "its output is blob {} of {total} bytes, and it says {size}",

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_membership::Link;
-use quorate_types::doctor::{NodeFacts, Resources};
+use quorate_types::doctor::{BlobFacts, NodeFacts, Resources};
 use quorate_types::rotation::SecretReport;
 use quorate_types::{Digest, GroupId, NodeId};
 
@@ -34,6 +34,8 @@ pub struct HealthGauges {
     pub resources: Resources,
     /// The packs of which this server cannot get a valid copy.
     pub unreadable_packs: Vec<Digest>,
+    /// The state of this server's copies of blobs, once it has checked them.
+    pub blobs: Option<BlobFacts>,
     /// The cluster secrets that the node uses.
     pub secret: Option<SecretReport>,
 }
@@ -61,6 +63,10 @@ impl Cluster {
         Arc::make_mut(&mut self.health.gauges).unreadable_packs = packs;
     }
 
+    pub(crate) fn on_blob_facts(&mut self, facts: BlobFacts) {
+        Arc::make_mut(&mut self.health.gauges).blobs = Some(facts);
+    }
+
     pub(super) fn update_gauges(&mut self, cx: &Ctx<'_>) {
         let groups = || cx.config.layout.groups();
         let voters = groups().map(|group| (group, self.members.voters(group).len()));
@@ -79,6 +85,7 @@ impl Cluster {
             unrecorded_down: down,
             resources: self.health.gauges.resources,
             unreadable_packs: self.health.gauges.unreadable_packs.clone(),
+            blobs: self.health.gauges.blobs.clone(),
         });
     }
 
@@ -92,6 +99,7 @@ impl Cluster {
             disk_slow: cx.state.disk.slow,
             resources: self.health.gauges.resources,
             unreadable_packs: self.health.gauges.unreadable_packs.clone(),
+            blobs: self.health.gauges.blobs.clone(),
             secret: self.health.gauges.secret.clone(),
             not_ready: ready.err(),
             unreachable: self.unreachable(cx).collect(),

@@ -75,9 +75,23 @@ fn leader_seeds_member_list_and_reconciles_learners() {
     env.group(&[1], &[2]);
     assert!(env.kernel.state.config.members.contains_key(&N2), "the list was adopted");
     assert_eq!(env.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
-    assert_eq!(env.changes[1..], [GroupChange::RemoveLearner(N2)]);
+    assert_eq!(env.changes[1..], [GroupChange::Leave(N2), GroupChange::RemoveLearner(N2)]);
     env.group(&[1], &[]);
-    assert_eq!(env.changes.len(), 2, "nothing more follows");
+    assert_eq!(env.changes.len(), 3, "nothing more follows");
+}
+
+#[test]
+fn removal_that_endangers_blobs_is_refused_unless_forced() {
+    let mut env = with_two_learners();
+    let last_copy = RequestError::Conflict("n2 may have the only copy".to_owned());
+    env.failures = vec![GroupChangeError::Refused(last_copy.clone())];
+    assert_eq!(env.refusal(MemberRequest::Remove(N2)), last_copy);
+    assert_eq!(env.listed(), [1, 2, 3]);
+
+    env.changes.clear();
+    assert_eq!(env.reply(membership(MemberRequest::ForceRemove(N2))), Reply::Done);
+    assert_eq!(env.listed(), [1, 3]);
+    assert_eq!(env.changes, [GroupChange::RemoveLearner(N2)]);
 }
 
 #[test]

@@ -265,6 +265,7 @@ impl Request {
             Self::Membership(
                 MemberRequest::Add(_)
                 | MemberRequest::Remove(_)
+                | MemberRequest::ForceRemove(_)
                 | MemberRequest::Voters(_)
                 | MemberRequest::Level(_),
             ) => op("changing members", 1, ADMIN, AUDITED, Other),

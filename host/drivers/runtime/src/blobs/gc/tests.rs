@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use openraft_rt_sim::SimRuntime;
-use quorate_storage::{Blobs, MemoryDisk};
+use quorate_storage::{Blobs, MemoryDisk, VerifiedBlob};
 use quorate_types::{Lane, NodeId, SendError};
 
 use super::*;
@@ -21,12 +21,14 @@ type Exchange = BlobExchange<SimRuntime, MemoryDisk, NullNetwork>;
 fn alone(scenario: impl AsyncFnOnce(Exchange)) {
     SimRuntime::with_seed(3).block_on(async {
         let store = Blobs::open(MemoryDisk::new()).await.expect("opens");
-        scenario(Exchange::new(NodeId(1), 1, store, NullNetwork)).await;
+        scenario(Exchange::new(NodeId(1), [NodeId(1)].into(), store, NullNetwork)).await;
     });
 }
 
 async fn put(exchange: &Exchange, text: &'static str) -> Digest {
-    exchange.put(Bytes::from_static(text.as_bytes())).await.expect("stored")
+    let blob = VerifiedBlob::new(Bytes::from_static(text.as_bytes())).await.expect("small");
+    exchange.store_local(&blob).await.expect("stored");
+    blob.digest()
 }
 
 async fn scan(exchange: &Exchange, blob: Digest, referred: &[Digest]) -> Vec<Digest> {

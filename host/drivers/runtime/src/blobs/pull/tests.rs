@@ -9,8 +9,8 @@ use quorate_storage::{Blobs, MemoryDisk};
 use quorate_types::limits::BLOB_CHUNK_BYTES;
 use quorate_types::{Lane, SendError, cbor};
 
-use super::super::server::SERVED_MAX;
 use super::*;
+use crate::blobs::frame::PROBE;
 
 type LinkedExchange = BlobExchange<SimRuntime, MemoryDisk, Endpoint>;
 
@@ -20,18 +20,28 @@ struct Links {
     /// Chunks that each node may still send; unlimited if absent.
     left: BTreeMap<NodeId, u32>,
     parts: BTreeMap<NodeId, u32>,
+    /// The nodes that act as an earlier release: they know neither the probe nor the later frames.
+    legacy: BTreeSet<NodeId>,
+    frames: usize,
+    disks: BTreeMap<NodeId, MemoryDisk>,
 }
 
 #[derive(Clone)]
-struct Endpoint {
+pub(in crate::blobs) struct Endpoint {
     node: NodeId,
     links: Arc<Mutex<Links>>,
 }
 
 impl Network for Endpoint {
-    fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
+    fn send(&self, to: NodeId, _lane: Lane, mut frame: Bytes) -> Result<(), SendError> {
         let mut links = self.links.lock();
         let (_version, decoded) = cbor::decode::<(u16, Frame)>(&frame, 1 << 20).expect("a frame");
+        links.frames += 1;
+        if links.legacy.contains(&to) {
+            let Frame::Get { id, digest, offset } = decoded else { panic!("{decoded:?} is new") };
+            let offset = if offset == PROBE { SIZE_ONLY } else { offset };
+            frame = cbor::encode(&(1_u16, Frame::Get { id, digest, offset })).into();
+        }
         if matches!(decoded, Frame::Part { .. }) {
             if let Some(left) = links.left.get_mut(&self.node) {
                 let Some(fewer) = left.checked_sub(1) else { return Ok(()) };
@@ -49,18 +59,20 @@ impl Network for Endpoint {
     }
 }
 
-const READER: NodeId = NodeId(1);
+pub(in crate::blobs) const READER: NodeId = NodeId(1);
 
 /// The reader and two peers.
-struct BlobNodes(Arc<Mutex<Links>>);
+pub(in crate::blobs) struct BlobNodes(Arc<Mutex<Links>>);
 
 impl BlobNodes {
     async fn new() -> Self {
         let links: Arc<Mutex<Links>> = Arc::default();
         for node in [1, 2, 3].map(NodeId) {
-            let store = Blobs::open(MemoryDisk::new()).await.expect("opens");
+            let disk = MemoryDisk::new();
+            let store = Blobs::open(disk.clone()).await.expect("opens");
+            links.lock().disks.insert(node, disk);
             let end = Endpoint { node, links: Arc::clone(&links) };
-            let exchange = LinkedExchange::new(node, 3, store, end);
+            let exchange = LinkedExchange::new(node, [1, 2, 3].map(NodeId).into(), store, end);
             links.lock().nodes.insert(node, exchange);
         }
         let fixture = Self(links);
@@ -70,16 +82,28 @@ impl BlobNodes {
         fixture
     }
 
-    fn node(&self, node: NodeId) -> LinkedExchange {
+    pub(in crate::blobs) fn node(&self, node: NodeId) -> LinkedExchange {
         self.0.lock().nodes[&node].clone()
     }
 
-    async fn store_local(&self, nodes: &[NodeId], content: &Bytes) -> Digest {
-        let digest = Digest::of(content);
+    pub(in crate::blobs) async fn store_local(&self, nodes: &[NodeId], content: &Bytes) -> Digest {
+        let blob = VerifiedBlob::new(content.clone()).await.expect("within the limit");
         for node in nodes {
-            self.node(*node).store_local(digest, content.clone()).await.expect("stored");
+            self.node(*node).store_local(&blob).await.expect("stored");
         }
-        digest
+        blob.digest()
+    }
+
+    pub(in crate::blobs) fn make_legacy(&self, node: NodeId) {
+        self.0.lock().legacy.insert(node);
+    }
+
+    pub(in crate::blobs) fn frames(&self) -> usize {
+        self.0.lock().frames
+    }
+
+    pub(in crate::blobs) fn disk(&self, node: NodeId) -> MemoryDisk {
+        self.0.lock().disks[&node].clone()
     }
 
     fn stall(&self, node: NodeId, after_parts: u32) {
@@ -92,12 +116,12 @@ impl BlobNodes {
 }
 
 /// Returns sixteen distinct chunks.
-fn content() -> Bytes {
+pub(in crate::blobs) fn content() -> Bytes {
     let chunk = |number: u8| vec![number; BLOB_CHUNK_BYTES];
     (0..16).flat_map(chunk).collect::<Vec<u8>>().into()
 }
 
-fn run(scenario: impl AsyncFnOnce(BlobNodes)) {
+pub(in crate::blobs) fn run(scenario: impl AsyncFnOnce(BlobNodes)) {
     SimRuntime::with_seed(4).block_on(async { scenario(BlobNodes::new().await).await });
 }
 
@@ -142,7 +166,7 @@ fn corrupt_prefix_is_fetched_again() {
         // The first peer's chunks, as read from a corrupt disk.
         let mut received = BytesMut::from(&vec![9; 3 * BLOB_CHUNK_BYTES][..]);
         let pulled = fixture.node(READER).pull(peers[1], digest, &mut received).await;
-        assert!(matches!(pulled, Pulled::Whole(whole) if whole == content));
+        assert!(matches!(pulled, Pulled::Whole(whole) if *whole.content() == content));
         assert_eq!(fixture.parts(peers[1]), 13 + 16);
     });
 }
@@ -170,19 +194,44 @@ fn fetch_waits_for_unconnected_holders() {
         let content = content();
         let digest = fixture.store_local(&[NodeId(3)], &content).await;
         let reader = fixture.node(READER);
-        reader.set_members(4);
         reader.peer_gone(NodeId(3));
         let refused = reader.get(digest).await;
         assert!(matches!(refused, Err(RequestError::Unavailable(_))), "{refused:?}");
+        let asked_again = crate::blobs::now::<SimRuntime>();
+        assert_eq!(reader.get(digest).await, refused);
+        assert!(crate::blobs::now::<SimRuntime>() - asked_again < PAUSE, "it has waited once");
+
+        // Another server connects, as after a start.
+        reader.peer_up(NodeId(2));
         let reads = SimRuntime::spawn(async move { reader.get(digest).await });
         SimRuntime::sleep(Duration::from_millis(100)).await;
         fixture.node(READER).peer_up(NodeId(3));
         assert_eq!(reads.await.expect("no panic"), Ok(content));
-        let nowhere = fixture.node(READER).get(Digest::of(b"nowhere")).await;
-        assert!(
-            matches!(nowhere, Err(RequestError::NotFound(_))),
-            "one unreachable node cannot hold both copies"
-        );
+    });
+}
+
+#[test]
+fn unreferenced_blob_is_not_found_once_a_majority_of_the_voters_lack_it() {
+    run(async |fixture| {
+        let reader = fixture.node(READER);
+        reader.peer_gone(NodeId(3));
+        reader.set_voters([1, 2, 3].map(NodeId).into());
+        let nowhere = reader.get(Digest::of(b"nowhere")).await;
+        assert!(matches!(nowhere, Err(RequestError::NotFound(_))), "{nowhere:?}");
+
+        reader.set_voters([NodeId(3)].into());
+        let unknown = reader.get(Digest::of(b"nowhere")).await;
+        assert!(matches!(unknown, Err(RequestError::Unavailable(_))), "{unknown:?}");
+    });
+}
+
+#[test]
+fn full_store_serves_a_peers_copy() {
+    run(async |fixture| {
+        let digest = fixture.store_local(&[NodeId(2)], &content()).await;
+        fixture.disk(READER).fill_after(0);
+        assert_eq!(fixture.node(READER).get(digest).await, Ok(content()));
+        assert!(!fixture.node(READER).has(digest).await);
     });
 }
 
@@ -205,6 +254,6 @@ fn excess_reads_are_queued() {
         for (read, content) in reads.into_iter().zip(readers) {
             assert_eq!(read.await.expect("no panic"), Ok(content));
         }
-        assert_eq!(fixture.node(peer).lock().serving, 0);
+        assert_eq!(fixture.node(peer).lock().load.chunk_reads(), 0);
     });
 }

@@ -1,0 +1,184 @@
+//! Copies many blobs from one peer, and finds out which blobs this server lacks.
+//!
+//! One response brings many small blobs. Their files are synced concurrently, so the file system
+//! commits them together, and they share the sync of their folder.
+
+use std::collections::BTreeSet;
+
+use bytes::{Bytes, BytesMut};
+use futures::future::join_all;
+use openraft_rt::AsyncRuntime;
+use quorate_storage::{BlobError, VerifiedBlob};
+use quorate_types::{Digest, Disk, Network, NodeId};
+
+use super::frame::Frame;
+use super::peers::Protocol;
+use super::pull::Pulled;
+use super::{BlobExchange, REQUEST_TIMEOUT};
+
+/// The digests in one request.
+const FETCH_DIGESTS: usize = 64;
+/// The digests that a caller should copy at once. Four requests in flight overlap the peer's reads
+/// with the writes here, and hold at most four large blobs in memory.
+pub(super) const BATCH_DIGESTS: usize = 4 * FETCH_DIGESTS;
+/// From this many digests in one folder, a listing is cheaper than opening each file.
+const LISTED_FROM: usize = 16;
+/// The folders that are synced at once.
+const FOLDER_SYNCS: usize = 32;
+
+/// The reason why a copy stopped. The blobs that had arrived are kept.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CopyError {
+    #[error("the peer did not answer")]
+    Silent,
+    #[error(transparent)]
+    Store(#[from] BlobError),
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
+    /// The blobs in a folder, except those that are known to be corrupt.
+    pub(super) async fn list_valid(&self, folder: u8) -> Result<Vec<Digest>, BlobError> {
+        let mut digests = self.0.store.list_folder(folder).await?;
+        let corrupt = &self.lock().corrupt;
+        digests.retain(|digest| !corrupt.contains(digest));
+        Ok(digests)
+    }
+
+    /// Those of the digests for which this node has no file, or one that is known to be corrupt.
+    pub(super) async fn lacking(&self, digests: &BTreeSet<Digest>) -> BTreeSet<Digest> {
+        let sorted: Vec<Digest> = digests.iter().copied().collect();
+        let mut lacking = BTreeSet::new();
+        for some in sorted.chunk_by(|one, next| one.0[0] == next.0[0]) {
+            if some.len() >= LISTED_FROM {
+                let stored = self.0.store.list_folder(some[0].0[0]).await.unwrap_or_default();
+                lacking.extend(some.iter().filter(|it| stored.binary_search(it).is_err()));
+                continue;
+            }
+            for digest in some {
+                if !self.has(*digest).await {
+                    lacking.insert(*digest);
+                }
+            }
+        }
+
+        lacking.extend(self.lock().corrupt.intersection(digests));
+        lacking
+    }
+
+    /// Lists all blobs of a peer, and returns those that this server lacks.
+    pub(super) async fn lacking_of(&self, peer: NodeId) -> Result<BTreeSet<Digest>, CopyError> {
+        let mut lacking = BTreeSet::new();
+        let mut folder = Some(0);
+        while let Some(first) = folder {
+            let request = |id| Frame::List { id, folder: first };
+            let response = self.request(peer, REQUEST_TIMEOUT, request).await;
+            let Some(Frame::Listed { digests, next, .. }) = response else {
+                return Err(CopyError::Silent);
+            };
+            lacking.extend(self.lacking(&digests.into_iter().collect()).await);
+            folder = next.filter(|next| *next > first);
+        }
+        Ok(lacking)
+    }
+
+    /// Copies up to [`BATCH_DIGESTS`] blobs durably, and returns those that the peer had.
+    pub(super) async fn copy_from(
+        &self,
+        peer: NodeId,
+        digests: &[Digest],
+    ) -> Result<Vec<Digest>, CopyError> {
+        let protocol = self.protocol_of(peer).await.ok_or(CopyError::Silent)?;
+        let copy = |some| self.copy_some(peer, protocol, some);
+        let results = join_all(digests.chunks(FETCH_DIGESTS).map(copy)).await;
+        let copied = results.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
+
+        self.sync_folders(copied.iter().map(|digest| digest.0[0]).collect()).await?;
+        Ok(copied)
+    }
+
+    /// Makes the name of every stored blob durable, whichever task or process wrote it.
+    pub(super) async fn sync_all_folders(&self) -> Result<(), BlobError> {
+        let mut used = BTreeSet::new();
+        for folder in 0..=u8::MAX {
+            if !self.0.store.list_folder(folder).await?.is_empty() {
+                used.insert(folder);
+            }
+        }
+        self.sync_folders(used).await
+    }
+
+    async fn sync_folders(&self, folders: BTreeSet<u8>) -> Result<(), BlobError> {
+        let folders: Vec<u8> = folders.into_iter().collect();
+        for some in folders.chunks(FOLDER_SYNCS) {
+            let synced =
+                join_all(some.iter().map(|folder| self.0.store.sync_folder(*folder))).await;
+            synced.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+
+    async fn copy_some(
+        &self,
+        peer: NodeId,
+        protocol: Protocol,
+        mut digests: &[Digest],
+    ) -> Result<Vec<Digest>, CopyError> {
+        let mut copied = Vec::new();
+        while !digests.is_empty() {
+            let (answered, found) = match protocol {
+                Protocol::Legacy => (1, vec![(digests[0], None)]),
+                Protocol::Current => self.fetch_many(peer, digests).await?,
+            };
+            digests = &digests[answered..];
+
+            // Every write runs to its end, so that a failure leaves no temporary file.
+            let write = |(digest, content)| self.copy_one(peer, digest, content);
+            for result in join_all(found.into_iter().map(write)).await {
+                copied.extend(result?);
+            }
+        }
+        Ok(copied)
+    }
+
+    /// Returns how many of the digests the peer has answered, and the blobs among them.
+    async fn fetch_many(
+        &self,
+        peer: NodeId,
+        digests: &[Digest],
+    ) -> Result<(usize, Vec<(Digest, Option<Bytes>)>), CopyError> {
+        let request = |id| Frame::Fetch { id, digests: digests.to_vec() };
+        match self.request(peer, REQUEST_TIMEOUT, request).await {
+            Some(Frame::Fetched { answered, found, .. })
+                if (1..=digests.len()).contains(&answered) =>
+            {
+                Ok((answered, found))
+            }
+            Some(_) | None => Err(CopyError::Silent),
+        }
+    }
+
+    /// Writes a blob, after pulling it if there is no content. Returns its digest if it was valid.
+    async fn copy_one(
+        &self,
+        peer: NodeId,
+        digest: Digest,
+        content: Option<Bytes>,
+    ) -> Result<Option<Digest>, CopyError> {
+        let blob = match content {
+            Some(content) => VerifiedBlob::expecting(digest, content).await.ok(),
+            None => match self.pull(peer, digest, &mut BytesMut::new()).await {
+                Pulled::Whole(blob) => Some(blob),
+                Pulled::Absent { .. } => None,
+                Pulled::TimedOut => return Err(CopyError::Silent),
+            },
+        };
+        let Some(blob) = blob else { return Ok(None) };
+
+        self.0.store.check_space_for_copies(blob.size()).await?;
+        self.write_local(&blob).await?;
+        Ok(Some(digest))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,71 @@
+//! The frames of the blob protocol. Each is the CBOR pair of [`FRAME_VERSION`] and a [`Frame`].
+//!
+//! A binary that supports less than feature level 26 knows only the frames up to `Refused`, and
+//! cannot decode the others. Below that level, a node therefore probes each peer with [`PROBE`].
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use quorate_types::{Digest, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// The version at the start of every blob frame.
+pub(crate) const FRAME_VERSION: u16 = 1;
+
+/// An offset past the end of every blob. The response carries the size and no data.
+pub(super) const SIZE_ONLY: u64 = u64::MAX;
+/// An offset that is answered with `Hello` by a binary that knows all frames.
+pub(super) const PROBE: u64 = u64::MAX - 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Frame {
+    /// Requests one chunk.
+    Get { id: u64, digest: Digest, offset: u64 },
+    /// A chunk, with the blob's total size.
+    Part { id: u64, total: u64, bytes: Bytes },
+    /// The sender does not have the blob.
+    Absent { id: u64 },
+    /// Asks the receiver to store a blob. It is pulled from the sender unless it is inline.
+    Offer { id: u64, digest: Digest, total: u64, inline: Option<Bytes> },
+    /// The offered blob is durable.
+    Stored { id: u64 },
+    /// The request was not served. For a `Get`, the sender lacks a blob that a record refers to.
+    Refused {
+        id: u64,
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    /// The response to a probe.
+    Hello { id: u64 },
+    /// Asks for the voter sets of which an upload needs a majority.
+    GetVoters { id: u64 },
+    /// The voter sets that the leader had at some time after the request.
+    Voters { id: u64, sets: Vec<BTreeSet<NodeId>> },
+    /// Lists the receiver's blobs, beginning with this folder.
+    List { id: u64, folder: u8 },
+    /// The blobs of some folders, and the next folder if there is one.
+    Listed { id: u64, digests: Vec<Digest>, next: Option<u8> },
+    /// Requests many blobs.
+    Fetch { id: u64, digests: Vec<Digest> },
+    /// The blobs that the sender has among the first `answered` of the request. A blob without
+    /// content is large, and must be pulled.
+    Fetched { id: u64, answered: usize, found: Vec<(Digest, Option<Bytes>)> },
+    /// Asks the receiver to copy every blob of its peers. Without a `run`, the copy must begin after
+    /// this request.
+    Sync { id: u64, run: Option<u64> },
+    /// The run that answers a `Sync` has not ended, and the sender has `left` blobs to copy.
+    Syncing { id: u64, run: u64, left: u64 },
+    /// The run has ended.
+    Synced { id: u64, report: SyncReport },
+}
+
+/// The result of a server's attempt to copy every blob of its peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SyncReport {
+    /// The servers whose blobs are all durable on this one, including itself.
+    pub(super) sources: BTreeSet<NodeId>,
+    /// The referenced blobs that only a server that did not answer can have.
+    pub(super) unavailable: u64,
+    /// The reason why the server cannot store blobs, if it cannot.
+    pub(super) error: Option<String>,
+}

@@ -1,0 +1,436 @@
+//! Keeps a valid copy of every referenced blob on this server, so that one survivor has them all.
+//!
+//! Each step checks the references that the log has added, and fetches the blobs that no upload has
+//! brought. A *scan* checks all references in the same way: at the start, after a server has
+//! connected, and periodically. That is also how a cluster heals after an upgrade. `scrub` finds
+//! corrupt copies. The keeper also runs the syncs of a [`handover`](super::handover).
+
+mod scrub;
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_rt::{AsyncRuntime, Instant, Select2};
+use quorate_kernel::io::Input;
+use quorate_ledger::Views;
+use quorate_storage::BlobError;
+use quorate_types::doctor::BlobFacts;
+use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
+use quorate_types::{Digest, Disk, Network, NodeId};
+
+use self::scrub::Scrub;
+use super::copy::{BATCH_DIGESTS, CopyError};
+use super::frame::SyncReport;
+use super::peers::Protocol;
+use super::{BlobExchange, now, to_u64};
+use crate::groups::Groups;
+use crate::parts::Parts;
+use crate::queue::Queue;
+
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The bounds of the pause between two scans, and between two retries of the missing blobs.
+const SCAN_PAUSES: RangeInclusive<Duration> = Duration::from_secs(20)..=Duration::from_secs(3600);
+const RETRY_PAUSES: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(30);
+/// The digests in one log entry that records blobs (256 KiB). The next step records more.
+const RECORDED_MAX: usize = 8192;
+/// The unreadable packs that are reported, so that the report fits a frame.
+const REPORTED_PACKS_MAX: usize = 100;
+const EXAMPLES_MAX: usize = 10;
+
+/// The outcome of asking the peers for some blobs.
+#[derive(Default)]
+struct Fetch {
+    /// The servers that have answered for every blob.
+    answered: BTreeSet<NodeId>,
+    /// The failure of this server's store that ended the fetch.
+    error: Option<BlobError>,
+    /// The digests in values that no peer had, although some server has not answered.
+    undecided: usize,
+}
+
+struct Keeper<RT: AsyncRuntime, D: Disk, W: Network> {
+    blobs: BlobExchange<RT, D, W>,
+    groups: Groups<RT, D>,
+    inputs: Queue<Input>,
+    /// The state whose references have been checked.
+    seen: Views,
+    /// The blobs that records need, and that this server lacks.
+    missing: BTreeSet<Digest>,
+    /// The missing blobs that every server has answered for.
+    lost: BTreeSet<Digest>,
+    /// The digests in values that may be checksums, and that a reachable peer has yet to answer for.
+    doubtful: BTreeSet<Digest>,
+    /// Whether one of those has turned out to be a blob, or could not be stored, in the last fetch.
+    /// The others are then reported as missing, or a copy after an upgrade would go unnoticed.
+    has_doubtful_blobs: bool,
+    /// The referenced blobs that an upload was still bringing in the last step.
+    arriving: BTreeSet<Digest>,
+    /// The stored blobs that values mention, until the log records them.
+    unrecorded: BTreeSet<Digest>,
+    /// The peers' changes that the last scan knew.
+    peer_changes: u64,
+    /// The time of the next periodic scan, and the earliest time of one that a change causes.
+    scan_at: RT::Instant,
+    scan_from: RT::Instant,
+    retry_at: RT::Instant,
+    scrub: Scrub<RT::Instant>,
+    lacks_space: bool,
+    reported: Option<BlobFacts>,
+    reported_packs: Vec<Digest>,
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
+    async fn step(&mut self) {
+        let must_sync = self.blobs.lock().runs.start();
+        if must_sync {
+            let report = self.sync().await;
+            self.blobs.lock().runs.finish(report);
+        } else if self.is_scan_due() {
+            self.scan().await;
+        } else {
+            self.follow_log().await;
+        }
+
+        self.record_found();
+        self.report(0);
+        self.report_packs();
+        self.scrub.step(&self.blobs).await;
+    }
+
+    fn is_scan_due(&self) -> bool {
+        let has_news = self.blobs.lock().peers.changes() != self.peer_changes
+            || records_blobs(&self.groups.views()) != records_blobs(&self.seen);
+        now::<RT>() >= if has_news { self.scan_from } else { self.scan_at }
+    }
+
+    /// Checks every reference, and fetches what is missing.
+    async fn scan(&mut self) -> Fetch {
+        self.peer_changes = self.blobs.lock().peers.changes();
+        self.seen = self.groups.views();
+        self.arriving.clear();
+
+        let started = now::<RT>();
+        let mut wanted = BTreeSet::new();
+        for folder in 0..=u8::MAX {
+            let range = folder_range(folder);
+            let referenced = self.seen.ledgers().flat_map(|it| it.references_in(&range)).collect();
+            wanted.extend(self.check(referenced).await);
+        }
+        self.missing.retain(|blob| wanted.contains(blob));
+        self.doubtful.retain(|digest| wanted.contains(digest));
+        let took = now::<RT>().saturating_duration_since(started);
+
+        // An operator who waits for a clean `doctor` must see the blobs that are still to come.
+        self.report(self.missing.len());
+        let fetch = self.fetch(wanted).await;
+
+        // With many references, scans take about a hundredth of the time.
+        self.scan_at = now::<RT>() + clamp(took * 100, &SCAN_PAUSES);
+        self.scan_from = now::<RT>() + took * 10;
+        fetch
+    }
+
+    /// Checks the references that are new since the last step, and retries the missing blobs.
+    async fn follow_log(&mut self) {
+        let views = self.groups.views();
+        let mut due = std::mem::take(&mut self.arriving);
+        for (now, then) in views.ledgers().zip(self.seen.ledgers()) {
+            if !Arc::ptr_eq(now, then) {
+                due.extend(now.references_since(then));
+            }
+        }
+        self.seen = views;
+
+        let suspects = std::mem::take(&mut self.blobs.lock().suspects);
+        for suspect in suspects {
+            scrub::verify(&self.blobs, suspect).await;
+            due.insert(suspect);
+        }
+        let started = now::<RT>();
+        let is_retry = started >= self.retry_at;
+        if is_retry {
+            due.extend(self.missing.iter().chain(&self.doubtful));
+        }
+
+        let wanted = self.check(due).await;
+        if !wanted.is_empty() {
+            self.fetch(wanted).await;
+        }
+        self.lacks_space &= !(self.missing.is_empty() && self.doubtful.is_empty());
+        if is_retry {
+            let took = now::<RT>().saturating_duration_since(started);
+            self.retry_at = now::<RT>() + clamp(took * 10, &RETRY_PAUSES);
+        }
+    }
+
+    /// Looks for the blobs in the store, and returns those that must be fetched.
+    async fn check(&mut self, mut digests: BTreeSet<Digest>) -> BTreeSet<Digest> {
+        for digest in &digests {
+            self.missing.remove(digest);
+            self.doubtful.remove(digest);
+        }
+        digests.retain(|digest| self.seen.refers_to(digest));
+        // Before the store is read, or a blob that arrives in between would count as missing.
+        let is_arriving = |digest: &Digest| self.blobs.lock().load.is_arriving(digest);
+        let arriving: BTreeSet<Digest> = digests.iter().copied().filter(is_arriving).collect();
+        let mut lacking = self.blobs.lacking(&digests).await;
+
+        for digest in digests {
+            if !lacking.contains(&digest) {
+                self.on_stored(digest);
+            } else if arriving.contains(&digest) {
+                lacking.remove(&digest);
+                self.arriving.insert(digest);
+            } else if self.seen.needs_blob(&digest) || self.blobs.lock().corrupt.contains(&digest) {
+                self.missing.insert(digest);
+            } else {
+                self.doubtful.insert(digest);
+            }
+        }
+        lacking
+    }
+
+    fn on_stored(&mut self, blob: Digest) {
+        self.missing.remove(&blob);
+        self.doubtful.remove(&blob);
+        self.lost.remove(&blob);
+        if records_blobs(&self.seen) && self.seen.ledgers().any(|it| it.is_unrecorded(&blob)) {
+            self.unrecorded.insert(blob);
+        }
+    }
+
+    /// Asks one peer after another for the blobs, and decides what to do about those that none has.
+    async fn fetch(&mut self, mut wanted: BTreeSet<Digest>) -> Fetch {
+        let peers = self.blobs.peers_for(wanted.first().copied().unwrap_or_default());
+        let mut fetch = Fetch { answered: [self.blobs.0.node].into(), ..Fetch::default() };
+        for peer in &peers {
+            match self.copy(*peer, &mut wanted).await {
+                Ok(()) => _ = fetch.answered.insert(*peer),
+                Err(CopyError::Silent) => {}
+                Err(CopyError::Store(error)) => {
+                    fetch.error = Some(error);
+                    break;
+                }
+            }
+        }
+
+        let lacks_space = fetch.error.as_ref().is_some_and(BlobError::is_full);
+        if let Some(error) = fetch.error.as_ref().filter(|_error| !self.lacks_space) {
+            tracing::warn!(%error, "cannot store copies of the cluster's blobs");
+        }
+        self.lacks_space = lacks_space;
+
+        self.has_doubtful_blobs = lacks_space;
+        if self.blobs.lock().peers.servers().is_subset(&fetch.answered) {
+            self.on_lost(&wanted);
+        } else {
+            fetch.undecided = self.doubtful.intersection(&wanted).count();
+        }
+
+        // A server that connects later causes a scan, which asks for the digests again.
+        if peers.iter().all(|peer| fetch.answered.contains(peer)) {
+            self.doubtful.retain(|digest| !wanted.contains(digest));
+        }
+        fetch
+    }
+
+    fn on_lost(&mut self, nowhere: &BTreeSet<Digest>) {
+        let is_new = |blob: &&Digest| self.missing.contains(blob) && !self.lost.contains(blob);
+        let new: Vec<Digest> = nowhere.iter().filter(is_new).copied().collect();
+        if let Some(first) = new.first() {
+            tracing::warn!(count = new.len(), %first, "no server has a valid copy of some blobs");
+        }
+        self.lost.extend(new);
+    }
+
+    /// Copies the blobs that a peer has, and removes them from `wanted`.
+    async fn copy(&mut self, peer: NodeId, wanted: &mut BTreeSet<Digest>) -> Result<(), CopyError> {
+        let started = now::<RT>();
+        let digests: Vec<Digest> = wanted.iter().copied().collect();
+        let mut left = digests.len();
+        for batch in digests.chunks(BATCH_DIGESTS) {
+            self.blobs.lock().runs.set_left(to_u64(left));
+            // A blob that is fetched at once was never missing to an observer.
+            if now::<RT>().saturating_duration_since(started) >= STEP_INTERVAL {
+                self.report(left);
+            }
+
+            let copied = self.blobs.copy_from(peer, batch).await;
+            self.blobs.lock().runs.set_left(0);
+            for blob in copied? {
+                wanted.remove(&blob);
+                self.has_doubtful_blobs |= self.doubtful.contains(&blob);
+                self.on_stored(blob);
+            }
+            left -= batch.len();
+        }
+        Ok(())
+    }
+
+    /// Copies every blob of every reachable server, referenced or not.
+    async fn sync(&mut self) -> SyncReport {
+        let failed = |error: BlobError| SyncReport {
+            error: Some(error.to_string()),
+            ..SyncReport::default()
+        };
+
+        // For each peer that has been read, its blobs that did not arrive.
+        let mut listed = Vec::new();
+        let mut legacy = BTreeSet::new();
+        for peer in self.blobs.reachable_servers() {
+            match self.blobs.protocol_of(peer).await {
+                Some(Protocol::Current) => {}
+                Some(Protocol::Legacy) => {
+                    legacy.insert(peer);
+                    continue;
+                }
+                None => continue,
+            }
+            let Ok(mut lacking) = self.blobs.lacking_of(peer).await else { continue };
+            match self.copy(peer, &mut lacking).await {
+                Ok(()) => listed.push((peer, lacking)),
+                Err(CopyError::Silent) => {}
+                Err(CopyError::Store(error)) => {
+                    self.lacks_space = error.is_full();
+                    return failed(error);
+                }
+            }
+        }
+
+        // An earlier release cannot list its blobs, but the scan asks it for the referenced ones.
+        let fetch = self.scan().await;
+        if let Some(error) = fetch.error {
+            return failed(error);
+        }
+        let mut sources: BTreeSet<_> = legacy.intersection(&fetch.answered).copied().collect();
+        sources.insert(self.blobs.0.node);
+        for (peer, undelivered) in listed {
+            // Another peer may have had them. If not, the next listing shows whether they are gone.
+            if self.blobs.lacking(&undelivered).await.is_empty() {
+                sources.insert(peer);
+            }
+        }
+
+        if let Err(error) = self.blobs.sync_all_folders().await {
+            return failed(error);
+        }
+
+        // Until the log records them, any digest in a value may be a blob of an earlier release.
+        let undecided = if records_blobs(&self.seen) { 0 } else { fetch.undecided };
+        let unavailable = to_u64(self.missing.difference(&self.lost).count() + undecided);
+        SyncReport { sources, unavailable, error: None }
+    }
+
+    /// Has the groups that this server leads record the blobs that their values mention.
+    fn record_found(&mut self) {
+        let views = self.groups.views();
+        self.unrecorded.retain(|blob| views.ledgers().any(|it| it.is_unrecorded(blob)));
+        if self.unrecorded.is_empty() {
+            return;
+        }
+
+        for (raft, ledger) in self.groups.iter().zip(views.ledgers()) {
+            if !raft.status().is_leader {
+                continue;
+            }
+            let own = self.unrecorded.iter().copied().filter(|blob| ledger.is_unrecorded(blob));
+            let found: Vec<Digest> = own.take(RECORDED_MAX).collect();
+            if !found.is_empty() {
+                // If the mailbox is full, the next step tries again.
+                self.inputs.push(Input::FoundBlobs(ledger.group(), found)).ok();
+            }
+        }
+    }
+
+    /// Gives the kernel the facts, if they have changed. `copying` blobs are about to be copied.
+    fn report(&mut self, copying: usize) {
+        self.lost.retain(|blob| self.missing.contains(blob));
+        let examples = self.lost.iter().chain(self.missing.difference(&self.lost));
+        let doubtful = if self.has_doubtful_blobs { self.doubtful.len() } else { 0 };
+        let facts = BlobFacts {
+            missing: to_u64(self.missing.len() + doubtful),
+            lost: to_u64(self.lost.len()),
+            examples: examples.copied().take(EXAMPLES_MAX).collect(),
+            copying: to_u64(copying),
+            lacks_space: self.lacks_space,
+        };
+
+        if self.reported.as_ref() != Some(&facts) {
+            self.reported = Some(facts.clone());
+            self.inputs.push_always(Input::BlobFacts(Box::new(facts)));
+        }
+    }
+
+    fn report_packs(&mut self) {
+        let mut packs = Vec::new();
+        if !self.missing.is_empty() {
+            let all = self.seen.shards().flat_map(|shard| shard.packs());
+            packs.extend(all.filter(|pack| self.missing.contains(pack)).take(REPORTED_PACKS_MAX));
+        }
+
+        if packs != self.reported_packs {
+            self.reported_packs.clone_from(&packs);
+            self.inputs.push_always(Input::UnreadablePacks(packs));
+        }
+    }
+}
+
+fn records_blobs(views: &Views) -> bool {
+    views.system().feature_level() >= FEATURE_LEVEL_BLOBS
+}
+
+/// The digests whose first byte is `folder`.
+pub(super) fn folder_range(folder: u8) -> RangeInclusive<Digest> {
+    let mut first = [0; 32];
+    let mut last = [u8::MAX; 32];
+    first[0] = folder;
+    last[0] = folder;
+    Digest(first)..=Digest(last)
+}
+
+fn clamp(pause: Duration, bounds: &RangeInclusive<Duration>) -> Duration {
+    pause.clamp(*bounds.start(), *bounds.end())
+}
+
+/// Runs until `ended` resolves. It must then exit promptly, because `parts` keep the data
+/// directory locked.
+pub(crate) async fn keep<RT: AsyncRuntime, D: Disk, W: Network>(
+    parts: Parts<RT, D, W>,
+    ended: impl Future + Send,
+) {
+    let start = now::<RT>();
+    let Parts { blobs, groups, mailbox, wall, .. } = parts;
+    // A server that restarts often would otherwise never verify its last folders.
+    let first_folder = wall().as_millis().to_le_bytes()[0];
+    let mut keeper = Keeper {
+        seen: groups.views(),
+        blobs,
+        groups,
+        inputs: mailbox.inputs,
+        missing: BTreeSet::new(),
+        lost: BTreeSet::new(),
+        doubtful: BTreeSet::new(),
+        has_doubtful_blobs: false,
+        arriving: BTreeSet::new(),
+        unrecorded: BTreeSet::new(),
+        peer_changes: 0,
+        scan_at: start,
+        scan_from: start,
+        retry_at: start,
+        scrub: Scrub::new(start, first_folder),
+        lacks_space: false,
+        reported: None,
+        reported_packs: Vec::new(),
+    };
+
+    let run = async move {
+        loop {
+            keeper.step().await;
+            drop(RT::timeout(STEP_INTERVAL, keeper.blobs.0.wake.pop()).await);
+        }
+    };
+    let (Select2::First(()) | Select2::Second(())) =
+        RT::select2(async { drop(ended.await) }, run).await;
+}
