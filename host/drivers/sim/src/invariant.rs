@@ -99,7 +99,7 @@ pub enum Invariant {
     Call,
     /// Every request is answered within its deadline.
     Deadline,
-    /// Every acknowledged blob is readable.
+    /// A majority of the voters store every acknowledged blob, so that it stays readable.
     Blob,
     /// A connected quorum serves requests and finishes accepted tasks within a bound, and so does
     /// each end of a single cut link. After all faults are healed, all work finishes.

@@ -13,8 +13,8 @@
 //! * `world`: routes observations to the `trace` and the `checkers`.
 //! * `runner`: [`run_seed`] and [`run_batch`]. A seed that violates an invariant, panics or hangs
 //!   is reported with the command that replays it.
-//! * `scenarios`: scripted partitions, failovers, leader transfers, backlogs, upgrades and a rogue
-//!   worker node.
+//! * `scenarios`: scripted partitions, failovers, leader transfers, backlogs, upgrades, a rogue
+//!   worker node, and blobs under changes of the voters.
 
 #![forbid(unsafe_code)]
 
@@ -42,6 +42,7 @@ pub use runner::batch::{Budget, Failure, Summary, run_batch};
 pub use runner::injected_bugs::{BUGS, Bug, Detection, RECORDED_SEEDS_PATH};
 pub use runner::shrink::{Shrunk, shrink};
 pub use runner::{COMMIT, Outcome, replay, run_seed};
+pub use scenarios::blobs::run_blob_churn;
 pub use scenarios::failover::{Failover, LeaderExit, run_failover};
 pub use scenarios::growth::run_growth;
 pub use scenarios::machines::{run_full_disk, run_hung_disk, run_wrong_clocks};

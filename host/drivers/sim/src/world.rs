@@ -183,6 +183,21 @@ impl World {
             journal.note_in((node, group), "applied", (index.0, mark));
             checker.applied(node, index, state)
         });
+
+        let state = &mut *self.0.lock();
+        let system = state.groups.get(&group).filter(|_checker| group == GroupId::SYSTEM);
+        if let Some(voters) = system.and_then(|checker| checker.voters.newest().next()) {
+            state.journal.record(state.checkers.blobs.follow(voters));
+        }
+    }
+
+    /// Checks a node's reply that it has stored a blob.
+    pub(crate) fn blob_stored(&self, digest: Digest) {
+        let state = &mut *self.0.lock();
+        let system = state.groups.get(&GroupId::SYSTEM).into_iter();
+        let possible: Vec<_> = system.flat_map(|it| it.voters.newest()).cloned().collect();
+        state.journal.record(state.checkers.blobs.stored(digest, &possible));
+        state.journal.stats.blobs += 1;
     }
 
     pub(crate) fn restored(&self, node: NodeId, group: GroupId, index: Index, view: &Ledger) {

@@ -9,7 +9,7 @@
 //! | a snapshot is installed | `states`, `committed` |
 //! | the leader or term changes | `leaders`, `terms`; `committed`, on a new leader's log |
 //! | a node restarts | `committed`, on all logs before any message arrives; `terms` and `committed` once the node is up |
-//! | a voter change is appended or applied, or a leader is elected | `voters`, `workers` |
+//! | a voter change is appended or applied, or a leader is elected | `voters`, `workers`, `blobs` |
 //! | a node replies to a request | `tasks`, `policies`, `calls`, `blobs`; the workload checks deadlines |
 //! | an agent starts a call | `calls`, `swarms` |
 //! | a node loads a deployment, or starts or stops a replica | `deployments` |

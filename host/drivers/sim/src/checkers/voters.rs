@@ -94,6 +94,11 @@ impl Voters {
         std::iter::once(sets).chain(later)
     }
 
+    /// The newer voter set of each configuration that may be in effect, the applied one first.
+    pub(crate) fn newest(&self) -> impl Iterator<Item = &BTreeSet<NodeId>> {
+        self.configs().filter_map(|sets| sets.last())
+    }
+
     /// Whether some configuration has a quorum outside `lacks`.
     pub(crate) fn have_quorum_without(&self, lacks: &BTreeSet<NodeId>) -> bool {
         let has_majority = |set: &BTreeSet<NodeId>| {

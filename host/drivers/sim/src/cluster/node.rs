@@ -144,6 +144,7 @@ impl SimNode {
             world.check_log(id);
         });
         let disk = SimDisk::new(observer, rng.next_u64(), sync_us_max, &env.faults);
+        env.world.update(|checkers| checkers.blobs.add_disk(id, disk.blob_probe()));
         let health = Arc::new(Mutex::new(Health::New));
         Self {
             id,

@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 57] = [
+pub(crate) const FLAGS: [(&str, Flag); 59] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -29,6 +29,8 @@ pub(crate) const FLAGS: [(&str, Flag); 57] = [
     ("unsynced-log", |faults| &mut faults.inject().log_unsynced),
     ("unsynced-snapshot", |faults| &mut faults.inject().snapshot_unsynced),
     ("unsynced-blob", |faults| &mut faults.inject().blob_unsynced),
+    ("two-blob-copies", |faults| &mut faults.inject().two_blob_copies),
+    ("votes-without-blobs", |faults| &mut faults.inject().votes_without_blobs),
     ("unsynced-names", |faults| &mut faults.inject().names_unsynced),
     ("snapshot-without-members", |faults| &mut faults.inject().snapshot_forgets_members),
     ("unconfirmed-read", |faults| &mut faults.inject().read_unconfirmed),

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_types::faults::Bugs;
-use quorate_types::{Disk, DiskFile, Faults, OpenMode};
+use quorate_types::{Digest, Disk, DiskFile, Faults, OpenMode};
 
 use self::content::Content;
 use self::state::{DiskState, entries_in};
@@ -60,7 +60,38 @@ pub(crate) struct SimDisk {
     faults: Arc<Faults>,
 }
 
+/// A checker's view of the blobs that would survive a power loss. It follows every incarnation.
+#[derive(Clone)]
+pub(crate) struct BlobProbe(Arc<Mutex<DiskState>>);
+
+impl BlobProbe {
+    /// Whether the blob has a durable file, whatever its content.
+    pub(crate) fn has(&self, digest: &Digest) -> bool {
+        self.0.lock().durable_content(&blob_path(digest)).is_some()
+    }
+
+    /// Whether the blob has a durable file with other content.
+    pub(crate) fn has_corrupt(&self, digest: &Digest) -> bool {
+        let state = self.0.lock();
+        let content = state.durable_content(&blob_path(digest));
+        content.is_some_and(|content| Digest::of(&content.read(0, content.len())) != *digest)
+    }
+
+    /// Whether the disk has been wiped or corrupted.
+    pub(crate) fn is_tainted(&self) -> bool {
+        self.0.lock().active.tainted
+    }
+}
+
+fn blob_path(digest: &Digest) -> String {
+    format!("{}/{:02x}/{digest}", quorate_storage::BLOBS_DIR, digest.0[0])
+}
+
 impl SimDisk {
+    pub(crate) fn blob_probe(&self) -> BlobProbe {
+        BlobProbe(Arc::clone(&self.state))
+    }
+
     pub(crate) fn new(observer: Observer, seed: u64, sync_us_max: u64, faults: &Faults) -> Self {
         let state = Arc::new(Mutex::new(DiskState::new(seed, sync_us_max)));
         Self { observer, state, incarnation: 0, faults: Arc::new(faults.clone()) }

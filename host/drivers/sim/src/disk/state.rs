@@ -132,13 +132,19 @@ impl DiskState {
     /// Drops the files that have no name and cannot regain one after a power loss.
     fn drop_unlinked(&mut self) {
         let (names, durable, dir_changes) = (&self.names, &self.durable, &self.dir_changes);
-        self.contents.retain(|id, _| {
-            names.values().any(|named| named == id)
-                || durable.values().any(|named| named == id)
-                || dir_changes.iter().any(|change| {
-                    matches!(change, DirChange::Set(_, to) | DirChange::Move(_, _, to) if to == id)
-                })
+        let renamed = dir_changes.iter().filter_map(|change| match change {
+            DirChange::Set(_, id) | DirChange::Move(_, _, id) => Some(id),
+            DirChange::Remove(_) => None,
         });
+        let mut linked: Vec<u64> =
+            names.values().chain(durable.values()).chain(renamed).copied().collect();
+        linked.sort_unstable();
+        self.contents.retain(|id, _| linked.binary_search(id).is_ok());
+    }
+
+    /// A file's content, if both its name and all of its writes are durable.
+    pub(super) fn durable_content(&self, path: &str) -> Option<&Content> {
+        self.contents.get(self.durable.get(path)?).filter(|content| !content.is_unsynced())
     }
 
     pub(super) fn check_space(&mut self, grows: bool) -> io::Result<()> {

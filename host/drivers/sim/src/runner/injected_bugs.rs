@@ -30,6 +30,8 @@ pub struct Bug {
     pub rate: Option<u64>,
     /// Simulated seconds of fault injection.
     pub seconds: u64,
+    /// The number of voters, if the bug needs more than most seeds draw.
+    pub nodes: Option<u64>,
     /// The number of worker nodes. Seeds are cheaper without them.
     pub workers: u64,
     /// Whether the bug needs the workflow workload.
@@ -55,8 +57,18 @@ impl Bug {
         let known = inject_bug(&mut faults, self.name);
         assert!(known.is_ok(), "{known:?}");
         let (rate, seconds, workers) = (self.rate, self.seconds, Some(self.workers));
-        let Self { workflows, quotas, archive, .. } = *self;
-        Plan { faults, rate, seconds, workers, workflows, quotas, archive, ..Plan::default() }
+        let Self { nodes, workflows, quotas, archive, .. } = *self;
+        Plan {
+            faults,
+            rate,
+            seconds,
+            nodes,
+            workers,
+            workflows,
+            quotas,
+            archive,
+            ..Plan::default()
+        }
     }
 }
 
@@ -117,6 +129,7 @@ const fn bug(name: &'static str, invariants: &'static [Invariant]) -> Bug {
         invariants,
         rate: None,
         seconds: 72,
+        nodes: None,
         workers: 0,
         workflows: false,
         quotas: false,
@@ -141,7 +154,7 @@ const fn in_archive(name: &'static str, invariants: &'static [Invariant]) -> Bug
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 59] = [
+pub const BUGS: [Bug; 61] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -159,6 +172,8 @@ pub const BUGS: [Bug; 59] = [
     bug("unsynced-snapshot", &[Recovery, Durability]),
     bug("unsynced-blob", &[Blob]),
     bug("unsynced-names", &[Recovery, Durability, Blob]),
+    Bug { nodes: Some(5), rate: Some(20), seconds: 15, ..bug("two-blob-copies", &[Blob]) },
+    Bug { rate: Some(10), seconds: 30, ..bug("votes-without-blobs", &[Blob]) },
     bug("snapshot-without-members", &[Liveness, Panic, Stopped]),
     bug("unconfirmed-read", &[ReadYourWrites, Linearizable]),
     bug("swapped-apply", &[StateDigest, Conservation]),

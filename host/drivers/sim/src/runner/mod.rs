@@ -15,7 +15,7 @@ use crate::runtime::{SimInstant, SimRuntime, TIME_STALLED, elapsed, set_clock, s
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
-use quorate_types::{Digest, GroupId, NodeId, NodeService as _, Request};
+use quorate_types::{GroupId, NodeId, NodeService as _, Request};
 
 use crate::chaos::FaultInjector;
 use crate::chaos::schedule::{self, Fault};
@@ -363,16 +363,14 @@ async fn read_all_groups(world: &World, cluster: &Cluster) {
     }
 }
 
-/// Checks that every node returns a sample of the acknowledged blobs.
+/// Checks that the servers have their copies, and that the nodes return every acknowledged blob.
 async fn read_blobs(world: &World, cluster: &Cluster) {
-    for digest in world.inspect(|checkers| checkers.blobs.sample()) {
-        for (node, handle) in live_members(cluster) {
-            let Some(handle) = handle else { continue };
-            let Ok(got) = spawn_at(node, handle.get_blob(digest)).await else { continue };
-            let got = got.map(|content| Digest::of(&content));
-            world.check(|checkers| checkers.blobs.read(node, digest, got));
-        }
+    let running = live_members(cluster).into_iter().filter_map(|(node, it)| Some((node, it?)));
+    let running: Vec<_> = running.collect();
+    for (node, handle) in running.iter().filter(|(node, _)| !cluster.workers().contains(node)) {
+        workload::blobs::await_copies(world, *node, handle.clone()).await;
     }
+    workload::blobs::read_all(world, &running).await;
 }
 
 #[cfg(test)]

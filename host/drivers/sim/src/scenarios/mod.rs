@@ -1,5 +1,6 @@
 //! Scripted scenarios, which draw no random faults, and the cluster fixture that they share.
 
+pub(crate) mod blobs;
 pub(crate) mod failover;
 pub(crate) mod growth;
 pub(crate) mod machines;

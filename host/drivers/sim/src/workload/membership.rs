@@ -113,11 +113,21 @@ impl Operator {
             {
                 continue;
             }
-            if let Some(current) = self.membership() {
-                self.clean_up(&current).await;
-                self.change(current).await;
-            }
+            self.change_once().await;
         }
+    }
+
+    /// Makes one change, unless a group has no leader or is in the middle of one.
+    pub(crate) async fn change_once(&mut self) {
+        if let Some(current) = self.membership() {
+            self.clean_up(&current).await;
+            self.change(current).await;
+        }
+    }
+
+    /// The voters, unless a group has no leader or is in joint consensus.
+    pub(crate) fn voters(&self) -> Option<BTreeSet<NodeId>> {
+        Some(self.membership()?.voters)
     }
 
     fn only_replaces(&self) -> bool {

@@ -4,6 +4,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod backlog;
+pub(crate) mod blobs;
 mod calls;
 mod deployments;
 mod external_calls;
@@ -49,7 +50,7 @@ const SLACK: Duration = Duration::from_millis(50);
 const SLACK_PART: u32 = 32;
 /// A paused node replies this soon or never: pauses are shorter, and its deadline has passed.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
-/// A blob upload tries one peer after another, each with its own timeout.
+/// A blob upload is retried, and each of its offers has its own timeout.
 const BLOB_TIMEOUT: Duration = Duration::from_secs(30);
 const CLIENTS: u64 = 3;
 const CONTENDERS: usize = 2;
@@ -196,8 +197,7 @@ impl Api {
             let message = format!("{} returned the wrong digest {digest}", endpoint.node);
             self.world().report(Invariant::Blob, message);
         }
-        self.world().update(|checkers| checkers.blobs.stored(digest));
-        self.world().count(|stats| stats.blobs += 1);
+        self.world().blob_stored(digest);
         true
     }
 }
@@ -262,7 +262,8 @@ async fn generate_requests(api: Api, mut rng: Rng, rate: u64) {
         match rng.below(100) {
             0..60 => drop(SimRuntime::spawn(tasks::inline(api, own, count))),
             60..64 => drop(SimRuntime::spawn(tasks::with_blob(api, own, count))),
-            64..74 => drop(SimRuntime::spawn(tasks::external(api, own, count))),
+            64..65 => drop(SimRuntime::spawn(blobs::in_key(api, own, count))),
+            65..74 => drop(SimRuntime::spawn(tasks::external(api, own, count))),
             _call => drop(SimRuntime::spawn(calls::call(api, own, CAPABILITY, count))),
         }
     }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::rng::Rng;
 use quorate_types::service::{Consistency, op};
@@ -13,7 +14,7 @@ use quorate_types::view::LeaseGrant;
 use quorate_types::workflow::{
     ENTRY_CANCEL, EntryContent, EntryKind, JournalEntry, JournalWrite, NewEntry, Wait,
 };
-use quorate_types::{Reply, Request, RequestError, TaskId, Token};
+use quorate_types::{Digest, Payload, Reply, Request, RequestError, TaskId, Token};
 
 use super::{LEASE_TTL_MS, pause, submission};
 use crate::checkers::program::{
@@ -24,6 +25,7 @@ use crate::runtime::SimRuntime;
 use crate::workload::Api;
 
 const TRIES: usize = 5;
+const LARGE_STEP_ONE_IN: u64 = 8;
 /// Some grace periods are shorter than this.
 const COMPENSATION_MS: u64 = 400;
 
@@ -91,6 +93,10 @@ impl Attempt {
             self.read().await?;
             self.check_cancel()?;
         }
+        if program.seed.is_multiple_of(LARGE_STEP_ONE_IN) {
+            self.add_large_step().await?;
+        }
+
         let mut state = program.seed;
         for (name, op) in program.ops() {
             self.misbehave().await?;
@@ -122,6 +128,24 @@ impl Attempt {
         }
         let entries = self.journal.values();
         Ok(entries.filter(|entry| entry.kind == EntryKind::Dependency).fold(state, mix_entry))
+    }
+
+    /// Records a step whose value is a blob, which the servers must then keep.
+    async fn add_large_step(&mut self) -> Result<(), Stop> {
+        let name = "large".to_owned();
+        if self.journal.contains_key(&name) {
+            return Ok(());
+        }
+
+        let value = Bytes::from(format!("the large value of {}", self.task));
+        if !self.api.put_blob(&mut self.rng, &value).await {
+            return Err(Stop::Failed { retry: true });
+        }
+        let size = u64::try_from(value.len()).unwrap_or(u64::MAX);
+        let result = Ok(Payload::Blob { digest: Digest::of(&value), size });
+        let content = EntryContent::Step { result, took_ms: 0 };
+        self.add(vec![NewEntry { name, content }], None).await?;
+        self.check_cancel()
     }
 
     fn check_cancel(&self) -> Result<(), Stop> {
