@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
-use quorate_types::{CapabilitySet, Digest, TraceId};
+use quorate_types::{CapabilitySet, Digest, Payload, TraceId};
 use wasmtime::component::ResourceTable;
 use wasmtime::{Engine, Store};
 
@@ -98,6 +98,8 @@ pub(crate) struct AgentState {
     pub(super) buffers: Buffers,
     /// Present while the instance handles a leased task.
     pub(super) workflow: Option<Box<Run>>,
+    /// The input of the current work, if it is a blob.
+    pub(super) input_blob: Option<Digest>,
     pub(crate) listener: Option<Listener>,
     pub(crate) is_call: bool,
     pub(crate) trace: TraceId,
@@ -308,6 +310,7 @@ impl AgentState {
             grants,
             wasi: None,
             workflow: None,
+            input_blob: None,
             listener: None,
             is_call: false,
             trace: TraceId::default(),
@@ -339,6 +342,10 @@ impl AgentState {
         (self.is_call, self.trace, self.listener, self.streamed_bytes) =
             (work.kind == WorkKind::Call, work.trace, listener, 0);
         self.workflow = work.lease.map(|(task, token)| Box::new(Run::new(task, token)));
+        self.input_blob = match work.input {
+            Payload::Blob { digest, .. } => Some(digest),
+            Payload::Inline(_) => None,
+        };
         self.has_worked = true;
         self.limiter.reached_limit = false;
         if let Some(reservation) = &mut self.limiter.reservation {

@@ -16,6 +16,7 @@ use crate::agent::action_calls::{fault, submission};
 use crate::agent::bindings::quorate::actions::tasks;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::workflow::journal::{self, ChildOptions, Ended, Outcome};
+use crate::agent::blobs::OnOutage;
 use crate::agent::cluster_calls::{or_fault, parse};
 use crate::agent::env::AgentEnv;
 use crate::agent::host::AgentState;
@@ -182,7 +183,7 @@ impl AgentState {
         }
         let value = match value.unwrap_or_default() {
             Payload::Inline(value) => self.hold_bytes(value.len() as u64).map(|()| value),
-            Payload::Blob { digest, .. } => self.read_held(digest).await,
+            Payload::Blob { digest, .. } => self.read_held(digest, OnOutage::Defer).await,
         };
         Ok(Outcome::Succeeded(value?.into()))
     }
