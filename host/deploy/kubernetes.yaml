@@ -89,7 +89,10 @@ spec:
             - --name=$(POD_NAME)
             - --advertise=$(POD_NAME).quorate.$(POD_NAMESPACE).svc
             - --seed=quorate.$(POD_NAMESPACE).svc:7401
+            # quorate-0 creates the cluster only if all of these pods answer that they have none.
+            # List the pods of the first deployment, and keep the list when you add replicas.
             - --first=quorate-0
+            - --initial-nodes=quorate-0,quorate-1,quorate-2
           env:
             - name: POD_NAME
               valueFrom:

@@ -20,12 +20,13 @@ const PODS: [usize; 3] = [0, 1, 2];
 const CLIENT: usize = 3;
 const NAMESPACE: &str = "prod";
 
-/// Returns the lines that are nested under `key` in the manifest, without their indentation.
+/// Returns the lines that are nested under `key` in the manifest, without indentation or comments.
 fn block(key: &str) -> Vec<&'static str> {
     let indentation = |line: &str| line.len() - line.trim_start().len();
     let mut lines = MANIFEST.lines().skip_while(|line| line.trim() != key);
     let outer = indentation(lines.next().expect("the key is in the manifest"));
-    lines.take_while(|line| indentation(line) > outer).map(str::trim).collect()
+    let nested = lines.take_while(|line| indentation(line) > outer).map(str::trim);
+    nested.filter(|line| !line.starts_with('#')).collect()
 }
 
 fn image_home() -> &'static str {
@@ -197,13 +198,22 @@ fn stateful_set_forms_a_cluster_and_survives_rescheduling_and_a_lost_volume() {
     // Rescheduled pods keep their volumes and names, and get new addresses.
     drop(early);
     lan.renumber();
-    let [lost, _second, _third] = PODS.map(start_pod);
+    let pods = PODS.map(start_pod);
     wait_until_formed(&lan);
 
-    // The pod that may create a cluster loses its volume, and is refused until the command has run.
-    drop(lost);
+    // The pod that may create a cluster loses its volume while the others are down, and waits.
+    drop(pods);
     first.run("rm -r /var/lib/quorate");
+    fs::remove_file(lan.home(0).join("output.log")).expect("written");
     let mut refused = start_pod(0);
+    let config = relocate(&lan, 0, "/var/lib/quorate/node/node.toml");
+    until("the pod waits", || {
+        assert!(!fs::exists(&config).expect("readable"), "the pod has created a second cluster");
+        refused.log().contains("waiting to join the cluster").then_some(())
+    });
+
+    // Once they are back, it is refused until the command has run.
+    let _others = [1, 2].map(start_pod);
     assert_eq!(until("the pod exits", || refused.exit_status()).code(), Some(5));
     assert!(refused.log().contains("`quorate cluster member remove 1`"));
     let second = container(&lan, 1);

@@ -326,3 +326,23 @@ fn emptied_data_directory_does_not_start_a_new_cluster() {
     fs::create_dir(machine.path("a/data")).expect("writable");
     machine.refused(&node, &[], 1, "is missing or empty");
 }
+
+#[test]
+fn first_node_creates_no_cluster_while_an_initial_node_is_unaccounted_for() {
+    let machine = Machine::new();
+    let secret = machine.path("shared");
+    fs::write(&secret, quorate_node::new_key()).expect("writable");
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o440)).expect("ours");
+    let nodes = ["a", "b", "d"].map(Flags::new);
+    let seeds = nodes.each_ref().map(|node| node.listen.as_str()).join(",");
+    let shared = ["--secret-file", secret.to_str().expect("UTF-8"), "--seed", &seeds];
+    machine.refused(&nodes[0], &[&shared[..], &["--initial-nodes=a"]].concat(), 2, "needs --first");
+
+    // Three new nodes answer, but `c` may hold a cluster and has no address, like an evicted pod.
+    let flags = [&shared[..], &["--first", "a", "--initial-nodes", "a, b,c"]].concat();
+    let _waiting = nodes.each_ref().map(|node| machine.spawn(node, &flags, &[]));
+    until("the first node waits", || {
+        assert!(!machine.path("a/node.toml").exists(), "it has created a cluster");
+        machine.read("a.log").contains("no seed leads to the initial node `c`").then_some(())
+    });
+}

@@ -273,6 +273,7 @@ impl<I: Inbox> PeerTask<I> {
         self.queues.open();
         self.statuses.change(self.member.node, |peer| {
             peer.state = PeerState::Up;
+            peer.connection = self.counters.connections.read();
             peer.problem = None;
         });
         tracing::info!(node = %self.member.node, "peer up");

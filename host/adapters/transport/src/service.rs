@@ -45,6 +45,7 @@ pub(crate) fn first_status(member: &Member) -> PeerStatus {
         peer_id: member.peer.to_string(),
         address: member.address.clone(),
         state: PeerState::Connecting,
+        connection: 0,
         problem: None,
         round_trip: None,
     }

@@ -30,6 +30,8 @@ pub struct PeerStatus {
     pub address: Address,
     /// The connection state.
     pub state: PeerState,
+    /// The number of the last connection, or 0. Each connection of the transport gets a higher one.
+    pub connection: u64,
     /// The last dial or connection error; `None` once the peer is up.
     pub problem: Option<String>,
     /// The last answered ping's round trip.

@@ -93,9 +93,17 @@ impl Access {
     pub(crate) async fn authenticate(api: &Api, headers: &HeaderMap) -> Result<Self, ApiError> {
         let token = bearer(headers).ok_or_else(|| unauthorized("missing bearer token"))?;
         if let Some(access) = Self::look_up(api, token)? {
+            if let Self::Admin(hash) = &access
+                && api.options.token.is_retired(hash).await
+            {
+                return Err(unauthorized(REPLACED));
+            }
             return Ok(access);
         }
         if !token.starts_with(TOKEN_PREFIX) {
+            if api.options.token.is_retired(&Digest::of(token.as_bytes())).await {
+                return Err(unauthorized(format!("invalid bearer token: {REPLACED}")));
+            }
             // A node that was offline may not know the new admin token yet.
             if token.parse::<Digest>().is_ok() && is_behind_rotation(api).await {
                 let cause = "this node cannot check the bearer token until it has caught up";

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroUsize;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_types::rotation::SecretId;
+use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, parse};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::Semaphore;
@@ -17,7 +18,14 @@ use crate::serve::Tls;
 
 /// The admin tokens, stored as their SHA-256. There are two during a rotation. Clones share them.
 #[derive(Clone)]
-pub struct Secret(Arc<RwLock<AdminTokens>>);
+pub struct Secret {
+    tokens: Arc<RwLock<AdminTokens>>,
+    /// Every token that this process has accepted, which grows by one with each rotation.
+    seen: Arc<RwLock<AdminTokens>>,
+    is_retired: Arc<OnceLock<RetirementCheck>>,
+}
+
+type RetirementCheck = Box<dyn Fn(SecretId) -> ReplyFuture<bool> + Send + Sync>;
 
 /// The hash of each token, and the cluster secret that it derives from.
 type AdminTokens = Vec<(Option<SecretId>, Digest)>;
@@ -30,27 +38,49 @@ impl Secret {
 
     /// Tokens that are known only by their SHA-256.
     pub fn from_sha256(hashes: AdminTokens) -> Self {
-        Self(Arc::new(RwLock::new(hashes)))
+        let seen = Arc::new(RwLock::new(hashes.clone()));
+        Self { tokens: Arc::new(RwLock::new(hashes)), seen, is_retired: Arc::default() }
     }
 
     /// Accepts these tokens from now on. The streams of any other end.
     pub fn replace(&self, hashes: AdminTokens) {
-        *self.0.write() = hashes;
+        let mut seen = self.seen.write();
+        seen.retain(|token| !hashes.contains(token));
+        seen.extend(&hashes);
+        *self.tokens.write() = hashes;
+    }
+
+    /// Lets `is_retired` refuse each request whose token derives from a cluster secret, because the
+    /// node may have missed a rotation. Only the first call has an effect.
+    pub fn check_with(
+        &self,
+        is_retired: impl Fn(SecretId) -> ReplyFuture<bool> + Send + Sync + 'static,
+    ) {
+        self.is_retired.get_or_init(|| Box::new(is_retired));
+    }
+
+    /// Whether this is or was an admin token, and its secret has been retired.
+    pub(crate) async fn is_retired(&self, hash: &Digest) -> bool {
+        let seen = self.seen.read().iter().find(|(_secret, known)| known == hash).copied();
+        match self.is_retired.get().zip(seen.and_then(|(secret, _hash)| secret)) {
+            Some((is_retired, secret)) => is_retired(secret).await,
+            None => false,
+        }
     }
 
     /// Compares whole digests, so that timing reveals neither the length nor a common prefix.
     pub(crate) fn accepts(&self, hash: &Digest) -> bool {
-        self.0.read().iter().any(|(_secret, known)| known.0.ct_eq(&hash.0).into())
+        self.tokens.read().iter().any(|(_secret, known)| known.0.ct_eq(&hash.0).into())
     }
 
     /// The cluster secret that an accepted token derives from.
     pub(crate) fn secret_of(&self, hash: &Digest) -> Option<SecretId> {
-        self.0.read().iter().find(|(_secret, known)| known == hash)?.0
+        self.tokens.read().iter().find(|(_secret, known)| known == hash)?.0
     }
 
     /// The secrets of all tokens, or `None` if a token is the operator's own.
     pub(crate) fn secrets(&self) -> Option<Vec<SecretId>> {
-        self.0.read().iter().map(|(secret, _hash)| *secret).collect()
+        self.tokens.read().iter().map(|(secret, _hash)| *secret).collect()
     }
 }
 

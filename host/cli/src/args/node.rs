@@ -13,7 +13,7 @@ Examples:
   quorate node start --dir /var/lib/quorate
   quorate node start --dir /var/lib/quorate --advertise node-2.example.org --join TOKEN
   quorate node start --dir /var/lib/quorate --join WORKER_TOKEN --label gpu=a100 --label zone=b
-  quorate node start --dir node --secret-file secret --seed quorate.internal --name a --first a
+  quorate node start --dir node --secret-file secret --seed quorate.internal --name a --first a --initial-nodes a,b,c
 
 The first start writes DIR/node.toml. At a later start, flags and QUORATE_<TABLE>_<KEY> variables
 override that file without changing it.")]
@@ -69,6 +69,10 @@ pub(crate) struct NodeStartArgs {
     /// The name of the node that creates the cluster if no seed answers.
     #[arg(long, env = "QUORATE_FIRST", value_name = "NAME")]
     pub(crate) first: Option<String>,
+    /// The names of a new cluster's nodes, the same on each. With them, --first creates the cluster
+    /// only if all of these, and every address of the seeds, answer that they have none.
+    #[arg(long, env = "QUORATE_INITIAL_NODES", value_name = "NAME,...", value_delimiter = ',')]
+    pub(crate) initial_nodes: Vec<String>,
 }
 
 #[derive(Debug, Args)]

@@ -266,7 +266,8 @@ async fn serve(
     if is_new {
         wait_until_ready(&node, &startup).await;
     }
-    server.attach(Arc::clone(service.get_or_init(|| node.service())));
+    let retired = node.retired_secrets().clone();
+    server.attach(Arc::clone(service.get_or_init(|| node.service())), retired);
     tracing::info!(node = %config.id(), api = %config.api.listen, "node started");
     let serving = Serving { node: config.id(), api: config.api_url() };
     let line = format!("{} is serving on {}", serving.node, serving.api);

@@ -8,6 +8,7 @@
 //! | `credentials` | On a worker, what the servers issue in place of the secret. |
 //! | `ca.pem`, `admin-token` | Copies for clients, which are derived from the secret. |
 //! | `joining` | Marks an unfinished join, so that the directory does not start a new cluster. |
+//! | `first` | Until the node is a member, the peer id of the node that it lets create the cluster. |
 //! | `started` | Marks that `data` has existed, so that its loss does not start a new cluster. |
 //!
 //! Every file is replaced atomically, and the cluster gives the same key the same answer again, so
@@ -35,7 +36,9 @@ use crate::config::{ConfigError, MemberSection, NodeConfig};
 use crate::credentials::{ClusterSecret, Credentials};
 use crate::disaster_recovery::unfinished;
 use crate::error::StartError;
-use crate::network::{CheckInError, JoinCredential, JoinError, Welcome, check_in, join};
+use crate::network::{
+    CheckInError, JoinCredential, JoinError, WaitingNode, Welcome, check_in, join,
+};
 use crate::secrets::{new_key, read_key};
 use crate::toml_file::Override;
 use crate::{machine, sync_name};
@@ -43,9 +46,10 @@ use crate::{machine, sync_name};
 const PEER_PORT: u16 = 7401;
 const API_PORT: u16 = 7400;
 const JOINING: &str = "joining";
+const FIRST: &str = "first";
 const STARTED: &str = "started";
 pub(crate) const PRIVATE: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
+pub(crate) const PUBLIC: u32 = 0o644;
 
 /// A failure to set up a node's directory.
 #[derive(Debug, thiserror::Error)]
@@ -211,6 +215,18 @@ impl NodeDirectory {
         self.commit(&config)
     }
 
+    /// Tells other new nodes with the shared secret that this one has no cluster, until the result
+    /// is closed. Call it on a tokio runtime.
+    pub fn wait_for_cluster(&self, draft: &NodeConfig) -> Result<WaitingNode, SetupError> {
+        self.refuse_worker_role()?;
+        let Some(secret) = self.shared_secret(draft)? else {
+            return refuse("only nodes with --secret-file can agree on a new cluster".to_owned());
+        };
+
+        let key = self.key(draft)?;
+        Ok(WaitingNode::listen(draft, key, secret.join_secret(), self.dir.join(FIRST))?)
+    }
+
     fn refuse_worker_role(&self) -> Result<(), SetupError> {
         if self.given("node", "role").is_some_and(|role| role.trim().eq_ignore_ascii_case("worker"))
         {
@@ -309,6 +325,7 @@ impl NodeDirectory {
     fn commit(&self, config: &NodeConfig) -> Result<NodeConfig, SetupError> {
         write(&self.config_file(), &config_text(config, &self.dir), PUBLIC)?;
         fs::remove_file(self.dir.join(JOINING)).ok();
+        fs::remove_file(self.dir.join(FIRST)).ok();
         self.read()
     }
 

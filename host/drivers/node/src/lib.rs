@@ -48,8 +48,8 @@ pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use error::StartError;
 pub use huge_pages::defer_huge_pages;
 pub use network::{
-    CheckInError, JoinCredential, JoinError, StartupState, Welcome, WelcomeMember, check_in,
-    check_in_by_token, join, resolve, watch_membership,
+    CheckInError, JoinCredential, JoinError, StartupState, WaitingNode, Welcome, WelcomeMember,
+    check_in, check_in_by_token, join, resolve, watch_membership,
 };
 pub use node::{Node, builtin_balancers, builtin_policies};
 pub use plugins::local_run::LocalMachine;
@@ -62,5 +62,5 @@ pub use quorate_wasm::{
     builtin::{self, World, testing},
     componentize, conformance, run_compile_subprocess,
 };
-pub use rotation::ApplyCredentials;
+pub use rotation::{ApplyCredentials, RetiredSecrets};
 pub use secrets::{new_key, peer_id_of, read_token};

@@ -1,9 +1,11 @@
 //! Connects the runtime to the libp2p transport.
 
+mod bootstrap;
 mod certificate_names;
 mod check_in;
 mod join;
 mod removal;
+mod retirement_query;
 mod secret_query;
 mod sponsor;
 
@@ -28,9 +30,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::config::NodeConfig;
+pub use bootstrap::WaitingNode;
 pub use check_in::{CheckInError, check_in, check_in_by_token, watch_membership};
-pub(crate) use check_in::{Servers, ask_all as renew_credentials};
+pub(crate) use check_in::{Servers, ask_all as renew_credentials, known_servers};
 pub use join::{JoinCredential, JoinError, Welcome, WelcomeMember, join};
+pub(crate) use retirement_query::ask_retired;
 pub(crate) use secret_query::fetch_secrets;
 pub(crate) use sponsor::{JoinOffer, serve_joins};
 

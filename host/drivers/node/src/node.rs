@@ -37,6 +37,7 @@ use crate::plugins::local_agents::LocalAgents;
 use crate::plugins::policies::Policies;
 use crate::plugins::threads::AgentThreads;
 use crate::plugins::trust::TrustPolicy;
+use crate::rotation::RetiredSecrets;
 use crate::runtime_thread::{QUEUE_INTERVAL, RuntimeThread};
 use crate::secrets::{entropy, read_key};
 use crate::state_file::StateFile;
@@ -63,6 +64,7 @@ struct NodeParts {
     transport: Transport,
     council: Option<CouncilReplica>,
     keyring: Option<ServerKeyring>,
+    retired: RetiredSecrets,
     /// Keeps alive the service that agents hold a weak reference to.
     service: Arc<dyn NodeService>,
     threads: AgentThreads,
@@ -126,6 +128,12 @@ impl Node {
         (&self.parts.handle, self.parts.keyring.as_ref())
     }
 
+    /// Returns the secrets whose admin tokens the API must refuse. They stay current while
+    /// [`Self::follow_rotation`] runs.
+    pub const fn retired_secrets(&self) -> &RetiredSecrets {
+        &self.parts.retired
+    }
+
     /// Samples the data directory's space, and reports it with the expiry of the API's certificate.
     pub fn report_resources(&self, certificate_expiry: Option<Time>) -> BorrowedFuture<'_, ()> {
         Box::pin(async move {
@@ -160,6 +168,7 @@ impl Node {
                 gossip,
                 tracer,
                 keyring: _,
+                retired: _,
             } = parts;
             if let Some(council) = &council {
                 council.replica.close();
@@ -277,13 +286,14 @@ impl NodeParts {
         handle.add_metrics(Box::new(move |page| sources.write(page)));
         let service: Arc<dyn NodeService> = Arc::new(handle.clone());
         shared_env.open(&service);
+        let retired = RetiredSecrets::open(config, transport.watch_peers(), startup.clone());
         if !config.is_worker() {
             let known = handle.clone();
             let is_former = Box::new(move |node| known.views().member_list().is_former(node));
             match crate::directory::join_offer(config, keyring.clone()) {
                 Ok(offer) => {
                     let (service, generation) = (Arc::clone(&service), admission.generation());
-                    serve_joins(&transport, service, offer, generation, is_former);
+                    serve_joins(&transport, service, offer, generation, is_former, retired.clone());
                 }
                 Err(error) => tracing::warn!(%error, "this node cannot admit joining nodes"),
             }
@@ -296,6 +306,7 @@ impl NodeParts {
             transport,
             council,
             keyring,
+            retired,
             service,
             gossip,
             threads,

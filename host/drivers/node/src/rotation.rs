@@ -4,6 +4,8 @@
 //! Each makes the change durable, then applies it to its API, and only then reports it. So once
 //! every node reports a phase, none falls back to an earlier one, even after a crash.
 
+mod retired;
+
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -13,6 +15,8 @@ use quorate_types::secret::SecretRequest;
 use quorate_types::service::{BorrowedFuture, op};
 use quorate_types::{GroupId, NodeService, Request};
 
+pub(crate) use self::retired::FILE as RETIRED_FILE;
+pub use self::retired::RetiredSecrets;
 use crate::config::NodeConfig;
 use crate::credentials::keyring::{Secrets, ServerKeyring};
 use crate::credentials::worker::WorkerCredentials;
@@ -41,7 +45,15 @@ impl Node {
         let (handle, keyring) = self.handle_and_keyring();
         let applied = (source, Vec::new());
         let (reported, asked) = Default::default();
-        Box::pin(Follower { config, handle, keyring, apply, applied, reported, asked }.run())
+        let retired = self.retired_secrets();
+        let follower =
+            Follower { config, handle, keyring, retired, apply, applied, reported, asked };
+        Box::pin(async move {
+            tokio::select! {
+                never = follower.run() => never,
+                never = retired.watch(config, handle) => never,
+            }
+        })
     }
 }
 
@@ -49,6 +61,7 @@ struct Follower<'a> {
     config: &'a NodeConfig,
     handle: &'a NodeHandle,
     keyring: Option<&'a ServerKeyring>,
+    retired: &'a RetiredSecrets,
     apply: ApplyCredentials<'a>,
     /// The source of the API's credentials, and those of its secrets that the API refuses.
     applied: (CredentialSource, Vec<SecretId>),
@@ -96,7 +109,9 @@ impl Follower<'_> {
 
     fn update_api(&mut self) -> Result<(), String> {
         let (source, rotation) = (self.source()?, self.handle.rotation());
-        let mut retired = rotation.map(|it| it.retired).unwrap_or_default();
+        let mut retired = self.retired.known();
+        retired.extend(rotation.into_iter().flat_map(|it| it.retired));
+        let mut retired = Vec::from_iter(retired);
         retired.retain(|id| source.secrets.is_some_and(|it| it.iter().any(|used| used == *id)));
         if (&source, &retired) == (&self.applied.0, &self.applied.1) {
             return Ok(());

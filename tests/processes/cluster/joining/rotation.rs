@@ -411,3 +411,47 @@ fn keyring_survives_a_restore_when_the_config_has_a_bare_name() {
     fs::remove_file(machine.path("a/data.keyring")).expect("moved");
     assert_mentions(&restore(), &["a rotation has retired"]);
 }
+
+#[test]
+fn returning_nodes_refuse_a_retired_token_once_they_reach_a_peer_without_a_quorum() {
+    let machine = Machine::new();
+    let [a, b, c, w] = ["a", "b", "c", "w"].map(Flags::new);
+    // Only `a` votes, so no node can catch up without it.
+    let voter = machine.start(&a, &["--voters", "1"], 1);
+    let (servers, _id) = machine.invite("--uses 2");
+    let peer = machine.start(&b, &["--join", &servers], 2);
+    let server = machine.start(&c, &["--join", &servers], 3);
+    let worker = machine.start(&w, &["--join", &machine.invite("--role worker").0], 4);
+    machine.wait_for_rotation(4);
+    let old = machine.credentials("a");
+    let await_peer = |node: &Flags| {
+        until("the node reaches `b`", || {
+            let log = machine.read(&format!("{}.log", node.name));
+            log.lines().any(|line| line.contains("peer up") && line.contains("n2")).then_some(())
+        });
+    };
+    await_peer(&c);
+    await_peer(&w);
+
+    drop((server, worker));
+    machine.rotate("--all");
+    drop((voter, peer));
+
+    for log in ["c.log", "w.log"] {
+        fs::remove_file(machine.path(log)).expect("written");
+    }
+    let returned = (machine.start(&c, &[], 3), machine.start(&w, &[], 4));
+    assert_eq!(old.status_at(&c), Some(200), "an isolated node cannot know");
+    let peer = machine.start(&b, &[], 2);
+    for node in [&c, &w] {
+        await_peer(node);
+        assert_eq!(old.status_at(node), Some(401), "{}", node.name);
+    }
+
+    drop((returned, peer));
+    let _server = machine.start(&c, &[], 3);
+    assert_eq!(old.status_at(&c), Some(401), "the server remembers");
+    let _voter = machine.start(&a, &[], 1);
+    let new = machine.credentials("a");
+    until("the new token works", || (new.status_at(&c) == Some(200)).then_some(()));
+}

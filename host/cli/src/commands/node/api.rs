@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_api::{ApiOptions, Secret, ServeError, Startup, Tls, serve_starting};
-use quorate_node::{Certificates, Credentials, NodeConfig, PemPair, StartupState};
+use quorate_node::{Certificates, Credentials, NodeConfig, PemPair, RetiredSecrets, StartupState};
 use quorate_types::{NodeService, Time};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
@@ -131,7 +131,8 @@ impl ApiServer {
         renewal.refresh(true)
     }
 
-    pub(super) fn attach(&mut self, service: Arc<dyn NodeService>) {
+    pub(super) fn attach(&mut self, service: Arc<dyn NodeService>, retired: RetiredSecrets) {
+        self.token.check_with(move |secret| retired.contains(secret));
         // A server that has failed reports its error when it is closed.
         self.node.take().and_then(|node| node.send(service).ok());
     }

@@ -189,10 +189,18 @@ fn check_first_start(
         "--cluster and --shards describe a new cluster; a joining node learns them"
     } else if args.first.is_some() && !has_seeds {
         "--first needs --secret-file and --seed"
+    } else if args.first.is_none() && !initial_nodes(args).is_empty() {
+        "--initial-nodes needs --first"
     } else {
         return Ok(());
     };
     Err(fatal(Exit::Usage, message, "quorate node start --help"))
+}
+
+/// The names in `--initial-nodes`. An empty variable counts as unset.
+fn initial_nodes(args: &NodeStartArgs) -> Vec<String> {
+    let names = args.initial_nodes.iter().map(|name| name.trim().to_owned());
+    names.filter(|name| !name.is_empty()).collect()
 }
 
 /// Joins a cluster or creates one, and returns the node's config.
@@ -209,10 +217,45 @@ async fn enter(
     if !dir.has_shared_secret() || draft.discovery.seeds.is_empty() {
         return dir.create(draft);
     }
-    let mut may_create = args.first.as_ref() == Some(&draft.own_member().name);
+
+    let is_first = args.first.as_ref() == Some(&draft.own_member().name);
+    let initial = initial_nodes(args);
+    if initial.is_empty() {
+        return join_or_create(dir, draft, is_first, startup).await;
+    }
+
+    let waiting = dir.wait_for_cluster(draft)?;
+    let entered = loop {
+        let mut cause = match dir.join(draft, None, SEED_TIMEOUT).await {
+            Err(SetupError::Join(JoinError::NoAnswer(why) | JoinError::NotReady(why))) => why,
+            done => break done,
+        };
+        if is_first {
+            match waiting.ask_to_create(&initial).await {
+                Ok(()) => break dir.create(draft),
+                Err(why) => cause += &format!("; cannot create a cluster either: {why}"),
+            }
+        }
+        report_wait(startup, &cause);
+    };
+    waiting.close().await;
+    entered
+}
+
+/// Joins through the seeds. With `may_create`, takes their silence to mean that there is no cluster.
+async fn join_or_create(
+    dir: &NodeDirectory,
+    draft: &NodeConfig,
+    mut may_create: bool,
+    startup: &StartupState,
+) -> Result<NodeConfig, SetupError> {
     loop {
-        let error = match dir.join(draft, None, SEED_TIMEOUT).await {
+        let cause = match dir.join(draft, None, SEED_TIMEOUT).await {
             Err(SetupError::Join(JoinError::NoAnswer(_))) if may_create => {
+                tracing::warn!(
+                    "no seed answers, so this node creates a cluster; pass --initial-nodes to rule \
+                     out a second one while the others are down"
+                );
                 return dir.create(draft);
             }
             Err(SetupError::Join(JoinError::NoAnswer(why) | JoinError::NotReady(why))) => why,
@@ -220,9 +263,13 @@ async fn enter(
         };
         // A cluster has answered, or this is not the node that creates it.
         may_create = false;
-        tracing::info!(error, "waiting to join the cluster");
-        startup.set(format!("joining the cluster: {error}"));
+        report_wait(startup, &cause);
     }
+}
+
+fn report_wait(startup: &StartupState, error: &str) {
+    tracing::info!(error, "waiting to join the cluster");
+    startup.set(format!("joining the cluster: {error}"));
 }
 
 /// Brings this machine's contexts for the cluster up to date with a rotation of its secret.

@@ -140,6 +140,10 @@ impl Secrets {
         self.in_use
     }
 
+    pub(crate) const fn retired(&self) -> &BTreeSet<SecretId> {
+        &self.retired
+    }
+
     /// Whether a rotation has replaced this secret, or is replacing it.
     pub(crate) fn is_replaced(&self, id: SecretId) -> bool {
         self.get(id).is_some() && (self.in_use.other == Some(id) || self.retired.contains(&id))

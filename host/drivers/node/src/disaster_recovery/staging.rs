@@ -30,7 +30,7 @@ const IDENTITY: &str = "identity";
 
 /// The entries of a data directory that belong to one generation, in the order in which they leave.
 /// Caches, `ca.pem`, the keyring and the operator's own files stay.
-const STATE_FILES: [&str; 12] = [
+const STATE_FILES: [&str; 13] = [
     IDENTITY,
     "log",
     "snapshots",
@@ -43,6 +43,7 @@ const STATE_FILES: [&str; 12] = [
     "disowned",
     FORMER_MEMBERS_FILE,
     "learnt",
+    crate::rotation::RETIRED_FILE,
 ];
 
 /// A subcommand of `quorate cluster` that replaces the node's files.

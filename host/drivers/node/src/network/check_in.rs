@@ -144,7 +144,7 @@ fn configured_servers(config: &NodeConfig) -> Servers {
 }
 
 /// The servers in the node's config and in its member list.
-pub(super) fn known_servers(config: &NodeConfig, startup: &StartupState) -> Servers {
+pub(crate) fn known_servers(config: &NodeConfig, startup: &StartupState) -> Servers {
     let listed = startup.known_servers().into_iter().flat_map(|known| known.contacts);
     let mut servers = configured_servers(config);
     servers.extend(listed.filter_map(|it| Some((it.peer, it.address.parse().ok()?))));

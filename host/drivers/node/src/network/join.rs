@@ -103,6 +103,8 @@ pub(super) enum Answer {
     /// The applicant's shared secret is not this cluster's.
     OtherSecret,
     Later(String),
+    /// The node waits for a cluster itself.
+    NoCluster,
 }
 
 /// Proves a shared secret from one peer to another. The order of the peers prevents reflection.
@@ -119,6 +121,8 @@ pub(super) fn is_proof(given: &Digest, expected: &Digest) -> bool {
 enum Failure {
     NoAnswer(String),
     NotReady(String),
+    /// A node answered that it has no cluster.
+    NoCluster,
     /// A node of another cluster answered.
     Foreign(String),
     Refused(String),
@@ -229,6 +233,7 @@ impl Applicant<'_> {
                 Some(_literal) => address.to_string(),
                 None => format!("{seed} ({address})"),
             };
+            let connected_before = problems.connected.clone();
             if connection.is_ok() {
                 problems.connected = Some(target.clone());
             }
@@ -237,6 +242,10 @@ impl Applicant<'_> {
                 Err(Failure::Refused(reason)) => return Err(JoinError::Refused(reason)),
                 Err(Failure::NoAnswer(cause)) => {
                     problems.note_silence(format!("{target}: {cause}"))
+                }
+                Err(Failure::NoCluster) => {
+                    problems.connected = connected_before;
+                    problems.note_silence(format!("{target}: the node has no cluster yet"));
                 }
                 Err(Failure::NotReady(cause)) => {
                     problems.not_ready = Some(format!("{target}: {cause}"))
@@ -293,6 +302,7 @@ impl Applicant<'_> {
             Ok(Answer::OtherSecret) => Err(other_secret()),
             Ok(Answer::Refused(reason)) => Err(Failure::Refused(reason)),
             Ok(Answer::Later(reason)) => Err(Failure::NotReady(reason)),
+            Ok(Answer::NoCluster) => Err(Failure::NoCluster),
             Err(_malformed) => {
                 Err(Failure::NotReady("the answer is of another release".to_owned()))
             }

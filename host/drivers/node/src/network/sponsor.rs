@@ -11,10 +11,12 @@ use quorate_types::{Digest, Generation, NodeService, RequestError, cbor};
 use super::check_in::{CheckIn, IsFormer, current_members};
 use super::join::{Answer, Application, Proof, Welcome, WelcomeMember, is_proof, prove};
 use super::removal::RemovalQuery;
+use super::retirement_query::RetirementQuery;
 use super::secret_query::SecretQuery;
 use crate::credentials::ClusterSecret;
 use crate::credentials::keyring::ServerKeyring;
 use crate::credentials::worker::Issuer;
+use crate::rotation::RetiredSecrets;
 
 /// The time for a member to commit the admission. The new node then asks the next seed.
 const COMMIT_TIMEOUT_MS: u64 = 5_000;
@@ -41,10 +43,16 @@ pub(crate) fn serve_joins(
     offer: JoinOffer,
     generation: Generation,
     is_former: IsFormer,
+    retired: RetiredSecrets,
 ) {
     let mut requests = transport.join_requests();
-    let member =
-        Arc::new(Sponsor { own: transport.peer_id().to_owned(), service, offer, is_former });
+    let member = Arc::new(Sponsor {
+        own: transport.peer_id().to_owned(),
+        service,
+        offer,
+        is_former,
+        retired,
+    });
     drop(tokio::spawn(async move {
         while let Some(JoinRequest { peer, host, body, response }) = requests.recv().await {
             let member = Arc::clone(&member);
@@ -61,6 +69,9 @@ pub(crate) fn serve_joins(
                 } else if let Ok(query) = cbor::decode::<SecretQuery>(&body, body.len()) {
                     let keyring = member.offer.keyring.as_ref();
                     cbor::encode(&query.answer(&peer, &*member.service, keyring).await)
+                } else if let Ok(query) = cbor::decode::<RetirementQuery>(&body, body.len()) {
+                    let keyring = member.offer.keyring.as_ref();
+                    cbor::encode(&query.answer(&*member.service, keyring, &member.retired))
                 } else {
                     cbor::encode(&member.answer(peer, &body).await)
                 };
@@ -77,6 +88,7 @@ struct Sponsor {
     service: Arc<dyn NodeService>,
     offer: JoinOffer,
     is_former: IsFormer,
+    retired: RetiredSecrets,
 }
 
 impl Sponsor {
