@@ -72,6 +72,36 @@ tests:
             exp_annotations:
               summary: "Finished tasks were removed before the end of their retention."
               description: "Their results and idempotency keys are gone. Run `quorate doctor`."
+  - name: a short copy of blobs raises no alert, and lost blobs raise one for the cluster
+    interval: 1m
+    input_series:
+      - series: 'quorate_blobs_missing{job="quorate", instance="a"}'
+        values: 900-100x9 0x10 2x20
+      - series: 'quorate_blobs_lost{job="quorate", instance="a"}'
+        values: 0x20 2x20
+      - series: 'quorate_blobs_missing{job="quorate", instance="b"}'
+        values: 5x20 7x20
+      - series: 'quorate_blobs_lost{job="quorate", instance="b"}'
+        values: 0x20 2x20
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuorateBlobsMissing
+      - eval_time: 20m
+        alertname: QuorateBlobsLost
+      - eval_time: 40m
+        alertname: QuorateBlobsMissing
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: b, severity: warning}
+            exp_annotations:
+              summary: "b has lacked copies of blobs for 15 minutes."
+              description: "Its disk may be full, or the servers that have them down. Run `quorate doctor`."
+      - eval_time: 40m
+        alertname: QuorateBlobsLost
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations:
+              summary: "No server has a valid copy of some blobs."
+              description: "The tasks, keys or plugins that refer to them cannot be used. Run `quorate doctor`."
   - name: the first dead letter alerts
     interval: 1m
     input_series:

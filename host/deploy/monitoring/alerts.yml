@@ -168,6 +168,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot read some of the archived tasks."
           description: "A file is missing or corrupt, and no peer has replaced it. Run `quorate doctor`."
+      - alert: QuorateBlobsMissing
+        # A new server, or one that was away, needs time to copy the blobs.
+        expr: quorate_blobs_missing - quorate_blobs_lost > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has lacked copies of blobs for 15 minutes."
+          description: "Its disk may be full, or the servers that have them down. Run `quorate doctor`."
+      - alert: QuorateBlobsLost
+        expr: max by (job) (quorate_blobs_lost) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No server has a valid copy of some blobs."
+          description: "The tasks, keys or plugins that refer to them cannot be used. Run `quorate doctor`."
       - alert: QuorateAgentsDown
         # An agent that was replaced under another name stays listed as down for a day. So the alert
         # ends when the agents that are up are back at three quarters of that day's peak. The peak

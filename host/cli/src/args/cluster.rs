@@ -42,7 +42,7 @@ Examples:
     /// Back up the cluster to a file.
     ///
     /// The backup holds a point-in-time snapshot of each group and the blobs that it refers to.
-    /// Exits 7 if a blob could not be fetched.
+    /// If a blob cannot be fetched, the command saves the rest, lists what is missing and exits 7.
     #[command(after_help = "\
 Examples:
   quorate cluster backup tuesday.backup
@@ -58,7 +58,7 @@ Examples, on each voter of the new cluster:
     /// Restart from a single surviving node after quorum is permanently lost. Runs offline.
     ///
     /// Writes that the survivor does not have are lost. Without --accept-loss, the command only
-    /// shows how far the survivor's log reaches.
+    /// shows how far the survivor's log reaches, and which blobs the survivor lacks.
     #[command(after_help = "\
 Examples, on the stopped survivors:
   quorate cluster recover -f node-1.toml
@@ -232,6 +232,8 @@ fn parse_event_position(text: &str) -> Result<u64, ParseError> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum VotersCommand {
     /// Replace the voters in one joint-consensus step. Give an odd number of members, up to 7.
+    ///
+    /// New voters first copy every blob. The command waits for as long as that makes progress.
     #[command(after_help = "\
 Examples:
   quorate cluster voters set 1,2,3,4,5
@@ -346,7 +348,7 @@ impl FromStr for NodeAddress {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// List members with their role, status and labels, as seen by the node that answers.
+    /// List members with their role, status, labels and missing blobs, as seen by the node that answers.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate member ls")]
     Ls,
     /// Add a node with a hand-written config file as a learner, which does not vote, or as a worker.
@@ -379,12 +381,20 @@ Examples:
         restriction: RestrictionArgs,
     },
     /// Remove a member that does not vote, or a voter that is down. Its id is never reused.
+    ///
+    /// The command waits while the other servers copy blobs. It exits 4 if the member is unreachable
+    /// and may have the only copy of a blob.
     #[command(after_help = "Example:\n  quorate cluster member remove 4")]
     Remove {
         /// Node id.
         node: NodeId,
+        /// Remove the server even if it may have the only copy of a blob, which is then lost.
+        #[arg(long)]
+        accept_data_loss: bool,
     },
     /// Replace a member, running or failed, with a new node that takes over its votes.
+    ///
+    /// The new node first copies every blob. The command waits for as long as that makes progress.
     #[command(after_help = "\
 Example:
   quorate cluster member replace 2 4@10.0.0.4:7000 --peer 12D3KooW…")]

@@ -1,6 +1,7 @@
 //! Client methods for the diagnosis that `quorate doctor` prints.
 
 use quorate_types::doctor::Diagnosis;
+use quorate_types::http::BlobStatus;
 use quorate_types::problem::ProblemKind;
 
 use crate::client::Client;
@@ -19,6 +20,13 @@ impl Client {
     /// member.
     pub async fn quick_diagnosis(&self) -> Result<Diagnosis, ClientError> {
         self.diagnose(true).await
+    }
+
+    /// Reports how many blobs each reachable server lacks. This needs no quorum.
+    ///
+    /// Fails with [`ProblemKind::NotFound`] if the responding node's release lacks the route.
+    pub async fn blob_status(&self) -> Result<BlobStatus, ClientError> {
+        self.send(HttpRequest::get(&["v1", "cluster", "blobs"])).await
     }
 
     async fn diagnose(&self, quick: bool) -> Result<Diagnosis, ClientError> {

@@ -108,13 +108,26 @@ impl Client {
     }
 
     /// Removes a node that votes in no group. Its id is never reused.
+    ///
+    /// The removal of a server waits for blobs as [`Self::set_voters`] does. It fails with a
+    /// `Conflict` problem if the server is unreachable and may have the only copy of a blob.
     pub async fn remove_member(&self, node: NodeId) -> Result<(), ClientError> {
         let id = node.0.to_string();
         self.send_discarding(HttpRequest::new(Method::DELETE, &["v1", "cluster", "members", &id]))
             .await
     }
 
+    /// Like [`Self::remove_member`], even if the node may have the only copy of a blob.
+    pub async fn remove_member_accepting_data_loss(&self, node: NodeId) -> Result<(), ClientError> {
+        let id = node.0.to_string();
+        let request = HttpRequest::new(Method::DELETE, &["v1", "cluster", "members", &id]);
+        self.send_discarding(request.query("accept_data_loss", true)).await
+    }
+
     /// Changes a group's voters by joint consensus, and returns when only the new set is in effect.
+    ///
+    /// The new voters first copy the blobs that they lack. After a `Timeout` problem the copy goes
+    /// on: follow it with [`Self::blob_status`], and repeat the call.
     pub async fn set_voters(
         &self,
         group: GroupId,

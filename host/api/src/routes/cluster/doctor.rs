@@ -1,4 +1,5 @@
 //! `/v1/cluster/diagnosis`: gathers facts from every node, and derives findings from them.
+//! `/v1/cluster/blobs` reports one part of those facts.
 //!
 //! No request here needs a quorum. Below the feature level that adds [`op::examine`], the
 //! kernel refuses to send it to other nodes, and the checks use the facts of this node alone.
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use quorate_types::doctor::Diagnosis;
+use quorate_types::http::{BlobStatus, ServerBlobs};
 use quorate_types::service::op;
 use tokio::time::{Instant, sleep};
 
@@ -49,6 +51,24 @@ pub(crate) async fn diagnosis(input: &Input) -> ApiResult<Json<Diagnosis>> {
         sleep(PAUSE).await;
         facts = gather(input).await?;
     }
+}
+
+pub(crate) async fn blobs(input: &Input) -> ApiResult<Json<BlobStatus>> {
+    let own = input.request(op::examine(None)).await?;
+    let members = input.request(op::member_details()).await?;
+
+    // Waiting for a server that is known to be down would only delay the answer.
+    let peers = members.iter().filter(|it| it.role.is_server()).map(|it| &it.member);
+    let peers = peers.filter(|peer| peer.node != own.node && peer.status != "down");
+    let examined =
+        peers.map(|peer| input.api.request_raw(op::examine(Some(peer.node)), EXAMINE_MS));
+    let reports = join_all(examined).await.into_iter().flatten().chain([own]);
+
+    let mut status = BlobStatus::default();
+    let servers = reports.filter_map(|facts| Some(ServerBlobs::of(facts.node, &facts.blobs?)));
+    status.servers.extend(servers);
+    status.servers.sort_by_key(|server| server.node);
+    Ok(Json(status))
 }
 
 async fn gather(input: &Input) -> ApiResult<Facts> {

@@ -93,7 +93,11 @@ pub(crate) async fn restrict(input: &Input, restriction: Restriction) -> ApiResu
 }
 
 pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
-    change(input, MemberRequest::Remove(input.id()?)).await
+    let node = input.id()?;
+    let is_forced = input.params.flag("accept_data_loss")?.unwrap_or(false);
+    let request =
+        if is_forced { MemberRequest::ForceRemove(node) } else { MemberRequest::Remove(node) };
+    change(input, request).await
 }
 
 pub(crate) async fn voters(input: &Input, voters: NewVoters) -> ApiResult<NoContent> {

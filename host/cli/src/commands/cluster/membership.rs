@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use quorate_client::ClientError;
 use quorate_types::http::Cluster;
 use quorate_types::member::NodeRole;
 use quorate_types::problem::ProblemKind;
@@ -73,18 +74,30 @@ impl Session<'_> {
         })
     }
 
-    pub(crate) async fn remove_member(&self, node: NodeId) -> anyhow::Result<()> {
+    pub(crate) async fn remove_member(
+        &self,
+        node: NodeId,
+        accept_data_loss: bool,
+    ) -> anyhow::Result<()> {
+        let remove = async || {
+            if accept_data_loss {
+                return self.client.remove_member_accepting_data_loss(node).await;
+            }
+            self.wait_for_blobs(async || self.client.remove_member(node).await).await
+        };
+
         let mut lacks_voter = false;
-        match self.client.remove_member(node).await {
+        match remove().await {
             Err(votes) if votes.kind() == Some(ProblemKind::Conflict) => {
                 let Some(left) = self.drop_lost_voter(node).await? else {
                     return Err(votes.into());
                 };
                 lacks_voter = left.is_multiple_of(2);
-                self.client.remove_member(node).await?;
+                remove().await?;
             }
             removed => removed?,
         }
+
         let removed = MemberChanged { node, member: false };
         self.output.emit(&removed, |_| format!("{node} removed"))?;
         if lacks_voter {
@@ -120,7 +133,7 @@ impl Session<'_> {
             // An even number shows an earlier attempt, which may be half done.
             if voters.remove(&node) || voters.len().is_multiple_of(2) {
                 left = Some(voters.len());
-                match self.client.set_voters(group, voters).await {
+                match self.set_voters(group, &voters).await {
                     Err(error) if error.kind() == Some(ProblemKind::Invalid) => return Ok(None),
                     set => set?,
                 }
@@ -141,9 +154,17 @@ impl Session<'_> {
             return Err(fatal(Exit::Conflict, message, next));
         }
         let node = self.admit(new, NodeRole::Server).await?;
-        self.client.hand_over(old, node).await?;
+        self.wait_for_blobs(async || self.client.hand_over(old, node).await).await?;
         let replaced = MemberChanged { node, member: true };
         self.output.emit(&replaced, |_| format!("{node} replaced {old}"))
+    }
+
+    async fn set_voters(
+        &self,
+        group: GroupId,
+        voters: &BTreeSet<NodeId>,
+    ) -> Result<(), ClientError> {
+        self.wait_for_blobs(async || self.client.set_voters(group, voters.clone()).await).await
     }
 
     pub(crate) async fn voters(&self, cmd: &VotersCommand) -> anyhow::Result<()> {
@@ -155,8 +176,7 @@ impl Session<'_> {
         };
         for group in groups {
             let hint = "note: waiting for the new voters to connect and catch up";
-            let setting = self.client.set_voters(group, voters.clone());
-            with_hint(setting, async { notice(hint) }).await?;
+            with_hint(self.set_voters(group, &voters), async { notice(hint) }).await?;
             self.output.emit(&VotersChanged { group, voters: &voters }, |_| {
                 format!("{group}: voters are {}", comma_list(&voters))
             })?;

@@ -1,8 +1,10 @@
-//! `quorate cluster` and `quorate member`: subcommand dispatch, and the status and member listings.
+//! `quorate cluster` and `quorate member`: subcommand dispatch, and the status listing.
 
 mod backup;
+mod blob_wait;
 mod drain;
 mod invite;
+mod member_list;
 pub(crate) mod membership;
 pub(crate) mod restore;
 mod restrict;
@@ -13,8 +15,7 @@ use std::collections::BTreeMap;
 use quorate_types::NodeId;
 use quorate_types::health::{ClusterEvent, GroupFault};
 use quorate_types::http::Cluster;
-use quorate_types::member::{MemberDetail, MemberDetails};
-use quorate_types::restriction::WithRestriction;
+use quorate_types::member::MemberDetail;
 use quorate_types::view::NodeView;
 
 use super::{Session, or_dash, time_text};
@@ -55,16 +56,14 @@ impl Session<'_> {
 
     pub(super) async fn member(&self, cmd: &MemberCommand) -> anyhow::Result<()> {
         match cmd {
-            MemberCommand::Ls => {
-                let response =
-                    MemberDetails { members: self.client.members_with_restrictions().await? };
-                self.output.list(&response, &response.members, members)
-            }
+            MemberCommand::Ls => self.list_members().await,
             MemberCommand::Add { new, role } => self.add_member(new, *role).await,
             MemberCommand::Restrict { node, restriction } => {
                 self.restrict_member(*node, restriction.restriction()).await
             }
-            MemberCommand::Remove { node } => self.remove_member(*node).await,
+            MemberCommand::Remove { node, accept_data_loss } => {
+                self.remove_member(*node, *accept_data_loss).await
+            }
             MemberCommand::Replace { old, new } => self.replace_member(*old, new).await,
         }
     }
@@ -122,38 +121,6 @@ fn groups(nodes: &[NodeView], members: &[MemberDetail]) -> Table {
     }
     if let Some(line) = workers_line(members) {
         table.note(line);
-    }
-    table
-}
-
-fn members(members: &[WithRestriction<MemberDetail>]) -> Table {
-    let headers = [
-        "NODE",
-        "NAME",
-        "STATUS",
-        "INCARNATION",
-        "ADDRESS",
-        "HTTP",
-        "PEER",
-        "ROLE",
-        "LABELS",
-        "RESTRICTED",
-    ];
-    let mut table = Table::new(&headers);
-    for WithRestriction { record: MemberDetail { member, role, labels }, restriction } in members {
-        let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        table.row([
-            member.node.to_string(),
-            member.name.clone(),
-            member.status.clone(),
-            member.incarnation.to_string(),
-            member.address.clone(),
-            or_dash(member.api.as_ref()),
-            member.peer.clone(),
-            role.to_string(),
-            or_dash((!labels.is_empty()).then(|| labels.join(","))),
-            restrict::cell(restriction.as_ref()),
-        ]);
     }
     table
 }

@@ -3,6 +3,7 @@
 
 mod access;
 mod attempt;
+mod blobs;
 mod exchange;
 mod gossip;
 mod names;
@@ -21,6 +22,7 @@ pub use self::attempt::{
     CallOutput, DeferCall, DeferTask, HEADER_REPLY, OutputChunk, REPLY_EVENTS, ReplyChunk,
     ReplyEnd, ReportProgress, TaskOutput,
 };
+pub use self::blobs::{BlobStatus, ServerBlobs};
 pub use self::exchange::{CallAnswer, CallReport, Exchange, Exchanged, Receipt, TaskReport};
 pub use self::gossip::{GossipBatch, GossipOutcome, GossipOutcomes};
 pub use self::names::{

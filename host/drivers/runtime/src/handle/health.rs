@@ -5,7 +5,7 @@ use std::sync::Arc;
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::SecretKeys;
 use quorate_kernel::{HealthGauges, Input};
-use quorate_types::doctor::{DiskSpace, Resources, StuckWork};
+use quorate_types::doctor::{BlobFacts, DiskSpace, Resources, StuckWork};
 use quorate_types::metrics::Page;
 use quorate_types::rotation::SecretReport;
 use quorate_types::{Disk, GroupId, Network, NodeService as _};
@@ -46,6 +46,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
             let help =
                 "Packs of archived tasks of which this server cannot get a valid copy, up to 100.";
             page.gauge("quorate_archive_packs_unreadable", help, health.unreadable_packs.len());
+            write_blobs(page, health.blobs.as_ref());
             write_work(page, &self.views().stuck_work(self.cluster_time((self.parts.wall)())));
         }
     }
@@ -80,6 +81,14 @@ fn write_resources(page: &mut Page, resources: Resources) {
         let help = "Expiry of the API's certificate, in seconds since 1970.";
         page.gauge("quorate_certificate_expiry_timestamp_seconds", help, expiry.as_millis() / 1000);
     }
+}
+
+/// Both gauges are 0 until the server has checked its copies.
+fn write_blobs(page: &mut Page, blobs: Option<&BlobFacts>) {
+    let help = "Referenced blobs of which this server has no valid copy.";
+    page.gauge("quorate_blobs_missing", help, blobs.map_or(0, |blobs| blobs.missing));
+    let help = "Missing blobs of which no other server has a valid copy either.";
+    page.gauge("quorate_blobs_lost", help, blobs.map_or(0, |blobs| blobs.lost));
 }
 
 fn write_work(page: &mut Page, work: &StuckWork) {

@@ -1,5 +1,6 @@
 //! The checks of `quorate doctor`, as a pure function of the gathered facts.
 
+mod blobs;
 mod machines;
 mod replication;
 mod work;
@@ -40,6 +41,7 @@ pub(super) fn may_pass(finding: &Finding) -> bool {
         "not-ready",
         "secret-behind",
         "secret-differs",
+        "blobs-missing",
     ];
     passing.contains(&finding.check.as_str())
 }
@@ -54,6 +56,7 @@ impl Facts {
         findings.extend(replication::links(self));
         findings.extend(self.nodes().flat_map(machines::check));
         findings.extend(replication::lag(self));
+        findings.extend(blobs::check(self));
         findings.extend(replication::voters(self));
         findings.extend(replication::feature_level(self));
         findings.extend(self.trusted_workers());
@@ -71,6 +74,7 @@ impl Facts {
             )),
         }
         diagnosis.skipped.extend(self.unexamined());
+        diagnosis.skipped.extend(blobs::unchecked(self));
 
         findings.sort_by_key(|finding| finding.severity);
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
@@ -174,8 +178,8 @@ impl Facts {
         } else {
             format!("{} got no answer", self.own.node)
         };
-        (!missing.is_empty())
-            .then(|| format!("clocks, disks and certificates of {}: {reason}", list(&missing)))
+        let subjects = "blobs, clocks, disks and certificates";
+        (!missing.is_empty()).then(|| format!("{subjects} of {}: {reason}", list(&missing)))
     }
 }
 

@@ -1,6 +1,8 @@
 //! The checks' rules at their edges. `tests/processes/doctor` causes the faults on real nodes.
 
-use quorate_types::doctor::{DiskSpace, FEATURE_LEVEL_DOCTOR, NodeFacts, StuckQueue, StuckWork};
+use quorate_types::doctor::{
+    BlobFacts, DiskSpace, FEATURE_LEVEL_DOCTOR, NodeFacts, StuckQueue, StuckWork,
+};
 use quorate_types::member::{MemberDetail, NodeRole};
 use quorate_types::queue::ScopedName;
 use quorate_types::view::{GroupView, MemberView, NodeView};
@@ -15,6 +17,7 @@ fn healthy(servers: u64) -> Facts {
         voters_wanted: 3,
         is_alone: servers == 1,
         work: Some(StuckWork::default()),
+        blobs: Some(BlobFacts::default()),
         ..NodeFacts::default()
     };
     let member = |node: NodeId| MemberDetail {
@@ -141,4 +144,48 @@ fn worker_without_a_restriction_is_a_notice_once_it_can_have_one() {
         .contains("worker-unrestricted")
     };
     assert_eq!([found(23, false), found(23, true), found(22, false)], [true, false, false]);
+}
+
+#[test]
+fn missing_blobs_are_explained_by_their_cause() {
+    let finding = |copying, lacks_space, unreachable: &[NodeId]| {
+        let mut facts = healthy(3);
+        let blobs = BlobFacts { missing: 7, copying, lacks_space, ..BlobFacts::default() };
+        facts.peers[0].blobs = Some(blobs);
+        facts.peers[0].unreachable = unreachable.to_vec();
+        let mut findings = facts.diagnose().findings.into_iter();
+        findings.find(|it| it.check.starts_with("blobs-")).expect("a finding")
+    };
+
+    let copying = finding(7, false, &[NodeId(3)]);
+    assert_eq!(copying.summary, "n2 has no valid copy of 7 blobs");
+    assert!(copying.is_problem() && copying.repair.starts_with("wait"), "{copying:?}");
+
+    let cut_off = finding(0, false, &[NodeId(3)]);
+    assert_eq!(cut_off.check, "blobs-missing");
+    assert!(cut_off.repair.contains("member remove 3 --accept-data-loss`"), "{cut_off:?}");
+
+    assert_eq!(finding(0, true, &[]).check, "blobs-no-space");
+}
+
+#[test]
+fn lost_blobs_are_one_finding_without_a_whole_digest() {
+    let digest = Digest::of(b"private");
+    let blobs = BlobFacts { missing: 1, lost: 1, examples: vec![digest], ..BlobFacts::default() };
+    let mut facts = healthy(3);
+    facts.peers.iter_mut().for_each(|peer| peer.blobs = Some(blobs.clone()));
+
+    let findings = facts.diagnose().findings;
+    assert!(matches!(&findings[..], [it] if it.check == "blobs-lost"), "{findings:?}");
+    let text = format!("{findings:?}");
+    assert!(text.contains(&digest.short()) && !text.contains(&digest.to_string()), "{text}");
+}
+
+#[test]
+fn server_without_an_account_of_its_blobs_is_named_as_skipped() {
+    let mut facts = healthy(5);
+    facts.members[4].role = NodeRole::Worker;
+    facts.peers[2..].iter_mut().for_each(|peer| peer.blobs = None);
+    let skipped = facts.diagnose().skipped;
+    assert!(matches!(&skipped[..], [it] if it.starts_with("blobs of n4: ")), "{skipped:?}");
 }
