@@ -1,6 +1,7 @@
 //! `quorate doctor`, the warnings of `cluster status` and the shipped alerts, under real faults.
 
 mod alerts;
+mod blobs;
 mod load;
 mod machines;
 mod replication;

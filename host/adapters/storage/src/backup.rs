@@ -12,9 +12,9 @@
 //!
 //! Frames come in this order: one *header* (CBOR: the origin); for each group, one *group* (CBOR:
 //! its ID and log position) and the *parts* of its snapshot; for each blob, one *blob* (CBOR) and
-//! its *parts*; one *absent* for each blob that no node had; and one *end*, with the counts and the
-//! SHA-256 of every byte before it. Nothing follows the end. A truncated file has no end frame, and
-//! a file spliced from two backups has frames with the wrong numbers.
+//! its *parts*; one *absent* for each blob that could not be fetched; and one *end*, with the
+//! counts and the SHA-256 of every byte before it. Nothing follows the end. A truncated file has no
+//! end frame, and a file spliced from two backups has frames with the wrong numbers.
 
 mod read;
 mod write;
@@ -119,7 +119,7 @@ pub struct BackupTotals {
     pub groups: u32,
     /// Number of blobs.
     pub blobs: u64,
-    /// Number of referenced blobs that no node had.
+    /// Number of referenced blobs that could not be fetched.
     pub absent: u64,
     /// The SHA-256 of every byte before the end frame, which identifies the backup.
     pub digest: Digest,

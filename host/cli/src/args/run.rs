@@ -137,6 +137,8 @@ pub(crate) enum Chaos {
 #[derive(Debug, Subcommand)]
 pub(crate) enum StorageCommand {
     /// Verify every checksum and digest in a data directory or backup. Exits 7 on corruption.
+    ///
+    /// The command also lists the blobs that records refer to and that are missing.
     #[command(after_help = "\
 Examples:
   quorate storage verify ./cluster/node-1/data
@@ -149,6 +151,24 @@ Examples:
   quorate storage inspect ./cluster/node-1/data
   quorate storage inspect ./data -o json")]
     Inspect(DataDirArgs),
+    /// Copy the blobs that a stopped server lacks from other data directories or from backups.
+    ///
+    /// Each blob is verified. The other servers fetch the blobs once this one runs again.
+    #[command(after_help = "\
+Examples:
+  quorate storage import-blobs ./data --from /mnt/old-node-2/data
+  quorate storage import-blobs ./data --from monday.backup")]
+    ImportBlobs(ImportBlobsArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ImportBlobsArgs {
+    /// The stopped server's `data_dir`.
+    #[arg(value_name = "DIR")]
+    pub(crate) dir: PathBuf,
+    /// A directory with another node's `blobs` folder, or a backup file. It is not modified. Repeatable.
+    #[arg(long, value_name = "DIR|FILE", required = true)]
+    pub(crate) from: Vec<PathBuf>,
 }
 
 #[derive(Debug, Args)]

@@ -1,22 +1,29 @@
-//! `quorate storage`: offline inspection of a stopped node's data directory, or of a backup.
+//! `quorate storage`: offline work on a stopped node's data directory, or on a backup.
 
 use std::path::Path;
 
 use anyhow::Context as _;
-use quorate_node::storage::{Check, InspectError, Inspection, inspect, inspect_backup, verify};
+use quorate_node::storage::{
+    Check, ImportError, Imported, InspectError, Inspection, MissingBlob, Verification,
+    import_blobs, inspect, inspect_backup, verify,
+};
 use quorate_node::{BackupError, FileDiskError};
 use serde::Serialize;
 
 use super::or_dash;
-use crate::args::run::{DataDirArgs, StorageCommand, VerifyArgs};
+use crate::args::run::{DataDirArgs, ImportBlobsArgs, StorageCommand, VerifyArgs};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
-use crate::output::{Output, Table, quote};
+use crate::output::{Output, Table, quote, warn};
+
+/// The missing blobs that are printed as text. JSON output has all of them.
+const MISSING_LISTED_MAX: usize = 20;
 
 #[derive(Serialize)]
 struct VerifyReport<'a> {
     sound: bool,
     checks: &'a [Check],
+    missing_blobs: &'a [MissingBlob],
 }
 
 pub(crate) fn run(cmd: &StorageCommand, output: Output) -> anyhow::Result<()> {
@@ -28,17 +35,21 @@ pub(crate) fn run(cmd: &StorageCommand, output: Output) -> anyhow::Result<()> {
         StorageCommand::Verify(VerifyArgs { path }) if path.is_file() => {
             let found = inspect_backup(path).map_err(|error| backup_error(error, path))?;
             let next = "take a new backup: quorate cluster backup FILE".to_owned();
-            print_checks(output, &found.checks, path, next)
+            let found = Verification { checks: found.checks, missing_blobs: found.missing_blobs };
+            print_checks(output, &found, path, next)
         }
         StorageCommand::Verify(VerifyArgs { path: dir }) => {
-            let checks =
-                runtime.block_on(verify(dir)).map_err(|error| inspect_error(error, dir))?;
-            print_checks(
-                output,
-                &checks,
-                dir,
-                format!("quorate storage inspect {}", quote(dir.display())),
-            )
+            let found = runtime.block_on(verify(dir)).map_err(|error| inspect_error(error, dir))?;
+            let next = if found.missing_blobs.iter().any(|blob| blob.certain) {
+                import_command(dir)
+            } else {
+                format!("quorate storage inspect {}", quote(dir.display()))
+            };
+            print_checks(output, &found, dir, next)
+        }
+        StorageCommand::ImportBlobs(ImportBlobsArgs { dir, from }) => {
+            let imported = runtime.block_on(import_blobs(dir, from));
+            print_imported(output, &imported.map_err(|error| import_error(error, dir))?, dir)
         }
         StorageCommand::Inspect(DataDirArgs { dir }) => {
             let found =
@@ -48,10 +59,65 @@ pub(crate) fn run(cmd: &StorageCommand, output: Output) -> anyhow::Result<()> {
     }
 }
 
-fn print_checks(output: Output, checks: &[Check], path: &Path, next: String) -> anyhow::Result<()> {
+/// A line for each missing blob, with a record that refers to it.
+pub(super) fn missing_lines(missing: &[MissingBlob]) -> Vec<String> {
+    let line = |MissingBlob { digest, referrer, certain }: &MissingBlob| {
+        let doubt = if *certain { "" } else { ", unless that is only a checksum" };
+        format!("missing blob {digest}: {referrer}{doubt}")
+    };
+    let mut lines: Vec<_> = missing.iter().take(MISSING_LISTED_MAX).map(line).collect();
+    if missing.len() > lines.len() {
+        lines.push(format!("and {} more; `-o json` lists all", missing.len() - lines.len()));
+    }
+    lines
+}
+
+pub(super) fn import_command(dir: &Path) -> String {
+    format!("quorate storage import-blobs {} --from OTHER_DIR_OR_BACKUP", quote(dir.display()))
+}
+
+fn print_imported(output: Output, imported: &Imported, dir: &Path) -> anyhow::Result<()> {
+    for file in &imported.damaged {
+        warn(format!("skipped {}: it is unreadable or corrupt", file.display()));
+    }
+    output.item(imported, |imported| {
+        let mut table = Table::fields();
+        table.field("blobs", imported.blobs);
+        table.field("bytes", imported.bytes);
+        table.note(format!("then: quorate storage verify {}", quote(dir.display())));
+        table
+    })
+}
+
+fn import_error(error: ImportError, dir: &Path) -> anyhow::Error {
+    let message = quorate_types::text::error_chain(&error);
+    let (exit, next) = match error {
+        ImportError::Target(error) => return inspect_error(error, dir),
+        ImportError::Source { .. } => {
+            (Exit::NotFound, "pass --from a backup, or a directory that has the folder `blobs`")
+        }
+        ImportError::Backup { source, .. } => backup_advice(&source),
+        ImportError::Write(_) => {
+            (Exit::Failed, "check the disk's space, and run the command again")
+        }
+    };
+    fatal(exit, message, next)
+}
+
+fn print_checks(
+    output: Output,
+    Verification { checks, missing_blobs }: &Verification,
+    path: &Path,
+    next: String,
+) -> anyhow::Result<()> {
     let failed = checks.iter().filter(|check| !check.valid).count();
-    let report = VerifyReport { sound: failed == 0, checks };
-    output.list(&report, checks, checks_table)?;
+    let report = VerifyReport { sound: failed == 0, checks, missing_blobs };
+    output.list(&report, checks, |checks| {
+        let mut table = checks_table(checks);
+        missing_lines(missing_blobs).into_iter().for_each(|line| table.note(line));
+        table
+    })?;
+
     if failed == 0 {
         return Ok(());
     }

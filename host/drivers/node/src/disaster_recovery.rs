@@ -37,6 +37,7 @@ use crate::credentials::keyring::Secrets;
 use crate::disk::FileDisk;
 use crate::error::StartError;
 use crate::secrets::{entropy, read_key};
+use crate::storage::MissingBlob;
 
 const FORMER_MEMBERS_FILE: &str = "formers";
 
@@ -70,6 +71,8 @@ pub struct NewGeneration {
     /// The directory that the previous files were moved to.
     #[serde(rename = "aside")]
     pub old_dir: Option<PathBuf>,
+    /// The referenced blobs of which the new directory has no valid copy.
+    pub missing_blobs: Vec<MissingBlob>,
     /// The cluster secret that the node would use, if the previous generation had retired it.
     #[serde(skip)]
     pub retired_secret: Option<SecretId>,

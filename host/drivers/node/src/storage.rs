@@ -1,12 +1,15 @@
-//! Read-only inspection and verification of a stopped node's data directory, and of backups.
+//! Inspection and verification of a stopped node's data directory, and of backups.
 //!
 //! Verification checks that the identity, the boot count and the peers' directory records are
 //! readable, and that every live segment reads to its end. It checks every snapshot block and
 //! recomputes each snapshot's state digest. It replays the committed log and compares the
-//! incremental digest with a recomputed one. Finally it checks every blob against its digest.
+//! incremental digest with a recomputed one. Finally it checks every blob against its digest, and
+//! lists the referenced blobs that are missing. Only [`import_blobs`] writes.
 
 mod backup;
 mod check;
+mod import;
+mod missing;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +25,10 @@ use serde::Serialize;
 use crate::disk::{FileDisk, FileDiskError};
 pub(crate) use backup::read_group;
 pub use backup::{BackupReport, inspect_backup};
-pub use check::{Check, verify};
+pub use check::{Check, Verification, verify};
+pub use import::{ImportError, Imported, import_blobs};
+pub use missing::MissingBlob;
+pub(crate) use missing::missing_blobs;
 
 /// A failure to inspect a data directory.
 #[derive(Debug, thiserror::Error)]

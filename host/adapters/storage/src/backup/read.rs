@@ -20,7 +20,7 @@ pub enum BackupItem {
     Group(BackupGroup, Bytes),
     /// A blob whose content matches its digest.
     Blob(Digest, Bytes),
-    /// A referenced blob that no node had.
+    /// A referenced blob that could not be fetched.
     Absent(Digest),
     /// The end frame, always the last item.
     End(BackupTotals),

@@ -45,7 +45,7 @@ impl BackupWriter {
         self.start_content(FrameType::Blob, &cbor::encode(&Blob { digest, bytes }), bytes)
     }
 
-    /// Records a referenced blob that no node had.
+    /// Records a referenced blob that could not be fetched.
     pub fn absent(&mut self, digest: Digest) -> Bytes {
         self.totals.absent += 1;
         self.start_content(FrameType::Absent, &cbor::encode(&digest), 0)

@@ -6,14 +6,17 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use quorate_node::storage::{BackupReport, inspect_backup};
+use quorate_client::ClientError;
+use quorate_node::storage::{BackupReport, Check, inspect_backup};
 use quorate_node::sync_name;
+use quorate_types::NodeId;
 
 use crate::args::cluster::BackupArgs;
 use crate::commands::Session;
-use crate::exit::{Exit, fatal};
-use crate::output::Table;
+use crate::commands::storage::missing_lines;
+use crate::exit::{Exit, fatal, with_details};
 use crate::output::progress::Progress;
+use crate::output::{Table, comma_list};
 
 impl Session<'_> {
     pub(crate) async fn backup(&self, args: &BackupArgs) -> anyhow::Result<()> {
@@ -26,7 +29,8 @@ impl Session<'_> {
         let part = PartialFile::create(file)?;
         let progress = Progress::bytes("downloading the backup", None);
         let mut stream = self.client.backup(!args.without_blobs).await?;
-        while let Some(chunk) = stream.next().await? {
+        let interrupted = "the node stopped sending the backup, so no file was written";
+        while let Some(chunk) = stream.next().await.context(interrupted)? {
             (&part.handle).write_all(&chunk).with_context(|| part.failed("write"))?;
             progress.advance(chunk.len() as u64);
         }
@@ -43,20 +47,39 @@ impl Session<'_> {
         part.persist(file)?;
         drop(progress);
         self.output.item(&contents, |contents| backup_table(file, contents))?;
-        if contents.head.blobs && !contents.missing.is_empty() {
-            let message = format!(
-                "{} referenced blobs were not found on any node; {} is complete except for \
-                 them",
-                contents.missing.len(),
-                file.display()
-            );
-            let next = "check for stopped nodes with `quorate member ls`";
-            return Err(fatal(Exit::CheckFailed, message, next));
-        }
+
         match contents.checks.iter().find(|check| !check.valid) {
-            Some(check) => Err(fatal(Exit::CheckFailed, check.found.clone(), "quorate doctor")),
+            Some(check) => Err(self.explain_missing_blobs(file, &contents, check).await),
             None => Ok(()),
         }
+    }
+
+    /// The file records which blobs are absent, but not why.
+    async fn explain_missing_blobs(
+        &self,
+        file: &Path,
+        contents: &BackupReport,
+        check: &Check,
+    ) -> anyhow::Error {
+        let silent = self.silent_servers().await.unwrap_or_default();
+        let mut message = format!("{}. The rest is saved in {}", check.found, file.display());
+        let mut next = "quorate doctor".to_owned();
+        if !silent.is_empty() {
+            let silent = comma_list(&silent);
+            message += &format!(". Servers that are down may have them: {silent}");
+            next = format!("start {silent}, and take another backup");
+        }
+
+        // Without blobs, the list would be of everything that was left out on purpose.
+        let listed = if contents.head.blobs { &contents.missing_blobs[..] } else { &[] };
+        with_details(fatal(Exit::CheckFailed, message, next), missing_lines(listed))
+    }
+
+    async fn silent_servers(&self) -> Result<Vec<NodeId>, ClientError> {
+        let members = self.client.member_details().await?;
+        let answered = self.client.cluster().await?;
+        let servers = members.iter().filter(|it| it.role.is_server()).map(|it| it.member.node);
+        Ok(servers.filter(|server| answered.iter().all(|view| view.node != *server)).collect())
     }
 }
 

@@ -12,10 +12,10 @@ use quorate_node::{FileDiskError, NodeConfig};
 use tokio::runtime::Runtime;
 
 use crate::args::cluster::{RecoverArgs, RestoreArgs};
-use crate::commands::storage::backup_advice;
+use crate::commands::storage::{backup_advice, import_command, missing_lines};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
-use crate::output::{Output, Table, comma_list, notice, quote, warn};
+use crate::output::{Output, Table, comma_list, notice_lines, quote, warn};
 
 fn runtime() -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -48,9 +48,11 @@ pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> 
     }
     output.item(&reset, |reset| {
         let mut table = reset_table(reset);
+        missing_lines(&reset.missing_blobs).into_iter().for_each(|line| table.note(line));
         if !contents.missing.is_empty() {
             let missing = contents.missing.len();
             table.note(format!("{missing} referenced blobs are missing from the backup"));
+            table.note(format!("to add them: {}", import_command(&reset.dir)));
         }
         let others = reset.voters.iter().filter(|voter| **voter != reset.node);
         let others: Vec<String> = others.map(ToString::to_string).collect();
@@ -82,12 +84,7 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
     let reset = runtime.block_on(recover_dir(&config));
     let reset = reset.map_err(|error| recover_error(error, &args.file, &config))?;
     warn_of_retired_secret(&reset);
-    let NewGeneration { node, generation, .. } = &reset;
-    notice(&format!(
-        "recovered as generation {generation} with {node} as the only voter. Acknowledged \
-         writes that are not in its log are lost. No other node of the previous generation \
-         may vote again: delete their data directories, and add new nodes with new ids"
-    ));
+    notice_lines(recovery_notices(&reset));
     output.item(&reset, |reset| {
         let mut table = reset_table(reset);
         table.note(format!("then: quorate node run -f {}", quote(args.file.display())));
@@ -95,6 +92,33 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
         table.note("make them voters: quorate cluster voters set ID,ID,…".to_owned());
         table
     })
+}
+
+/// The other directories may hold the last copies of blobs, so those come before the advice to
+/// delete them.
+fn recovery_notices(reset: &NewGeneration) -> Vec<String> {
+    let NewGeneration { node, generation, dir, missing_blobs, .. } = reset;
+    let mut lines = vec![format!(
+        "recovered as generation {generation} with {node} as the only voter. Acknowledged writes \
+         that are not in its log are lost"
+    )];
+
+    let mut condition = "";
+    if !missing_blobs.is_empty() {
+        lines.extend(missing_lines(missing_blobs));
+        lines.push(format!(
+            "warning: {node} lacks these blobs, which the other servers' data directories may have. \
+             Copy them before you start the node: {}",
+            import_command(dir)
+        ));
+        condition = "once you have copied the blobs, ";
+    }
+
+    lines.push(format!(
+        "No other node of the previous generation may vote again: {condition}delete their data \
+         directories, and add new nodes with new ids"
+    ));
+    lines
 }
 
 fn warn_of_retired_secret(reset: &NewGeneration) {
@@ -137,6 +161,11 @@ fn survivor_table(survivor: &Survivor) -> Table {
     }
     let Survivor { node, cluster, generation, dir, .. } = survivor;
     table.note(format!("{node} of `{cluster}`, generation {generation}, in {}", dir.display()));
+
+    missing_lines(&survivor.missing_blobs).into_iter().for_each(|line| table.note(line));
+    if !survivor.missing_blobs.is_empty() {
+        table.note(format!("to add them: {}", import_command(dir)));
+    }
     table
 }
 

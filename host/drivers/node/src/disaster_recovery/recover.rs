@@ -5,6 +5,7 @@
 //! survivor with the longest log is therefore the right one, and the others must never take part
 //! again. The old files are not modified, but moved aside once the new ones are complete.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,9 +13,9 @@ use std::time::Duration;
 
 use quorate_ledger::{ApplyError, ClusterMember, Ledger, RestoreError};
 use quorate_raft::{LogEntry, log_committed, log_entry, snapshot_voters};
-use quorate_storage::{DataDir, Identity, LogOptions, LogReport, Snapshots};
+use quorate_storage::{Blobs, DataDir, Identity, LogOptions, LogReport, Snapshots};
 use quorate_types::service::BorrowedFuture;
-use quorate_types::{Faults, Generation, GroupId, Index, NodeId};
+use quorate_types::{Digest, Faults, Generation, GroupId, Index, NodeId};
 use serde::Serialize;
 
 use super::staging::Staging;
@@ -26,6 +27,7 @@ use super::{
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
 use crate::location::sibling;
+use crate::storage::{MissingBlob, missing_blobs};
 
 /// The I/O threads of a dropped disk release its lock within milliseconds.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,6 +102,8 @@ pub struct Survivor {
     pub groups: Vec<SurvivorGroup>,
     /// The data directory.
     pub dir: PathBuf,
+    /// The blobs that the log's records refer to, and of which the directory has no valid copy.
+    pub missing_blobs: Vec<MissingBlob>,
 }
 
 struct Replayed {
@@ -149,6 +153,7 @@ pub fn recover(config: &NodeConfig) -> BorrowedFuture<'_, Result<NewGeneration, 
             groups,
             dir: dir.clone(),
             old_dir,
+            missing_blobs: survivor.missing_blobs,
             retired_secret,
         })
     })
@@ -200,9 +205,28 @@ async fn find(config: &NodeConfig) -> Result<Replayed, RecoverError> {
         groups.push(status);
         states.push(state);
     }
-    let (generation, dir) = (generation.unwrap_or_default(), dir.clone());
-    let survivor = Survivor { node, cluster, generation, groups, dir };
+
+    let missing_blobs = find_missing_blobs(&disk, &states).await;
+    let generation = generation.unwrap_or_default();
+    let survivor = Survivor { node, cluster, generation, groups, dir: dir.clone(), missing_blobs };
     Ok(Replayed { survivor, states, disk })
+}
+
+/// Reads every referenced blob, because the last valid copy of a corrupt one may be in a directory
+/// that the operator is about to delete.
+async fn find_missing_blobs(disk: &FileDisk, states: &[GroupState]) -> Vec<MissingBlob> {
+    let ledgers = || states.iter().map(|state| &state.ledger);
+    let references = ledgers().flat_map(|ledger| ledger.blobs().chain(ledger.kv_blob_refs()));
+    let references: BTreeSet<Digest> = references.collect();
+
+    let store = Blobs::open_read_only(disk.clone());
+    let mut valid = BTreeSet::new();
+    for digest in references {
+        if let Ok(Some(_content)) = store.get(digest).await {
+            valid.insert(digest);
+        }
+    }
+    missing_blobs(ledgers(), &valid)
 }
 
 /// Applies a group's entire log to its latest snapshot.
@@ -309,7 +333,8 @@ async fn finish(
         return Ok(None);
     }
 
-    let Survivor { node, cluster, generation, groups, dir } = inspect_survivor(config).await?;
+    let Survivor { node, cluster, generation, groups, dir, missing_blobs } =
+        inspect_survivor(config).await?;
     let name = old_name(generation);
     let moved_before = [dir.join(&name), sibling(&dir, &name)].into_iter().find(|it| it.exists());
     Ok(Some(NewGeneration {
@@ -320,6 +345,7 @@ async fn finish(
         groups: groups.into_iter().map(|group| group.position).collect(),
         dir,
         old_dir: old_dir.or(moved_before),
+        missing_blobs,
         retired_secret: None,
     }))
 }

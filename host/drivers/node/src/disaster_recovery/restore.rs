@@ -195,6 +195,7 @@ pub fn restore<'a>(
             groups,
             dir: dir.clone(),
             old_dir: None,
+            missing_blobs: found.missing_blobs.clone(),
             retired_secret,
         };
         Ok((restored, found))

@@ -14,9 +14,10 @@ use quorate_storage::{BackupError, BackupGroup, BackupHeader, BackupItem, Backup
 use quorate_types::{Digest, Faults, ShardLayout};
 use serde::Serialize;
 
-use super::Check;
+use super::{Check, MissingBlob, missing_blobs};
 
 const BLOBS: &str = "blobs";
+const NO_COPY: &str = "no reachable server had a valid copy";
 
 /// The content of a backup and the results of its checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -30,6 +31,8 @@ pub struct BackupReport {
     pub blobs: u64,
     /// Referenced blobs that the backup lacks.
     pub missing: Vec<Digest>,
+    /// The same with their referrers, and the digests in keys that match no blob of the backup.
+    pub missing_blobs: Vec<MissingBlob>,
     /// The SHA-256 of all frames but the last, which identifies the backup.
     pub digest: Digest,
     /// The results of the checks.
@@ -37,8 +40,8 @@ pub struct BackupReport {
 }
 
 impl BackupReport {
-    /// Returns the first failed check that prevents a restore. Missing blobs do not: no node had
-    /// them, so a restored cluster is no worse off.
+    /// Returns the first failed check that prevents a restore. Missing blobs do not: the rest is
+    /// worth having, and they can be added later.
     pub fn fatal_check(&self) -> Option<&Check> {
         self.checks.iter().find(|check| !check.valid && check.what != BLOBS)
     }
@@ -48,9 +51,13 @@ impl BackupReport {
 pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
     let (mut reader, head) = BackupReader::open(BufReader::new(File::open(file)?))?;
     let layout = ShardLayout::new(head.shards).unwrap_or(ShardLayout::ONE);
-    let (mut groups, mut checks) = (Vec::new(), Vec::new());
-    let (mut wanted, mut named, mut count) = (BTreeSet::new(), BTreeSet::new(), 0);
-    let (mut digest, mut packs) = (Digest::default(), BTreeSet::new());
+    let mut groups = Vec::new();
+    let mut checks = Vec::new();
+    let mut wanted = BTreeSet::new();
+    let mut named = BTreeSet::new();
+    let mut packs = BTreeSet::new();
+    let mut present = BTreeSet::new();
+    let mut digest = Digest::default();
     while let Some(item) = reader.next_item()? {
         match item {
             BackupItem::Group(group, body) => {
@@ -70,22 +77,46 @@ pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
                 groups.push(group);
             }
             BackupItem::Blob(blob, _content) => {
-                count += 1;
+                present.insert(blob);
                 wanted.remove(&blob);
                 named.remove(&blob);
             }
-            BackupItem::Absent(_) => {}
+            // The node could not rule out that this digest in a key is a blob.
+            BackupItem::Absent(blob) => _ = wanted.insert(blob),
             BackupItem::End(totals) => digest = totals.digest,
         }
     }
+
     checks.push(Check::of("groups", complete(layout, &groups)));
+    let count = u64::try_from(present.len()).unwrap_or(u64::MAX);
     let found = match packs.intersection(&wanted).count() {
         0 => blobs(&head, count, &wanted, named.len()),
-        lost => Err(format!("{lost} packs of completed tasks are missing: no node had them")),
+        lost => Err(format!("{lost} packs of completed tasks are missing: {NO_COPY}")),
     };
     checks.push(Check::of(BLOBS, found));
+
+    let is_whole = wanted.is_empty() && named.is_empty();
+    let missing_blobs = if is_whole { Vec::new() } else { find_referrers(file, layout, &present)? };
     let missing = wanted.into_iter().collect();
-    Ok(BackupReport { head, groups, blobs: count, missing, digest, checks })
+    Ok(BackupReport { head, groups, blobs: count, missing, missing_blobs, digest, checks })
+}
+
+/// Reads the groups a second time, so that only one is in memory at once.
+fn find_referrers(
+    file: &Path,
+    layout: ShardLayout,
+    present: &BTreeSet<Digest>,
+) -> Result<Vec<MissingBlob>, BackupError> {
+    let (mut reader, _head) = BackupReader::open(BufReader::new(File::open(file)?))?;
+    // The groups come first, and the first pass has reported any damage.
+    let bodies = std::iter::from_fn(|| match reader.next_item() {
+        Ok(Some(BackupItem::Group(group, body))) => Some((group.group, body)),
+        Ok(_) | Err(_) => None,
+    });
+    let ledgers = bodies.filter_map(|(group, body)| {
+        Ledger::restore(Ledger::for_group(layout, group, &Faults::none()), &body).ok()
+    });
+    Ok(missing_blobs(ledgers, present))
 }
 
 /// Decodes a group's snapshot, and checks it against its own digest and the backup's.
@@ -134,7 +165,7 @@ fn blobs(
         (_, None) => Ok(format!("{count}, each matching its digest")),
         (false, Some(_)) => Ok(format!("{} were left out", missing.len())),
         (true, Some(first)) => Err(format!(
-            "{} referenced blobs are missing, starting with {first}: no node had them",
+            "{} referenced blobs are missing, starting with {first}: {NO_COPY}",
             missing.len()
         )),
     }
@@ -156,8 +187,15 @@ mod tests {
             taken: Time(7),
             blobs: true,
         };
-        let (missing, digest) = (vec![Digest::of(b"lost")], Digest::default());
-        BackupReport { head, groups: Vec::new(), blobs: 0, missing, digest, checks }
+        BackupReport {
+            head,
+            groups: Vec::new(),
+            blobs: 0,
+            missing: vec![Digest::of(b"lost")],
+            missing_blobs: Vec::new(),
+            digest: Digest::default(),
+            checks,
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Verifies the integrity of a data directory.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_ledger::Ledger;
@@ -12,7 +13,7 @@ use quorate_types::service::BorrowedFuture;
 use quorate_types::{Digest, Faults, GroupId, Index, ShardLayout};
 use serde::Serialize;
 
-use super::{InspectError, read_error};
+use super::{InspectError, MissingBlob, missing_blobs, read_error};
 use crate::disk::FileDisk;
 
 /// The result of one integrity check.
@@ -40,8 +41,17 @@ impl Check {
     }
 }
 
+/// The results of verifying a data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verification {
+    /// The results of the checks.
+    pub checks: Vec<Check>,
+    /// The blobs that committed records refer to, and of which the directory has no valid copy.
+    pub missing_blobs: Vec<MissingBlob>,
+}
+
 /// Verifies a data directory. An unreadable item fails its check; an unreadable root is an error.
-pub fn verify(root: &Path) -> BorrowedFuture<'_, Result<Vec<Check>, InspectError>> {
+pub fn verify(root: &Path) -> BorrowedFuture<'_, Result<Verification, InspectError>> {
     Box::pin(async move {
         let disk = FileDisk::open_to_read(root)?;
         let mut checks = Vec::new();
@@ -49,7 +59,10 @@ pub fn verify(root: &Path) -> BorrowedFuture<'_, Result<Vec<Check>, InspectError
             Ok(Some(identity)) => identity,
             Ok(None) => return Err(InspectError::NoIdentity(root.display().to_string())),
             // Without the directory id, the log's frames cannot be told from another directory's.
-            Err(error) => return Ok(vec![Check::of("identity", Err(error))]),
+            Err(error) => {
+                let checks = vec![Check::of("identity", Err(error))];
+                return Ok(Verification { checks, missing_blobs: Vec::new() });
+            }
         };
         let Identity { cluster, node, directory, .. } = &identity;
         let found = format!("{node} of `{cluster}`, directory {directory}");
@@ -64,9 +77,12 @@ pub fn verify(root: &Path) -> BorrowedFuture<'_, Result<Vec<Check>, InspectError
         let files = Snapshots::open_read_only(disk.clone()).list().await.map_err(read_error)?;
         let layout = layout_of(&log, &files);
         let ledgers = check_snapshots(&disk, &files, layout, &mut checks).await?;
-        check_groups(&log, layout, ledgers, &mut checks);
-        checks.push(check_blobs(&disk).await?);
-        Ok(checks)
+        let ledgers = check_groups(&log, layout, ledgers, &mut checks);
+
+        let valid = check_blobs(&disk, &mut checks).await?;
+        let missing_blobs = missing_blobs(&ledgers, &valid);
+        checks.extend(check_references(&ledgers, &missing_blobs));
+        Ok(Verification { checks, missing_blobs })
     })
 }
 
@@ -127,13 +143,16 @@ fn digest_of(ledger: &Ledger) -> String {
     format!("state digest {}", ledger.digest())
 }
 
+/// Returns the committed state of each group that passes.
 fn check_groups(
     log: &LogReport,
     layout: ShardLayout,
     ledgers: Vec<(GroupId, Index, Ledger)>,
     checks: &mut Vec<Check>,
-) {
-    let Ok(recovered) = &log.recovered else { return };
+) -> Vec<Ledger> {
+    let mut states = Vec::new();
+    let Ok(recovered) = &log.recovered else { return states };
+
     // The council's records are not ledger commands.
     let groups = recovered.groups.iter().filter(|(group, _found)| **group != GroupId::COUNCIL);
     for (group, found) in groups {
@@ -150,18 +169,24 @@ fn check_groups(
             Some((at, ledger)) => replay(log, *group, found, at, ledger),
             None => Err("the log was purged and no valid snapshot covers it".to_owned()),
         };
-        checks.push(Check::of(what, checked));
+        let summary = checked.map(|(summary, state)| {
+            states.push(state);
+            summary
+        });
+        checks.push(Check::of(what, summary));
     }
+    states
 }
 
-/// Applies the entries after a snapshot that are known to be committed.
+/// Applies the entries after a snapshot that are known to be committed. Returns a summary and the
+/// state.
 fn replay(
     log: &LogReport,
     group: GroupId,
     found: &RecoveredGroup,
     snapshot: Index,
     mut ledger: Ledger,
-) -> Result<String, String> {
+) -> Result<(String, Ledger), String> {
     if let Some((purged, _)) = found.purged.filter(|(purged, _)| *purged > snapshot) {
         return Err(format!("the log starts after {purged}, but the snapshot ends at {snapshot}"));
     }
@@ -189,16 +214,22 @@ fn replay(
             "at {applied} the incremental digest is {incremental}, but the recomputed digest is {recomputed}"
         ));
     }
-    Ok(format!("{} entries; {} at {applied}", found.entries, digest_of(&ledger)))
+    Ok((format!("{} entries; {} at {applied}", found.entries, digest_of(&ledger)), ledger))
 }
 
-async fn check_blobs(disk: &FileDisk) -> Result<Check, InspectError> {
+/// Returns the blobs that match their digests.
+async fn check_blobs(
+    disk: &FileDisk,
+    checks: &mut Vec<Check>,
+) -> Result<BTreeSet<Digest>, InspectError> {
     let blobs = Blobs::open_read_only(disk.clone());
-    let (mut count, mut bytes, mut bad) = (0_u64, 0_usize, Vec::new());
+    let mut valid = BTreeSet::new();
+    let mut bytes = 0;
+    let mut bad = Vec::new();
     for digest in blobs.list().await.map_err(read_error)? {
         match blobs.get(digest).await {
             Ok(content) => {
-                count += 1;
+                valid.insert(digest);
                 bytes += content.map_or(0, |content| content.len());
             }
             Err(error @ (BlobError::Mismatch { .. } | BlobError::TooLarge { .. })) => {
@@ -207,12 +238,32 @@ async fn check_blobs(disk: &FileDisk) -> Result<Check, InspectError> {
             Err(error @ BlobError::Disk(_)) => return Err(read_error(error)),
         }
     }
+
     let found = match bad.is_empty() {
-        true => Ok(format!("{count} with {bytes} bytes")),
+        true => Ok(format!("{} with {bytes} bytes", valid.len())),
         false => Err(format!(
-            "{}. Remove the file: the node fetches it again from a peer that has it",
+            "{}. The running node replaces such a file with a peer's copy",
             bad.join("; ")
         )),
     };
-    Ok(Check::of("blobs", found))
+    checks.push(Check::of("blobs", found));
+    Ok(valid)
+}
+
+/// A server that stops is often a moment behind its peers, so a missing blob is damage only if the
+/// server has no peer. A worker node has no groups, and gets no check.
+fn check_references(ledgers: &[Ledger], missing: &[MissingBlob]) -> Option<Check> {
+    if ledgers.is_empty() {
+        return None;
+    }
+
+    // Only the system group has members, once it has recorded them.
+    let is_alone = ledgers.iter().any(|ledger| ledger.member_list().servers().count() == 1);
+    let found = match missing.iter().filter(|blob| blob.certain).count() {
+        0 if missing.is_empty() => Ok("none missing".to_owned()),
+        0 => Ok(format!("none missing; {} digests in keys match no blob", missing.len())),
+        count if is_alone => Err(format!("{count} missing, and the cluster has no other server")),
+        count => Ok(format!("{count} missing, which the running node fetches from its peers")),
+    };
+    Some(Check::of("referenced blobs", found))
 }

@@ -4,6 +4,9 @@
 //! backup started. The shards are captured before the system group. Every decision that a shard has
 //! adopted is then also in the system state, and a restored cluster never waits for a lost one. A
 //! capture costs a few reference counts, and only one blob or part of a snapshot is in memory.
+//!
+//! A blob that cannot be fetched is recorded as absent, because the rest of the backup is still
+//! worth having. The reader reports it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -12,6 +15,7 @@ use openraft_rt::AsyncRuntime;
 use quorate_ledger::{Ledger, SnapshotParts};
 use quorate_raft::run_blocking;
 use quorate_storage::{BackupGroup, BackupHeader, BackupWriter};
+use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::{
     Digest, Disk, Generation, GroupId, Index, Network, NodeId, NodeService as _, Request,
@@ -47,6 +51,8 @@ struct Content {
     writer: BackupWriter,
     groups: VecDeque<CapturedGroup>,
     blobs: BTreeSet<Digest>,
+    /// Whether a read has already waited in vain for a server that is down.
+    has_waited: bool,
     /// The parts of the current group that follow `rest`.
     parts: Option<SnapshotParts>,
     /// The unwritten part of the current group or blob.
@@ -91,13 +97,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
                     content.parts = Some(parts);
                     content.writer.group(&header)
                 } else if let Some(digest) = content.blobs.pop_first() {
-                    match self.handle.parts().blobs.read(digest).await {
-                        Ok(found) => {
+                    match self.fetch(digest, &mut content.has_waited).await {
+                        Some(found) => {
                             content.rest = found;
                             content.writer.blob(digest, content.rest.len())
                         }
-                        Err(RequestError::NotFound(_)) => content.writer.absent(digest),
-                        Err(error) => return Some(Err(error)),
+                        None => content.writer.absent(digest),
                     }
                 } else {
                     return Some(Ok(content.writer.end()));
@@ -107,6 +112,44 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
             }
             Stage::Ended => None,
         }
+    }
+
+    async fn fetch(&self, digest: Digest, has_waited: &mut bool) -> Option<Bytes> {
+        let blobs = &self.handle.parts().blobs;
+        // A failing read retries for seconds, and a server that is down may hold thousands of blobs.
+        if *has_waited && blobs.existing([digest].into()).await.is_empty() {
+            return None;
+        }
+
+        match blobs.read(digest).await {
+            Ok(content) => Some(content),
+            Err(error) => {
+                tracing::warn!(blob = %digest, %error, "a backup lacks a blob");
+                *has_waited |= matches!(error, RequestError::Unavailable(_));
+                None
+            }
+        }
+    }
+
+    /// Returns the digests in values that the log does not record as blobs, and that may be blobs.
+    async fn unrecorded_blobs(&self, groups: &[CapturedGroup]) -> BTreeSet<Digest> {
+        let blobs = &self.handle.parts().blobs;
+        let unrecorded = groups.iter().flat_map(|CapturedGroup { ledger, .. }| {
+            ledger.kv_blob_refs().filter(|digest| ledger.is_unrecorded(digest))
+        });
+        let unrecorded: BTreeSet<Digest> = unrecorded.collect();
+        let found = blobs.existing(unrecorded.clone()).await;
+
+        // The others are checksums, unless the log keeps no records yet and a server that may have
+        // them is down. One read tells whether such a server exists.
+        let level = groups.first().map_or(0, |system| system.ledger.feature_level());
+        if level < FEATURE_LEVEL_BLOBS
+            && let Some(unknown) = unrecorded.difference(&found).next()
+            && !matches!(blobs.read(*unknown).await, Err(RequestError::NotFound(_)))
+        {
+            return unrecorded;
+        }
+        found
     }
 
     async fn header(&mut self) -> Result<Bytes, RequestError> {
@@ -123,8 +166,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
         // Packs are part of the state, so even a backup without blobs has them.
         let mut blobs: BTreeSet<_> = ledgers().flat_map(Ledger::packs).collect();
         if self.with_blobs {
-            let named = ledgers().flat_map(Ledger::kv_blob_refs).collect();
-            blobs = self.handle.parts().blobs.existing(named).await;
+            blobs = self.unrecorded_blobs(&groups).await;
             blobs.extend(ledgers().flat_map(Ledger::blobs));
         }
         let head = BackupHeader {
@@ -137,8 +179,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
             blobs: self.with_blobs,
         };
         let (writer, first) = BackupWriter::start(&head);
-        let (groups, rest) = (groups.into(), Bytes::new());
-        self.stage = Stage::Writing(Box::new(Content { writer, groups, blobs, parts: None, rest }));
+        self.stage = Stage::Writing(Box::new(Content {
+            writer,
+            groups: groups.into(),
+            blobs,
+            has_waited: false,
+            parts: None,
+            rest: Bytes::new(),
+        }));
         Ok(first)
     }
 
