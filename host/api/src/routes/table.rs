@@ -255,7 +255,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/cluster/diagnosis", VIEWER, Cluster, doctor::diagnosis(),
         "the cluster's problems, each with its cause and repair").params(&[doctor::QUICK]),
     route!(Get "/v1/cluster/blobs", VIEWER, Cluster, doctor::blobs(),
-        "the number of blobs that each reachable server lacks").shared(),
+        "the number of blobs that each reachable server lacks"),
     route!(Get "/v1/cluster/events", VIEWER, Cluster, events::cluster(),
         "SSE: failures, partitions, breakers and promotions, as seen by this node")
         .params(&[AFTER_CLUSTER_EVENT]),
