@@ -355,7 +355,7 @@ fn poll_for_nothing(env: &mut Harness, (agent, incarnation): Worker) -> ApiReque
 
 #[test]
 fn draining_worker_attracts_no_calls_and_gives_up_its_queue() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let draining = register(&mut env, "draining", 16);
     start(&mut env, 1, false);
     let running = take_one(&mut env, draining);
@@ -380,7 +380,7 @@ fn draining_worker_attracts_no_calls_and_gives_up_its_queue() {
 
 #[test]
 fn draining_worker_refuses_a_router_that_has_not_heard_of_it() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let (agent, incarnation) = register(&mut env, "draining", 4);
     poll_for_nothing(&mut env, (agent, incarnation));
 
@@ -393,7 +393,7 @@ fn draining_worker_refuses_a_router_that_has_not_heard_of_it() {
 
 #[test]
 fn paused_worker_gets_calls_once_it_asks_for_work_again() {
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let worker = register(&mut env, "w", 1);
     let paused = poll_for_nothing(&mut env, worker);
     start(&mut env, 1, false);
@@ -410,7 +410,7 @@ fn pause_is_reported_to_peers_and_ends_unless_it_is_repeated() {
         let is_pause = |frame: &_| matches!(frame, ControlFrame::Seen(all) if all[0].is_paused);
         env.take_frames().iter().any(is_pause)
     };
-    let mut env = Harness::with_failure_handling(&[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
     let (agent, incarnation) = register(&mut env, "w", 1);
 
