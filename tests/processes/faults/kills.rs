@@ -171,5 +171,5 @@ async fn kill_under_load(kills: usize) {
         .filter(|(_task, tokens)| tokens.iter().collect::<BTreeSet<_>>().len() > 1)
         .collect();
     assert!(twice.is_empty(), "completed under two leases: {twice:?}");
-    println!("{} tasks, {kills} kills, {leaders} of them of the leader", acked.len());
+    eprintln!("{} tasks, {kills} kills, {leaders} of them of the leader", acked.len());
 }
