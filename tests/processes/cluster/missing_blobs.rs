@@ -1,4 +1,4 @@
-//! What an operator sees and can do when servers lack blobs: backup, restore and recovery.
+//! Tests of backup, restore and recovery when servers lack blobs.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -21,7 +21,7 @@ const OUTAGE_TRIES: u32 = 2;
 /// The delay of a task whose blob is unavailable: about the time that a server takes to restart.
 const OUTAGE_DELAY: Duration = Duration::from_secs(5);
 
-/// What an attempt does about a blob that no reachable server has.
+/// The response of an attempt to a blob that no reachable server has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnOutage {
     /// Ends with an error that defers the task.

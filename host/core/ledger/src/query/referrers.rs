@@ -1,4 +1,4 @@
-//! Names the records that refer to blobs, for an operator who must judge the loss of one.
+//! Names the records that refer to blobs, for an operator who must assess the loss of one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;

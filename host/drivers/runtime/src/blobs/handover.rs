@@ -8,7 +8,7 @@
 //!
 //! A sync copies unreferenced blobs as well, because their references may still follow.
 //!
-//! A round lives in the leader's memory for one term. Another leader opens its own, and once the
+//! A round stays in the leader's memory for one term. Another leader opens its own, and once the
 //! change is in the log, the log tells uploads which voters count.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! What an agent is told when the cluster does not answer a write.
+//! Tests of the error that an agent gets when the cluster does not answer a write.
 
 use quorate_types::council::{CouncilReply, CouncilRequest, Proposal};
 use quorate_types::kv::{Changes, KvWatch};
