@@ -69,7 +69,7 @@ class Handlers(Case):
     def test_exceptions_leave_the_child(self):
         task = self.client.wait(self.submit("end", "permanent", attempts=3), timeout=WAIT)
         self.assertEqual(task.attempts, 1)
-        self.assertRegex(task.error, r"^PermanentError: bad input\n.*\n.*worker.py.* in end\n")
+        self.assertEqual(task.error, "PermanentError: bad input")
         self.assertEqual(self.result(self.submit("end", "later")).text, "later")
 
     def test_trace_continues_in_the_child(self):

@@ -255,6 +255,6 @@ def _log_failure(id: str, failure: Failure) -> None:
     if isinstance(failure.error, Cancelled):
         log.info("job %s ended: %s", id, failure.error)
     elif failure.error is None:
-        log.warning("job %s failed: %s", id, failure.reason)
+        log.warning("job %s failed: %s", id, failure.details)
     else:
         log.warning("job %s failed", id, exc_info=failure.error)

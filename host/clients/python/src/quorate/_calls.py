@@ -6,7 +6,7 @@ from typing import Any
 
 from . import _sse
 from ._connection import Connection
-from ._durations import Duration, invalid, seconds
+from ._durations import Duration, invalid, seconds_or
 from ._errors import TimedOutError, UnavailableError
 from ._streams import AsyncStream
 from ._task_fields import names
@@ -57,7 +57,7 @@ class Calls(Connection):
         first, *more = names("capability", capability) or [""]
         query = self._scope(capability=more, idempotent=idempotent, key=key)
         target = {"path": f"/v1/call/{segment(first)}", "repeatable": idempotent}
-        return target | call_options(input, query, timeout)
+        return target | call_options(input, query, timeout, self._http.timeout)
 
     async def _chunks(self, options: dict[str, Any]) -> AsyncGenerator[bytes, None]:
         response = await self._http.open_call(**options)
@@ -88,9 +88,11 @@ def _reply_event(name: str, _: str, data: Any) -> bytes | str:
     return from_inline(data["chunk"]) if name == "chunk" else name
 
 
-def call_options(input: object, query: dict[str, Any], timeout: Duration) -> dict[str, Any]:
+def call_options(
+    input: object, query: dict[str, Any], timeout: Duration, client_timeout: float
+) -> dict[str, Any]:
     data, content_type = encode(input)
-    limit = seconds("timeout", timeout)
+    limit = seconds_or("timeout", timeout, client_timeout)
     if limit * 1000 == math.inf:
         raise invalid("timeout", "finite, because a call always has a deadline", timeout)
     return {"data": data, "content_type": content_type, "query": query, "timeout": limit}

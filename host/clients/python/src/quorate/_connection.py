@@ -6,12 +6,13 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Any, Self, TypeVar
 
 from . import _config
-from ._durations import Duration, seconds
+from ._durations import Duration, seconds_or, warn_of_type
 from ._transport import Transport, segment
 from ._values import from_inline, from_json, shaped, to_inline, without_none
 
 T = TypeVar("T")
 
+_TIMEOUT_DEFAULT = 30
 _INLINE_BYTES_MAX = 64 * 1024
 # Seconds for which one node may transfer a blob.
 _BLOB_WAIT = 60.0
@@ -28,10 +29,10 @@ class Connection:
         token: str | None = None,
         ca_cert: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
-        timeout: Duration = 30,
+        timeout: Duration = _TIMEOUT_DEFAULT,
     ) -> None:
         """Omitted settings come from the CLI's variables, and then from its context file."""
-        timeout = seconds("timeout", timeout)
+        timeout = seconds_or("timeout", timeout, _TIMEOUT_DEFAULT)
         self._http = Transport(_config.resolve(url, token, ca_cert, namespace), timeout)
 
     async def __aenter__(self) -> Self:
@@ -53,6 +54,11 @@ class Connection:
 
     async def put_blob(self, data: bytes) -> str:
         """Stores a blob, and returns its SHA-256."""
+        if hasattr(data, "read"):
+            # A retry has to send the same bytes again.
+            warn_of_type("data", "bytes", data, "its content")
+            data = data.read()
+
         parse = from_json(lambda stored: str(shaped(stored, sha256=str)["sha256"]))
         media = "application/octet-stream"
         return await self._http.fetch(

@@ -21,10 +21,14 @@ _PACKAGE = os.path.dirname(__file__) + os.sep
 
 @dataclass(frozen=True)
 class Failure:
-    """A failed attempt. `summary` is one line, and `reason` adds the stack trace."""
+    """A failed attempt. A call's caller gets `summary`, and a task keeps `reason`.
+
+    `details` is one line of summary and then the stack trace, and is usually the reason too.
+    """
 
     summary: str
     reason: str
+    details: str
     retry: bool = True
     # The delay and the reason of a `RetryLater`.
     deferral: tuple[float, str] | None = None
@@ -38,10 +42,14 @@ class Failure:
         if isinstance(sole, RetryLater) and hasattr(sole, "delay"):
             deferral = max(sole.delay, _DELAY_MIN), clip(sole.reason, _REASON_BYTES_MAX)
         summary = summarize(error)
-        reason = _with_trace(summary, _entries(error))
+        reason = details = _with_trace(summary, _entries(error))
+        if _is_deliberate(error):
+            # Programs parse this message, so it keeps its lines and gets nothing appended.
+            summary = reason = _headed(error, _message(error))
+
         # A step's failure that has no original is in the journal, so every attempt would raise it.
         retry = not isinstance(sole, PermanentError | StepFailed)
-        return cls(summary, reason, retry, deferral, error)
+        return cls(summary, reason, details, retry, deferral, error)
 
 
 def _unwrapped(error: BaseException) -> BaseException:
@@ -53,11 +61,26 @@ def _unwrapped(error: BaseException) -> BaseException:
     return error
 
 
+def _is_deliberate(error: BaseException) -> bool:
+    """Whether this is a `PermanentError` that the program raised, and not this library."""
+    if not isinstance(error, PermanentError):
+        return False
+    files = [frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return bool(files) and not files[-1].startswith(_PACKAGE)
+
+
 def summarize(error: BaseException) -> str:
+    return _headed(error, " ".join(_message(error).splitlines()))
+
+
+def _message(error: BaseException) -> str:
     try:
-        message = " ".join(str(error).splitlines())
+        return str(error)
     except BaseException:  # noqa: BLE001 - `__str__` is the handler's code
-        message = "<str() failed>"
+        return "<str() failed>"
+
+
+def _headed(error: BaseException, message: str) -> str:
     return clip(f"{type(error).__name__}: {message}", _REASON_BYTES_MAX)
 
 

@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import inspect
 import threading
+import time
 import traceback
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -12,25 +13,33 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-# Seconds that leftover tasks get to react to their cancellation.
-_CLEANUP = 1.0
+# Seconds that leftover tasks always get to react to their cancellation.
+_CLEANUP_MIN = 1.0
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
-    """Like `asyncio.run`, but no other task can stop the loop, or keep it from closing."""
+def run(main: Coroutine[Any, Any, T], cleanup: Callable[[], float] = lambda: 0) -> T:
+    """Like `asyncio.run`, but no other task can stop the loop, or keep it from closing.
+
+    Once `main` has ended, `cleanup` returns the seconds that the other tasks get to end.
+    """
     loop = asyncio.new_event_loop()
     try:
         return _complete(loop, loop.create_task(main))
     finally:
         try:
+            deadline = time.monotonic() + cleanup()
             if tasks := asyncio.all_tasks(loop):
                 for task in tasks:
                     task.cancel()
-                _complete(loop, loop.create_task(asyncio.wait(tasks, timeout=_CLEANUP)))
-            closing = loop.create_task(loop.shutdown_asyncgens())
-            _complete(loop, loop.create_task(asyncio.wait([closing], timeout=_CLEANUP)))
+                _wait(loop, tasks, deadline)
+            _wait(loop, {loop.create_task(loop.shutdown_asyncgens())}, deadline)
         finally:
             loop.close()
+
+
+def _wait(loop: asyncio.AbstractEventLoop, tasks: set[asyncio.Task[Any]], deadline: float) -> None:
+    timeout = max(deadline - time.monotonic(), _CLEANUP_MIN)
+    _complete(loop, loop.create_task(asyncio.wait(tasks, timeout=timeout)))
 
 
 def _complete(loop: asyncio.AbstractEventLoop, task: asyncio.Task[T]) -> T:

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import InvalidStateError
@@ -37,7 +38,7 @@ _BACKLOG_MAX = 256
 
 
 class Runner:
-    """Any thread may call `stop` and `abort`. The rest belongs to the loop that calls `run`."""
+    """Any thread may call `stop`, `abort` and `drain_left`. The rest belongs to the loop of `run`."""
 
     def __init__(
         self,
@@ -50,6 +51,7 @@ class Runner:
         self._client, self._http = client, client._http
         self._registration = {**registration, "capabilities": list(executors)}
         self._drain_timeout = drain_timeout
+        self._drain_started: float | None = None
         self._slots: int = registration["slots"]
         self._stalls = Stalls(handler_loop)
         self._attempts = Attempts(client, executors, self._slots, self._stalls)
@@ -73,6 +75,14 @@ class Runner:
         self.stop()
         self.stop()
 
+    def drain_left(self) -> float:
+        """The seconds that remain of the drain timeout. An abort leaves none."""
+        if self._aborting.done():
+            return 0
+        if self._drain_started is None:
+            return self._drain_timeout
+        return self._drain_started + self._drain_timeout - time.monotonic()
+
     async def run(self, registered: Callable[[], None]) -> None:
         stopping, aborting = map(asyncio.wrap_future, (self._stopping, self._aborting))
         polling = asyncio.create_task(self._poll(registered))
@@ -82,6 +92,7 @@ class Runner:
             if polling.done():
                 polling.result()
             polling.cancel()
+            self._drain_started = time.monotonic()
             chores.append(asyncio.create_task(self._poll_for_nothing()))
             log.info("draining %d jobs", len(self._jobs))
             with suppress(TimeoutError):

@@ -92,7 +92,8 @@ class Swarms(Connection):
         timeout: Duration = 10,
     ) -> Payload:
         """Calls a swarm's leader. A call that may have run is never repeated."""
-        options = call_options(input, self._scope(capability=capability), timeout)
+        query = self._scope(capability=capability)
+        options = call_options(input, query, timeout, self._http.timeout)
         path = f"/v1/swarms/{segment(swarm)}/call"
         return Payload(await self._http.call(path, repeatable=False, **options))
 
@@ -109,7 +110,7 @@ class Swarms(Connection):
         """Sends a message to a swarm. Gathers all `replies`, or the `first` successful ones."""
         query = self._scope(capability=capability, replies=replies or None, first=first)
         path = f"/v1/swarms/{segment(swarm)}/broadcast"
-        options = call_options(input, query, timeout)
+        options = call_options(input, query, timeout, self._http.timeout)
         parse = from_json(Broadcast.parse)
         return await self._http.fetch("POST", path, parse, call=True, repeatable=False, **options)
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, TypedDict
 
-from ._durations import Duration, invalid, milliseconds, timestamp
+from ._durations import Duration, invalid, milliseconds, timestamp, warn_of_type
 from ._values import to_json, without_none
 
 # The API's default for the longest wait between attempts, which would cut a longer `backoff`.
@@ -84,11 +84,21 @@ def task_fields(
         not_before=timestamp("not_before", options.get("not_before")),
         deadline=timestamp("deadline", options.get("deadline")),
     )
-    spec |= typed("fields", Mapping, "a mapping") or {}
+    spec |= _fields(options.get("fields"))
     for name, given in (("retry", retry), ("timeouts", timeouts)):
         spec[name] = {**given, **spec.get(name, {})}
     to_json(spec)
     return spec
+
+
+def _fields(fields: Any) -> dict[str, Any]:
+    if hasattr(fields, "keys"):
+        return {**fields}
+    if fields:
+        raise invalid("fields", "a mapping", fields)
+    if fields is not None:
+        warn_of_type("fields", "a mapping", fields, "None")
+    return {}
 
 
 def _labels(labels: Any) -> dict[str, str] | None:

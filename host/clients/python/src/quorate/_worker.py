@@ -61,6 +61,7 @@ class Worker:
         self._registered = threading.Event()
         self._stop_requested = False
         self._stop_runner: Callable[[], object] | None = None
+        self._drain_left: Callable[[], float] = lambda: 0
 
     @overload
     def task(self, capability: H, /, *, process: bool = False) -> H: ...
@@ -100,8 +101,11 @@ class Worker:
         return add(capability) if callable(capability) else add
 
     def run(self) -> None:
-        """Serves until `stop`, SIGTERM or SIGINT, and then drains."""
-        _loops.run(self.serve())
+        """Serves until `stop`, SIGTERM or SIGINT, and then drains.
+
+        Any other task on the event loop is then cancelled, and gets the rest of `drain_timeout`.
+        """
+        _loops.run(self.serve(), cleanup=lambda: self._drain_left())
 
     async def serve(self, *, handle_signals: bool = True) -> None:
         """Like `run`, in a running event loop. Only the main thread can handle signals."""
@@ -123,6 +127,7 @@ class Worker:
                 await stack.enter_async_context(_signals.handled_by(self.stop))
             runner = Runner(client, self._registration, executors, self._drain_timeout, loop)
             self._stop_runner = runner.stop
+            self._drain_left = runner.drain_left
             if self._stop_requested:
                 runner.stop()
             try:
