@@ -63,6 +63,8 @@ UNENCODABLE = {
         "function": "(?i)function",
     },
 }
+# Released handlers return these values, so as a result they only get a warning.
+LOSSY = {"typescript": {"nan": b'{"score":null}', "map": b"{}", "set": b'{"nested":{}}'}}
 
 
 def reason(t: Trial, job: Job) -> str:
@@ -123,12 +125,16 @@ def any_failure_ends_only_its_attempt(t: Trial) -> None:
 
 @case(each_style=True, rust="a handler's result is bytes, by its type")
 def unencodable_result_is_an_error_that_names_it(t: Trial) -> None:
-    t.worker()
+    worker = t.worker()
     for name, pattern in UNENCODABLE[t.language].items():
         for capability, step in (("plain", "return"), ("generator", "yield")):
             job = t.start(capability, retry=ONCE)
             job.send(step, ["unencodable", name])
-            assert_matches(pattern, reason(t, job).partition("\n")[0], f"{step} {name}")
+            if step == "return" and (lossy := LOSSY.get(t.language, {}).get(name)):
+                expect(t.result(job.id), lossy)
+                assert_matches(f"JSON drops .*{pattern}", worker.log(), "the worker's log")
+            else:
+                assert_matches(pattern, reason(t, job).partition("\n")[0], f"{step} {name}")
             job.await_stop()
     t.complete(t.start())
 
@@ -148,7 +154,7 @@ def permanent_failure_is_not_retried(t: Trial) -> None:
     t.worker()
     job = t.start()
     job.send("raise", ["permanent", "bad input"])
-    assert_matches("bad input", reason(t, job), "the reason")
+    assert_matches(r"\A(PermanentError: )?bad input\Z", reason(t, job), "the reason")
     assert_matches("bad input", t.task(job.id)["error"], "the task's error")
     call = t.call(idempotent=True)
     t.job().send("raise", ["permanent", "bad input"])

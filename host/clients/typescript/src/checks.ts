@@ -3,23 +3,55 @@
 import { inspect, types } from "node:util";
 
 import { QuorateError } from "./errors.js";
+import { warnOnce } from "./warnings.js";
+
+const MILLISECONDS = "a number of milliseconds";
+
+function show(value: unknown): string {
+  return inspect(value, { depth: 0, breakLength: Infinity, maxStringLength: 60 });
+}
 
 export function invalid(name: string, expected: string, value: unknown): QuorateError {
-  const shown = inspect(value, { depth: 0, breakLength: Infinity, maxStringLength: 60 });
-  return new QuorateError(`\`${name}\` must be ${expected}, not ${shown}`, "invalid");
+  return new QuorateError(`\`${name}\` must be ${expected}, not ${show(value)}`, "invalid");
+}
+
+/** Leaves out a duration that released programs may pass, and that therefore cannot be an error. */
+export function ignored(name: string, value: unknown): undefined {
+  warnOnce(`\`${name}\` should be ${MILLISECONDS}, not ${show(value)}; ignoring it`);
+  return undefined;
+}
+
+/** Converts a number that is written as a string, as in an environment variable. */
+function numeric(name: string, value: unknown): unknown {
+  const isNumeric = typeof value === "string" && value.trim() && !Number.isNaN(Number(value));
+  if (!isNumeric) return value;
+
+  warnOnce(`\`${name}\` should be ${MILLISECONDS}, not a string; converting it`);
+  return Number(value);
 }
 
 /** A limit on a wait. It may be infinite, and a negative one has passed already. */
 export function timeLimit(name: string, value: unknown): number | undefined {
   if (value === undefined || value === null) return undefined;
-  if (typeof value === "number" && !Number.isNaN(value)) return Math.max(value, 0);
-  throw invalid(name, "a number of milliseconds", value);
+  const ms = numeric(name, value);
+  if (typeof ms === "number" && !Number.isNaN(ms)) return Math.max(ms, 0);
+  throw invalid(name, MILLISECONDS, value);
+}
+
+/** Like `timeLimit`, for the options for which released programs may pass any value. */
+export function looseTimeLimit(name: string, value: unknown): number | undefined {
+  try {
+    return timeLimit(name, value);
+  } catch {
+    return ignored(name, value);
+  }
 }
 
 /** A duration for the API, which takes whole milliseconds. */
 export function duration(name: string, value: unknown): number | undefined {
   if (value === undefined || value === null) return undefined;
-  if (typeof value === "number" && value >= 0 && value < Infinity) return Math.ceil(value);
+  const ms = numeric(name, value);
+  if (typeof ms === "number" && ms >= 0 && ms < Infinity) return Math.ceil(ms);
   throw invalid(name, "a finite number of milliseconds that is not negative", value);
 }
 

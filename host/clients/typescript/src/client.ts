@@ -22,6 +22,7 @@ import { encode, fromInline, Payload, toInline } from "./values.js";
 import type { Broadcast, Change, Entry, Inline, Listing, Stored, Task } from "./values.js";
 import type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
 import { TASK, taskFailed, Waiter } from "./waiting.js";
+import { warnOnce } from "./warnings.js";
 import * as workflows from "./workflow/requests.js";
 
 const INLINE_BYTES_MAX = 64 * 1024;
@@ -32,7 +33,8 @@ const QUEUE: Shape = { name: "string", depth: "number" };
 
 /**
  * A connection to a cluster that fails over between its nodes. An input or value is bytes, text,
- * or a JSON value. A value that JSON would change, such as a `Map` or `NaN`, is an error.
+ * or a JSON value. A value that JSON changes, such as a `Map` or `NaN`, gets a process warning in
+ * `submit`, calls, `broadcast`, `put`, `txn` and `request`, and is an error in the other methods.
  */
 export class Client {
   /** @internal */
@@ -61,7 +63,8 @@ export class Client {
     body?: unknown,
     query?: Record<string, string | number | boolean | readonly string[] | undefined>,
   ): Promise<T> {
-    return this.http.json<T>({ method, path, query, once: method !== "GET" }, body);
+    const request = { method, path, query, once: method !== "GET", onLoss: warnOnce };
+    return this.http.json<T>(request, body);
   }
 
   #get<T>(path: string, shape: Shape, query?: Query): Promise<T> {
@@ -81,7 +84,7 @@ export class Client {
     input?: unknown,
     settings: options.SubmitOptions & { signal?: AbortSignal } = {},
   ): Promise<string> {
-    const { data, contentType } = encode(input);
+    const { data, contentType } = encode(input, warnOnce);
     const fields = taskFields(capability, settings);
     const task = {
       input: await this.store(data, settings.signal),
@@ -372,7 +375,8 @@ export class Client {
 
   #call(path: string, input: unknown, query: Query, settings: options.WaitOptions): Request {
     const timeoutMs = timeLimit("timeoutMs", settings.timeoutMs) ?? 10_000;
-    const request = { method: "POST", path, query: this.http.scope(query), ...encode(input) };
+    const body = encode(input, warnOnce);
+    const request = { method: "POST", path, query: this.http.scope(query), ...body };
     return { ...request, timeoutMs, signal: settings.signal, call: true, repeatable: false };
   }
 
@@ -382,7 +386,8 @@ export class Client {
   }
 
   async #putBlob(data: Uint8Array, signal?: AbortSignal): Promise<string> {
-    const request = { method: "PUT", path: "/v1/blobs", ...encode(data), waitMs: BLOB_WAIT_MS };
+    const body = encode(data, warnOnce);
+    const request = { method: "PUT", path: "/v1/blobs", ...body, waitMs: BLOB_WAIT_MS };
     const shape = { sha256: "string" } as const;
     return (await this.http.json<{ sha256: string }>({ ...request, shape, signal })).sha256;
   }
@@ -439,7 +444,7 @@ export class Client {
   ): Promise<{ held: boolean; results: unknown[] }> {
     const request = { method: "POST", path: "/v1/kv:txn", query: this.http.scope(), once: true };
     const body = { compare, then, else: otherwise };
-    return this.http.json({ ...request, shape: { held: "boolean" } }, body);
+    return this.http.json({ ...request, shape: { held: "boolean" }, onLoss: warnOnce }, body);
   }
 
   /**

@@ -3,12 +3,23 @@
 import { types } from "node:util";
 
 import { QuorateError } from "./errors.js";
+import type { Warn } from "./warnings.js";
+
+/** A value that JSON cannot hold. */
+interface Loss {
+  what: string;
+  advice: string;
+}
+
+const CIRCULAR: Loss = { what: "a circular reference", advice: "remove it" };
 
 /**
  * Like `JSON.stringify`, but refuses a value whose content would be lost. As usual, `toJSON` is
  * honoured, `undefined` is absent or `null`, and an object's methods are left out.
+ *
+ * With `onLoss`, it refuses only what `JSON.stringify` cannot encode, and reports the first loss.
  */
-export function stringify(root: unknown): string {
+export function stringify(root: unknown, onLoss?: Warn): string {
   const places = new Map<unknown, { holder: unknown; key: string }>();
   const pathOf = (holder: unknown, key: string): string => {
     const place = places.get(holder);
@@ -21,26 +32,41 @@ export function stringify(root: unknown): string {
     return pathOf(place.holder, place.key) + step;
   };
   const ancestors: unknown[] = [];
-  return JSON.stringify(root, function (this: Record<string, unknown>, key, value: unknown) {
+  let warning: string | undefined;
+
+  const json = JSON.stringify(root, function (this: Record<string, unknown>, key, value: unknown) {
     while (ancestors.length > 0 && ancestors.at(-1) !== this) places.delete(ancestors.pop());
     if (typeof value === "function" && places.has(this) && !Array.isArray(this)) return undefined;
-    const loss = places.has(value)
-      ? { what: "a circular reference", advice: "remove it" }
-      : lossOf(value === null ? this[key] : value);
-    if (loss) {
+
+    const loss = places.has(value) ? CIRCULAR : lossOf(value === null ? this[key] : value);
+    if (loss && (!onLoss || loss === CIRCULAR || hasNoJson(value, !places.has(this)))) {
       const message = `cannot encode ${loss.what} at ${pathOf(this, key)} as JSON; ${loss.advice}`;
       throw new QuorateError(message, "invalid");
     }
+    // A typed array becomes an object with a key for each index, so its content arrives.
+    if (loss && !types.isTypedArray(value)) {
+      warning ??= `JSON drops the content of ${loss.what} at ${pathOf(this, key)}; ${loss.advice}`;
+    }
+
     if (typeof value === "object" && value !== null) {
       ancestors.push(value);
       places.set(value, { holder: this, key });
     }
     return value;
   });
+
+  if (warning) onLoss?.(warning);
+  return json;
+}
+
+/** Whether `JSON.stringify` throws for the value, or returns no text. */
+function hasNoJson(value: unknown, isRoot: boolean): boolean {
+  if (typeof value === "bigint" || value instanceof BigInt) return true;
+  return isRoot && (typeof value === "function" || typeof value === "symbol");
 }
 
 /** Describes a value that JSON cannot hold. */
-function lossOf(value: unknown): { what: string; advice: string } | undefined {
+function lossOf(value: unknown): Loss | undefined {
   const loss = (what: string, advice: string) => ({ what, advice });
   if (typeof value === "number" && !Number.isFinite(value)) {
     return loss(String(value), "use null or a string");

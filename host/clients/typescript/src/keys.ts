@@ -5,6 +5,7 @@ import { unlessMissing } from "./problems.js";
 import type { Shape } from "./shape.js";
 import { type Query, segment, type Transport } from "./transport.js";
 import { type Change, encode, Entry, type KeyRecord, type Listing } from "./values.js";
+import { warnOnce } from "./warnings.js";
 
 const KEY: Shape = { key: "string", value: {}, modified: "string" };
 
@@ -21,7 +22,7 @@ export async function put(http: Transport, key: string, value: unknown, options:
     path: `/v1/kv/${segment(key)}`,
     query: http.scope({ absent: ifAbsent || undefined, version, modified, lease: lease?.id }),
     once: true,
-    ...encode(value),
+    ...encode(value, warnOnce),
     shape: { put: { revision: "string" } },
   });
   return done.put.revision;

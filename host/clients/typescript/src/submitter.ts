@@ -8,6 +8,7 @@ import { fromProblem, type Problem } from "./problems.js";
 import type { Shape } from "./shape.js";
 import { traceInBatch } from "./trace.js";
 import type { Request, Transport } from "./transport.js";
+import { warnOnce } from "./warnings.js";
 
 const SUBMITTED: Shape = { id: "string", existed: "boolean" };
 const ROUTE = { method: "POST", path: "/v1/tasks", toLeader: true };
@@ -25,7 +26,7 @@ export class Submitter {
 
   /** Returns the task's id. */
   async submit(task: Record<string, unknown>, signal?: AbortSignal): Promise<string> {
-    const json = stringify(task);
+    const json = stringify(task, warnOnce);
     const sendSingle = async (more: Partial<Request>) => {
       const request = { ...ROUTE, ...more, query: this.http.scope(), data: Buffer.from(json) };
       return (await this.http.json<{ id: string }>({ ...request, shape: SUBMITTED })).id;

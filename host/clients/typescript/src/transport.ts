@@ -13,6 +13,7 @@ import { RoundTrip, type ServerEvent, STREAM_SILENCE_MS } from "./round-trip.js"
 import { hasShape, type Shape } from "./shape.js";
 import { sleep } from "./time.js";
 import { currentTraceparent } from "./trace.js";
+import { emitWarning, type Warn } from "./warnings.js";
 
 // Nodes close a connection after 30 idle seconds, so the pool drops it well before that. Node.js 18
 // tries only the first address of a name such as `localhost` unless it is told otherwise.
@@ -58,7 +59,9 @@ export interface Request {
   /** The JSON that a node answers with. */
   shape?: Shape;
   /** Receives the node's remarks on a request that is valid but probably mistaken. */
-  warn?: (warning: string) => void;
+  warn?: Warn;
+  /** Accepts a body that JSON changes, and receives the description of the change. */
+  onLoss?: Warn;
 }
 
 export interface EventOptions {
@@ -342,7 +345,8 @@ export class Transport {
 }
 
 function withBody(request: Request, body: unknown): Request {
-  return body === undefined ? request : { ...request, data: Buffer.from(stringify(body)) };
+  if (body === undefined) return request;
+  return { ...request, data: Buffer.from(stringify(body, request.onLoss)) };
 }
 
 /** Refuses a body that has no shape to check, if its head shows that no node has sent it. */
@@ -352,9 +356,4 @@ async function expectType(trip: RoundTrip, response: http.IncomingMessage, ...ty
   const isExpected = hasType || headers[NODE_HEADER];
   if (statusCode === 200 && isExpected) return;
   throw foreignAnswer(statusCode, (await trip.body()).toString());
-}
-
-/** Reports a node's warning, such as of tasks that a listing has skipped. */
-export function emitWarning(text: string): void {
-  process.emitWarning(text, "QuorateWarning");
 }

@@ -3,6 +3,7 @@
 import { types } from "node:util";
 
 import { parse, stringify } from "./json.js";
+import type { Warn } from "./warnings.js";
 
 /** An input, a result or a value. */
 export class Payload {
@@ -22,8 +23,11 @@ export class Payload {
 export type Inline = { text: string } | { base64: string };
 export type Stored = Inline | { blob: string; size: number };
 
-/** Returns the bytes and the media type of bytes, text, `undefined` or any JSON value. */
-export function encode(value: unknown): { data: Uint8Array; contentType: string } {
+/**
+ * Returns the bytes and the media type of bytes, text, `undefined` or any JSON value. A value that
+ * JSON changes is an error, unless `onLoss` takes the warning.
+ */
+export function encode(value: unknown, onLoss?: Warn): { data: Uint8Array; contentType: string } {
   const binary = (data: Uint8Array) => ({ data, contentType: "application/octet-stream" });
   if (value === undefined) return binary(new Uint8Array());
   if (value instanceof Payload) return binary(value.data);
@@ -34,7 +38,7 @@ export function encode(value: unknown): { data: Uint8Array; contentType: string 
   if (typeof value === "string") {
     return { data: Buffer.from(value), contentType: "text/plain; charset=utf-8" };
   }
-  return { data: Buffer.from(stringify(value)), contentType: "application/json" };
+  return { data: Buffer.from(stringify(value, onLoss)), contentType: "application/json" };
 }
 
 export function toInline(data: Uint8Array): Inline {

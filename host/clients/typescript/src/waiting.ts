@@ -1,6 +1,6 @@
 /** Waits for the end of a task, and follows its output until then. */
 
-import { timeLimit } from "./checks.js";
+import { looseTimeLimit } from "./checks.js";
 import { TaskFailedError, TimedOutError } from "./errors.js";
 import type { WaitOptions } from "./options.js";
 import type { Shape } from "./shape.js";
@@ -25,7 +25,7 @@ export function taskFailed({ id, state, error }: Task): TaskFailedError {
 function limitOf(id: string, { timeoutMs, signal }: WaitOptions) {
   const message = `task ${id} has not ended after ${timeoutMs} ms`;
   const expired = () => new TimedOutError(message, "timeout");
-  return withTimeLimit(signal, timeLimit("timeoutMs", timeoutMs), expired);
+  return withTimeLimit(signal, looseTimeLimit("timeoutMs", timeoutMs), expired);
 }
 
 export class Waiter {

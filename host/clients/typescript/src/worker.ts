@@ -3,7 +3,7 @@
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 
-import { invalid, timeLimit } from "./checks.js";
+import { invalid } from "./checks.js";
 import { Client } from "./client.js";
 import { QuorateError } from "./errors.js";
 import type { WorkerOptions } from "./options.js";
@@ -23,7 +23,6 @@ export class Worker {
     if (!Number.isInteger(concurrency) || concurrency < 1) {
       throw new QuorateError("`concurrency` must be a whole number of at least 1", "invalid");
     }
-    timeLimit("drainTimeoutMs", options.drainTimeoutMs);
     this.name =
       name ?? `${hostname().slice(0, 40)}-${process.pid}-${randomBytes(2).toString("hex")}`;
     this.#options = options;

@@ -1,5 +1,6 @@
 // The tests that share one LocalCluster. Run them with host/clients/test.
 import "./local/values.js";
+import "./local/released-programs.js";
 import "./local/tasks.js";
 import "./local/merging.js";
 import "./local/leader.js";

@@ -184,7 +184,7 @@ export class Attempts {
     }
   }
 
-  #log(id: string, { reason }: Failure): void {
-    this.link.warn(`job ${id} failed: ${reason}`);
+  #log(id: string, { details }: Failure): void {
+    this.link.warn(`job ${id} failed: ${details}`);
   }
 }

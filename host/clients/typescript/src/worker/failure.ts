@@ -14,17 +14,19 @@ const CAUSES_MAX = 3;
 const LIBRARY = /^file:\/\/(.*\/)worker\/failure\.js$/.exec(import.meta.url)?.[1];
 
 export interface Failure {
-  /** `Type: message`, on one line. */
+  /** The text that a call's caller gets. */
   summary: string;
-  /** The summary, followed by the handler's stack frames from the innermost, and by the causes. */
+  /** The text that a task keeps. It is usually `details`. */
   reason: string;
+  /** `Type: message` on one line, the handler's stack frames from the innermost, and the causes. */
+  details: string;
   retry: boolean;
   later?: { delay_ms: number; reason: string };
 }
 
 export function failureOf(thrown: unknown): Failure {
-  const summary = clip(summarize(thrown), REASON_BYTES_MAX);
-  const failure: Failure = { summary, reason: summary, retry: true };
+  const summary = summaryOf(thrown);
+  const failure: Failure = { summary, reason: summary, details: summary, retry: true };
   try {
     const isStep = thrown instanceof StepFailedError;
     const original = isStep ? thrown.cause : thrown;
@@ -36,11 +38,28 @@ export function failureOf(thrown: unknown): Failure {
       const delay_ms = Math.max(original.delayMs, 1);
       failure.later = { delay_ms, reason: clip(original.reason, REASON_BYTES_MAX) };
     }
-    failure.reason = fit(summary, traceOf(thrown, CAUSES_MAX));
+
+    failure.reason = failure.details = fit(summary, traceOf(thrown, CAUSES_MAX));
+    if (isDeliberate(thrown)) {
+      // Programs parse this message, so it keeps its lines and gets nothing appended.
+      failure.reason = failure.summary = clip(String(thrown), REASON_BYTES_MAX);
+    }
   } catch {
     // Any access to a thrown value can throw, for example through a getter.
   }
   return failure;
+}
+
+/** `Type: message`, on one line. */
+export function summaryOf(thrown: unknown): string {
+  return clip(summarize(thrown), REASON_BYTES_MAX);
+}
+
+/** Whether this is a `PermanentError` that the program has made, and not this library. */
+function isDeliberate(thrown: unknown): boolean {
+  if (!(thrown instanceof PermanentError)) return false;
+  const innermost = /^ {4}at .*/m.exec(String(thrown.stack))?.[0];
+  return !(LIBRARY && innermost?.includes(LIBRARY));
 }
 
 /** Cuts text between characters, and replaces unpaired surrogates, which the API would reject. */

@@ -6,6 +6,7 @@ import { Job } from "../job.js";
 import { waitAtMost } from "../time.js";
 import { inHandlerSpan } from "../trace.js";
 import { encode, type Payload } from "../values.js";
+import { warnOnce } from "../warnings.js";
 import type { WorkflowJob } from "../workflow/api.js";
 import type { HeldLease } from "../workflow/journal.js";
 import { Scope, Suspended } from "../workflow/scope.js";
@@ -62,7 +63,7 @@ export class Handlers {
         const toOutcome = async (): Promise<Outcome> => {
           const value = await handler(Object.assign(job, scope.methods()) as WorkflowJob);
           if (isStreamed(value)) return drain(value, output, signal).then(() => output.remainder());
-          const { data } = encode(value);
+          const { data } = encode(value, (loss) => this.#warnOfLoss(capability, loss));
           checkSize(data.byteLength);
           return { offset: 0, data };
         };
@@ -77,6 +78,10 @@ export class Handlers {
     } finally {
       output.close();
     }
+  }
+
+  #warnOfLoss(capability: string, loss: string): void {
+    warnOnce(`in a result of "${capability}", ${loss}`, (text) => this.link.warn(text));
   }
 
   /**
@@ -96,7 +101,7 @@ export class Handlers {
       if (isOver) return false;
       // A cancelled handler keeps its slot until it stops, even if its abort listener throws.
       if (!fail || cancelled.aborted) {
-        this.link.warn(`job ${id} left an uncaught error: ${failureOf(error).reason}`);
+        this.link.warn(`job ${id} left an uncaught error: ${failureOf(error).details}`);
         return true;
       }
       fail(error);

@@ -1,5 +1,6 @@
 /** The worker loop: register, poll, start jobs and drain. */
 
+import { looseTimeLimit } from "../checks.js";
 import type { Client } from "../client.js";
 import type { WorkerOptions } from "../options.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
@@ -32,6 +33,7 @@ const DEFAULT_TERM_MS = 10_000;
 
 export class Runner {
   readonly #slots: number;
+  readonly #drainTimeoutMs: number;
   readonly #link: Link;
   readonly #attempts: Attempts;
   readonly #jobs = new Map<AbortController, { id: string; termMs: number }>();
@@ -53,6 +55,7 @@ export class Runner {
     private readonly options: WorkerOptions,
   ) {
     this.#slots = options.concurrency ?? 1;
+    this.#drainTimeoutMs = looseTimeLimit("drainTimeoutMs", options.drainTimeoutMs) ?? 25_000;
     const stalls = new Stalls((ms) => this.#reportStall(ms));
     this.#link = new Link(client, stalls, options.logger ?? console);
     this.#attempts = new Attempts(
@@ -82,7 +85,7 @@ export class Runner {
       });
       // The jobs handle an ended registration themselves.
       if (this.busy) this.#pollForNothing(done.signal).catch(() => undefined);
-      const deadline = performance.now() + (this.options.drainTimeoutMs ?? 25_000);
+      const deadline = performance.now() + this.#drainTimeoutMs;
       while (this.busy && !this.#aborting && performance.now() < deadline) await sleep(20);
     } finally {
       done.abort();

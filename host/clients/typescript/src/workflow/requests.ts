@@ -8,8 +8,9 @@ import type { GraphTask } from "../options.js";
 import type { JournalEntry, TaskTree } from "../records.js";
 import type { Shape } from "../shape.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
-import { emitWarning, segment, type Transport } from "../transport.js";
+import { segment, type Transport } from "../transport.js";
 import { encode } from "../values.js";
+import { emitWarning } from "../warnings.js";
 
 export interface JournalPage {
   entries: JournalEntry[];

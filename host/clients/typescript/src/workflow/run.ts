@@ -11,7 +11,7 @@ import type { SpawnOptions, StepOptions } from "../options.js";
 import type { EntryKind, JournalEntry } from "../records.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
 import { encode, fromInline, type Inline, Payload } from "../values.js";
-import { failureOf } from "../worker/failure.js";
+import { summaryOf } from "../worker/failure.js";
 import { BlobUnavailable, type Link } from "../worker/link.js";
 import { CancelledError, ChildFailedError, ChildResult, StepFailedError } from "./api.js";
 import type { Child } from "./api.js";
@@ -104,7 +104,7 @@ export class Run {
       data = encodeResult(name, await currentStep.run({ run: this, name }, run));
     } catch (cause) {
       this.#check();
-      const error = failureOf(cause).summary;
+      const error = summaryOf(cause);
       this.#thrown.push({ name, kind: "step", fields: { error, ...took() } });
       throw new StepFailedError(name, error, { cause });
     }

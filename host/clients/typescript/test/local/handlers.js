@@ -67,12 +67,12 @@ scenario("a reason has the error's class, frames and cause", async ({ client, se
   function charge() {
     throw new QuotaError("over\n  quota", { cause: new TypeError("no account") });
   }
-  serve({ charge, map: () => ({ totals: new Map([["a", 1]]) }) });
+  serve({ charge, big: () => ({ total: 1n }) });
   const { error } = await run(client, "charge");
   assert.match(error, /QuotaError: over quota\n {4}at charge \(.*handlers\.js:\d+/);
   assert.match(error, /\nCaused by TypeError: no account\n/);
   assert.doesNotMatch(error, /node_modules|node:internal/);
-  assert.match((await run(client, "map")).error, /cannot encode a Map at \$\.totals as JSON/);
+  assert.match((await run(client, "big")).error, /cannot encode the BigInt 1n at \$\.total as/);
 });
 
 scenario("the default handler depends on the kind of job", async ({ client, serve }) => {

@@ -42,7 +42,7 @@ scenario("concurrent submissions keep their own key, trace and error", async ({ 
   const outcomes = await settled([
     ...submitAll(client, 4),
     client.submit("a", "other", { key: "taken" }),
-    client.submit("a", "", { fields: { priority: NaN } }),
+    client.submit("a", "", { fields: { priority: 1n } }),
     ...range(2).map(() => client.submit("a", "twin", { key: "twin" })),
   ]);
   const [ids, [conflict, unencodable, twin, other]] = [outcomes.slice(0, 4), outcomes.slice(4)];

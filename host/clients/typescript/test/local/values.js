@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Client, Job, Payload, RetryLater, UnavailableError, Worker } from "quorate";
+import { Client, Job, Payload, RetryLater, UnavailableError } from "quorate";
 
 import { all, cluster, patient, scenario } from "./support.js";
 
@@ -12,7 +12,7 @@ const naming = (text) => (error) => {
   return true;
 };
 
-scenario("a value that JSON would change is named with its path", async ({ client }) => {
+scenario("a value that is refused is named with its path", async ({ client }) => {
   const cycle = { list: [] };
   cycle.list.push(cycle);
   for (const [value, text] of [
@@ -32,13 +32,18 @@ scenario("a value that JSON would change is named with its path", async ({ clien
     [() => 1, "a function at $ "],
     [cycle, "a circular reference at $.list[0] "],
   ]) {
-    await assert.rejects(client.put("a", value), naming(text));
+    await assert.rejects(client.gossipPut("a", value), naming(text));
   }
-  assert.equal(await client.get("a"), undefined);
+  assert.equal(await client.gossipGet("a"), undefined);
+
+  // Other methods refuse only what has no JSON at all.
+  for (const value of [[1n], [Object(1n)], () => 1, Symbol("s"), cycle]) {
+    await assert.rejects(client.put("a", value), naming("cannot encode"));
+  }
 });
 
 scenario("every input is checked", async ({ client }) => {
-  const bad = { score: NaN };
+  const bad = { score: 1n };
   for (const send of [
     () => client.submit("a", bad),
     () => client.submitMany("a", ["good", bad]),
@@ -55,7 +60,7 @@ scenario("every input is checked", async ({ client }) => {
     await assert.rejects(async () => send(), naming(".score "));
   }
   const labels = new Map([["a", "b"]]);
-  await assert.rejects(client.submit("a", "", { labels }), naming("a Map at $.labels "));
+  await assert.rejects(client.submitMany("a", [""], { labels }), naming("a Map at $.labels "));
   assert.deepEqual(await all(client.tasks()), []);
 });
 
@@ -85,20 +90,17 @@ test("JSON may start with a byte order mark", () => {
 
 scenario("a duration or time of the wrong type names its option", async ({ client }) => {
   const ofSubmit = ["delayMs", "backoffMs", "backoffMaxMs", "queueTimeoutMs", "startTimeoutMs"];
-  for (const wrong of ["5s", "5000", NaN, new Date(), 5n]) {
+  for (const wrong of ["5s", "", new Date(), 5n]) {
     for (const [name, use] of [
       ...[...ofSubmit, "runTimeoutMs", "heartbeatTimeoutMs"].map((name) => [
         name,
         (options) => client.submit("a", "", options),
       ]),
       ["timeoutMs", (options) => new Client({ url: cluster.url, ...options })],
-      ["timeoutMs", (options) => client.result("t1", options)],
-      ["timeoutMs", (options) => all(client.follow("t1", options))],
       ["timeoutMs", (options) => client.call("a", "", options)],
       ["timeoutMs", (options) => client.lock("a", options)],
       ["ttlMs", (options) => client.lease("a", options)],
       ["ttlMs", (options) => client.gossipPut("a", "", options)],
-      ["drainTimeoutMs", (options) => new Worker(options)],
       ["delayMs", (options) => new RetryLater(options.delayMs)],
     ]) {
       await assert.rejects(async () => use({ [name]: wrong }), naming(`\`${name}\` must be`));
@@ -112,6 +114,8 @@ scenario("a duration or time of the wrong type names its option", async ({ clien
       );
     }
   }
+  await assert.rejects(client.submit("a", "", { delayMs: NaN }), naming("`delayMs` must be"));
+  await assert.rejects(client.call("a", "", { timeoutMs: NaN }), naming("`timeoutMs` must be"));
   assert.throws(() => new RetryLater(Date.now()), naming("30 days"));
   const id = await client.submit("a", "", { runTimeoutMs: Infinity, queueTimeoutMs: 1e7 / 3 });
   assert.deepEqual((await client.task(id)).spec.timeouts, { queue_ms: 3_333_334 });
