@@ -3,12 +3,13 @@
 //! `decisions/N` holds heights 1,024·N + 1 to 1,024·(N + 1): `quordec1`, 1,024 offsets (u64, 0 for
 //! none), then the decisions, each after its length and a CRC-32 of its height and content (u32
 //! each; all numbers little-endian). Writes are synced in bulk. Until then the members' logs hold
-//! the decisions, and a torn entry counts as absent.
+//! the decisions, and a torn entry is written again from there. An entry that the log no longer
+//! holds stays unreadable on this node, and the entries around it are kept.
 //!
 //! `decisions/epoch-E` is the decision that started epoch E, written atomically and synced. These
 //! files prove every validator set from the genesis. `decisions/key` is the key that wrote the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -29,6 +30,8 @@ struct Newest<F> {
     next: u64,
     /// The open file's number, handle and end offset.
     file: Option<(u64, Arc<F>, u64)>,
+    /// The heights below `next` whose entries in the open file are torn or corrupt.
+    unreadable: BTreeSet<u64>,
     /// Decisions not yet written, by height.
     held: BTreeMap<u64, Bytes>,
 }
@@ -59,28 +62,29 @@ fn corrupt(what: &str) -> io::Error {
 }
 
 impl<D: Disk> Archive<D> {
-    /// Opens the archive and recovers it up to the first torn decision.
+    /// Opens the archive, which ends at the last intact decision.
     pub(crate) async fn open(disk: D) -> io::Result<Self> {
         disk.create_dir(DIR).await?;
         disk.sync_dir("").await?;
         let names = disk.list(DIR).await?;
         let last = names.iter().filter_map(|name| name.parse::<u64>().ok()).max();
-        let next = last.map_or(1, |number| number * HEIGHTS + 1);
-        let newest = Newest { next, file: None, held: BTreeMap::new() };
-        let archive = Self { disk, newest: Arc::new(Mutex::new(newest)) };
+
+        let mut newest =
+            Newest { next: 1, file: None, unreadable: BTreeSet::new(), held: BTreeMap::new() };
         if let Some(number) = last {
-            let file = Arc::new(archive.disk.open(&path(number), OpenMode::Existing).await?);
-            let (mut next, mut end) = (number * HEIGHTS + 1, FIRST_FRAME);
-            while locate(next).0 == number
-                && let Ok(Some((content, new_end))) = read(file.as_ref(), next).await
-            {
-                drop(content);
-                (next, end) = (next + 1, end.max(new_end));
+            let file = Arc::new(disk.open(&path(number), OpenMode::Existing).await?);
+            let mut end = FIRST_FRAME;
+            newest.next = number * HEIGHTS + 1;
+            for height in newest.next..newest.next + HEIGHTS {
+                if let Ok(Some((_content, entry_end))) = read(file.as_ref(), height).await {
+                    newest.unreadable.extend(newest.next..height);
+                    newest.next = height + 1;
+                    end = end.max(entry_end);
+                }
             }
-            let file = (locate(next).0 == number).then_some((number, file, end));
-            *archive.lock() = Newest { next, file, held: BTreeMap::new() };
+            newest.file = Some((number, file, end));
         }
-        Ok(archive)
+        Ok(Self { disk, newest: Arc::new(Mutex::new(newest)) })
     }
 
     fn lock(&self) -> parking_lot::MutexGuard<'_, Newest<D::File>> {
@@ -117,17 +121,24 @@ impl<D: Disk> Archive<D> {
         found.map(|(content, _end)| Some(content)).ok_or_else(missing)
     }
 
-    /// Appends the next decision, or skips an archived one. A failure leaves the archive unchanged.
+    /// Writes a decision, unless it is archived. A failure leaves the archive unchanged.
     pub(crate) async fn append(&self, height: u64, content: Bytes) -> io::Result<()> {
-        let (next, file) = {
+        let (next, file, is_unreadable) = {
             let newest = self.lock();
-            (newest.next, newest.file.clone())
+            (newest.next, newest.file.clone(), newest.unreadable.contains(&height))
         };
-        if height < next {
+        if height < next && !is_unreadable {
             self.lock().held.remove(&height);
             return Ok(());
         }
-        assert_eq!(height, next, "decisions are appended in height order");
+        if height > next {
+            tracing::error!(
+                from = next,
+                to = height - 1,
+                "archived council decisions are corrupt on this node; read them from another member"
+            );
+        }
+
         let (number, at) = locate(height);
         let (_number, file, end) = match file {
             Some(file) if file.0 == number => file,
@@ -149,7 +160,9 @@ impl<D: Disk> Archive<D> {
         file.write_at(end, frame).await?;
         file.write_at(8 + 8 * at, Bytes::copy_from_slice(&end.to_le_bytes())).await?;
         let mut newest = self.lock();
-        (newest.next, newest.file) = (height + 1, Some((number, file, new_end)));
+        newest.next = next.max(height + 1);
+        newest.file = Some((number, file, new_end));
+        newest.unreadable.retain(|other| *other != height && locate(*other).0 == number);
         newest.held.remove(&height);
         Ok(())
     }
@@ -313,6 +326,56 @@ mod tests {
         assert_eq!(archive.last(), 2);
         now(archive.append(3, content(33))).expect("written");
         assert_eq!(now(archive.get(3)).expect("read"), Some(content(33)));
+    }
+
+    fn corrupt_entry(disk: &MemoryDisk, height: u64) {
+        let file = now(disk.open(&path(0), OpenMode::Existing)).expect("it is there");
+        let (_content, end) = now(read(&file, height)).expect("read").expect("intact");
+        now(file.write_at(end - 1, Bytes::from_static(b"x"))).expect("written");
+    }
+
+    /// The log is purged, so the replica goes on at height 6 and repeats no earlier decision.
+    #[test]
+    fn corrupt_entry_affects_no_other_decision() {
+        for corrupt in 1..=5 {
+            let disk = MemoryDisk::default();
+            let archive = now(Archive::open(disk.clone())).expect("opened");
+            for height in 1..=5 {
+                now(archive.append(height, content(height))).expect("written");
+            }
+            corrupt_entry(&disk, corrupt);
+
+            let archive = now(Archive::open(disk.clone())).expect("opened");
+            now(archive.append(6, content(6))).expect("written");
+
+            for archive in [archive, now(Archive::open(disk)).expect("opened")] {
+                assert_eq!(archive.last(), 6);
+                now(archive.get(corrupt)).expect_err("corrupt");
+                for height in (1..=6).filter(|height| *height != corrupt) {
+                    assert_eq!(now(archive.get(height)).expect("read"), Some(content(height)));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn torn_entry_before_an_intact_one_is_written_again() {
+        let disk = MemoryDisk::default();
+        let archive = now(Archive::open(disk.clone())).expect("opened");
+        for height in 1..=3 {
+            now(archive.append(height, content(height))).expect("written");
+        }
+        corrupt_entry(&disk, 2);
+
+        let archive = now(Archive::open(disk.clone())).expect("opened");
+        for height in 2..=4 {
+            now(archive.append(height, content(height))).expect("written");
+        }
+
+        let archive = now(Archive::open(disk)).expect("opened");
+        for height in 1..=4 {
+            assert_eq!(now(archive.get(height)).expect("read"), Some(content(height)));
+        }
     }
 
     #[test]
