@@ -1,4 +1,4 @@
-//! Restore and recovery in a data directory that is a mount point, as in a container.
+//! Restore and recovery in a data directory that is a mount point, or that holds some.
 
 use std::fs;
 use std::process::Command;
@@ -80,4 +80,35 @@ async fn restore_and_recovery_work_in_a_mount_point_and_survive_a_kill() {
     env.wait_ready(0, TIMEOUT).await.expect("the survivor responds");
     assert_mentions(&env.run("kv get app/key"), &["kept"]);
     assert_eq!(env.connect().get_blob(stored.sha256).await.expect("restored").len(), 100_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_keeps_the_log_and_the_blobs_on_their_own_mounts() {
+    let mut env = TestCluster::launch(|dir| create_cluster(dir, 3, Vec::new())).await;
+    let stored = env.client.put_blob(vec![5; 100_000].into()).await.expect("stored");
+    env.run(&format!("kv put app/key {}", stored.sha256));
+    // The first server answers only when it has the write and the blob.
+    env.targets.truncate(1);
+    env.run("kv get app/key");
+    env.connect().get_blob(stored.sha256).await.expect("stored");
+    env.stop(TIMEOUT);
+
+    let data = env.path("node-1/data");
+    let mounted = |name| need("a small file system", Mount::tmpfs_over(&data.join(name), 512));
+    let Some(log) = mounted("log") else { return };
+    let Some(blobs) = mounted("blobs") else { return };
+
+    let file = env.path("node-1/node.toml");
+    env.run(&format!("cluster recover -f {} --accept-loss", text(&file)));
+    let old_log = fs::read_dir(env.path("node-1/data.era-0/log")).expect("the old log is kept");
+    assert_ne!(old_log.count(), 0);
+    for mount in [&log, &blobs] {
+        run("mountpoint", &["-q", text(&mount.point)]).expect("still mounted");
+    }
+
+    env.start_node(0).expect("spawned");
+    env.wait_ready(0, TIMEOUT).await.expect("the survivor responds");
+    assert_mentions(&env.run("kv get app/key"), &[&stored.sha256.to_string()]);
+    assert_eq!(env.connect().get_blob(stored.sha256).await.expect("kept").len(), 100_000);
+    env.stop(TIMEOUT);
 }

@@ -87,6 +87,19 @@ impl Mount {
         Ok(mount)
     }
 
+    /// Replaces a directory by a file system in memory, of this size and with the same content.
+    pub(crate) fn tmpfs_over(dir: &Path, mebibytes: u64) -> Result<Self, String> {
+        let mut mount = Self::new();
+        let saved = mount.point.join(".");
+        run("cp", &["-a", text(&dir.join(".")), text(&saved)])?;
+
+        let size = format!("size={mebibytes}m");
+        run("mount", &["-t", "tmpfs", "-o", &size, "quorate-test", text(dir)])?;
+        mount.point = dir.to_owned();
+        run("cp", &["-a", text(&saved), text(dir)])?;
+        Ok(mount)
+    }
+
     fn attach(&mut self, image: PathBuf) -> Result<(), String> {
         run("mount", &["-o", "loop,commit=60,noatime", text(&image), text(&self.point)])?;
         self.image = Some(image);

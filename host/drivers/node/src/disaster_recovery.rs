@@ -120,7 +120,7 @@ pub enum CreateDirError {
     /// The node's key is unusable.
     #[error(transparent)]
     Key(#[from] Box<StartError>),
-    /// A subdirectory of the data directory is a mount point.
+    /// An entry of the data directory is a mount point whose content cannot be replaced.
     #[error("`{}` is a mount point inside the data directory, and cannot be moved", dir.display())]
     Mounted {
         /// The subdirectory.

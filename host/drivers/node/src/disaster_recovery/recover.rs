@@ -141,7 +141,9 @@ pub fn recover(config: &NodeConfig) -> BorrowedFuture<'_, Result<NewGeneration, 
         let building = staging.begin()?;
         let written = |error: io::Error| CreateDirError::at(&building)(error.into());
         drop(create_dir(&building, &plan, states).await?);
-        link_blobs(&dir.join("blobs"), &building.join("blobs")).map_err(written)?;
+        if !staging.shares_blobs() {
+            link_blobs(&dir.join("blobs"), &building.join("blobs")).map_err(written)?;
+        }
         staging.commit().map_err(written)?;
 
         let old_dir = put_in_place(&staging, &disk).await.map_err(CreateDirError::at(dir))?;

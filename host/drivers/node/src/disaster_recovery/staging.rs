@@ -10,9 +10,12 @@
 //! | `complete` | The new files are durable. The old ones are moving to `previous`. |
 //! | `installing` | The old files are gone. The new ones are moving in, `identity` last. |
 //!
+//! A subdirectory that is a mount point, such as a log on a disk of its own, stays, and its content
+//! is moved instead. A mounted `blobs` is left alone, because every generation can share it.
+//!
 //! No node starts from a mixture of old and new files; see [`unfinished`].
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -27,6 +30,8 @@ const COMPLETE: &str = "complete";
 const INSTALLING: &str = "installing";
 const PREVIOUS: &str = "previous";
 const IDENTITY: &str = "identity";
+/// The file system's own directory at the root of a mount.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// The entries of a data directory that belong to one generation, in the order in which they leave.
 /// Caches, `ca.pem`, the keyring and the operator's own files stay.
@@ -141,7 +146,8 @@ impl<'a> Staging<'a> {
     /// Discards an earlier attempt, and returns the path at which to create the new files.
     pub(super) fn begin(&self) -> Result<PathBuf, CreateDirError> {
         let mut paths = state_files(self.dir).into_iter().map(|name| self.dir.join(name));
-        if let Some(dir) = paths.find(|path| !path.is_symlink() && is_mount_point(path)) {
+        let can_replace = |path: &Path| self.operation == Operation::Recover && path.is_dir();
+        if let Some(dir) = paths.find(|path| is_mounted(path) && !can_replace(path)) {
             return Err(CreateDirError::Mounted { dir });
         }
 
@@ -179,9 +185,27 @@ impl<'a> Staging<'a> {
     /// Replaces the old files by the committed ones, continuing wherever an earlier call stopped.
     pub(super) fn install(&self) -> io::Result<()> {
         while let Some((from, to)) = self.next_move()? {
-            rename(&from, &to)?;
+            if is_mounted(&from) || is_mounted(&to) {
+                move_content(&from, &to)?;
+            } else {
+                rename(&from, &to)?;
+            }
         }
         Ok(())
+    }
+
+    /// Whether the blobs stay where they are, so that the new files need none.
+    pub(super) fn shares_blobs(&self) -> bool {
+        is_mounted(&self.dir.join(quorate_storage::BLOBS_DIR))
+    }
+
+    fn has_old(&self, name: &OsStr) -> bool {
+        let path = self.dir.join(name);
+        if !is_mounted(&path) {
+            return path.symlink_metadata().is_ok();
+        }
+        // The move reports a mount that cannot be listed.
+        name != quorate_storage::BLOBS_DIR && !content(&path).is_ok_and(|names| names.is_empty())
     }
 
     fn next_move(&self) -> io::Result<Option<(PathBuf, PathBuf)>> {
@@ -190,7 +214,7 @@ impl<'a> Staging<'a> {
         if complete.exists() {
             // A new file never overwrites an old one, even one that is not listed.
             let mut old = STATE_FILES.into_iter().map(OsString::from).chain(names(&complete)?);
-            let next = old.find(|name| self.dir.join(name).symlink_metadata().is_ok());
+            let next = old.find(|name| self.has_old(name));
             return Ok(Some(match next {
                 Some(name) => (self.dir.join(&name), self.work.join(PREVIOUS).join(&name)),
                 None => (complete, installing),
@@ -238,6 +262,43 @@ fn names(dir: &Path) -> io::Result<Vec<OsString>> {
     let mut names = entries.collect::<io::Result<Vec<_>>>()?;
     names.retain(|name| name != LOCK);
     Ok(names)
+}
+
+fn is_mounted(path: &Path) -> bool {
+    !path.is_symlink() && is_mount_point(path)
+}
+
+fn content(dir: &Path) -> io::Result<Vec<OsString>> {
+    let entries = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
+    let mut names = entries.collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| name != LOST_AND_FOUND);
+    Ok(names)
+}
+
+/// Moves a directory to another file system. A file is removed only once its copy is durable, so
+/// an interrupted move can be repeated.
+fn move_content(from: &Path, to: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(DIR_MODE).create(to)?;
+    sync_name(to)?;
+
+    for name in content(from)? {
+        let source = from.join(&name);
+        let target = to.join(&name);
+        if source.is_dir() {
+            move_content(&source, &target)?;
+        } else {
+            fs::copy(&source, &target)?;
+            File::open(&target)?.sync_all()?;
+            sync_name(&target)?;
+            fs::remove_file(&source)?;
+        }
+    }
+
+    if is_mounted(from) {
+        return sync_folder(from);
+    }
+    fs::remove_dir(from)?;
+    sync_name(from)
 }
 
 /// Renames durably, so that a power cut cannot reorder two moves.
