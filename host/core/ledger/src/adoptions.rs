@@ -56,6 +56,14 @@ impl Adoptions {
     }
 }
 
+impl Ledger {
+    /// Returns the commands that bring `shard` up to date with `system`. Scans every agent, unlike
+    /// [`Adoptions`], which a leader uses.
+    pub fn adoptions(system: &Self, shard: &Self) -> Vec<ShardCommand> {
+        Adoptions::default().poll(system, shard)
+    }
+}
+
 /// Returns the adoption that the shard is missing for an agent, if any.
 fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption> {
     let recorded = shard.agents.get(&id);

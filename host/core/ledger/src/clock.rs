@@ -9,14 +9,24 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::Time;
+use quorate_types::{Index, Time};
 
-use crate::set_hash::canonical;
+use crate::set_hash::{Canonical, HashWriter, canonical};
 
 /// A smaller difference between civil time and the voters' clocks is not corrected.
 pub const CLOCK_STEP_MIN: Duration = Duration::from_secs(2);
 /// Steps that are remembered. Beyond this, times before the oldest are displayed without an offset.
 const STEPS_MAX: usize = 256;
+
+/// The times and the log index of the entry being applied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ApplyAt {
+    /// Ledger time, from which durations count.
+    pub(crate) now: Time,
+    /// Civil time, for appointments and for times that are only displayed.
+    pub(crate) civil: Time,
+    pub(crate) index: Index,
+}
 
 /// The signed difference of two clocks, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,6 +52,12 @@ impl ClockOffset {
     /// The size of the difference between two offsets.
     pub const fn distance(self, other: Self) -> Duration {
         Duration::from_micros(self.0.abs_diff(other.0))
+    }
+}
+
+impl Canonical for ClockOffset {
+    fn write(&self, out: &mut HashWriter) {
+        self.0.write(out);
     }
 }
 

@@ -1,7 +1,10 @@
 //! The commands that can be proposed to a group, and the bodies of the system commands. A released
-//! encoding never changes without a new version (see [`crate::entry`]).
+//! encoding never changes without a new version (see [`entry`]).
 
 mod actor;
+mod deployment;
+mod entry;
+mod schedule;
 mod shard;
 mod table;
 mod task_batch;
@@ -17,17 +20,21 @@ use quorate_types::feature_level::{
 };
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::PluginOrigin;
+use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaChange;
 use quorate_types::rollout::Plan;
+use quorate_types::secret::EncryptedSecret;
 use quorate_types::{
     AgentId, CapabilitySet, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, Time,
 };
 
 pub use self::actor::Actor;
+pub use self::deployment::{DeploymentCommand, NewDeployment, Placement};
+pub use self::schedule::{ScheduleCommand, ScheduleStep};
 pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
 pub use self::table::{CommandKind, ShardCommand, SystemCommand};
-pub(crate) use self::task_batch::BatchedTask;
 pub use self::task_batch::TaskBatch;
+pub(crate) use self::task_batch::{BatchedTask, SubmitNonce};
 
 /// The slot whose epoch every assignment carries.
 pub const SLOT_BALANCER: &str = "balancer";
@@ -341,4 +348,16 @@ pub struct Revert {
     /// Whether measurements triggered the rollback, rather than an operator.
     #[serde(rename = "measured")]
     pub automatic: bool,
+}
+
+/// A secret's value under a new key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Reencrypted {
+    /// The secret.
+    pub id: ScopedName,
+    /// The value that was decrypted, without its ciphertext. The secret must still have it.
+    pub replaces: EncryptedSecret,
+    /// The same plaintext under the new key.
+    pub value: EncryptedSecret,
 }

@@ -9,8 +9,8 @@
 
 use quorate_types::{GroupId, Incarnation, Index, NodeId, Token};
 
+use crate::clock::ApplyAt;
 use crate::command::{AuditNote, ClusterMember};
-use crate::entry::ApplyAt;
 use crate::ledger::Ledger;
 use crate::limits::GENERATION_GAP;
 use crate::shard::Shard;

@@ -1,19 +1,21 @@
 //! The replicated state of one group: applies log entries and returns outcomes and events. A ledger
 //! contains both state machines, and the group's role decides which accept commands.
 
+use bytes::Bytes;
+
 use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::idempotency::Idempotency;
+use quorate_types::quota::StoredAmounts;
+use quorate_types::swarm::SwarmChange;
 use quorate_types::{
     Digest, Faults, GroupId, GroupRole, Index, RequestError, ShardLayout, Time, cbor,
 };
 
-use crate::adoptions::Adoptions;
-use crate::clock::ClockOffset;
-use crate::command::{Command, ShardCommand, SystemCommand};
-use crate::entry::ApplyAt;
+use crate::clock::{ApplyAt, ClockOffset};
+use crate::command::{Command, SystemCommand};
 use crate::limits::Limits;
-use crate::mirror::RecentCommands;
 use crate::outcome::{Applied, ApplyError, Events, Outcome, StepResult};
+use crate::recent::{RecentCommands, encode_for_workers};
 use crate::set_hash::{RecordHash, SetHash};
 use crate::shard::Shard;
 use crate::system::System;
@@ -246,10 +248,81 @@ impl Ledger {
         }
         sum.digest()
     }
+}
 
-    /// Returns the commands that bring `shard` up to date with `system`. Scans every agent, unlike
-    /// [`Adoptions`], which a leader uses.
-    pub fn adoptions(system: &Self, shard: &Self) -> Vec<ShardCommand> {
-        Adoptions::default().poll(system, shard)
+/// Caps and worker nodes.
+impl Ledger {
+    /// A namespace's records in this group. Idempotency keys count only while they have a cap.
+    pub(crate) fn stored(&self, namespace: &str) -> StoredAmounts {
+        let mut stored = self.shard.kv.stored(namespace);
+        stored.schedules = Some(self.shard.schedule_count(namespace));
+        stored.swarms = Some(self.system.swarms.names(namespace).count() as u64);
+        stored
+    }
+
+    /// Checks the swarms that a command would found.
+    fn check_swarm_cap(&self, command: &Command) -> Result<(), RequestError> {
+        let Command::System(command) = command.inner() else { return Ok(()) };
+        // A registration also returns an agent to the swarms that it had joined.
+        let (namespace, agent, named) = if let SystemCommand::Register(new) = command {
+            (&new.spec.namespace, Some(&new.spec.name), Vec::from_iter(&new.options.swarms))
+        } else if let SystemCommand::RegisterAgent(spec) = command {
+            (&spec.namespace, Some(&spec.name), Vec::new())
+        } else if let SystemCommand::Swarm(SwarmChange::Join { namespace, swarm, .. }) = command {
+            (namespace, None, vec![swarm])
+        } else {
+            return Ok(());
+        };
+        let Some(cap) = self.shard.kv.caps.of(namespace).swarms else { return Ok(()) };
+        let agent = agent.and_then(|name| self.agent_named(namespace, name));
+        let mut founded = agent.map(|agent| self.system.joined(agent.id)).unwrap_or_default();
+        founded.extend(named.into_iter().cloned());
+        let existing =
+            self.system.swarms.names(namespace).inspect(|name| _ = founded.remove(*name)).count();
+        if founded.is_empty() || (existing + founded.len()) as u64 <= cap {
+            return Ok(());
+        }
+        Err(RequestError::Full {
+            what: format!("the quota of namespace `{namespace}` on swarms ({cap} at most)"),
+            next: "remove all members of a swarm, or ask an operator to raise it".to_owned(),
+        })
+    }
+
+    /// Whether worker nodes apply the command, because their copy of the state depends on it.
+    fn is_mirrored(&self, command: &Command) -> bool {
+        match command {
+            Command::System(_) => true,
+            Command::SetClock(_) => self.group() == GroupId::SYSTEM,
+            Command::Keyed(_, inner) | Command::As(_, inner) => self.is_mirrored(inner),
+            Command::Shard(_)
+            | Command::Batch(_)
+            | Command::ChangeCaps(..)
+            | Command::ClaimKey(_)
+            | Command::RecordKey(..) => false,
+        }
+    }
+
+    /// Retains a command that is about to be executed, if worker nodes apply it.
+    fn retain_for_workers(&mut self, command: &Command) {
+        if !self.is_mirrored(command) {
+            return;
+        }
+        if self.system.member_list.workers().is_empty() {
+            return self.recent.skip_to(self.index);
+        }
+        // A worker has no idempotency keys, so it gets only the commands that execute.
+        let entry = if let Command::Keyed(key, inner) = command {
+            // Each lookup expires sessions, as it does in every release. The one that decides is the
+            // next, so a copy predicts it.
+            drop(self.shard.kv.recorded(key));
+            matches!(self.shard.kv.clone().recorded(key), Ok(None))
+                .then(|| encode_for_workers(inner, self.time))
+        } else {
+            Some(encode_for_workers(command, self.time))
+        };
+        if let Some(entry) = entry {
+            // The encoder's buffer has spare capacity.
+            self.recent.push(self.index, Bytes::copy_from_slice(&entry));
+        }
     }
 }

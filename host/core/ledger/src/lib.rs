@@ -22,15 +22,16 @@ mod agent_set;
 mod caps;
 mod clock;
 mod command;
-mod entry;
 mod feeds;
 mod generation_reset;
 mod kv;
 mod ledger;
 mod limits;
+mod maps;
 mod mirror;
 mod outcome;
 mod query;
+mod recent;
 mod set_hash;
 mod shard;
 mod snapshot;
@@ -45,8 +46,9 @@ pub use agent_set::AgentSet;
 pub use clock::{CLOCK_STEP_MIN, ClockOffset};
 pub use command::{
     Activate, Actor, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote,
-    Batching, ClusterCommand, ClusterMember, Command, CommandKind, LostAttempt, NodeDown, NodeUp,
-    Offer, PolicyAdoption, Reservation, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE,
+    Batching, ClusterCommand, ClusterMember, Command, CommandKind, DeploymentCommand, LostAttempt,
+    NewDeployment, NodeDown, NodeUp, Offer, Placement, PolicyAdoption, Reencrypted, Reservation,
+    RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, ScheduleCommand, ScheduleStep,
     SetCapabilities, ShardCommand, SystemCommand, TaskBatch,
 };
 pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
@@ -62,17 +64,13 @@ pub use query::{AttemptInfo, AttemptTiming, ReadyTask};
 pub use quorate_types::feature_level::*;
 pub use shard::archive::{Drafts, PackDraft, PackError};
 pub use shard::fairness::{Claims, Turn};
-pub use shard::schedules::{Schedule, ScheduleCommand, ScheduleStep};
+pub use shard::schedules::Schedule;
 pub use shard::spec::SharedSpec;
 pub use snapshot::SnapshotParts;
 pub use system::agent_index::Tag;
-pub use system::deployments::{
-    Deployment, DeploymentCommand, NewDeployment, Placement, REPLICA_STOPPED, Replica,
-    check_deployment,
-};
+pub use system::deployments::{Deployment, REPLICA_STOPPED, Replica, check_deployment};
 pub use system::members::MemberList;
 pub use system::rollout::{Rollout, SlotHistory};
-pub use system::secrets::Reencrypted;
 pub use system::standby::Role;
 pub use system::{Agent, Node, Policy, Retired};
 pub use views::{ArchiveRead, TaskRead, Views, WantedPack};

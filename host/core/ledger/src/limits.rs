@@ -16,7 +16,6 @@ use quorate_types::text::clipped;
 use quorate_types::workflow::TIMER_MS_MAX;
 use quorate_types::{AgentSpec, Payload, RequestError, TaskSpec};
 
-use crate::command::Activate;
 use crate::set_hash::canonical;
 
 /// The maximum number of slots. Each agent plugin that was ever upgraded uses one. A slot with its
@@ -231,12 +230,17 @@ pub(crate) fn check_timer(what: &str, ms: u64) -> Result<(), RequestError> {
     Ok(())
 }
 
-pub(crate) fn check_policy(policy: &Activate) -> Result<(), RequestError> {
-    name("slot", &policy.slot)?;
-    name("name", &policy.name)?;
-    text("world", &policy.world)?;
-    if policy.config.len() > CONFIG_BYTES_MAX {
-        return Err(too_large("config", policy.config.len(), CONFIG_BYTES_MAX));
+pub(crate) fn check_policy(
+    slot: &str,
+    policy: &str,
+    world: &str,
+    config: &[u8],
+) -> Result<(), RequestError> {
+    name("slot", slot)?;
+    name("name", policy)?;
+    text("world", world)?;
+    if config.len() > CONFIG_BYTES_MAX {
+        return Err(too_large("config", config.len(), CONFIG_BYTES_MAX));
     }
     Ok(())
 }

@@ -1,80 +1,26 @@
 //! The partial copy of the state that a worker node holds, and the changes that update it.
 //!
 //! A worker has the whole system state. It starts from a snapshot without tasks and keys, and then
-//! applies the same system commands as the servers, which retain the recent ones in [`RecentCommands`].
+//! applies the same system commands as the servers, which retain the [recent](crate::recent) ones.
 //! Of a shard it has single tasks, which arrive as whole records. Neither the snapshot nor the
 //! commands carry the ciphertext of secrets. A worker that is restricted to some namespaces gets
 //! the variables of the other namespaces' deployments without their values, on which no command's
 //! outcome depends.
 
 use bytes::Bytes;
-use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::deployment::DeploymentSpec;
 use quorate_types::restriction::Restriction;
-use quorate_types::{Digest, EventKind, Faults, GroupId, Index, TaskId, Time};
+use quorate_types::{Digest, EventKind, Faults, Index, TaskId, Time};
 
-use crate::command::{Command, SystemCommand};
+use crate::command::{Command, DeploymentCommand, SystemCommand};
 use crate::ledger::Ledger;
 use crate::limits::Limits;
 use crate::outcome::{ApplyError, RestoreError};
 use crate::shard::Shard;
 use crate::shard::task::{Phase, Task};
-use crate::system::deployments::{Deployment, DeploymentCommand};
-
-/// Bytes of retained commands: about 20,000 registrations. A worker that has missed more gets a
-/// snapshot.
-const RECENT_BYTES_MAX: usize = 4 << 20;
-
-/// The latest system commands, retained while the cluster has workers. Not replicated state.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct RecentCommands {
-    entries: OrdMap<Index, Bytes>,
-    bytes: usize,
-    /// Every system command after this index is in `entries`.
-    start: Index,
-    restored_at: Index,
-}
-
-impl RecentCommands {
-    pub(crate) fn restored(index: Index) -> Self {
-        Self { start: index, restored_at: index, ..Self::default() }
-    }
-
-    fn push(&mut self, index: Index, entry: Bytes) {
-        self.bytes += entry.len();
-        self.entries.insert(index, entry);
-        while self.bytes > RECENT_BYTES_MAX
-            && let Some((oldest, entry)) = self.entries.get_min().cloned()
-        {
-            self.entries.remove(&oldest);
-            (self.start, self.bytes) = (oldest, self.bytes - entry.len());
-        }
-    }
-
-    fn skip_to(&mut self, index: Index) {
-        *self = Self { start: index, restored_at: self.restored_at, ..Self::default() };
-    }
-}
-
-/// Encodes a command that has no idempotency key, without the ciphertext of a secret.
-#[expect(clippy::wildcard_enum_match_arm, reason = "only these commands hold ciphertext")]
-fn encode_for_workers(command: &Command, time: Time) -> Bytes {
-    let stripped = match command.inner() {
-        Command::System(SystemCommand::SetSecret(id, value)) => {
-            SystemCommand::SetSecret(id.clone(), value.without_ciphertext())
-        }
-        Command::System(SystemCommand::ReencryptSecrets(values)) => {
-            let mut values = values.clone();
-            values.iter_mut().for_each(|it| it.value = it.value.without_ciphertext());
-            SystemCommand::ReencryptSecrets(values)
-        }
-        _without_secrets => return command.encode(time),
-    };
-    let actor = if let Command::As(actor, _inner) = command { Some(actor.clone()) } else { None };
-    Command::from(stripped).by(actor).encode(time)
-}
+use crate::system::deployments::Deployment;
 
 fn clear_values(spec: &mut DeploymentSpec) {
     spec.env.values_mut().for_each(String::clear);
@@ -100,49 +46,9 @@ pub struct TaskRecord(Box<Task>);
 
 /// The server's side.
 impl Ledger {
-    /// Whether worker nodes apply the command, because their copy of the state depends on it.
-    fn is_mirrored(&self, command: &Command) -> bool {
-        match command {
-            Command::System(_) => true,
-            Command::SetClock(_) => self.group() == GroupId::SYSTEM,
-            Command::Keyed(_, inner) | Command::As(_, inner) => self.is_mirrored(inner),
-            Command::Shard(_)
-            | Command::Batch(_)
-            | Command::ChangeCaps(..)
-            | Command::ClaimKey(_)
-            | Command::RecordKey(..) => false,
-        }
-    }
-
-    /// Retains a command that is about to be executed, if worker nodes apply it.
-    pub(crate) fn retain_for_workers(&mut self, command: &Command) {
-        if !self.is_mirrored(command) {
-            return;
-        }
-        if self.system.member_list.workers().is_empty() {
-            return self.recent.skip_to(self.index);
-        }
-        // A worker has no idempotency keys, so it gets only the commands that execute.
-        let entry = if let Command::Keyed(key, inner) = command {
-            // Each lookup expires sessions, as it does in every release. The one that decides is the
-            // next, so a copy predicts it.
-            drop(self.shard.kv.recorded(key));
-            matches!(self.shard.kv.clone().recorded(key), Ok(None))
-                .then(|| encode_for_workers(inner, self.time))
-        } else {
-            Some(encode_for_workers(command, self.time))
-        };
-        if let Some(entry) = entry {
-            // The encoder's buffer has spare capacity.
-            self.recent.push(self.index, Bytes::copy_from_slice(&entry));
-        }
-    }
-
     /// The system commands after an index, or `None` if some of them are no longer retained.
     pub fn system_entries_after(&self, index: Index) -> Option<Vec<(Index, Bytes)>> {
-        let later = self.recent.entries.range(Index(index.0.saturating_add(1))..);
-        (index >= self.recent.start)
-            .then(|| later.map(|(at, entry)| (*at, entry.clone())).collect())
+        self.recent.after(index)
     }
 
     /// Like [`Self::system_entries_after`], for a restricted worker.
@@ -168,12 +74,12 @@ impl Ledger {
 
     /// An index after which the system state has not changed.
     pub fn system_changed_at(&self) -> Index {
-        self.recent.entries.get_max().map_or(self.recent.start, |(index, _entry)| *index)
+        self.recent.changed_at()
     }
 
     /// The index of the snapshot that this state was restored from, or 0.
     pub const fn restored_at(&self) -> Index {
-        self.recent.restored_at
+        self.recent.restored_at()
     }
 
     /// A snapshot without tasks, keys and the ciphertext of secrets.

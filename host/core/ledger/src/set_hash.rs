@@ -25,8 +25,6 @@ use quorate_types::{
     Payload, PolicyEpoch, Retry, TaskId, TaskSpec, Time, Timeouts, Token, TraceId,
 };
 
-use crate::clock::ClockOffset;
-
 /// The hash of one record as a 256-bit number, least significant limb first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordHash([u64; 4]);
@@ -133,7 +131,6 @@ macro_rules! wrapped {
     )+};
 }
 wrapped!(AgentId, GroupId, Incarnation, Index, NodeId, PolicyEpoch, TaskId, Time, Token, TraceId);
-wrapped!(ClockOffset);
 wrapped!(LeaseId, RecordHash, Value, Version);
 
 fn length(count: usize) -> u64 {

@@ -15,6 +15,7 @@ use crate::clock::CivilClock;
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::outcome::RestoreError;
+use crate::recent::RecentCommands;
 use crate::shard::archive::Pack;
 use crate::shard::stored::StoredTask;
 use crate::shard::task::Task;
@@ -245,7 +246,7 @@ impl Ledger {
             return Err(RestoreError::Level { agreed, known });
         }
         ledger.index = head.index;
-        ledger.recent = crate::mirror::RecentCommands::restored(head.index);
+        ledger.recent = RecentCommands::restored(head.index);
         ledger.advance(head.time);
         ledger.shard.store_clock(head.clock);
         ledger.system.counters = head.system;

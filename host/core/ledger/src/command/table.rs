@@ -10,11 +10,9 @@ use quorate_types::attestation::AttemptResult;
 use quorate_types::feature_level::*;
 use quorate_types::kv::{KvRequest, LeaseId};
 use quorate_types::plugin::RegistryChange;
-use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaChange;
 use quorate_types::recovery::{RecoveryPlan, TaskSelector};
 use quorate_types::rotation::RotationStep;
-use quorate_types::secret::EncryptedSecret;
 use quorate_types::swarm::SwarmChange;
 use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS};
 use quorate_types::workflow::{GraphTask, JournalWrite, Signal};
@@ -23,13 +21,10 @@ use quorate_types::{
     Time, Token,
 };
 
+use super::entry::{read, read_as, read_batch, read_keyed, write};
 use super::*;
-use crate::entry::{read, read_as, read_batch, read_keyed, write};
 use crate::limits::TaskLimits;
 use crate::outcome::ApplyError;
-use crate::shard::schedules::ScheduleCommand;
-use crate::system::deployments::DeploymentCommand;
-use crate::system::secrets::Reencrypted;
 
 macro_rules! commands {
     (

@@ -8,7 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use quorate_types::{Payload, Retry, Submission, TaskSpec, Timeouts, TraceId, cbor};
 
-use crate::shard::spec::SubmitNonce;
+/// The (node, incarnation, sequence number) of a submission.
+pub(crate) type SubmitNonce = (u64, u64, u64);
 
 /// Submissions that differ only in their input, idempotency key, trace and nonce.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,8 +22,8 @@ use quorate_types::kv::{
 use quorate_types::{Digest, RequestError, Time, cbor};
 
 use super::{Kv, record_size};
+use crate::maps::count_down;
 use crate::set_hash::{Canonical, HashWriter, RecordHash};
-use crate::shard::queues::count_down;
 
 /// Twice the longest API deadline, within which retries arrive, plus a margin for six clock jumps.
 pub(super) const SESSION_TTL: Duration = Duration::from_secs(660);

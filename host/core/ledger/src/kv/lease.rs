@@ -9,7 +9,7 @@ use quorate_types::kv::{LeaseId, LeaseInfo, OperationResult, Revision};
 use quorate_types::{RequestError, Token};
 
 use super::{Attached, Batch, Kv, KvLease, busy, full};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::GENERATION_GAP;
 
 impl Kv {

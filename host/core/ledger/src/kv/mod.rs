@@ -41,10 +41,10 @@ use quorate_types::limits::KV_UNACKED_MAX;
 use quorate_types::{Faults, Index, RequestError, Time, Token};
 
 use crate::caps::Caps;
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
+use crate::maps::count_down;
 use crate::outcome::Outcome;
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
-use crate::shard::queues::count_down;
 
 use blob_refs::BlobRefs;
 use change_log::ChangeLog;

@@ -11,9 +11,9 @@ use imbl::OrdMap;
 use quorate_types::deployment::{LoadStatus, Replicas};
 use quorate_types::{AgentId, NodeId, Time};
 
-use crate::command::ClusterMember;
+use crate::command::{ClusterMember, Placement};
 use crate::ledger::Ledger;
-use crate::system::deployments::{Deployment, Placement};
+use crate::system::deployments::Deployment;
 use crate::system::members::MemberList;
 use crate::system::tables::Tables;
 use crate::system::{Node, System};

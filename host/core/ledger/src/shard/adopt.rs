@@ -8,8 +8,8 @@ use quorate_types::{
 };
 
 use super::{AdoptedAgent, AdoptedPolicy, Shard};
+use crate::clock::ApplyAt;
 use crate::command::{AdoptedStatus, AgentAdoption, LostAttempt, PolicyAdoption, SLOT_BALANCER};
-use crate::entry::ApplyAt;
 use crate::limits::{GENERATION_GAP, clip};
 use crate::outcome::{Events, Outcome};
 use crate::set_hash::RecordHash;

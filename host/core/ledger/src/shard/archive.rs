@@ -28,10 +28,10 @@ pub(crate) use self::stubs::Fingerprint;
 use self::stubs::Stubs;
 pub(crate) use self::table::{Archive, Pack};
 use super::Shard;
-use super::queues::count_down;
 use super::shares::Measure;
 use super::task::Task;
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
+use crate::maps::count_down;
 use crate::outcome::{Events, Outcome};
 use crate::set_hash::SetHash;
 

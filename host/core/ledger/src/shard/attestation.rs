@@ -14,7 +14,7 @@ use quorate_types::{Digest, NodeId, Payload, RequestError, TaskId, Token};
 
 use super::Shard;
 use super::task::{NodeFailures, Phase, Task, TaskLease};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::check_payload;
 use crate::outcome::{Events, Outcome, StepResult};
 

@@ -12,7 +12,7 @@ use quorate_types::{RequestError, Token};
 
 use super::Shard;
 use super::task::{Phase, Task};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::clip;
 use crate::outcome::{Events, Outcome, StepResult};
 

@@ -11,7 +11,7 @@ use super::Shard;
 use super::archive::DROPPED_MAX;
 use super::shares::Measure;
 use super::task::{Phase, Task};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::SWEEP_MAX;
 use crate::outcome::{Events, Outcome};
 

@@ -5,7 +5,7 @@ use quorate_types::recovery::RecoveryPlan;
 use quorate_types::worker::AttemptEnd;
 
 use super::Shard;
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::outcome::{Events, Outcome, StepResult};
 
 impl Shard {

@@ -7,9 +7,10 @@ use imbl::OrdMap;
 
 use quorate_types::{TaskId, TaskSpec};
 
-use super::queues::slot;
-use super::spec::{Identity, SubmitNonce};
+use super::spec::Identity;
 use super::task::Task;
+use crate::command::SubmitNonce;
+use crate::maps::slot;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Identities {

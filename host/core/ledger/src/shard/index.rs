@@ -12,11 +12,12 @@ use quorate_types::{AgentId, Digest, Payload, Requirements, TaskId, TaskState, T
 
 use super::fairness::Hint;
 use super::identities::Identities;
-use super::queues::{QueueTable, count_down, slot};
+use super::queues::QueueTable;
 use super::shares::Shares;
 use super::task::Task;
 use super::task_set::{Block, TaskSet};
 use crate::clock::ClockOffset;
+use crate::maps::{count_down, slot};
 
 /// The waiting tasks that have the same requirements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use quorate_types::{AgentId, Payload, PolicyEpoch, RequestError, Retry, TaskId, 
 use super::fairness::Claims;
 use super::task::{Phase, Task, TaskLease};
 use super::{EpochCount, Shard};
+use crate::clock::ApplyAt;
 use crate::command::{Assignment, SLOT_BALANCER};
-use crate::entry::ApplyAt;
 use crate::limits::{EPOCHS_MAX, LOST_MAX, check_payload, clip};
 use crate::outcome::{AssignError, Events, Outcome, StepResult};
 

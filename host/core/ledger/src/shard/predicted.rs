@@ -5,8 +5,8 @@
 use quorate_types::{Digest, RequestError};
 
 use super::Shard;
+use crate::clock::ApplyAt;
 use crate::command::Assignment;
-use crate::entry::ApplyAt;
 use crate::ledger::Ledger;
 use crate::outcome::{Events, StepResult};
 use crate::set_hash::RecordHash;

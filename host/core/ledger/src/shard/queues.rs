@@ -12,6 +12,7 @@ use super::Shard;
 use super::spec::Spec;
 use super::task::Task;
 use crate::limits::{PAUSED_QUEUES_MAX, check_name};
+use crate::maps::{count_down, slot};
 use crate::outcome::{Outcome, StepResult};
 use crate::set_hash::{RecordHash, canonical};
 
@@ -72,25 +73,6 @@ pub(crate) struct QueueTable {
 /// The time since which a task has waited for an agent, or at which it will start to.
 fn waits_from(task: &Task, ready_from: Time) -> Time {
     ready_from.max(task.recovery().retried.unwrap_or(task.created))
-}
-
-/// Decrements a count, and removes it at 0.
-pub(crate) fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
-    match counts.get_mut(key) {
-        Some(count) if *count > 1 => *count -= 1,
-        Some(_) | None => _ = counts.remove(key),
-    }
-}
-
-/// Like `entry().or_default()`, but allocates a key only for a new entry.
-pub(super) fn slot<'a, V: Clone + Default>(
-    map: &'a mut OrdMap<Arc<str>, V>,
-    key: &str,
-) -> &'a mut V {
-    if !map.contains_key(key) {
-        map.insert(key.into(), V::default());
-    }
-    map.get_mut(key).unwrap_or_else(|| unreachable!("the entry was just inserted"))
 }
 
 impl QueueTable {

@@ -19,7 +19,8 @@ use quorate_types::{Index, RequestError, Submission, TaskId, TaskSpec, Time, Tra
 
 use super::Shard;
 use crate::caps::check_cap;
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
+use crate::command::{ScheduleCommand, ScheduleStep};
 use crate::limits::{SCHEDULES_MAX, check_plain_name, check_task};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, digest_of};
@@ -27,43 +28,6 @@ use crate::set_hash::{Canonical, HashWriter, RecordHash, digest_of};
 /// Periods that a schedule remembers as fired. Beyond this, two are merged, and any firing between
 /// them counts as submitted.
 const PERIODS_MAX: usize = 16;
-
-/// A change to a shard's schedules.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ScheduleCommand {
-    /// Adds a schedule, unless it exists with the same definition.
-    Add(Box<ScheduleSpec>),
-    /// Pauses a schedule, or with `false` resumes it from now on.
-    SetPaused(ScopedName, bool),
-    /// Removes a schedule.
-    Remove(ScopedName),
-    /// Takes independent steps. Returns `Outcome::Submitted`, for the steps that submit a task.
-    Advance(Vec<ScheduleStep>),
-}
-
-/// The leader's decision for a schedule that is due.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ScheduleStep {
-    /// The schedule.
-    pub schedule: ScopedName,
-    /// The revision that the leader read. The step is ignored at any other.
-    pub revision: Index,
-    /// The firing to submit: its time, and the same in RFC 3339 for the task's label.
-    pub firing: Option<(Time, String)>,
-    /// The latest firing that this step skips.
-    pub missed: Option<Time>,
-    /// The following firing, if there is one.
-    pub next: Option<Time>,
-    /// Whether to remember the firings before the skipped ones, in case the clock has jumped and
-    /// comes back. Requires feature level 17.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub closes_period: bool,
-    /// Whether the schedule's overlap rule applies. An older node may have stored the rule as a mere
-    /// label, so this requires feature level 21.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub applies_overlap: bool,
-}
 
 /// A schedule's record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -383,5 +347,12 @@ impl Shard {
             self.schedules.due.remove(&(due, id.clone()));
         }
         Some(record)
+    }
+}
+
+impl Shard {
+    pub(crate) fn schedule_count(&self, namespace: &str) -> u64 {
+        let later = self.schedules.records.range(ScopedName::new(namespace, "")..);
+        later.take_while(|(id, _record)| id.namespace == namespace).count() as u64
     }
 }

@@ -6,7 +6,7 @@ use quorate_types::{RequestError, TaskId, TaskSpec, TaskState};
 
 use super::Shard;
 use super::task::{Phase, Task};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::check_timer;
 use crate::outcome::{Events, Outcome, StepResult};
 

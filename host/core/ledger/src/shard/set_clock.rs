@@ -7,8 +7,8 @@ use quorate_types::{TaskSpec, Time};
 use super::Shard;
 use super::submit::body_digest;
 use super::task::Task;
+use crate::clock::ApplyAt;
 use crate::clock::{CLOCK_STEP_MIN, CivilClock, ClockOffset};
-use crate::entry::ApplyAt;
 
 impl Shard {
     /// Makes `civil` the current civil time, unless the clock is close to it already.

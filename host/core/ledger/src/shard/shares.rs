@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 
 use quorate_types::{TaskId, Time};
 
-use super::queues::slot;
+use crate::maps::slot;
 
 /// The quantity by which namespaces are compared.
 #[derive(Clone, Copy, Debug)]

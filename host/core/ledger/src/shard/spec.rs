@@ -12,12 +12,11 @@ use serde::{Serialize, Serializer};
 use quorate_types::task::LABEL_FAIRNESS_KEY;
 use quorate_types::{Payload, Requirements, Retry, TaskSpec, Time, Timeouts, TraceId};
 
+use crate::command::SubmitNonce;
+
 /// Distinct shared parts that a shard remembers. At the limit it forgets all of them, which costs
 /// only a second copy of those that are still in use.
 const CACHED_MAX: usize = 4096;
-
-/// The (node, incarnation, sequence number) of a submission.
-pub(crate) type SubmitNonce = (u64, u64, u64);
 
 /// The fields of a [`TaskSpec`] that tasks of one kind have in common.
 #[derive(Debug, PartialEq, Eq)]

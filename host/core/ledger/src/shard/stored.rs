@@ -9,9 +9,10 @@ use quorate_types::view::Decision;
 use quorate_types::{Digest, TaskId, TaskSpec, Time, Token};
 
 use super::recovery::RecoveryState;
-use super::spec::{SpecCache, SubmitNonce};
+use super::spec::SpecCache;
 use super::submit::body_digest;
 use super::task::{NodeFailures, Phase, Progress, Task};
+use crate::command::SubmitNonce;
 use crate::set_hash::RecordHash;
 
 /// The fields are those of [`Task`] and [`Progress`]. Encoding borrows them, and decoding owns them.

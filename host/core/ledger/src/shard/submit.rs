@@ -7,10 +7,10 @@ use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, Time};
 
 use super::Shard;
 use super::archive::Fingerprint;
-use super::spec::{SubmitNonce, Template};
+use super::spec::Template;
 use super::task::Task;
-use crate::command::{BatchedTask, TaskBatch};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
+use crate::command::{BatchedTask, SubmitNonce, TaskBatch};
 use crate::limits::{BUSY_RETRY_MS, TaskLimits, check_task};
 use crate::outcome::{Events, Outcome};
 use crate::set_hash::digest_of;

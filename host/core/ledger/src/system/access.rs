@@ -14,7 +14,7 @@ use quorate_types::restriction::Restriction;
 use quorate_types::{Digest, NodeId, RequestError, Time};
 
 use super::System;
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
 

@@ -8,8 +8,8 @@ use quorate_types::rotation::{Phase, RotationStep};
 use quorate_types::text::printable;
 
 use super::{System, council};
+use crate::clock::ApplyAt;
 use crate::command::{Actor, AuditNote, SystemCommand};
-use crate::entry::ApplyAt;
 use crate::limits::clip;
 
 /// Audit entries, each under 1 KiB.

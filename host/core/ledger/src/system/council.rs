@@ -11,7 +11,7 @@ use quorate_types::council::{ApplyDecision, FollowedCouncil};
 use quorate_types::{PolicyEpoch, RequestError, cbor};
 
 use super::{Policy, System};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::outcome::{Events, Outcome, StepResult};
 
 /// Builds a denial. The audit log stores the text, so it must be the same in every release.

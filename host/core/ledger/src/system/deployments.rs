@@ -15,7 +15,7 @@ use quorate_types::deployment::{
     split_replica_name,
 };
 use quorate_types::member::check_labels;
-use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin, Version, agent_slot};
+use quorate_types::plugin::{AGENT_SLOT_PREFIX, Version, agent_slot};
 use quorate_types::secret::check_variables;
 use quorate_types::swarm::check_swarms;
 use quorate_types::text::clipped;
@@ -24,8 +24,8 @@ use quorate_types::{
 };
 
 use super::{Agent, Policy, System};
-use crate::command::RetireAgent;
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
+use crate::command::{DeploymentCommand, NewDeployment, Placement, RetireAgent};
 use crate::limits::{ROLE_AGENTS_MAX, check_agent, check_name};
 use crate::outcome::{Events, Outcome, StepResult};
 
@@ -84,55 +84,6 @@ pub struct Replica {
     pub placed: Index,
     /// The ledger time since which the replica gets no new work.
     pub stopping: Option<Time>,
-}
-
-/// A deployment whose component the leader has checked.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NewDeployment {
-    /// The namespace and the name.
-    pub id: DeploymentName,
-    /// The name that the component declares.
-    pub plugin: String,
-    /// The component's blob.
-    pub digest: Digest,
-    /// The publisher, name and version of a signed component.
-    pub origin: Option<PluginOrigin>,
-    /// The placement and the settings.
-    pub spec: DeploymentSpec,
-}
-
-/// Changes to the replicas of one deployment.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Placement {
-    /// The deployment.
-    pub id: DeploymentName,
-    /// The deployment's `changed` index. The placement is skipped if that is no longer current.
-    pub base: Index,
-    /// Replicas to remove now. Their leases end.
-    pub remove: Vec<u32>,
-    /// Replicas that get no new work from now on.
-    pub stop: Vec<u32>,
-    /// The node of each new replica.
-    pub add: Vec<NodeId>,
-}
-
-/// A change to the deployments.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DeploymentCommand {
-    /// Creates a deployment, or replaces its component and settings.
-    Deploy(Box<NewDeployment>),
-    /// Fails with `Denied` for this reason, which the audit log records.
-    Deny(DeploymentName, String),
-    /// Changes the number of replicas.
-    Scale(DeploymentName, Replicas),
-    /// Marks a deployment for removal.
-    Undeploy(DeploymentName),
-    /// Records a node's report, unless it is outdated.
-    Report(DeploymentName, NodeReport),
-    /// Adds, stops and removes replicas.
-    Place(Vec<Placement>),
 }
 
 impl DeploymentCommand {

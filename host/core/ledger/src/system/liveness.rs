@@ -7,7 +7,7 @@ use quorate_types::agent::LivenessChange;
 use quorate_types::{AgentId, EventKind, Time};
 
 use super::{Agent, System};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::SWEEP_MAX;
 use crate::outcome::{Events, Outcome};
 

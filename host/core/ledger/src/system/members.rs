@@ -22,8 +22,8 @@ use quorate_types::restriction::{Restriction, Restrictions};
 use quorate_types::{Digest, GroupId, NodeId, RequestError, cbor};
 
 use super::{Node, System};
+use crate::clock::ApplyAt;
 use crate::command::{ClusterMember, Reservation};
-use crate::entry::ApplyAt;
 use crate::limits::check_name;
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};

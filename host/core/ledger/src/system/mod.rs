@@ -42,8 +42,8 @@ use self::members::MemberList;
 use self::rollout::SlotHistory;
 use self::standby::Role;
 use self::tables::Tables;
+use crate::clock::ApplyAt;
 use crate::command::{Activate, AuditNote, Offer, SystemCommand};
-use crate::entry::ApplyAt;
 use crate::limits::{Limits, check_policy, slots_max};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
@@ -288,7 +288,7 @@ impl System {
         at: ApplyAt,
         activate: Activate,
     ) -> Result<Policy, RequestError> {
-        check_policy(&activate)?;
+        check_policy(&activate.slot, &activate.name, &activate.world, &activate.config)?;
         let limit = slots_max(self.counters.feature_level);
         if !self.policies.contains_key(&activate.slot) && self.policies.len() >= limit {
             return Err(RequestError::Invalid(format!("all {limit} policy slots are in use")));

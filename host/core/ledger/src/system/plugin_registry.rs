@@ -13,7 +13,7 @@ use quorate_types::plugin::{PluginOrigin, PublisherKey, RegistryChange, Release,
 use quorate_types::{Digest, RequestError};
 
 use super::System;
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::check_name;
 use crate::outcome::{Events, Outcome, StepResult};
 

@@ -12,8 +12,8 @@ use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestE
 
 use super::agent_index::Tag;
 use super::{Agent, Node, Retired, System};
+use crate::clock::ApplyAt;
 use crate::command::{AgentMove, NodeDown, NodeUp, RetireAgent, SetCapabilities};
-use crate::entry::ApplyAt;
 use crate::limits::{BUSY_RETRY_MS, check_agent, check_name, check_options, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 

@@ -19,8 +19,8 @@ use quorate_types::rollout::{Limits, Plan, RolloutEvent, Stage, Step, share_text
 use quorate_types::{Digest, EventKind, GroupId, Index, PolicyEpoch, RequestError, Time};
 
 use super::{Policy, System};
+use crate::clock::ApplyAt;
 use crate::command::{Advance, AuditNote, Offer, Revert, SLOT_BALANCER, SLOT_FAILURE};
-use crate::entry::ApplyAt;
 use crate::limits::{check_plan, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, canonical};

@@ -15,7 +15,8 @@ use quorate_types::{RequestError, Time};
 
 use super::System;
 use super::deployments::Deployment;
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
+use crate::command::Reencrypted;
 use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
 
@@ -34,18 +35,6 @@ impl Secret {
     pub(super) const fn without_ciphertext(&self) -> Self {
         Self { value: self.value.without_ciphertext(), updated: self.updated }
     }
-}
-
-/// A secret's value under a new key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Reencrypted {
-    /// The secret.
-    pub id: ScopedName,
-    /// The value that was decrypted, without its ciphertext. The secret must still have it.
-    pub replaces: EncryptedSecret,
-    /// The same plaintext under the new key.
-    pub value: EncryptedSecret,
 }
 
 impl System {

@@ -16,7 +16,7 @@ use quorate_types::recovery::Loss;
 use quorate_types::{AgentSpec, CapabilitySet, EventKind, RequestError};
 
 use super::{Agent, System};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::{ROLE_AGENTS_MAX, check_name, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::canonical;

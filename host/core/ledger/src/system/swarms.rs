@@ -23,8 +23,8 @@ use quorate_types::text::clipped;
 use quorate_types::{AgentId, AgentSpec, RequestError, Token};
 
 use super::{Agent, System};
+use crate::clock::ApplyAt;
 use crate::command::SystemCommand;
-use crate::entry::ApplyAt;
 use crate::ledger::Ledger;
 use crate::outcome::{Outcome, StepResult};
 

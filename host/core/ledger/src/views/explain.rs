@@ -5,8 +5,8 @@ use quorate_types::view::RoutingHistory;
 use quorate_types::{Requirements, TaskId, Time};
 
 use super::Views;
-use crate::ReadyTask;
 use crate::ledger::Ledger;
+use crate::query::ReadyTask;
 use crate::shard::task::{Phase, Task};
 use crate::shard::workflows::Entry;
 use crate::system::Agent;

@@ -6,9 +6,9 @@ use quorate_types::{Requirements, Time};
 
 use super::Views;
 use crate::ledger::Ledger;
-use crate::shard::fairness::Hold;
+use crate::query::ReadyTask;
+use crate::shard::fairness::{Claims, Hold};
 use crate::shard::task::Task;
-use crate::{Claims, ReadyTask};
 
 impl Views {
     /// The quotas of one namespace or of all, ordered by namespace and name.

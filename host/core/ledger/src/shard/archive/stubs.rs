@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::{Digest, TaskId, TaskSpec, Time, TraceId};
 
+use crate::command::SubmitNonce;
 use crate::set_hash::{Canonical, HashWriter, digest_of};
-use crate::shard::spec::{Identity, SubmitNonce};
+use crate::shard::spec::Identity;
 use crate::shard::submit::body_digest;
 use crate::shard::task::Task;
 

@@ -10,10 +10,10 @@ use quorate_types::{Digest, TaskId, TaskSpec, Time};
 
 use super::prefixes::Prefixes;
 use super::stubs::{Fingerprint, Name, Stubs};
+use crate::command::SubmitNonce;
+use crate::maps::slot;
 use crate::set_hash::{RecordHash, SetHash, canonical};
-use crate::shard::queues::slot;
 use crate::shard::shares::Shares;
-use crate::shard::spec::SubmitNonce;
 use crate::shard::task_set::{Block, TaskSet};
 
 /// The tasks of a pack that were in one queue.

@@ -18,8 +18,8 @@ use super::order::Turn;
 use super::quotas::{QuotaTable, Rule};
 use crate::clock::ClockOffset;
 use crate::limits::SWEEP_MAX;
+use crate::maps::count_down;
 use crate::set_hash::digest_of;
-use crate::shard::queues::count_down;
 use crate::shard::task::Task;
 
 /// A sweep follows a wake time by this much, if no assignment has advanced ledger time by then.

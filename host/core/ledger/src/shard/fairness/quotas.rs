@@ -14,7 +14,7 @@ use quorate_types::queue::ScopedName;
 use quorate_types::quota::{Quota, QuotaChange, StoredAmounts};
 use quorate_types::{RequestError, Time};
 
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::{check_name, check_plain_name};
 use crate::outcome::{Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};

@@ -7,7 +7,7 @@ use quorate_types::workflow::{ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryKind};
 use quorate_types::{EventKind, TaskId, Time};
 
 use super::table::{Cascade, Entry};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::SWEEP_MAX;
 use crate::outcome::Events;
 use crate::shard::Shard;

@@ -12,7 +12,7 @@ use quorate_types::{Digest, RequestError, TaskId, TaskSpec, TraceId};
 
 use super::table::Entry;
 use super::write::check_entry_name;
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::{check_task, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::digest_of;

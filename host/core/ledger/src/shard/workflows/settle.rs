@@ -7,7 +7,7 @@ use quorate_types::workflow::{EntryKind, JournalEntry};
 use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
 
 use super::table::{Entry, Record, Wait};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::clip;
 use crate::outcome::Events;
 use crate::shard::Shard;

@@ -13,7 +13,7 @@ use quorate_types::workflow::{
 use quorate_types::{RequestError, Submission, TaskId, Time, Token};
 
 use super::table::{Entry, Parent, inline_bytes};
-use crate::entry::ApplyAt;
+use crate::clock::ApplyAt;
 use crate::limits::{check_payload, check_task, check_timer, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::shard::Shard;

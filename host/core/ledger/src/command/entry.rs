@@ -8,9 +8,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use quorate_types::{Index, NodeId, Time, cbor};
+use quorate_types::{NodeId, Time, cbor};
 
-use crate::command::{ClusterCommand, Command, CommandKind, SystemCommand};
+use super::{ClusterCommand, Command, CommandKind, SystemCommand};
 use crate::outcome::ApplyError;
 
 const HEADER_BYTES: usize = 12;
@@ -18,16 +18,6 @@ const USUAL_BYTES: usize = 512;
 
 /// The version of every command kind so far.
 const VERSION: u16 = 1;
-
-/// The times and the log index of the entry being applied.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ApplyAt {
-    /// Ledger time, from which durations count.
-    pub(crate) now: Time,
-    /// Civil time, for appointments and for times that are only displayed.
-    pub(crate) civil: Time,
-    pub(crate) index: Index,
-}
 
 impl Command {
     /// Encodes the command as a log entry, which the caller must keep within `COMMAND_BYTES_MAX`.
@@ -96,12 +86,12 @@ impl Command {
     }
 }
 
-pub(crate) fn read_keyed(kind: CommandKind, body: &[u8]) -> Result<Command, ApplyError> {
+pub(super) fn read_keyed(kind: CommandKind, body: &[u8]) -> Result<Command, ApplyError> {
     let may_hold = |inner| inner < CommandKind::Keyed as u16 || inner == CommandKind::As as u16;
     unwrap(kind, body, may_hold).map(|(key, inner)| Command::Keyed(key, inner))
 }
 
-pub(crate) fn read_as(kind: CommandKind, body: &[u8]) -> Result<Command, ApplyError> {
+pub(super) fn read_as(kind: CommandKind, body: &[u8]) -> Result<Command, ApplyError> {
     let may_hold = |inner| inner < CommandKind::Submit as u16;
     unwrap(kind, body, may_hold).map(|(actor, inner)| Command::As(actor, inner))
 }
@@ -121,7 +111,7 @@ fn unwrap<T: DeserializeOwned>(
 }
 
 /// Decodes the commands of a batch. A batch holds no batch, which bounds the recursion.
-pub(crate) fn read_batch(kind: CommandKind, mut body: &[u8]) -> Result<Command, ApplyError> {
+pub(super) fn read_batch(kind: CommandKind, mut body: &[u8]) -> Result<Command, ApplyError> {
     let corrupt = |reason: &str| ApplyError::Body { kind: kind as u16, reason: reason.to_owned() };
     let mut commands = Vec::new();
     while !body.is_empty() {
@@ -150,13 +140,13 @@ fn header(kind: CommandKind, at: Time, capacity: usize) -> BytesMut {
     entry
 }
 
-pub(crate) fn write<T: Serialize>(kind: CommandKind, at: Time, body: &T) -> Bytes {
+pub(super) fn write<T: Serialize>(kind: CommandKind, at: Time, body: &T) -> Bytes {
     let mut entry = header(kind, at, USUAL_BYTES);
     cbor::append(&mut entry, body);
     entry.freeze()
 }
 
-pub(crate) fn read<T: DeserializeOwned>(kind: CommandKind, body: &[u8]) -> Result<T, ApplyError> {
+pub(super) fn read<T: DeserializeOwned>(kind: CommandKind, body: &[u8]) -> Result<T, ApplyError> {
     // A quorum has already accepted the entry, so no size limit applies.
     cbor::decode(body, usize::MAX)
         .map_err(|error| ApplyError::Body { kind: kind as u16, reason: error.to_string() })
