@@ -38,7 +38,7 @@ impl Adoptions {
         let mut agents: Vec<_> = agents.collect();
         self.pending = agents.iter().map(|adoption| adoption.agent).collect();
         agents.sort_by_key(|adoption| adoption.status == AdoptedStatus::Evicted);
-        if agents.len() > ADOPTIONS_MAX || !system.roles.is_empty() {
+        if agents.len() > ADOPTIONS_MAX || system.agents().has_roles() {
             // A previous primary is fenced no later than its successor is admitted.
             agents.sort_by_key(|adoption| adoption.status == AdoptedStatus::Live);
             agents.truncate(ADOPTIONS_MAX);
@@ -46,7 +46,7 @@ impl Adoptions {
         if !agents.is_empty() {
             commands.push(ShardCommand::AdoptAgents { from, agents });
         }
-        let newer = system.policies.values();
+        let newer = system.slots().policies().values();
         let newer = newer.filter(|policy| policy.epoch > shard.adopted_epoch(&policy.slot));
         commands.extend(newer.map(|policy| {
             let (slot, name) = (policy.slot.clone(), policy.name.clone());
@@ -67,7 +67,7 @@ impl Ledger {
 /// Returns the adoption that the shard is missing for an agent, if any.
 fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption> {
     let recorded = shard.agents.get(&id);
-    let Some(agent) = system.agents.get(&id) else {
+    let Some(agent) = system.agents().get(id) else {
         return recorded.map(|recorded| AgentAdoption {
             agent: id,
             incarnation: recorded.incarnation,

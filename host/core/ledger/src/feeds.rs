@@ -10,7 +10,7 @@ use imbl::{OrdMap, OrdSet};
 use quorate_types::{AgentId, TaskId};
 
 use crate::ledger::Ledger;
-use crate::system::Agent;
+use crate::system::records::Agent;
 
 /// The difference between two records of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct AgentFeed(OrdMap<AgentId, Arc<Agent>>);
 impl AgentFeed {
     /// Returns the changes since the previous poll, ordered by id. The first returns every agent.
     pub fn poll(&mut self, system: &Ledger) -> Vec<AgentChange> {
-        catch_up(&mut self.0, &system.system.agents, |id, before, after| AgentChange {
+        catch_up(&mut self.0, system.system.agents().records(), |id, before, after| AgentChange {
             id,
             before: before.cloned(),
             after: after.cloned(),

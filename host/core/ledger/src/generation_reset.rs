@@ -7,15 +7,13 @@
 //!
 //! The reset is deterministic: all members that start from the same backup get the same state.
 
-use quorate_types::{GroupId, Incarnation, Index, NodeId, Token};
+use quorate_types::{GroupId, Index, NodeId, Token};
 
 use crate::clock::ApplyAt;
-use crate::command::{AuditNote, ClusterMember};
+use crate::command::ClusterMember;
 use crate::ledger::Ledger;
 use crate::limits::GENERATION_GAP;
 use crate::shard::Shard;
-use crate::system::members::MemberList;
-use crate::system::{Agent, Node, Retired, System};
 
 /// The parameters of a new generation.
 #[derive(Clone, Debug)]
@@ -36,42 +34,11 @@ impl Ledger {
         self.index = Index(last.0 + GENERATION_GAP);
         let at = self.position();
         if self.group() == GroupId::SYSTEM {
-            let review = self.system.review_swarms(None);
-            self.system.reset_generation(at, reset);
-            self.system.settle_swarms(at, &review);
+            let members = reset.members.clone();
+            self.system.reset_generation(at, members, reset.max_node_id, &reset.reason);
         }
         self.shard.reset_generation(at, &reset.reason);
         self
-    }
-}
-
-impl System {
-    fn reset_generation(&mut self, at: ApplyAt, reset: &GenerationReset) {
-        let GenerationReset { members, max_node_id, reason } = reset;
-        self.store_member_list(MemberList::of(members.clone(), *max_node_id));
-        self.forget_membership();
-        // The servers keep the secret that they have. An old record would revive a retired one.
-        self.tables_mut().rotation.clear();
-        self.counters.agents += GENERATION_GAP;
-        // The council may be lost or belong to another cluster. Dropping it gives away nothing,
-        // because an operator who can reset the generation already controls the cluster.
-        if let Some(followed) = self.followed() {
-            self.tables_mut().council.clear();
-            let subject = format!("{}: its slots are free", followed.council.short());
-            let note = AuditNote { operation: "forget council".to_owned(), subject, denied: None };
-            self.audit(at, note);
-        }
-        for node in self.nodes.clone().values() {
-            let down = Some(node.down.clone().unwrap_or_else(|| reason.clone()));
-            let incarnation = Incarnation(node.incarnation.0 + GENERATION_GAP);
-            self.store_node(Node { incarnation, down, ..Node::clone(node) });
-        }
-        for agent in self.agents.clone().values() {
-            let retired_now = || Retired { at: at.now, reason: reason.clone() };
-            let retired = Some(agent.retired.clone().unwrap_or_else(retired_now));
-            let incarnation = Incarnation(agent.incarnation.0 + GENERATION_GAP);
-            self.store_agent(Agent { incarnation, retired, ..Agent::clone(agent) });
-        }
     }
 }
 

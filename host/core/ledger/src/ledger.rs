@@ -220,7 +220,7 @@ impl Ledger {
 
     /// The agreed feature level. Commands up to this level may be proposed.
     pub const fn feature_level(&self) -> u32 {
-        self.system.counters.feature_level
+        self.system.feature_level()
     }
 
     /// The highest feature level that this binary supports.
@@ -256,7 +256,7 @@ impl Ledger {
     pub(crate) fn stored(&self, namespace: &str) -> StoredAmounts {
         let mut stored = self.shard.kv.stored(namespace);
         stored.schedules = Some(self.shard.schedule_count(namespace));
-        stored.swarms = Some(self.system.swarms.names(namespace).count() as u64);
+        stored.swarms = Some(self.system.agents().swarms().names(namespace).count() as u64);
         stored
     }
 
@@ -274,11 +274,17 @@ impl Ledger {
             return Ok(());
         };
         let Some(cap) = self.shard.kv.caps.of(namespace).swarms else { return Ok(()) };
-        let agent = agent.and_then(|name| self.agent_named(namespace, name));
-        let mut founded = agent.map(|agent| self.system.joined(agent.id)).unwrap_or_default();
+        let agent = agent.and_then(|name| self.system.agents().named(namespace, name));
+        let mut founded =
+            agent.map(|agent| self.system.tables().swarms.joined(agent.id)).unwrap_or_default();
         founded.extend(named.into_iter().cloned());
-        let existing =
-            self.system.swarms.names(namespace).inspect(|name| _ = founded.remove(*name)).count();
+        let existing = self
+            .system
+            .agents()
+            .swarms()
+            .names(namespace)
+            .inspect(|name| _ = founded.remove(*name))
+            .count();
         if founded.is_empty() || (existing + founded.len()) as u64 <= cap {
             return Ok(());
         }
@@ -307,7 +313,7 @@ impl Ledger {
         if !self.is_mirrored(command) {
             return;
         }
-        if self.system.member_list.workers().is_empty() {
+        if self.system.member_list().workers().is_empty() {
             return self.recent.skip_to(self.index);
         }
         // A worker has no idempotency keys, so it gets only the commands that execute.

@@ -10,7 +10,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::deployment::DeploymentSpec;
 use quorate_types::restriction::Restriction;
 use quorate_types::{Digest, EventKind, Faults, Index, TaskId, Time};
 
@@ -20,11 +19,7 @@ use crate::limits::Limits;
 use crate::outcome::{ApplyError, RestoreError};
 use crate::shard::Shard;
 use crate::shard::task::{Phase, Task};
-use crate::system::deployments::Deployment;
-
-fn clear_values(spec: &mut DeploymentSpec) {
-    spec.env.values_mut().for_each(String::clear);
-}
+use crate::system::deployments::clear_values;
 
 /// Clears the variables of a retained command that deploys outside the restriction's namespaces.
 fn redact(entry: Bytes, restriction: &Restriction) -> Bytes {
@@ -64,11 +59,7 @@ impl Ledger {
     /// Like [`Self::system_snapshot`], for a restricted worker.
     pub fn restricted_snapshot(&self, restriction: &Restriction) -> Bytes {
         let mut redacted = self.clone();
-        for foreign in self.deployments().filter(|it| !restriction.allows(&it.id.namespace)) {
-            let mut deployment = Deployment::clone(foreign);
-            clear_values(&mut deployment.spec);
-            redacted.system.tables_mut().deployments.insert(foreign.id.clone(), deployment);
-        }
+        redacted.system.redact(restriction);
         redacted.system_snapshot()
     }
 

@@ -9,6 +9,7 @@ mod kv;
 mod placement;
 mod referrers;
 mod secrets;
+mod swarms;
 mod timing;
 mod work;
 mod workflows;
@@ -30,21 +31,21 @@ use crate::command::SLOT_BALANCER;
 use crate::ledger::Ledger;
 use crate::limits::TaskLimits;
 use crate::system::members::MemberList;
-use crate::system::rollout::SlotHistory;
-use crate::system::{Agent, Node, Policy};
+use crate::system::records::{Agent, Node, Policy};
+use crate::system::slots::SlotHistory;
 
 /// Tasks.
 impl Ledger {
     /// Returns true if both states share one agent table. Equal tables may still give false.
     pub fn has_agents_of(&self, other: &Self) -> bool {
-        self.system.agents.ptr_eq(&other.system.agents)
+        self.system.agents().records().ptr_eq(other.system.agents().records())
     }
 
     /// Returns true if both states share their active policies and all of their small tables, which
     /// include the plugin registry and the tokens.
     pub fn has_plugins_of(&self, other: &Self) -> bool {
-        let (own, other) = (&self.system, &other.system);
-        own.policies.ptr_eq(&other.policies) && own.tables.is_same(&other.tables)
+        self.system.slots().policies().ptr_eq(other.system.slots().policies())
+            && self.system.tables().is_same(other.system.tables())
     }
 
     /// The limits on this shard's unfinished tasks.
@@ -162,49 +163,50 @@ impl Ledger {
 
     /// Looks up a live or retired agent.
     pub fn agent(&self, id: AgentId) -> Option<&Agent> {
-        self.system.agents.get(&id).map(Arc::as_ref)
+        self.system.agents().get(id).map(Arc::as_ref)
     }
 
     /// Looks up an agent by name.
     pub fn agent_named(&self, namespace: &str, name: &str) -> Option<&Agent> {
-        let named = (namespace.to_owned(), name.to_owned());
-        self.system.names.get(&named).and_then(|id| self.agent(*id))
+        self.system.agents().named(namespace, name).map(Arc::as_ref)
     }
 
     /// The time since which the longest-absent agent has been down or retired.
     pub fn oldest_absence(&self) -> Option<Time> {
-        self.system.oldest_absence().map(|(since, _agent)| since)
+        self.system.agents().oldest_absence().map(|(since, _agent)| since)
     }
 
     /// Returns whether the agent is a primary with a standby that is up.
     pub fn has_standby(&self, agent: AgentId) -> bool {
-        self.agent(agent)
-            .is_some_and(|agent| !agent.is_standby() && self.system.successor(agent).is_some())
+        let drains = &self.system.tables().drains;
+        self.agent(agent).is_some_and(|agent| {
+            !agent.is_standby() && self.system.agents().successor(agent, drains).is_some()
+        })
     }
 
     /// The registered nodes, up or down, ordered by id.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.system.nodes.values().map(Arc::as_ref)
+        self.system.nodes().records().values().map(Arc::as_ref)
     }
 
     /// Looks up a registered node.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
-        self.system.nodes.get(&id).map(Arc::as_ref)
+        self.system.nodes().get(id)
     }
 
     /// The member list. Pointer equality implies that the list is unchanged.
     pub const fn member_list(&self) -> &Arc<MemberList> {
-        &self.system.member_list
+        self.system.member_list()
     }
 
     /// The active policy of a slot.
     pub fn policy(&self, slot: &str) -> Option<&Policy> {
-        self.system.policies.get(slot).map(Arc::as_ref)
+        self.system.slots().policies().get(slot).map(Arc::as_ref)
     }
 
     /// A slot's rollout history. `None` if no version was ever offered to the slot.
     pub fn slot_history(&self, slot: &str) -> Option<&SlotHistory> {
-        self.system.rollouts.get(slot).map(Arc::as_ref)
+        self.system.slots().rollouts().get(slot).map(Arc::as_ref)
     }
 
     /// The epoch that the shard has adopted for a slot, which assignments must carry.
@@ -229,18 +231,18 @@ impl Ledger {
 impl Ledger {
     /// The trusted publishers and newest versions, against which nodes verify plugins.
     pub fn trust(&self) -> Trust {
-        self.system.trust()
+        self.system.tables().registry.trust(self.system.slots().in_canary())
     }
 
     /// The trusted publishers, the stored releases and the council that the cluster follows.
     pub fn plugin_registry(&self) -> PluginRegistry {
-        let releases = self.system.releases().cloned().collect();
-        let council = self.system.followed();
-        PluginRegistry { publishers: self.system.trust().publishers, releases, council }
+        let releases = self.system.tables().registry.releases().cloned().collect();
+        let council = self.system.tables().council.followed();
+        PluginRegistry { publishers: self.trust().publishers, releases, council }
     }
 
     /// Returns the latest audit entries, newest first.
     pub fn audit(&self, most: usize) -> Vec<AuditEntry> {
-        self.system.audit_log(most)
+        self.system.tables().audit.latest(most)
     }
 }

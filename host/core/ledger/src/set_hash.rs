@@ -91,6 +91,14 @@ impl SetHash {
     }
 }
 
+impl FromIterator<RecordHash> for SetHash {
+    fn from_iter<I: IntoIterator<Item = RecordHash>>(hashes: I) -> Self {
+        let mut sum = Self::default();
+        hashes.into_iter().for_each(|hash| sum.add(hash));
+        sum
+    }
+}
+
 pub(crate) struct HashWriter(Sha256);
 
 /// A value with a canonical byte encoding for hashing.

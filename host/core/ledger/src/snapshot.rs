@@ -20,9 +20,10 @@ use crate::shard::archive::Pack;
 use crate::shard::stored::StoredTask;
 use crate::shard::task::Task;
 use crate::shard::{AdoptedAgent, AdoptedPolicy, EpochCount, ShardCounters};
+use crate::system::SystemCounters;
 use crate::system::members::MemberList;
-use crate::system::rollout::SlotHistory;
-use crate::system::{Agent, Node, Policy, SystemCounters};
+use crate::system::records::{Agent, Node, Policy};
+use crate::system::slots::SlotHistory;
 
 /// The kind of a group's snapshot. Every snapshot has both state machines, whatever the role.
 const KIND: u16 = 1001;
@@ -171,14 +172,14 @@ impl Ledger {
             group: self.group(),
             index: self.index,
             time: self.time,
-            system: self.system.counters.clone(),
+            system: self.system.counters(),
             shard: self.shard.counters.clone(),
-            member_list: MemberList::clone(&self.system.member_list),
-            nodes: count(self.system.nodes.len()),
-            agents: count(self.system.agents.len()),
-            policies: count(self.system.policies.len()),
-            rollouts: count(self.system.rollouts.len()),
-            items: count(self.system.tables.count()),
+            member_list: MemberList::clone(self.system.member_list()),
+            nodes: count(self.system.nodes().records().len()),
+            agents: count(self.system.agents().records().len()),
+            policies: count(self.system.slots().policies().len()),
+            rollouts: count(self.system.slots().rollouts().len()),
+            items: count(self.system.tables().count()),
             tasks: count(self.shard.tasks.len()),
             adopted_agents: count(self.shard.agents.len()),
             adopted_policies: count(self.shard.policies.len()),
@@ -195,11 +196,11 @@ impl Ledger {
         bytes.extend_from_slice(&VERSION.to_be_bytes());
         bytes.extend_from_slice(&self.digest().0);
         cbor::append(bytes, &head);
-        self.system.nodes.values().for_each(|node| cbor::append(bytes, node));
-        self.system.agents.values().for_each(|agent| cbor::append(bytes, agent));
-        self.system.policies.values().for_each(|policy| cbor::append(bytes, policy));
-        self.system.rollouts.values().for_each(|history| cbor::append(bytes, history));
-        self.system.tables.items().for_each(|item| cbor::append(bytes, &item));
+        self.system.nodes().records().values().for_each(|node| cbor::append(bytes, node));
+        self.system.agents().records().values().for_each(|agent| cbor::append(bytes, agent));
+        self.system.slots().policies().values().for_each(|policy| cbor::append(bytes, policy));
+        self.system.slots().rollouts().values().for_each(|history| cbor::append(bytes, history));
+        self.system.tables().items().for_each(|item| cbor::append(bytes, &item));
         self.shard.indexes.by_queue.paused.iter().for_each(|queue| cbor::append(bytes, queue));
         self.shard.schedules.records.values().for_each(|record| cbor::append(bytes, record));
         self.shard.quotas.records().for_each(|record| cbor::append(bytes, &record));
@@ -249,23 +250,22 @@ impl Ledger {
         ledger.recent = RecentCommands::restored(head.index);
         ledger.advance(head.time);
         ledger.shard.store_clock(head.clock);
-        ledger.system.counters = head.system;
-        ledger.system.store_member_list(head.member_list);
+        ledger.system.restore_header(head.system, head.member_list);
         ledger.shard.counters = head.shard;
         for _node in 0..head.nodes {
-            ledger.system.store_node(read::<Node>(rest)?);
+            ledger.system.restore_node(read::<Node>(rest)?);
         }
         for _agent in 0..head.agents {
-            ledger.system.store_agent(read::<Agent>(rest)?);
+            ledger.system.restore_agent(read::<Agent>(rest)?);
         }
         for _policy in 0..head.policies {
-            ledger.system.store_policy(read::<Policy>(rest)?);
+            ledger.system.restore_policy(read::<Policy>(rest)?);
         }
         for _history in 0..head.rollouts {
-            ledger.system.store_history(read::<SlotHistory>(rest)?);
+            ledger.system.restore_history(read::<SlotHistory>(rest)?);
         }
         for _item in 0..head.items {
-            ledger.system.tables_mut().restore(read(rest)?);
+            ledger.system.restore_item(read(rest)?);
         }
         for _queue in 0..head.paused_queues {
             ledger.shard.store_pause(read(rest)?, true);

@@ -25,10 +25,10 @@ use quorate_types::{
 pub use self::archive::{ArchiveRead, TaskRead, WantedPack};
 use crate::kv;
 use crate::ledger::Ledger;
-use crate::system::agent_index::Tag;
+use crate::system::agents::Tag;
 use crate::system::members::MemberList;
-use crate::system::rollout::Rollout;
-use crate::system::{Agent, Node, Policy};
+use crate::system::records::{Agent, Node, Policy};
+use crate::system::slots::Rollout;
 
 /// The latest applied ledger of each group. A clone costs a few reference counts.
 #[derive(Clone, Debug)]
@@ -259,14 +259,18 @@ impl Views {
     /// The API's view of every slot, with `nodes` left empty.
     pub fn policies(&self) -> Vec<PolicyView> {
         let system = &self.system().system;
-        let new = system.rollouts.keys().filter(|slot| !system.policies.contains_key(*slot));
+        let new = system
+            .slots()
+            .rollouts()
+            .keys()
+            .filter(|slot| !system.slots().policies().contains_key(*slot));
         let new = new.map(|slot| Arc::new(Policy::native(slot)));
-        let slots = system.policies.values().cloned().chain(new).map(|policy| {
+        let slots = system.slots().policies().values().cloned().chain(new).map(|policy| {
             let adopted = self.shards().filter_map(|shard| {
                 let index = shard.shard.adopted_index(&policy.slot, policy.epoch)?;
                 Some((shard.group(), index))
             });
-            let history = system.rollouts.get(&policy.slot);
+            let history = system.slots().rollouts().get(&policy.slot);
             PolicyView {
                 slot: policy.slot.clone(),
                 name: policy.name.clone(),

@@ -3,7 +3,7 @@
 //!
 //! The fields, in their order, are the body of the log entry. A kind number is never reused: system
 //! commands have 1 to 100, and shard commands 101 to 200. Worker nodes apply every system command
-//! and no shard command. Only system commands are audited, by the rules in `system/audit.rs`.
+//! and no shard command. Only system commands are audited, by `system/audit_rules.rs`.
 
 use quorate_types::agent::{LivenessChange, Promote, Registration};
 use quorate_types::attestation::AttemptResult;

@@ -5,13 +5,13 @@ use quorate_types::{AgentId, Index, Requirements};
 
 use crate::agent_set::{AgentSet, intersection};
 use crate::ledger::Ledger;
-use crate::system::Agent;
-use crate::system::agent_index::Tag;
+use crate::system::agents::Tag;
+use crate::system::records::Agent;
 
 impl Ledger {
     /// The agents that are not retired and have all `tags`, ordered by id.
     pub fn find_agents(&self, tags: &[Tag<'_>]) -> impl Iterator<Item = &Agent> + use<'_> {
-        self.system.find_agents(tags)
+        self.system.agents().with_tags(tags)
     }
 
     /// Like [`Self::find_agents`], starting at id `from` and skipping the agents in `except`.
@@ -21,7 +21,7 @@ impl Ledger {
         from: AgentId,
         except: &AgentSet,
     ) -> impl Iterator<Item = &Agent> + use<'_> {
-        let ids = self.system.index.find(tags, Some(except.clone()), from);
+        let ids = self.system.agents().index().find(tags, Some(except.clone()), from);
         ids.filter_map(|id| self.agent(id))
     }
 
@@ -32,7 +32,7 @@ impl Ledger {
         among: &AgentSet,
         limit: usize,
     ) -> Vec<&Agent> {
-        let Some(mut sets) = self.system.index.sets(tags) else { return Vec::new() };
+        let Some(mut sets) = self.system.agents().index().sets(tags) else { return Vec::new() };
         sets.push(among);
         intersection(sets, None, AgentId(0)).take(limit).filter_map(|id| self.agent(id)).collect()
     }
@@ -48,12 +48,11 @@ impl Ledger {
 
     /// Whether an external worker has outlived its node's incarnation, and has not moved yet.
     pub fn is_detached(&self, agent: &Agent) -> bool {
-        self.system.is_detached(agent)
+        agent.is_detached(self.system.nodes(), self.feature_level())
     }
 
     /// Each agent's latest promotion, if it came after the entry at `index`, oldest first.
     pub fn promotions_after(&self, index: Index) -> impl Iterator<Item = &Promoted> {
-        let later = self.system.promoted.range((Index(index.0 + 1), AgentId(0))..);
-        later.filter_map(|(_index, id)| self.agent(*id)?.promotion())
+        self.system.agents().promotions_after(index)
     }
 }

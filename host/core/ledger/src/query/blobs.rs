@@ -63,19 +63,20 @@ impl Ledger {
 
     /// The components that are active, in a rollout, kept for rollback, released or deployed.
     fn components(&self) -> impl Iterator<Item = Digest> {
-        let rollouts = self.system.rollouts.values().flat_map(|history| {
+        let rollouts = self.system.slots().rollouts().values().flat_map(|history| {
             let offered = history.rollout.as_ref().map(|rollout| rollout.policy.digest);
             offered.into_iter().chain(history.before.as_ref().map(|before| before.digest))
         });
-        let now = self.system.policies.values().map(|policy| policy.digest);
-        let deployed = self.system.deployments().flat_map(|deployment| {
+        let now = self.system.slots().policies().values().map(|policy| policy.digest);
+        let deployed = self.system.tables().deployments.iter().flat_map(|deployment| {
             deployment
                 .previous
                 .map(|(digest, _version)| digest)
                 .into_iter()
                 .chain([deployment.digest])
         });
-        let held = self.system.releases().map(|release| release.digest).chain(deployed);
+        let held =
+            self.system.tables().registry.releases().map(|release| release.digest).chain(deployed);
         // The native default has no component.
         now.chain(rollouts).chain(held).filter(|digest| *digest != Digest::default())
     }

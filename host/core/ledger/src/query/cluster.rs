@@ -1,43 +1,51 @@
 //! Queries on tokens, invitations, and nodes that join, are restricted or are drained.
 
 use quorate_types::access::{AccessList, AuditDetail, AuditRecord, Joiner, TokenInfo, ValidTokens};
+use quorate_types::member::NodeRole;
 use quorate_types::problem::{ASK_A_SERVER, PERMISSION_DENIED};
 use quorate_types::restriction::Restriction;
 use quorate_types::{Digest, GroupId, Index, NodeId, RequestError, Time};
 
-use crate::command::ClusterCommand;
+use crate::command::{ClusterCommand, ClusterMember};
 use crate::ledger::Ledger;
-use crate::system::Agent;
+use crate::system::joining::Join;
+use crate::system::records::Agent;
 
 impl Ledger {
     /// Looks up a token by the hash of its secret. The token may have expired.
     pub fn token(&self, hash: &Digest) -> Option<TokenInfo> {
-        self.system.token(hash).cloned()
+        self.system.tables().access.token(hash).cloned()
     }
 
     /// All tokens and invitations.
     pub fn access_list(&self) -> AccessList {
-        self.system.access_list()
+        self.system.tables().access.list()
     }
 
     /// Returns the latest audit entries with their actors, newest first.
     pub fn audit_records(&self, most: usize) -> Vec<AuditRecord> {
-        self.audit(most).into_iter().map(|entry| self.system.with_actor(entry)).collect()
+        self.audit(most)
+            .into_iter()
+            .map(|entry| self.system.tables().audit.with_actor(entry))
+            .collect()
     }
 
     /// Like [`Self::audit_records`], with the node through which each change came.
     pub fn audit_details(&self, most: usize) -> Vec<AuditDetail> {
-        self.audit_records(most).into_iter().map(|record| self.system.with_node(record)).collect()
+        self.audit_records(most)
+            .into_iter()
+            .map(|record| self.system.tables().audit.with_node(record))
+            .collect()
     }
 
     /// The log index at which a token was last revoked, from feature level 23 on.
     pub fn last_revocation(&self) -> Option<Index> {
-        self.system.tables.last_revocation.get(&()).copied()
+        self.system.tables().access.last_revocation()
     }
 
     /// The present tokens, if any token has been revoked.
     pub fn valid_tokens(&self) -> Option<ValidTokens> {
-        self.system.valid_tokens()
+        self.system.tables().access.valid_tokens()
     }
 
     /// The error for a restricted node that exceeds its rights. It names a server to ask instead.
@@ -65,27 +73,51 @@ impl Ledger {
         invitation: Option<Digest>,
         joiner: Joiner,
     ) -> Result<ClusterCommand, RequestError> {
-        let (member, _list) = self.system.plan_join(now, invitation, joiner)?;
+        let member = self.plan_join(Join { now, invitation, role: None }, joiner)?;
         Ok(ClusterCommand::Join(invitation, member))
+    }
+
+    /// Like [`Ledger::join`], for a node that must become a worker.
+    ///
+    /// # Errors
+    /// Also `Denied` if the invitation is for servers.
+    pub fn join_worker(
+        &self,
+        now: Time,
+        invitation: Option<Digest>,
+        joiner: Joiner,
+    ) -> Result<ClusterCommand, RequestError> {
+        let join = Join { now, invitation, role: Some(NodeRole::Worker) };
+        let member = self.plan_join(join, joiner)?;
+        Ok(match invitation {
+            Some(_hash) => ClusterCommand::Join(invitation, member),
+            None => ClusterCommand::JoinWorker(member),
+        })
+    }
+
+    fn plan_join(&self, join: Join, joiner: Joiner) -> Result<ClusterMember, RequestError> {
+        let (member, _list) =
+            join.plan(joiner, self.member_list(), &self.system.tables().access)?;
+        Ok(member)
     }
 
     /// Returns whether the node is marked as drained.
     pub fn is_drained(&self, node: NodeId) -> bool {
-        self.system.is_drained(node)
+        self.system.tables().drains.is_drained(node)
     }
 
     /// The nodes that are marked as drained.
     pub fn drained(&self) -> impl Iterator<Item = NodeId> {
-        self.system.tables.drained.keys().copied()
+        self.system.tables().drains.nodes()
     }
 
     /// Returns whether a hosted agent gets no new work because its node is drained.
     pub fn is_draining(&self, agent: &Agent) -> bool {
-        self.system.is_draining(agent)
+        self.system.tables().drains.is_draining(agent)
     }
 
     /// Returns whether a member may become a voter of the group without an operator.
     pub fn may_promote(&self, group: GroupId, node: NodeId) -> bool {
-        self.system.may_promote(group, node)
+        self.system.tables().voters.may_promote(group, node)
     }
 }

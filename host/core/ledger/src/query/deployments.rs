@@ -10,7 +10,8 @@ use quorate_types::plugin::{Release, Version};
 
 use super::placement::{NODE_REPLICAS_MAX, Obstacle, Occupancy};
 use crate::ledger::Ledger;
-use crate::system::deployments::{Deployment, REPLICA_STOPPED, Replica};
+use crate::system::deployments::REPLICA_STOPPED;
+use crate::system::records::{Deployment, Replica};
 
 /// The nodes whose obstacles a reason lists.
 const LISTED_MAX: usize = 3;
@@ -18,22 +19,22 @@ const LISTED_MAX: usize = 3;
 impl Ledger {
     /// The deployments, ordered by namespace and name.
     pub fn deployments(&self) -> impl Iterator<Item = &Arc<Deployment>> {
-        self.system.deployments()
+        self.system.tables().deployments.iter()
     }
 
     /// Looks up a deployment.
     pub fn deployment(&self, id: &DeploymentName) -> Option<&Arc<Deployment>> {
-        self.system.deployment(id)
+        self.system.tables().deployments.get(id)
     }
 
     /// A node's report on a deployment's current revision, from the node's current incarnation.
     pub fn load_status<'a>(&self, of: &'a Deployment, node: NodeId) -> Option<&'a LoadStatus> {
-        self.system.load_status(of, node)
+        of.load_status(node, self.system.nodes())
     }
 
     /// Looks up a stored plugin.
     pub fn release(&self, name: &str, version: Version) -> Option<&Release> {
-        self.system.release(name, version)
+        self.system.tables().registry.release(name, version)
     }
 
     /// Returns true if both states have the same task leases. Equal leases may still give false.
@@ -123,7 +124,7 @@ impl Ledger {
     ) -> ReplicaView {
         use DeploymentState::{Running, Starting, Stopping, Waiting};
         let incarnation = self.node(replica.node).map(|node| node.incarnation);
-        let agent = self.system.replica_agent(deployment, number);
+        let agent = deployment.replica_agent(number, self.system.agents());
         let agent = agent.filter(|agent| Some(agent.spec.node_incarnation) == incarnation);
         let live = agent.filter(|agent| agent.retired.is_none());
         let retired = agent.and_then(|agent| agent.retired.as_ref());

@@ -13,10 +13,9 @@ use quorate_types::{AgentId, NodeId, Time};
 
 use crate::command::{ClusterMember, Placement};
 use crate::ledger::Ledger;
-use crate::system::deployments::Deployment;
 use crate::system::members::MemberList;
+use crate::system::records::{Deployment, Node};
 use crate::system::tables::Tables;
-use crate::system::{Node, System};
 
 /// Replicas on one node. Each publishes load samples, and gossip holds 8,192 records for a node.
 pub(super) const NODE_REPLICAS_MAX: usize = 2048;
@@ -50,18 +49,20 @@ pub struct PlacementInputs {
 impl PlacementInputs {
     /// Returns true if the ledger still has these tables. Equal tables may give false.
     pub fn are_current(&self, ledger: &Ledger) -> bool {
-        self.tables.is_same(&ledger.system.tables)
-            && self.nodes.ptr_eq(&ledger.system.nodes)
-            && Arc::ptr_eq(&self.member_list, &ledger.system.member_list)
+        self.tables.is_same(ledger.system.tables())
+            && self.nodes.ptr_eq(ledger.system.nodes().records())
+            && Arc::ptr_eq(&self.member_list, ledger.system.member_list())
     }
 }
 
 impl Ledger {
     /// The present deployments, nodes and members, for detecting a change in constant time.
     pub fn placement_inputs(&self) -> PlacementInputs {
-        let System { tables, nodes, member_list, .. } = &self.system;
-        let member_list = Arc::clone(member_list);
-        PlacementInputs { tables: Arc::clone(tables), nodes: nodes.clone(), member_list }
+        PlacementInputs {
+            tables: Arc::clone(self.system.tables()),
+            nodes: self.system.nodes().records().clone(),
+            member_list: Arc::clone(self.system.member_list()),
+        }
     }
 
     /// Returns the changes that bring the deployments closer to their specifications.
@@ -94,14 +95,14 @@ impl Ledger {
         // Each replica that may stay: whether it is absent, its rank on its node, and its number.
         let mut kept = Vec::new();
         for (&number, replica) in &deployment.replicas {
-            let agent = self.system.replica_agent(deployment, number);
+            let agent = deployment.replica_agent(number, self.system.agents());
             let agent = agent.filter(|agent| agent.retired.is_none());
             match (replica.stopping, agent, hosts.get_mut(&replica.node)) {
                 (None, _, Some(rank)) => {
                     kept.push((agent.is_none(), *rank, number));
                     *rank += 1;
                 }
-                (None, None, None) if self.system.keeps_lost_replicas() => {
+                (None, None, None) if self.system.tables().deployments.keeps_lost_replicas() => {
                     kept.push((true, 0, number));
                 }
                 (_, None, _) => placement.remove.push(number),
@@ -172,8 +173,7 @@ impl Ledger {
             Some(Obstacle::Down)
         } else if self.is_drained(node) {
             Some(Obstacle::Drained)
-        } else if let Some(LoadStatus::Refused(reason)) = self.system.load_status(deployment, node)
-        {
+        } else if let Some(LoadStatus::Refused(reason)) = self.load_status(deployment, node) {
             Some(Obstacle::Refused(reason))
         } else {
             None

@@ -83,7 +83,7 @@ impl Ledger {
     }
 
     fn find_in_plugins(&self, referrers: &mut Referrers<'_>) {
-        for deployment in self.system.deployments() {
+        for deployment in self.system.tables().deployments.iter() {
             let id = &deployment.id;
             referrers.add(deployment.digest, format_args!("deployment {id}"));
             if let Some((blob, _version)) = deployment.previous {
@@ -91,10 +91,10 @@ impl Ledger {
             }
         }
 
-        for (slot, policy) in &self.system.policies {
+        for (slot, policy) in self.system.slots().policies() {
             referrers.add(policy.digest, format_args!("the policy of slot `{slot}`"));
         }
-        for (slot, history) in &self.system.rollouts {
+        for (slot, history) in self.system.slots().rollouts() {
             let offered = history.rollout.as_ref().map(|rollout| rollout.policy.digest);
             let before = history.before.as_ref().map(|before| before.digest);
             for blob in offered.into_iter().chain(before) {
@@ -102,7 +102,7 @@ impl Ledger {
             }
         }
 
-        for release in self.system.releases() {
+        for release in self.system.tables().registry.releases() {
             let name = &release.name;
             referrers.add(release.digest, format_args!("plugin {name}@{}", release.version));
         }

@@ -11,17 +11,17 @@ use crate::ledger::Ledger;
 impl Ledger {
     /// Looks up a secret's encrypted value.
     pub fn secret(&self, id: &ScopedName) -> Option<&EncryptedSecret> {
-        self.system.tables.secrets.get(id).map(|secret| &secret.value)
+        self.system.tables().secrets.get(id).map(|secret| &secret.value)
     }
 
     /// The encrypted values of all secrets.
     pub fn secrets(&self) -> impl Iterator<Item = (&ScopedName, &EncryptedSecret)> {
-        self.system.tables.secrets.iter().map(|(id, secret)| (id, &secret.value))
+        self.system.tables().secrets.iter().map(|(id, secret)| (id, &secret.value))
     }
 
     /// The latest rotation of the cluster secret.
     pub fn rotation(&self) -> Option<&Rotation> {
-        self.system.rotation()
+        self.system.tables().rotations.latest()
     }
 
     /// The secrets of a namespace, as seen by a server that has the keys that `has_key` accepts.
@@ -32,7 +32,7 @@ impl Ledger {
                 users.entry(name).or_default().push(user.id.name.clone());
             }
         }
-        let found = self.system.tables.secrets.iter().filter(|(id, _)| id.namespace == namespace);
+        let found = self.system.tables().secrets.iter().filter(|(id, _)| id.namespace == namespace);
         let views = found.map(|(id, secret)| SecretView {
             namespace: id.namespace.clone(),
             name: id.name.clone(),

@@ -37,7 +37,9 @@ impl Ledger {
 
     /// Counts the listed agents that are up, standbys and down, in that order. Scans all agents.
     pub fn agents_by_status(&self) -> [usize; 3] {
-        let (mut up, mut standby, mut down) = (0, 0, self.system.fenced.len());
+        let mut up = 0;
+        let mut standby = 0;
+        let mut down = self.system.agents().fenced().len();
         for agent in self.agents() {
             match (agent.is_present(), agent.is_standby()) {
                 (true, false) => up += 1,

@@ -13,8 +13,8 @@ use crate::ledger::Ledger;
 use crate::shard::expiry::Eviction;
 use crate::shard::fairness::{Claims, FairOrder, Turn, Unkeyed};
 use crate::shard::schedules::Schedule;
-use crate::system::Agent;
-use crate::system::agent_index::Kind;
+use crate::system::agents::Kind;
+use crate::system::records::Agent;
 
 /// A task that may be leased.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Ledger {
     /// The queues that have waiting tasks with these requirements, and that an agent of `system`
     /// names. Without fairness keys, the cost depends on the smaller of the two numbers of names.
     pub fn named_queues<'a>(&'a self, wanted: &Requirements, system: &'a Self) -> Vec<&'a str> {
-        let served = system.system.index.names(Kind::Queue);
+        let served = system.system.agents().index().names(Kind::Queue);
         let unkeyed = self.shard.indexes.named.get(wanted);
         let mut names = match unkeyed {
             Some(waiting) if waiting.len() < served.len() => common_names(waiting, served),

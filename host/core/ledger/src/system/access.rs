@@ -11,10 +11,10 @@ use quorate_types::access::{
 use quorate_types::feature_level::FEATURE_LEVEL_REVOCATIONS;
 use quorate_types::member::NodeRole;
 use quorate_types::restriction::Restriction;
-use quorate_types::{Digest, NodeId, RequestError, Time};
+use quorate_types::{Digest, Index, NodeId, RequestError, Time};
 
-use super::System;
-use crate::clock::ApplyAt;
+use super::context::Ctx;
+use super::table::{Item, Stored, Table};
 use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
 
@@ -39,41 +39,78 @@ fn end_of(invitation: &InvitationInfo, now: Time) -> Option<&'static str> {
     }
 }
 
-impl System {
+#[derive(Clone, Debug)]
+pub(crate) struct Access {
+    /// Keyed by the hash of the secret, like the invitations.
+    tokens: Table<Digest, Arc<TokenInfo>>,
+    invitations: Table<Digest, Arc<InvitationInfo>>,
+    /// The restrictions of invitations, under the same keys.
+    restricted_invitations: Table<Digest, Arc<Restriction>>,
+    /// The log index at which a token was last revoked.
+    last_revocation: Table<(), Index>,
+}
+
+impl Access {
+    pub(super) fn new() -> Self {
+        Self {
+            tokens: Table::new(Item::Token),
+            invitations: Table::new(Item::Invitation),
+            restricted_invitations: Table::new(Item::RestrictedInvitation),
+            last_revocation: Table::new(|(), index| Item::LastRevocation(index)),
+        }
+    }
+
+    pub(super) fn tables(&self) -> [&dyn Stored; 4] {
+        [&self.tokens, &self.invitations, &self.restricted_invitations, &self.last_revocation]
+    }
+
     fn tokens(&self) -> impl Iterator<Item = (Digest, &TokenInfo)> {
-        self.tables.tokens.iter().map(|(hash, token)| (*hash, &**token))
+        self.tokens.iter().map(|(hash, token)| (*hash, &**token))
     }
 
     fn invitations(&self) -> impl Iterator<Item = (Digest, &InvitationInfo)> {
-        self.tables.invitations.iter().map(|(hash, invitation)| (*hash, &**invitation))
+        self.invitations.iter().map(|(hash, invitation)| (*hash, &**invitation))
     }
 
     pub(crate) fn token(&self, hash: &Digest) -> Option<&TokenInfo> {
-        self.tables.tokens.get(hash).map(Arc::as_ref)
+        self.tokens.get(hash).map(Arc::as_ref)
     }
 
-    pub(super) fn invitation(&self, hash: Digest) -> Option<&InvitationInfo> {
-        self.tables.invitations.get(&hash).map(Arc::as_ref)
+    fn invitation(&self, hash: Digest) -> Option<&InvitationInfo> {
+        self.invitations.get(&hash).map(Arc::as_ref)
     }
 
-    pub(crate) fn access_list(&self) -> AccessList {
+    /// The role that an invitation admits. A node without a known invitation joins as a server.
+    pub(super) fn invited_role(&self, invitation: Option<Digest>) -> NodeRole {
+        invitation.and_then(|hash| self.invitation(hash)).map_or(NodeRole::Server, |one| one.role)
+    }
+
+    pub(super) fn restriction_of(&self, invitation: Digest) -> Option<&Arc<Restriction>> {
+        self.restricted_invitations.get(&invitation)
+    }
+
+    pub(crate) fn last_revocation(&self) -> Option<Index> {
+        self.last_revocation.get(&()).copied()
+    }
+
+    pub(crate) fn list(&self) -> AccessList {
         let mut tokens: Vec<_> = self.tokens().map(|(_hash, token)| token.clone()).collect();
         tokens.sort_by(|one, other| one.name.cmp(&other.name));
         let mut invitations: Vec<_> = self.invitations().map(|(_hash, one)| one.clone()).collect();
         invitations.sort_by_key(|invitation| invitation.created);
-        let restricted = self.tables.restricted_invitations.iter();
+        let restricted = self.restricted_invitations.iter();
         let restrictions = restricted.map(|(hash, it)| (hash.short(), Restriction::clone(it)));
         AccessList { tokens, invitations, restrictions: restrictions.collect() }
     }
 
     /// The tokens that the latest revocation has left, and those created since.
     pub(crate) fn valid_tokens(&self) -> Option<ValidTokens> {
-        let revoked_at = *self.tables.last_revocation.get(&())?;
-        Some(ValidTokens { revoked_at, hashes: self.tables.tokens.keys().copied().collect() })
+        let revoked_at = self.last_revocation()?;
+        Some(ValidTokens { revoked_at, hashes: self.tokens.keys().copied().collect() })
     }
 
-    pub(super) fn change_access(&mut self, at: ApplyAt, change: AccessChange) -> StepResult {
-        let now = at.civil;
+    pub(super) fn change(&mut self, cx: &Ctx<'_>, change: AccessChange) -> StepResult {
+        let now = cx.at.civil;
         match change {
             AccessChange::CreateToken(token) => return self.create_token(now, token),
             AccessChange::Invite(new) => return self.invite(now, new, NodeRole::Server),
@@ -83,7 +120,7 @@ impl System {
                 let is_new = self.invitation(new.hash).is_none();
                 let invited = self.invite(now, new, NodeRole::Worker)?;
                 if is_new {
-                    self.tables_mut().restricted_invitations.insert(new.hash, restriction);
+                    self.restricted_invitations.insert(new.hash, restriction);
                 }
                 return Ok(invited);
             }
@@ -91,9 +128,9 @@ impl System {
                 let found = self.tokens().find(|(_hash, token)| token.name == name);
                 let (hash, _token) =
                     found.ok_or_else(|| RequestError::NotFound(format!("token `{name}`")))?;
-                self.tables_mut().tokens.remove(&hash);
-                if self.counters.feature_level >= FEATURE_LEVEL_REVOCATIONS {
-                    self.tables_mut().last_revocation.insert((), at.index);
+                self.tokens.remove(&hash);
+                if cx.level >= FEATURE_LEVEL_REVOCATIONS {
+                    self.last_revocation.insert((), cx.at.index);
                 }
             }
             AccessChange::RevokeInvitation(id) => {
@@ -101,7 +138,7 @@ impl System {
                 let (hash, one) =
                     found.ok_or_else(|| RequestError::NotFound(format!("invitation `{id}`")))?;
                 let revoked = InvitationInfo { revoked: true, ..one.clone() };
-                self.tables_mut().invitations.insert(hash, revoked);
+                self.invitations.insert(hash, revoked);
             }
         }
         Ok(Outcome::Done)
@@ -122,18 +159,18 @@ impl System {
                     "token `{name}` already exists; choose another name, or revoke it first"
                 )));
             }
-            None if self.tables.tokens.len() < TOKENS_MAX => None,
+            None if self.tokens.len() < TOKENS_MAX => None,
             None => {
                 let expired = self.tokens().find(|(_hash, token)| token.is_expired(now));
                 Some(expired.ok_or_else(|| full("tokens", TOKENS_MAX))?.0)
             }
         };
         if let Some(replaced) = replaced {
-            self.tables_mut().tokens.remove(&replaced);
+            self.tokens.remove(&replaced);
         }
         let expires = ttl_ms.map(|ms| now + Duration::from_millis(ms));
         let token = TokenInfo { name, role, namespaces, created: now, expires };
-        self.tables_mut().tokens.insert(hash, token.clone());
+        self.tokens.insert(hash, token.clone());
         Ok(Outcome::Token(token))
     }
 
@@ -157,12 +194,12 @@ impl System {
         if let Some(known) = self.invitation(hash) {
             return Ok(Outcome::Invitation(known.clone()));
         }
-        if self.tables.invitations.len() >= INVITATIONS_MAX {
+        if self.invitations.len() >= INVITATIONS_MAX {
             let ended = self.invitations().filter(|(_hash, one)| end_of(one, now).is_some());
             let oldest = ended.min_by_key(|(_hash, one)| one.created);
             let (oldest, _one) = oldest.ok_or_else(|| full("invitations", INVITATIONS_MAX))?;
-            self.tables_mut().invitations.remove(&oldest);
-            self.tables_mut().restricted_invitations.remove(&oldest);
+            self.invitations.remove(&oldest);
+            self.restricted_invitations.remove(&oldest);
         }
         let expires = now + Duration::from_millis(ttl_ms);
         let invitation = InvitationInfo {
@@ -174,7 +211,7 @@ impl System {
             revoked: false,
             role,
         };
-        self.tables_mut().invitations.insert(hash, invitation.clone());
+        self.invitations.insert(hash, invitation.clone());
         Ok(Outcome::Invitation(invitation))
     }
 
@@ -201,10 +238,10 @@ impl System {
     }
 
     pub(super) fn revoke_open_invitations(&mut self, now: Time) {
-        for (hash, one) in self.tables.invitations.clone().iter() {
+        for (hash, one) in self.invitations.clone().iter() {
             if end_of(one, now).is_none() {
                 let revoked = InvitationInfo { revoked: true, ..InvitationInfo::clone(one) };
-                self.tables_mut().invitations.insert(*hash, revoked);
+                self.invitations.insert(*hash, revoked);
             }
         }
     }
@@ -212,8 +249,29 @@ impl System {
     pub(super) fn use_invitation(&mut self, hash: Digest, node: NodeId) {
         if let Some(mut invitation) = self.invitation(hash).cloned() {
             invitation.joined.push(node);
-            self.tables_mut().invitations.insert(hash, invitation);
+            self.invitations.insert(hash, invitation);
         }
+    }
+
+    pub(super) fn clear_invitations(&mut self) {
+        self.invitations.clear();
+        self.restricted_invitations.clear();
+    }
+
+    pub(super) fn restore_token(&mut self, hash: Digest, token: Arc<TokenInfo>) {
+        self.tokens.insert(hash, token);
+    }
+
+    pub(super) fn restore_invitation(&mut self, hash: Digest, invitation: Arc<InvitationInfo>) {
+        self.invitations.insert(hash, invitation);
+    }
+
+    pub(super) fn restore_restriction(&mut self, hash: Digest, restriction: Arc<Restriction>) {
+        self.restricted_invitations.insert(hash, restriction);
+    }
+
+    pub(super) fn restore_revocation(&mut self, index: Index) {
+        self.last_revocation.insert((), index);
     }
 }
 

@@ -1,15 +1,16 @@
-//! The audit log, and the commands that it records. The log is replicated state, so readers see
-//! what a quorum has committed. Its oldest entries are evicted first.
+//! The audit log. It is replicated state, so readers see what a quorum has committed. Its oldest
+//! entries are evicted first.
+
+use std::sync::Arc;
 
 use quorate_types::access::{AuditDetail, AuditRecord};
-use quorate_types::agent::Promote;
-use quorate_types::plugin::{AuditEntry, RegistryChange};
-use quorate_types::rotation::{Phase, RotationStep};
+use quorate_types::plugin::AuditEntry;
 use quorate_types::text::printable;
+use quorate_types::{Index, NodeId};
 
-use super::{System, council};
+use super::table::{Item, Stored, Table};
 use crate::clock::ApplyAt;
-use crate::command::{Actor, AuditNote, SystemCommand};
+use crate::command::{Actor, AuditNote};
 use crate::limits::clip;
 
 /// Audit entries, each under 1 KiB.
@@ -17,127 +18,94 @@ const AUDIT_MAX: usize = 1000;
 /// Denials among the audit entries.
 const DENIALS_MAX: usize = 500;
 
-impl System {
-    /// Appends a completed or denied operation to the audit log.
-    pub(crate) fn audit(&mut self, at: ApplyAt, note: AuditNote) {
-        let AuditNote { operation: act, subject, denied } = note;
-        let (index, at, tables) = (at.index, at.civil, self.tables_mut());
-        let sanitize = |text: String| printable(&clip(text));
-        let (act, subject, denied) = (sanitize(act), sanitize(subject), denied.map(sanitize));
-        let denials = || tables.audit.values().filter(|entry| entry.denied.is_some());
+#[derive(Clone, Debug)]
+pub(crate) struct AuditLog {
+    entries: Table<Index, Arc<AuditEntry>>,
+    /// The name of the token that caused an entry.
+    actors: Table<Index, String>,
+    /// The node through which the change of an entry came.
+    nodes: Table<Index, NodeId>,
+}
+
+fn sanitize(text: String) -> String {
+    printable(&clip(text))
+}
+
+impl AuditLog {
+    pub(super) fn new() -> Self {
+        Self {
+            entries: Table::new(|_index, entry| Item::Audit(entry)),
+            actors: Table::new(Item::Actor),
+            nodes: Table::new(Item::AuditNode),
+        }
+    }
+
+    pub(super) fn tables(&self) -> [&dyn Stored; 3] {
+        [&self.entries, &self.actors, &self.nodes]
+    }
+
+    /// Appends a completed or denied operation.
+    pub(super) fn append(&mut self, at: ApplyAt, note: AuditNote) {
         // Denials have their own limit, so a flood of them cannot evict all completed operations.
+        let denials = || self.entries.values().filter(|entry| entry.denied.is_some());
         let oldest = if denials().count() >= DENIALS_MAX {
             denials().next()
         } else {
-            tables.audit.values().next().filter(|_oldest| tables.audit.len() >= AUDIT_MAX)
+            self.entries.values().next().filter(|_oldest| self.entries.len() >= AUDIT_MAX)
         };
         if let Some(oldest) = oldest.map(|entry| entry.index) {
-            tables.audit.remove(&oldest);
-            tables.actors.remove(&oldest);
-            tables.audit_nodes.remove(&oldest);
+            self.entries.remove(&oldest);
+            self.actors.remove(&oldest);
+            self.nodes.remove(&oldest);
         }
-        tables.audit.insert(index, AuditEntry { index, at, act, subject, denied });
+
+        let entry = AuditEntry {
+            index: at.index,
+            at: at.civil,
+            act: sanitize(note.operation),
+            subject: sanitize(note.subject),
+            denied: note.denied.map(sanitize),
+        };
+        self.entries.insert(at.index, entry);
     }
 
-    /// Records the actor of the entry being applied, if that entry was audited.
-    pub(crate) fn name_actor(&mut self, at: ApplyAt, Actor { token, node }: Actor) {
-        if !self.tables.audit.contains_key(&at.index) {
+    /// Records the actor of the log entry at `index`, if that entry was audited.
+    pub(super) fn name_actor(&mut self, index: Index, Actor { token, node }: Actor) {
+        if !self.entries.contains_key(&index) {
             return;
         }
+
         if let Some(token) = token {
-            self.tables_mut().actors.insert(at.index, printable(&clip(token)));
+            self.actors.insert(index, sanitize(token));
         }
         if let Some(node) = node {
-            self.tables_mut().audit_nodes.insert(at.index, node);
+            self.nodes.insert(index, node);
         }
     }
 
     pub(crate) fn with_node(&self, record: AuditRecord) -> AuditDetail {
-        let node = self.tables.audit_nodes.get(&record.entry.index).copied();
+        let node = self.nodes.get(&record.entry.index).copied();
         AuditDetail::new(record, node)
     }
 
     pub(crate) fn with_actor(&self, entry: AuditEntry) -> AuditRecord {
-        AuditRecord { actor: self.tables.actors.get(&entry.index).cloned(), entry }
+        AuditRecord { actor: self.actors.get(&entry.index).cloned(), entry }
     }
 
-    pub(crate) fn audit_log(&self, limit: usize) -> Vec<AuditEntry> {
-        self.tables.audit.values().rev().take(limit).map(|entry| AuditEntry::clone(entry)).collect()
+    /// The latest entries, newest first.
+    pub(crate) fn latest(&self, limit: usize) -> Vec<AuditEntry> {
+        self.entries.values().rev().take(limit).map(|entry| AuditEntry::clone(entry)).collect()
     }
-}
 
-/// Returns the audit entry for a command that changes the cluster's configuration or plugins.
-/// Commands that nodes issue on their own produce events instead.
-pub(super) fn audit_note(system: &System, command: &SystemCommand) -> Option<AuditNote> {
-    let (operation, subject) = match command {
-        SystemCommand::OfferPolicy(offer) => {
-            let policy = &offer.activate;
-            let digest = policy.digest.short();
-            ("apply policy", format!("{} ({digest}) to slot {}", policy.name, policy.slot))
-        }
-        SystemCommand::ActivatePolicy(policy) => {
-            let digest = policy.digest.short();
-            ("activate policy", format!("{} ({digest}) in slot {}", policy.name, policy.slot))
-        }
-        SystemCommand::RevertPolicy(revert) => {
-            let subject =
-                format!("epoch {} of slot {}: {}", revert.epoch, revert.slot, revert.reason);
-            ("take policy back", subject)
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Trust(publisher)) => {
-            ("trust publisher", format!("{} ({})", publisher.name, publisher.key))
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Distrust(key)) => {
-            ("distrust publisher", key.to_string())
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Add(release)) => {
-            ("add plugin", format!("{}@{}", release.name, release.version))
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Remove(name, version)) => {
-            ("remove plugin", format!("{name}@{version}"))
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Heed(decision)) => {
-            ("follow decision", council::describe(decision))
-        }
-        SystemCommand::AdmitMember(member) => {
-            ("admit member", format!("{} ({}) at {}", member.id, member.name, member.address))
-        }
-        SystemCommand::Cluster(command) => system.describe(command)?,
-        SystemCommand::Deployment(command) => command.describe()?,
-        SystemCommand::SetSecret(id, _value) => {
-            ("set secret", format!("{}/{}", id.namespace, id.name))
-        }
-        SystemCommand::RemoveSecret(id) => {
-            ("remove secret", format!("{}/{}", id.namespace, id.name))
-        }
-        SystemCommand::RotateSecret(step) if system.has_rotated(*step) => return None,
-        SystemCommand::RotateSecret(RotationStep::Start { old, new }) => {
-            ("rotate cluster secret", format!("{old} to {new}: {}", Phase::Trust))
-        }
-        SystemCommand::RotateSecret(RotationStep::Enter(new, phase)) => {
-            ("rotate cluster secret", format!("{} to {new}: {phase}", system.rotation()?.old))
-        }
-        SystemCommand::RemoveMember(node) => ("remove member", node.to_string()),
-        SystemCommand::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
-        SystemCommand::Promote(Promote::Standby(agent), _) => {
-            ("promote standby", agent.to_string())
-        }
-        SystemCommand::Promote(Promote::Replace(..), _)
-        | SystemCommand::Register(_)
-        | SystemCommand::SetLiveness(_)
-        | SystemCommand::MoveAgents(_)
-        | SystemCommand::Swarm(_)
-        | SystemCommand::ReencryptSecrets(_)
-        | SystemCommand::RemoveAgents { .. }
-        | SystemCommand::NodeUp(_)
-        | SystemCommand::NodeDown(_)
-        | SystemCommand::RegisterAgent(_)
-        | SystemCommand::RetireAgent(_)
-        | SystemCommand::SetCapabilities(_)
-        | SystemCommand::SeedMembers(_)
-        | SystemCommand::ReserveVoters(_)
-        | SystemCommand::AdvancePolicy(_)
-        | SystemCommand::Audit(_) => return None,
-    };
-    Some(AuditNote { operation: operation.to_owned(), subject, denied: None })
+    pub(super) fn restore_entry(&mut self, entry: Arc<AuditEntry>) {
+        self.entries.insert(entry.index, entry);
+    }
+
+    pub(super) fn restore_actor(&mut self, index: Index, actor: String) {
+        self.actors.insert(index, actor);
+    }
+
+    pub(super) fn restore_node(&mut self, index: Index, node: NodeId) {
+        self.nodes.insert(index, node);
+    }
 }

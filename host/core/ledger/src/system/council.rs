@@ -5,30 +5,40 @@
 //! all reach the same verdict. Two things are taken on trust: the council's genesis, from the first
 //! entry that carries it, and a snapshot that the leader sends to a lagging node.
 
+use std::sync::Arc;
+
 use quorate_signing::decision::Decision;
 use quorate_signing::members::{Genesis, Members};
 use quorate_types::council::{ApplyDecision, FollowedCouncil};
 use quorate_types::{PolicyEpoch, RequestError, cbor};
 
-use super::{Policy, System};
-use crate::clock::ApplyAt;
-use crate::outcome::{Events, Outcome, StepResult};
+use super::records::{Policy, has_default};
+use super::table::{Item, Stored, Table};
 
 /// Builds a denial. The audit log stores the text, so it must be the same in every release.
 fn denied(reason: &str) -> RequestError {
     RequestError::Denied(format!("the council did not decide this: {reason}"))
 }
 
-impl System {
+#[derive(Clone, Debug)]
+pub(crate) struct Council {
+    /// The council's members and the slots that it has pinned.
+    members: Table<(), Arc<Members>>,
+}
+
+impl Council {
+    pub(super) fn new() -> Self {
+        Self { members: Table::new(|(), members| Item::Members(members)) }
+    }
+
+    pub(super) fn table(&self) -> &dyn Stored {
+        &self.members
+    }
+
     /// Verifies a council decision and applies it.
-    pub(crate) fn apply_decision(
-        &mut self,
-        at: ApplyAt,
-        proof: &ApplyDecision,
-        events: &mut Events,
-    ) -> StepResult {
+    pub(super) fn follow(&mut self, proof: &ApplyDecision) -> Result<(), RequestError> {
         let decision = decode_decision(proof).ok_or_else(|| denied("it is no decision"))?;
-        let known = self.council_members().cloned();
+        let known = self.members().cloned();
         let known = known
             .or_else(|| genesis_members(proof))
             .ok_or_else(|| denied("there is none like that"))?;
@@ -37,22 +47,22 @@ impl System {
             let reason = "stale decision: the cluster already follows a later council epoch";
             return Err(RequestError::Conflict(reason.to_owned()));
         }
+
         let members = known
             .after(&decision)
             .map_err(|_error| denied("its certificate does not hold for the members of now"))?;
-        self.tables_mut().council.insert((), members);
-        self.withdraw_disallowed(at, events);
-        Ok(Outcome::Done)
+        self.members.insert((), members);
+        Ok(())
     }
 
     /// Checks that the council has not pinned the slot to another policy.
-    pub(crate) fn check_pinned(&self, policy: &Policy) -> Result<(), RequestError> {
+    pub(super) fn check_pinned(&self, policy: &Policy, level: u32) -> Result<(), RequestError> {
         let Policy { slot, name, digest, config, epoch, .. } = policy;
-        if *epoch == PolicyEpoch(0) && self.has_default(slot) {
+        if *epoch == PolicyEpoch(0) && has_default(slot, level) {
             // The native default is part of every binary, so it is always allowed.
             return Ok(());
         }
-        let pin = self.council_members().and_then(|members| members.pins().get(slot));
+        let pin = self.members().and_then(|members| members.pins().get(slot));
         let Some(pin) = pin.filter(|pin| !pin.allows(*digest, config)) else {
             return Ok(());
         };
@@ -64,15 +74,23 @@ impl System {
         )))
     }
 
-    fn council_members(&self) -> Option<&Members> {
-        self.tables.council.get(&()).map(|members| &**members)
+    fn members(&self) -> Option<&Members> {
+        self.members.get(&()).map(|members| &**members)
     }
 
     pub(crate) fn followed(&self) -> Option<FollowedCouncil> {
-        let members = self.council_members()?;
-        let (council, mandates) = (members.council(), members.pins().values().cloned());
-        let mandates = mandates.collect();
+        let members = self.members()?;
+        let council = members.council();
+        let mandates = members.pins().values().cloned().collect();
         Some(FollowedCouncil { council: council.id, epoch: council.epoch, mandates })
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.members.clear();
+    }
+
+    pub(super) fn restore(&mut self, members: Arc<Members>) {
+        self.members.insert((), members);
     }
 }
 
@@ -84,7 +102,7 @@ fn genesis_members(proof: &ApplyDecision) -> Option<Members> {
     cbor::decode::<Genesis>(&proof.genesis.0, usize::MAX).ok()?.initial_members().ok()
 }
 
-pub(crate) fn describe(proof: &ApplyDecision) -> String {
+pub(super) fn describe(proof: &ApplyDecision) -> String {
     decode_decision(proof).map_or("which nobody can read".to_owned(), |decision| {
         let certificate = decision.certificate;
         format!("of height {} in epoch {}", certificate.height, certificate.epoch)

@@ -21,20 +21,15 @@ use quorate_types::member::{Labels, NodeRole, check_labels};
 use quorate_types::restriction::{Restriction, Restrictions};
 use quorate_types::{Digest, GroupId, NodeId, RequestError, cbor};
 
-use super::{Node, System};
-use crate::clock::ApplyAt;
 use crate::command::{ClusterMember, Reservation};
 use crate::limits::check_name;
-use crate::outcome::{Events, Outcome, StepResult};
-use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
+use crate::outcome::{Outcome, StepResult};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
 
 /// A leader sends every entry to every other server.
 const SERVERS_MAX: usize = 64;
 /// Servers and workers together. Every member holds a connection to every other.
 const MEMBERS_MAX: usize = 256;
-
-/// From this level, the records of removed nodes do not accumulate.
-const FEATURE_LEVEL_FORMER_NODES: u32 = 17;
 
 static NO_LABELS: Labels = Labels::new();
 
@@ -77,7 +72,7 @@ impl Canonical for MemberList {
 
 impl MemberList {
     /// Creates a list in which ids up to `max_node_id` count as used.
-    pub(crate) fn of(members: Vec<ClusterMember>, max_node_id: NodeId) -> Self {
+    pub(super) fn of(members: Vec<ClusterMember>, max_node_id: NodeId) -> Self {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|member| (member.id, member)).collect();
         let last_id = members.keys().copied().fold(max_node_id, NodeId::max);
@@ -157,7 +152,7 @@ impl MemberList {
     }
 
     /// The list's contribution to the digest, which is empty until the list is seeded.
-    pub(crate) fn hashes(&self) -> impl Iterator<Item = RecordHash> {
+    fn sum(&self) -> SetHash {
         let reserved = self.reserved.iter().map(|(group, voters)| {
             RecordHash::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))
         });
@@ -166,7 +161,7 @@ impl MemberList {
             restricted.map(|it| RecordHash::of("restricted", &Digest::of(&cbor::encode(&it))));
         let records = reserved.chain(restricted);
         let hashes = self.is_seeded().then(|| records.chain([RecordHash::of("roster", self)]));
-        hashes.into_iter().flatten()
+        hashes.into_iter().flatten().collect()
     }
 
     fn seed(&mut self, members: Vec<ClusterMember>) -> Result<(), RequestError> {
@@ -180,7 +175,7 @@ impl MemberList {
 
     /// The list after a member has moved. Another member may still be listed at the new address,
     /// because addresses can all change at once.
-    pub(super) fn with_address(&self, id: NodeId, address: String) -> Result<Self, RequestError> {
+    fn with_address(&self, id: NodeId, address: String) -> Result<Self, RequestError> {
         check_name("address", &address)?;
         let mut list = self.clone();
         let member = list.members.get_mut(&id);
@@ -188,7 +183,7 @@ impl MemberList {
         Ok(list)
     }
 
-    pub(super) fn with_labels(&self, id: NodeId, labels: Labels) -> Result<Self, RequestError> {
+    fn with_labels(&self, id: NodeId, labels: Labels) -> Result<Self, RequestError> {
         check_labels(&labels).map_err(RequestError::Invalid)?;
         self.get(id).ok_or_else(|| RequestError::NotFound(format!("node {id}")))?;
         if self.restrictions.contains_key(&id) {
@@ -221,6 +216,24 @@ impl MemberList {
         self.labels.retain(|_id, labels| !labels.is_empty());
         self.restrictions.insert(id, new);
         Ok(())
+    }
+
+    /// Rejects a node that was removed or never admitted.
+    pub(super) fn check_member(&self, id: NodeId) -> Result<(), RequestError> {
+        if !self.is_seeded() || self.get(id).is_some() {
+            return Ok(());
+        }
+        Err(RequestError::Conflict(format!(
+            "node {id} is not a member of the cluster; add it with id {}",
+            self.next_id()
+        )))
+    }
+
+    pub(super) fn check_seeded(&self) -> Result<(), RequestError> {
+        if self.is_seeded() {
+            return Ok(());
+        }
+        Err(RequestError::Conflict("the member list is not committed yet; try again".to_owned()))
     }
 
     fn server_count(&self) -> usize {
@@ -314,128 +327,123 @@ impl MemberList {
     }
 }
 
-impl System {
-    pub(crate) fn seed_members(&mut self, members: Vec<ClusterMember>) -> StepResult {
-        if self.member_list.is_seeded() {
+/// The current member list, with its digest. A change replaces the list as a whole.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Membership {
+    list: Arc<MemberList>,
+    sum: SetHash,
+}
+
+impl Membership {
+    pub(super) const fn list(&self) -> &Arc<MemberList> {
+        &self.list
+    }
+
+    pub(super) fn seed(&mut self, members: Vec<ClusterMember>) -> StepResult {
+        if self.list.is_seeded() {
             return Ok(Outcome::Done);
         }
+
         let mut list = MemberList::default();
         list.seed(members)?;
-        self.store_member_list(list);
+        self.store(list);
         Ok(Outcome::Done)
     }
 
     /// Adds a server, or changes the name or address of a member of either role.
-    pub(crate) fn admit_member(&mut self, member: ClusterMember) -> StepResult {
-        let role = self.member_list.role(member.id).unwrap_or_default();
+    pub(super) fn admit(&mut self, member: ClusterMember) -> StepResult {
+        let role = self.list.role(member.id).unwrap_or_default();
         self.admit_as(member, role)
     }
 
     pub(super) fn admit_as(&mut self, member: ClusterMember, role: NodeRole) -> StepResult {
-        self.check_seeded()?;
-        let mut list = MemberList::clone(&self.member_list);
+        self.list.check_seeded()?;
+
+        let mut list = MemberList::clone(&self.list);
         list.admit(member, role)?;
-        if list != *self.member_list {
-            self.store_member_list(list);
+        if list != *self.list {
+            self.store(list);
         }
         Ok(Outcome::Done)
     }
 
-    /// Removes a member and retires its agents. Removing it again has no effect.
-    pub(crate) fn remove_member(
-        &mut self,
-        at: ApplyAt,
-        id: NodeId,
-        events: &mut Events,
-    ) -> StepResult {
-        self.check_seeded()?;
-        if id > self.member_list.last_id || id.0 == 0 {
+    pub(super) fn set_address(&mut self, id: NodeId, address: String) -> StepResult {
+        self.store(self.list.with_address(id, address)?);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn set_labels(&mut self, id: NodeId, labels: Labels) -> StepResult {
+        self.store(self.list.with_labels(id, labels)?);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn restrict(&mut self, id: NodeId, new: Restriction) -> Result<(), RequestError> {
+        let mut list = MemberList::clone(&self.list);
+        list.restrict(id, Arc::new(new))?;
+        self.store(list);
+        Ok(())
+    }
+
+    /// Removes a member. Returns false if it was removed earlier.
+    pub(super) fn remove(&mut self, id: NodeId) -> Result<bool, RequestError> {
+        self.list.check_seeded()?;
+        if id > self.list.last_id || id.0 == 0 {
             return Err(RequestError::NotFound(format!("node {id}")));
         }
-        if self.member_list.get(id).is_none() {
-            return Ok(Outcome::Done);
+        if self.list.get(id).is_none() {
+            return Ok(false);
         }
-        if self.member_list.server_count() == 1 && !self.member_list.is_worker(id) {
+        if self.list.server_count() == 1 && !self.list.is_worker(id) {
             return Err(RequestError::Conflict(format!(
                 "node {id} is the last member and cannot be removed"
             )));
         }
-        if let Some(group) = self.member_list.reserved_in(id) {
+        if let Some(group) = self.list.reserved_in(id) {
             return Err(RequestError::Conflict(format!(
                 "node {id} votes in group {group}, or is about to; set the voters without it \
                  first"
             )));
         }
-        if self.counters.feature_level >= FEATURE_LEVEL_FORMER_NODES {
-            self.drop_former_nodes();
-        }
-        let mut list = MemberList::clone(&self.member_list);
+
+        let mut list = MemberList::clone(&self.list);
         list.members.remove(&id);
         list.workers.remove(&id);
         list.labels.remove(&id);
         list.restrictions.remove(&id);
-        self.store_member_list(list);
-        self.set_drained(id, false);
-        let up = self.nodes.get(&id).filter(|node| node.down.is_none()).cloned();
-        if let Some(node) = up {
-            let down = Some("it was removed from the cluster".to_owned());
-            self.store_node(Node { down, ..Node::clone(&node) });
-            self.retire_agents_of(at, id, "its node was removed from the cluster", events);
-        }
-        Ok(Outcome::Done)
+        self.store(list);
+        Ok(true)
     }
 
-    /// Drops the records of the nodes that were removed earlier. The node that is being removed
-    /// keeps its record until the next removal, because that record fences it if it still runs.
-    fn drop_former_nodes(&mut self) {
-        for (id, node) in self.nodes.clone() {
-            if self.member_list.is_former(id) {
-                self.sum.remove(RecordHash::of("node", &*node));
-                self.nodes.remove(&id);
-            }
-        }
-    }
-
-    pub(crate) fn reserve_voters(&mut self, reservation: Reservation) -> StepResult {
-        self.check_seeded()?;
+    pub(super) fn reserve_voters(&mut self, reservation: Reservation) -> StepResult {
+        self.list.check_seeded()?;
         let Reservation { group, voters } = reservation;
-        if let Some(unknown) = voters.iter().find(|voter| self.member_list.get(**voter).is_none()) {
+        if let Some(unknown) = voters.iter().find(|voter| self.list.get(**voter).is_none()) {
             return Err(RequestError::Conflict(format!(
                 "{unknown} is not a member of the cluster; add it first"
             )));
         }
-        if let Some(worker) = voters.intersection(&self.member_list.workers).next() {
+        if let Some(worker) = voters.intersection(&self.list.workers).next() {
             return Err(RequestError::Conflict(format!("{worker} is a worker, and never votes")));
         }
-        if self.member_list.reserved(group) != Some(&voters) {
-            let mut list = MemberList::clone(&self.member_list);
+
+        if self.list.reserved(group) != Some(&voters) {
+            let mut list = MemberList::clone(&self.list);
             list.reserved.insert(group, voters);
-            self.store_member_list(list);
+            self.store(list);
         }
         Ok(Outcome::Done)
     }
 
-    /// Rejects a node that was removed or never admitted.
-    pub(crate) fn check_member(&self, id: NodeId) -> Result<(), RequestError> {
-        if !self.member_list.is_seeded() || self.member_list.get(id).is_some() {
-            return Ok(());
-        }
-        Err(RequestError::Conflict(format!(
-            "node {id} is not a member of the cluster; add it with id {}",
-            self.member_list.next_id()
-        )))
+    pub(super) fn store(&mut self, list: MemberList) {
+        self.sum = list.sum();
+        self.list = Arc::new(list);
     }
 
-    pub(crate) fn store_member_list(&mut self, list: MemberList) {
-        self.member_list.hashes().for_each(|hash| self.sum.remove(hash));
-        list.hashes().for_each(|hash| self.sum.add(hash));
-        self.member_list = Arc::new(list);
+    pub(super) const fn sum(&self) -> SetHash {
+        self.sum
     }
 
-    pub(super) fn check_seeded(&self) -> Result<(), RequestError> {
-        if self.member_list.is_seeded() {
-            return Ok(());
-        }
-        Err(RequestError::Conflict("the member list is not committed yet; try again".to_owned()))
+    pub(super) fn recompute_sum(&self) -> SetHash {
+        self.list.sum()
     }
 }

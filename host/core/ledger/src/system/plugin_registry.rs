@@ -9,13 +9,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use quorate_types::feature_level::FEATURE_LEVEL_CAPABILITIES;
-use quorate_types::plugin::{PluginOrigin, PublisherKey, RegistryChange, Release, Trust, Version};
+use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, Release, Trust, Version};
 use quorate_types::{Digest, RequestError};
 
-use super::System;
-use crate::clock::ApplyAt;
+use super::table::{Item, Stored, Table};
 use crate::limits::check_name;
-use crate::outcome::{Events, Outcome, StepResult};
 
 /// Trusted publishers: the people and teams whose plugins a cluster runs.
 const PUBLISHERS_MAX: usize = 64;
@@ -25,47 +23,68 @@ const RELEASES_MAX: usize = 1024;
 const ORIGINS_MAX: usize = 1024;
 const GRANTS_MAX: usize = 32;
 
-impl System {
-    pub(crate) fn change_registry(
-        &mut self,
-        at: ApplyAt,
-        change: RegistryChange,
-        events: &mut Events,
-    ) -> StepResult {
-        match change {
-            RegistryChange::Trust(publisher) => {
-                check_name("the publisher's name", &publisher.name)?;
-                if publisher.grants.len() > GRANTS_MAX {
-                    return Err(RequestError::Invalid(format!(
-                        "too many grants; the limit is {GRANTS_MAX}"
-                    )));
-                }
-                publisher.grants.iter().try_for_each(|grant| check_name("a grant", grant))?;
-                check_room(&self.tables.publishers, &publisher.key, PUBLISHERS_MAX, "publishers")?;
-                self.tables_mut().publishers.insert(publisher.key, publisher);
-                self.retry_refused(at);
-            }
-            RegistryChange::Distrust(key) => {
-                if !self.tables_mut().publishers.remove(&key) {
-                    return Err(RequestError::NotFound(format!("publisher {key}")));
-                }
-            }
-            RegistryChange::Add(release) => {
-                check_name("the plugin's name", &release.name)?;
-                self.check_release(&release)?;
-                let key = (release.name.clone(), release.version);
-                check_room(&self.tables.releases, &key, RELEASES_MAX, "plugins")?;
-                self.tables_mut().releases.insert(key, release);
-            }
-            RegistryChange::Remove(name, version) => {
-                let what = format!("plugin `{name}` {version}");
-                if !self.tables_mut().releases.remove(&(name, version)) {
-                    return Err(RequestError::NotFound(what));
-                }
-            }
-            RegistryChange::Heed(decision) => return self.apply_decision(at, &decision, events),
+#[derive(Clone, Debug)]
+pub(crate) struct Registry {
+    publishers: Table<PublisherKey, Arc<Publisher>>,
+    releases: Table<(String, Version), Arc<Release>>,
+    /// The newest activated version of each plugin, by publisher and name.
+    newest: Table<(PublisherKey, String), Arc<PluginOrigin>>,
+}
+
+impl Registry {
+    pub(super) fn new() -> Self {
+        Self {
+            publishers: Table::new(|_key, publisher| Item::Publisher(publisher)),
+            releases: Table::new(|_key, release| Item::Release(release)),
+            newest: Table::new(|_key, origin| Item::Newest(origin)),
         }
-        Ok(Outcome::Done)
+    }
+
+    pub(super) fn tables(&self) -> [&dyn Stored; 3] {
+        [&self.publishers, &self.releases, &self.newest]
+    }
+
+    pub(super) fn add_publisher(&mut self, publisher: Publisher) -> Result<(), RequestError> {
+        check_name("the publisher's name", &publisher.name)?;
+        if publisher.grants.len() > GRANTS_MAX {
+            return Err(RequestError::Invalid(format!(
+                "too many grants; the limit is {GRANTS_MAX}"
+            )));
+        }
+        publisher.grants.iter().try_for_each(|grant| check_name("a grant", grant))?;
+        check_room(&self.publishers, &publisher.key, PUBLISHERS_MAX, "publishers")?;
+
+        self.publishers.insert(publisher.key, publisher);
+        Ok(())
+    }
+
+    pub(super) fn remove_publisher(&mut self, key: PublisherKey) -> Result<(), RequestError> {
+        if !self.publishers.remove(&key) {
+            return Err(RequestError::NotFound(format!("publisher {key}")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_release(&mut self, release: Release) -> Result<(), RequestError> {
+        check_name("the plugin's name", &release.name)?;
+        self.check_release(&release)?;
+        let key = (release.name.clone(), release.version);
+        check_room(&self.releases, &key, RELEASES_MAX, "plugins")?;
+
+        self.releases.insert(key, release);
+        Ok(())
+    }
+
+    pub(super) fn remove_release(
+        &mut self,
+        name: String,
+        version: Version,
+    ) -> Result<(), RequestError> {
+        let what = format!("plugin `{name}` {version}");
+        if !self.releases.remove(&(name, version)) {
+            return Err(RequestError::NotFound(what));
+        }
+        Ok(())
     }
 
     fn check_release(&self, release: &Release) -> Result<(), RequestError> {
@@ -86,7 +105,7 @@ impl System {
         name: &str,
         version: Version,
     ) -> Result<(), RequestError> {
-        if self.tables.publishers.contains_key(&publisher) {
+        if self.publishers.contains_key(&publisher) {
             return Ok(());
         }
         Err(RequestError::Denied(format!(
@@ -99,15 +118,16 @@ impl System {
     /// # Errors
     /// `Denied` if the publisher is not trusted, a newer version was in use, or this version is
     /// registered with another component.
-    pub(crate) fn check_offer(
+    pub(super) fn check_offer(
         &self,
         origin: &PluginOrigin,
         digest: Digest,
+        level: u32,
     ) -> Result<(), RequestError> {
         let PluginOrigin { publisher, name, version } = origin;
         // The publisher may have lost trust while the members compiled the plugin.
         self.check_trusted(*publisher, name, *version)?;
-        if let Some(newest) = self.trust().newer_than(origin) {
+        if let Some(newest) = self.trust(Vec::new()).newer_than(origin) {
             // The audit log stores this text, so it must be the same in every release.
             let reason = format!(
                 "`{name}` {version} is older than {newest}, which was in use; `quorate policy rollback` \
@@ -116,7 +136,7 @@ impl System {
             return Err(RequestError::Denied(reason));
         }
         match self.release(name, *version).filter(|stored| stored.digest != digest) {
-            Some(stored) if self.counters.feature_level >= FEATURE_LEVEL_CAPABILITIES => {
+            Some(stored) if level >= FEATURE_LEVEL_CAPABILITIES => {
                 Err(RequestError::Denied(format!(
                     "the cluster holds `{name}` {version}, which is another component ({}): sign this one \
                      with a new version",
@@ -128,46 +148,58 @@ impl System {
     }
 
     pub(crate) fn release(&self, name: &str, version: Version) -> Option<&Release> {
-        self.tables.releases.get(&(name.to_owned(), version)).map(Arc::as_ref)
+        self.releases.get(&(name.to_owned(), version)).map(Arc::as_ref)
     }
 
     /// Records an activated version, so that older versions are denied from now on.
     ///
     /// # Errors
     /// `Full` if no more plugins can be remembered.
-    pub(crate) fn remember_newest(&mut self, origin: PluginOrigin) -> Result<(), RequestError> {
-        if self.trust().newer_than(&origin).is_some() {
+    pub(super) fn remember_newest(&mut self, origin: PluginOrigin) -> Result<(), RequestError> {
+        if self.trust(Vec::new()).newer_than(&origin).is_some() {
             // A newer version was activated in another slot during this version's canary.
             return Ok(());
         }
         self.evict_distrusted();
         let key = (origin.publisher, origin.name.clone());
-        check_room(&self.tables.newest, &key, ORIGINS_MAX, "plugins in use")?;
-        self.tables_mut().newest.insert(key, origin);
+        check_room(&self.newest, &key, ORIGINS_MAX, "plugins in use")?;
+        self.newest.insert(key, origin);
         Ok(())
     }
 
     /// Evicts a remembered version of a distrusted publisher, if the table is full.
     fn evict_distrusted(&mut self) {
-        let (newest, trusted) = (&self.tables.newest, &self.tables.publishers);
-        if newest.len() >= ORIGINS_MAX
-            && let Some(key) = newest.keys().find(|key| !trusted.contains_key(&key.0)).cloned()
+        let is_distrusted = |key: &&(PublisherKey, String)| !self.publishers.contains_key(&key.0);
+        if self.newest.len() >= ORIGINS_MAX
+            && let Some(key) = self.newest.keys().find(is_distrusted).cloned()
         {
-            self.tables_mut().newest.remove(&key);
+            self.newest.remove(&key);
         }
     }
 
-    pub(crate) fn trust(&self) -> Trust {
-        let rollouts = self.rollouts.values().filter_map(|history| history.rollout.as_ref());
+    /// The trusted publishers and newest versions, together with the versions in a canary stage.
+    pub(crate) fn trust(&self, in_canary: Vec<PluginOrigin>) -> Trust {
         Trust {
-            publishers: self.tables.publishers.values().map(Arc::as_ref).cloned().collect(),
-            newest: self.tables.newest.values().map(Arc::as_ref).cloned().collect(),
-            in_canary: rollouts.filter_map(|rollout| rollout.origin.clone()).collect(),
+            publishers: self.publishers.values().map(Arc::as_ref).cloned().collect(),
+            newest: self.newest.values().map(Arc::as_ref).cloned().collect(),
+            in_canary,
         }
     }
 
     pub(crate) fn releases(&self) -> impl Iterator<Item = &Release> {
-        self.tables.releases.values().map(Arc::as_ref)
+        self.releases.values().map(Arc::as_ref)
+    }
+
+    pub(super) fn restore_publisher(&mut self, publisher: Arc<Publisher>) {
+        self.publishers.insert(publisher.key, publisher);
+    }
+
+    pub(super) fn restore_release(&mut self, release: Arc<Release>) {
+        self.releases.insert((release.name.clone(), release.version), release);
+    }
+
+    pub(super) fn restore_newest(&mut self, origin: Arc<PluginOrigin>) {
+        self.newest.insert((origin.publisher, origin.name.clone()), origin);
     }
 }
 

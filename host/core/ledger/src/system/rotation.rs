@@ -1,9 +1,13 @@
 //! The record of the cluster secret's rotation (feature level 24). It holds only ids of secrets.
 
+use std::sync::Arc;
+
 use quorate_types::rotation::{Phase, Rotation, RotationStep, SecretId};
 use quorate_types::{RequestError, Time};
 
-use super::System;
+use super::access::Access;
+use super::secrets::Secrets;
+use super::table::{Item, Stored, Table};
 use crate::outcome::{Outcome, StepResult};
 
 /// Retired ids. A server that was offline for more rotations than this must be replaced.
@@ -13,41 +17,62 @@ fn conflict<T>(reason: String) -> Result<T, RequestError> {
     Err(RequestError::Conflict(reason))
 }
 
-impl System {
-    pub(crate) fn rotation(&self) -> Option<&Rotation> {
-        self.tables.rotation.get(&()).map(|rotation| &**rotation)
+#[derive(Clone, Debug)]
+pub(crate) struct Rotations {
+    latest: Table<(), Arc<Rotation>>,
+}
+
+impl Rotations {
+    pub(super) fn new() -> Self {
+        Self { latest: Table::new(|(), rotation| Item::Rotation(rotation)) }
+    }
+
+    pub(super) fn table(&self) -> &dyn Stored {
+        &self.latest
+    }
+
+    pub(crate) fn latest(&self) -> Option<&Rotation> {
+        self.latest.get(&()).map(Arc::as_ref)
     }
 
     /// Whether the step has already been taken, so that a repetition changes nothing.
-    pub(super) fn has_rotated(&self, step: RotationStep) -> bool {
+    pub(super) fn has_taken(&self, step: RotationStep) -> bool {
         let (new, phase) = match step {
             RotationStep::Start { new, .. } => (new, Phase::Trust),
             RotationStep::Enter(new, phase) => (new, phase),
         };
-        self.rotation().is_some_and(|it| {
+        self.latest().is_some_and(|it| {
             it.new == new && (it.phase == phase || (phase..Phase::Abort).contains(&it.phase))
         })
     }
 
-    pub(super) fn rotate_secret(&mut self, now: Time, step: RotationStep) -> StepResult {
-        if self.has_rotated(step) {
+    pub(super) fn take_step(
+        &mut self,
+        now: Time,
+        step: RotationStep,
+        secrets: &Secrets,
+        access: &mut Access,
+    ) -> StepResult {
+        if self.has_taken(step) {
             return Ok(Outcome::Done);
         }
+
         let mut rotation = match step {
             RotationStep::Start { old, new } => self.started(now, old, new)?,
-            RotationStep::Enter(new, phase) => self.entered(now, new, phase)?,
+            RotationStep::Enter(new, phase) => self.entered(now, new, phase, secrets)?,
         };
         rotation.retired.drain(..rotation.retired.len().saturating_sub(RETIRED_MAX));
+
         if rotation.phase == Phase::Retire {
-            self.revoke_open_invitations(now);
+            access.revoke_open_invitations(now);
         }
-        self.tables_mut().rotation.insert((), rotation);
+        self.latest.insert((), rotation);
         Ok(Outcome::Done)
     }
 
     fn started(&self, now: Time, old: SecretId, new: SecretId) -> Result<Rotation, RequestError> {
         let mut rotation = Rotation::new(old, new, now);
-        if let Some(last) = self.rotation() {
+        if let Some(last) = self.latest() {
             if last.is_open() {
                 return conflict(format!(
                     "a rotation to secret {} is in the phase `{}`; finish or abort it first",
@@ -67,15 +92,21 @@ impl System {
         Ok(rotation)
     }
 
-    fn entered(&self, now: Time, new: SecretId, phase: Phase) -> Result<Rotation, RequestError> {
-        let Some(mut rotation) = self.rotation().filter(|it| it.new == new).cloned() else {
+    fn entered(
+        &self,
+        now: Time,
+        new: SecretId,
+        phase: Phase,
+        secrets: &Secrets,
+    ) -> Result<Rotation, RequestError> {
+        let Some(mut rotation) = self.latest().filter(|it| it.new == new).cloned() else {
             return conflict(format!("no rotation to secret {new} is in progress"));
         };
         match (rotation.phase, phase) {
             (Phase::Trust, Phase::Issue) => {}
             (Phase::Trust | Phase::Issue, Phase::Abort) => rotation.retired.push(new),
             (Phase::Issue, Phase::Retire) => {
-                let mut secrets = self.tables.secrets.iter();
+                let mut secrets = secrets.iter();
                 if let Some((id, _)) = secrets.find(|(_, it)| it.value.key_id == rotation.old.0) {
                     return conflict(format!(
                         "secret `{}` in namespace `{}` still uses the old key; try again, or set \
@@ -89,7 +120,17 @@ impl System {
                 return conflict(format!("the phase `{to}` cannot follow the phase `{from}`"));
             }
         }
-        (rotation.phase, rotation.updated) = (phase, now);
+
+        rotation.phase = phase;
+        rotation.updated = now;
         Ok(rotation)
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.latest.clear();
+    }
+
+    pub(super) fn restore(&mut self, rotation: Arc<Rotation>) {
+        self.latest.insert((), rotation);
     }
 }

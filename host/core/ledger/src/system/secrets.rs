@@ -7,15 +7,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use quorate_types::queue::ScopedName;
 use quorate_types::secret::{EncryptedSecret, check_variable_name};
 use quorate_types::{RequestError, Time};
 
-use super::System;
-use super::deployments::Deployment;
-use crate::clock::ApplyAt;
+use super::records::Secret;
+use super::table::{Item, Stored, Table};
 use crate::command::Reencrypted;
 use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
@@ -23,35 +20,34 @@ use crate::outcome::{Outcome, StepResult};
 /// Secrets in a cluster, which take at most 32 MiB on each server. Further ones are refused.
 const SECRETS_MAX: usize = 2048;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Secret {
-    pub(crate) value: EncryptedSecret,
-    /// The civil time at which the value was set.
-    pub(crate) updated: Time,
+#[derive(Clone, Debug)]
+pub(crate) struct Secrets {
+    records: Table<ScopedName, Arc<Secret>>,
 }
 
-impl Secret {
-    pub(super) const fn without_ciphertext(&self) -> Self {
-        Self { value: self.value.without_ciphertext(), updated: self.updated }
-    }
-}
-
-impl System {
-    /// The deployments that name a secret, except those that are being removed.
-    fn deployments_with_secret(&self, id: &ScopedName) -> impl Iterator<Item = &Arc<Deployment>> {
-        self.deployments().filter(move |it| {
-            !it.undeployed && it.id.namespace == id.namespace && it.spec.secrets.contains(&id.name)
-        })
+impl Secrets {
+    pub(super) fn new() -> Self {
+        Self { records: Table::new(Item::Secret) }
     }
 
-    pub(super) fn check_secrets_exist(
+    pub(super) fn table(&self) -> &dyn Stored {
+        &self.records
+    }
+
+    pub(crate) fn get(&self, id: &ScopedName) -> Option<&Secret> {
+        self.records.get(id).map(Arc::as_ref)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&ScopedName, &Secret)> {
+        self.records.iter().map(|(id, secret)| (id, &**secret))
+    }
+
+    pub(super) fn check_exist(
         &self,
         namespace: &str,
         names: &BTreeSet<String>,
     ) -> Result<(), RequestError> {
-        let exists =
-            |name: &str| self.tables.secrets.contains_key(&ScopedName::new(namespace, name));
+        let exists = |name: &str| self.records.contains_key(&ScopedName::new(namespace, name));
         let Some(name) = names.iter().find(|name| !exists(name)) else { return Ok(()) };
         Err(RequestError::Invalid(format!(
             "secret `{name}` does not exist in namespace `{namespace}`; create it with `quorate \
@@ -59,46 +55,39 @@ impl System {
         )))
     }
 
-    pub(super) fn set_secret(
+    pub(super) fn set(
         &mut self,
-        at: ApplyAt,
-        id: ScopedName,
+        id: &ScopedName,
         value: EncryptedSecret,
-    ) -> StepResult {
+        updated: Time,
+    ) -> Result<(), RequestError> {
         check_name("namespace", &id.namespace)?;
         check_variable_name(&id.name)?;
-        if self.tables.secrets.len() >= SECRETS_MAX && !self.tables.secrets.contains_key(&id) {
+        if self.records.len() >= SECRETS_MAX && !self.records.contains_key(id) {
             let what = format!("the list of secrets ({SECRETS_MAX} at most)");
             return Err(RequestError::Full { what, next: "remove another secret".to_owned() });
         }
-        self.reload_deployments(at, self.deployments_with_secret(&id).cloned().collect());
-        self.tables_mut().secrets.insert(id, Secret { value, updated: at.civil });
-        Ok(Outcome::Done)
+
+        self.records.insert(id.clone(), Secret { value, updated });
+        Ok(())
     }
 
     /// The plaintexts stay the same, so no deployment is reloaded.
-    pub(super) fn reencrypt_secrets(&mut self, values: Vec<Reencrypted>) -> Outcome {
+    pub(super) fn reencrypt(&mut self, values: Vec<Reencrypted>) -> Outcome {
         for Reencrypted { id, replaces, value } in values {
-            if let Some(old) = self.tables.secrets.get(&id)
+            if let Some(old) = self.records.get(&id)
                 && old.value.without_ciphertext() == replaces
             {
                 let secret = Secret { value, updated: old.updated };
-                self.tables_mut().secrets.insert(id, secret);
+                self.records.insert(id, secret);
             }
         }
         Outcome::Done
     }
 
-    pub(super) fn remove_secret(&mut self, id: &ScopedName) -> StepResult {
+    pub(super) fn remove(&mut self, id: &ScopedName) -> StepResult {
         let ScopedName { namespace, name } = id;
-        if let Some(user) = self.deployments_with_secret(id).next() {
-            return Err(RequestError::Conflict(format!(
-                "secret `{name}` is used by deployment {}; deploy that without the secret, or \
-                 undeploy it",
-                user.id
-            )));
-        }
-        if !self.tables_mut().secrets.remove(id) {
+        if !self.records.remove(id) {
             return Err(RequestError::NotFound(format!(
                 "secret `{name}` in namespace `{namespace}`"
             )));
@@ -107,9 +96,13 @@ impl System {
     }
 
     /// Turns the secrets into the records that a worker node holds. The digest does not change.
-    pub(crate) fn drop_ciphertexts(&mut self) {
-        for (id, secret) in self.tables.secrets.clone().iter() {
-            self.tables_mut().secrets.insert(id.clone(), secret.without_ciphertext());
+    pub(super) fn drop_ciphertexts(&mut self) {
+        for (id, secret) in self.records.clone().iter() {
+            self.records.insert(id.clone(), secret.without_ciphertext());
         }
+    }
+
+    pub(super) fn restore(&mut self, id: ScopedName, secret: Arc<Secret>) {
+        self.records.insert(id, secret);
     }
 }

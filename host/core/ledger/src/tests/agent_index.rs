@@ -90,7 +90,7 @@ fn index_feed_and_adoptions_agree_with_scans_on_a_random_history() {
         if rng.below(3) > 0 {
             continue;
         }
-        let records = &world.ledger.system.agents;
+        let records = world.ledger.system.agents().records();
         for tags in queries {
             let scanned = records.values().filter(|agent| agent.retired.is_none());
             let scanned = scanned.filter(|agent| tags.iter().all(|tag| has(agent, *tag)));

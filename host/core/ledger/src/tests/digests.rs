@@ -15,7 +15,7 @@ use super::fixture::{N1, World, agent, member, text};
 use crate::set_hash::{Canonical, digest_of};
 use crate::shard::spec::{Identity, SpecCache};
 use crate::shard::task::{NodeFailures, Phase, Task, TaskLease};
-use crate::system::tables::Item;
+use crate::system::table::Item;
 use crate::{GenerationReset, Policy, Reservation, Rollout, SlotHistory, SystemCommand};
 
 /// Asserts that the record and each changed copy of it all have different hashes.

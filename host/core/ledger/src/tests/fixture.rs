@@ -58,11 +58,7 @@ impl World {
         assert_eq!(restored.shard.kv.caps, self.ledger.shard.kv.caps);
         assert_eq!(restored.stored("team"), self.ledger.stored("team"));
         assert_eq!(restored.shard.keys, self.ledger.shard.keys);
-        assert_eq!(restored.system.index, self.ledger.system.index);
-        assert_eq!(restored.system.fenced, self.ledger.system.fenced);
-        assert_eq!(restored.system.promoted, self.ledger.system.promoted);
-        assert_eq!(restored.system.roles, self.ledger.system.roles);
-        assert_eq!(restored.system.swarms, self.ledger.system.swarms);
+        restored.system.agents().assert_same_indexes(self.ledger.system.agents());
         assert_eq!(restored.oldest_absence(), self.ledger.oldest_absence());
         self.ledger = restored;
     }

@@ -169,7 +169,7 @@ impl History {
 
     /// Usually picks a live agent, and otherwise any agent.
     fn agent_incarnation(&self, random: u64, lag: u64) -> (AgentId, Incarnation) {
-        let any = AgentId(1 + random % self.one.system.counters.agents.max(1));
+        let any = AgentId(1 + random % self.one.system.counters().agents.max(1));
         let live: Vec<_> = self.one.agents().map(|agent| agent.id).collect();
         let id = one_of(&live, random).filter(|_id| random < 6).unwrap_or(any);
         let recorded = self.one.agent(id).map_or(0, |agent| agent.incarnation.0);

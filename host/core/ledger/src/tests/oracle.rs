@@ -116,7 +116,7 @@ impl Oracle {
         });
         assert_eq!(leases.collect::<BTreeMap<_, _>>(), self.holders);
         if Ledger::adoptions(ledger, ledger).is_empty() {
-            for agent in ledger.system.agents.values() {
+            for agent in ledger.system.agents().records().values() {
                 let incarnation = agent.retired.is_none().then_some(agent.incarnation);
                 assert_eq!(ledger.assignable(agent.id), incarnation, "nothing is left to adopt");
             }
@@ -141,7 +141,11 @@ fn check_token(command: Option<&ShardCommand>, event: &EventKind) {
 
 /// Checks that every task is in the index for its state and in no other.
 fn check_indexes(ledger: &Ledger) {
-    assert_eq!(ledger.system.names.len(), ledger.system.agents.len(), "one name per agent");
+    assert_eq!(
+        ledger.system.agents().name_count(),
+        ledger.system.agents().records().len(),
+        "one name per agent"
+    );
     let indexes = &ledger.shard.indexes;
     let ready = indexes.queues.values().flat_map(|queue| {
         let waiting = queue.waiting.iter().map(|(_from, id)| id);

@@ -8,8 +8,8 @@ use quorate_types::{AgentId, cbor};
 use super::Views;
 use super::search::PAGE_BYTES_MAX;
 use crate::agent_set::AgentSet;
-use crate::system::Agent;
-use crate::system::agent_index::Tag;
+use crate::system::agents::Tag;
+use crate::system::records::Agent;
 
 impl Views {
     /// One page of the matching agents, ordered by id: those that are not retired, and the primaries
@@ -22,7 +22,7 @@ impl Views {
         tags.extend(callable.then_some(Tag::Callable));
         let system = self.system();
         let registered = system.find_agents_from(&tags, from, &AgentSet::default());
-        let fenced = system.system.fenced.range(from..).filter_map(|id| self.agent(*id));
+        let fenced = system.system.agents().fenced().range(from..).filter_map(|id| self.agent(*id));
         let fenced = fenced.filter(|agent| {
             namespace.as_ref().is_none_or(|named| *named == agent.spec.namespace)
                 && agent.spec.capabilities.covers(capabilities)
@@ -66,7 +66,7 @@ impl Views {
             (true, true) => AgentStatus::Standby,
             (true, false) => AgentStatus::Up,
         };
-        let primary = self.system().system.peers(agent).find(|peer| !peer.is_standby());
+        let primary = self.system().system.agents().peers(agent).find(|peer| !peer.is_standby());
         let last_seen = agent.down.or(agent.retired.as_ref().map(|retired| retired.at));
         AgentDetail {
             agent: self.agent_view(agent),

@@ -9,8 +9,8 @@ use crate::ledger::Ledger;
 use crate::query::ReadyTask;
 use crate::shard::task::{Phase, Task};
 use crate::shard::workflows::Entry;
-use crate::system::Agent;
-use crate::system::agent_index::Tag;
+use crate::system::agents::Tag;
+use crate::system::records::Agent;
 
 impl Views {
     /// A task's routing history together with the failure policy's decisions. `now` gives the time

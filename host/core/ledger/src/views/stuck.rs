@@ -105,7 +105,7 @@ impl Views {
     /// A soak period that outlasts its plan holds nothing up, because its version is active.
     fn stuck_rollouts(&self, now: Time) -> Vec<StuckRollout> {
         let now = self.system().clock_offset().undo(now);
-        let overdue = self.system().system.rollouts.values().filter_map(|history| {
+        let overdue = self.system().system.slots().rollouts().values().filter_map(|history| {
             let rollout = history.rollout.as_ref()?;
             let end = rollout.since + Duration::from_millis(rollout.current_stage()?.span_ms);
             (now > end + STAGE_GRACE).then(|| StuckRollout {

@@ -178,3 +178,17 @@ fn members_that_an_operator_passed_over_are_not_promoted() {
     world.apply(SystemCommand::AdmitMember(member(3)));
     assert_eq!([2, 3].map(|id| world.ledger.may_promote(group, NodeId(id))), [false, true]);
 }
+
+#[test]
+fn only_a_write_to_a_small_table_counts_as_a_change_of_plugins() {
+    let mut world = world();
+    world.apply(create("first", "one", None));
+    let before = world.ledger.clone();
+
+    world.register(worker("w"));
+    world.refusal(create("first", "another", None));
+    assert!(world.ledger.has_plugins_of(&before));
+
+    world.apply(create("second", "two", None));
+    assert!(!world.ledger.has_plugins_of(&before));
+}

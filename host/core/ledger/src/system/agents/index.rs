@@ -8,8 +8,8 @@ use imbl::OrdMap;
 
 use quorate_types::{AgentId, CapabilitySet, NodeId};
 
-use super::{Agent, System};
 use crate::agent_set::{AgentSet, intersection};
+use crate::system::records::Agent;
 
 /// A property by which agents are found. Names are not qualified by a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,24 +144,4 @@ fn tags_of(agent: Option<&Agent>) -> Vec<Tag<'_>> {
     tags.extend(options.queues.iter().map(|name| Tag::Queue(name)));
     tags.sort_unstable();
     tags
-}
-
-impl Agent {
-    /// Whether calls may be routed to the agent.
-    pub const fn takes_calls(&self) -> bool {
-        self.spec.hosted || self.options.calls
-    }
-
-    /// Whether the agent takes the tasks of this queue.
-    pub fn serves(&self, queue: &str) -> bool {
-        self.options.queues.is_empty() || self.options.queues.contains(queue)
-    }
-}
-
-impl System {
-    /// The agents that are not retired and have all `tags`, ordered by id.
-    pub(crate) fn find_agents(&self, tags: &[Tag<'_>]) -> impl Iterator<Item = &Agent> + use<'_> {
-        let ids = self.index.find(tags, None, AgentId(0));
-        ids.filter_map(|id| self.agents.get(&id).map(Arc::as_ref))
-    }
 }

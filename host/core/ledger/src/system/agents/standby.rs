@@ -9,98 +9,26 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use quorate_types::agent::{Promote, Promoted};
 use quorate_types::recovery::Loss;
 use quorate_types::{AgentSpec, CapabilitySet, EventKind, RequestError};
 
-use super::{Agent, System};
-use crate::clock::ApplyAt;
+use super::Agents;
 use crate::limits::{ROLE_AGENTS_MAX, check_name, clip};
-use crate::outcome::{Events, Outcome, StepResult};
-use crate::set_hash::canonical;
-
-/// The start of the reason with which a promotion retires the primary.
-const FENCED: &str = "its standby `";
-
-/// An agent's place in a role.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Role {
-    /// The name of the role's first primary.
-    pub name: String,
-    /// Whether the agent is a standby rather than the primary.
-    pub standby: bool,
-    /// The agent that this one named in `standby_for`.
-    pub declared: Option<String>,
-    /// The name under which the role's durable keys are stored.
-    pub keys: String,
-    /// The capabilities that the agent took over when it was promoted.
-    pub inherited: CapabilitySet,
-    /// The agent's latest promotion.
-    pub promoted: Option<Promoted>,
-}
-
-canonical!(Role { name, standby, declared, keys, inherited, promoted });
-
-impl Agent {
-    /// Whether the agent may be given work: it is neither retired, down nor a standby.
-    pub fn is_active(&self) -> bool {
-        self.is_present() && !self.is_standby()
-    }
-
-    /// Whether the agent gets no work until it is promoted.
-    pub fn is_standby(&self) -> bool {
-        self.role.as_ref().is_some_and(|role| role.standby)
-    }
-
-    /// The name under which the agent's durable keys are stored: that of its role's first plugin,
-    /// its own plugin, or itself.
-    pub fn key_owner(&self) -> &str {
-        self.role.as_ref().map_or_else(|| self.own_keys(), |role| &role.keys)
-    }
-
-    /// Whether a promotion ended the agent's incarnation, and the agent has not returned or left.
-    pub(crate) fn is_fenced(&self) -> bool {
-        self.retired.as_ref().is_some_and(|retired| retired.reason.starts_with(FENCED))
-    }
-
-    pub(crate) fn promotion(&self) -> Option<&Promoted> {
-        self.role.as_ref()?.promoted.as_ref()
-    }
-
-    fn own_keys(&self) -> &str {
-        self.plugin.as_deref().unwrap_or(&self.spec.name)
-    }
-
-    pub(crate) const fn is_present(&self) -> bool {
-        self.retired.is_none() && self.down.is_none()
-    }
-
-    pub(super) fn role_key(&self) -> Option<(String, String)> {
-        Some((self.spec.namespace.clone(), self.role.as_ref()?.name.clone()))
-    }
-
-    /// Adds the capabilities that the agent has taken over to its own.
-    pub(super) fn with_inherited(mut self) -> Self {
-        if let Some(role) = &self.role {
-            let all = self.spec.capabilities.names().iter().chain(role.inherited.names());
-            self.spec.capabilities = all.cloned().collect();
-        }
-        self
-    }
-}
+use crate::outcome::{Outcome, StepResult};
+use crate::system::context::Ctx;
+use crate::system::drains::Drains;
+use crate::system::records::{Agent, FENCED, Role};
 
 /// Registration.
-impl System {
-    pub(crate) fn role_members(
+impl Agents {
+    fn role_members(
         &self,
         namespace: &str,
         role: &str,
     ) -> impl Iterator<Item = &Arc<Agent>> + use<'_> {
         let ids = self.roles.get(&(namespace.to_owned(), role.to_owned()));
-        ids.into_iter().flatten().filter_map(|id| self.agents.get(id))
+        ids.into_iter().flatten().filter_map(|id| self.records.get(id))
     }
 
     /// The other agents of an agent's role.
@@ -223,14 +151,13 @@ impl System {
             Some(role) if role.name == name && !role.standby && role.promoted.is_none() => {
                 for peer in own {
                     let role = peer.role.clone().map(|role| Role { keys: keys.clone(), ..role });
-                    self.store_agent(Agent { role, ..Agent::clone(&peer) });
+                    self.store(Agent { role, ..Agent::clone(&peer) });
                 }
                 role.keys = keys;
             }
             Some(role) if role.name != name => {
-                own.iter().for_each(|retired| {
-                    self.store_agent(Agent { role: None, ..Agent::clone(retired) })
-                });
+                own.iter()
+                    .for_each(|retired| self.store(Agent { role: None, ..Agent::clone(retired) }));
                 let first = self.named(&namespace, &role.name).filter(|first| first.role.is_none());
                 if let Some(first) = first.map(|first| Agent::clone(first)) {
                     let role = Role {
@@ -238,39 +165,38 @@ impl System {
                         keys: role.keys.clone(),
                         ..Role::default()
                     };
-                    self.store_agent(Agent { role: Some(role), ..first });
+                    self.store(Agent { role: Some(role), ..first });
                 }
             }
             Some(_) | None => {}
         }
-        self.store_agent(agent.with_inherited());
+        self.store(agent.with_inherited());
     }
 }
 
 /// Promotion.
-impl System {
+impl Agents {
     /// The standby that would replace a primary: the one that registered first.
-    pub(crate) fn successor(&self, primary: &Agent) -> Option<&Arc<Agent>> {
+    pub(crate) fn successor(&self, primary: &Agent, drains: &Drains) -> Option<&Arc<Agent>> {
         self.peers(primary)
-            .find(|peer| peer.is_standby() && peer.is_present() && !self.is_draining(peer))
+            .find(|peer| peer.is_standby() && peer.is_present() && !drains.is_draining(peer))
     }
 
-    pub(super) fn promote_standby(
+    pub(in crate::system) fn promote(
         &mut self,
-        at: ApplyAt,
+        cx: &mut Ctx<'_>,
         promote: Promote,
         reason: String,
-        events: &mut Events,
+        drains: &Drains,
     ) -> StepResult {
         let (Promote::Standby(id) | Promote::Replace(id, _)) = promote;
-        let agent =
-            self.agents.get(&id).ok_or_else(|| RequestError::NotFound(format!("agent {id}")))?;
+        let agent = self.find(id)?;
         let conflict = |why: &str| {
             Err(RequestError::Conflict(format!("agent `{}` ({id}) {why}", agent.spec.name)))
         };
         let promoted = agent.role.as_ref().and_then(|role| role.promoted.as_ref());
-        let standby = match (promote, self.successor(agent)) {
-            (Promote::Standby(_), _) if agent.is_standby() && self.is_draining(agent) => {
+        let standby = match (promote, self.successor(agent, drains)) {
+            (Promote::Standby(_), _) if agent.is_standby() && drains.is_draining(agent) => {
                 return conflict(
                     "is on a drained node, so it cannot be promoted; undo the drain first",
                 );
@@ -297,17 +223,28 @@ impl System {
             (Promote::Replace(..), Some(standby)) => standby,
             (Promote::Replace(..), None) => return conflict("has no standby that is up"),
         };
+
         let standby = Agent::clone(standby);
-        Ok(Outcome::Promoted(self.take_over(at, standby, clip(reason), events)))
+        Ok(Outcome::Promoted(self.take_over(cx, standby, clip(reason))))
+    }
+
+    /// Has every role checked again, after a change to which agents are usable.
+    pub(in crate::system) fn recheck_roles(&mut self) {
+        self.unchecked_roles.extend(self.roles.keys().cloned());
     }
 
     /// Promotes a standby in every role whose primary is down, retired, removed or drained.
-    pub(super) fn replace_absent_primaries(&mut self, at: ApplyAt, events: &mut Events) {
+    pub(in crate::system) fn replace_absent_primaries(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        drains: &Drains,
+    ) {
         for role in std::mem::take(&mut self.unchecked_roles) {
             let Some(ids) = self.roles.get(&role).cloned() else { continue };
-            let members = || ids.iter().filter_map(|id| self.agents.get(id));
+            let members = || ids.iter().filter_map(|id| self.records.get(id));
             let primary = members().find(|member| !member.is_standby());
-            let is_usable = |member: &&Arc<Agent>| member.is_present() && !self.is_draining(member);
+            let is_usable =
+                |member: &&Arc<Agent>| member.is_present() && !drains.is_draining(member);
             if members().filter(|member| !member.is_standby()).any(|primary| is_usable(&primary)) {
                 continue;
             }
@@ -318,17 +255,11 @@ impl System {
                 Some((None, None)) => "the primary's node is drained".to_owned(),
                 None => "the role has no primary".to_owned(),
             };
-            self.take_over(at, Agent::clone(standby), reason, events);
+            self.take_over(cx, Agent::clone(standby), reason);
         }
     }
 
-    fn take_over(
-        &mut self,
-        at: ApplyAt,
-        standby: Agent,
-        reason: String,
-        events: &mut Events,
-    ) -> Promoted {
+    fn take_over(&mut self, cx: &mut Ctx<'_>, standby: Agent, reason: String) -> Promoted {
         let Some(role) = standby.role.clone() else { unreachable!("{} has no role", standby.id) };
         let previous = self.peers(&standby).find(|peer| !peer.is_standby()).cloned();
         let promoted = Promoted {
@@ -340,33 +271,34 @@ impl System {
             previous: previous.as_ref().map(|previous| previous.id),
             previous_name: previous.as_ref().map(|previous| previous.spec.name.clone()),
             reason,
-            at: at.civil,
-            index: at.index,
+            at: cx.at.civil,
+            index: cx.at.index,
         };
         let inherited = previous.as_ref().map(|previous| previous.spec.capabilities.clone());
+
         if let Some(previous) = previous.filter(|_agent| !self.faults.injected().primary_unfenced) {
-            self.demote(at, &previous, &standby.spec.name, events);
+            self.demote(cx, &previous, &standby.spec.name);
         }
-        let (id, incarnation, node) = (standby.id, standby.incarnation, standby.spec.node);
-        events.push(EventKind::AgentUp {
-            agent: id,
-            incarnation,
-            node,
+
+        cx.events.push(EventKind::AgentUp {
+            agent: standby.id,
+            incarnation: standby.incarnation,
+            node: standby.spec.node,
             name: promoted.name.clone(),
         });
-        let (inherited, record) = (inherited.unwrap_or_default(), Some(promoted.clone()));
-        let role = Some(Role { standby: false, inherited, promoted: record, ..role });
-        self.store_agent(Agent { role, ..standby }.with_inherited());
+        let inherited = inherited.unwrap_or_default();
+        let role = Role { standby: false, inherited, promoted: Some(promoted.clone()), ..role };
+        self.store(Agent { role: Some(role), ..standby }.with_inherited());
         promoted
     }
 
-    fn demote(&mut self, at: ApplyAt, primary: &Agent, successor: &str, events: &mut Events) {
+    fn demote(&mut self, cx: &mut Ctx<'_>, primary: &Agent, successor: &str) {
         let demoted = |role| Role { standby: true, inherited: CapabilitySet::default(), ..role };
         let agent = Agent { role: primary.role.clone().map(demoted), ..primary.clone() };
         if agent.retired.is_some() {
-            return self.store_agent(agent);
+            return self.store(agent);
         }
         let reason = format!("{FENCED}{successor}` was promoted");
-        self.retire(at, &agent, Loss::Released, reason, events);
+        self.end_incarnation(cx, &agent, Loss::Released, reason);
     }
 }

@@ -1,0 +1,214 @@
+//! Hands each system command to the parts that it concerns, and then lets roles, swarms and the
+//! audit log follow the change.
+
+use std::sync::Arc;
+
+use quorate_types::RequestError;
+use quorate_types::agent::Registration;
+use quorate_types::feature_level::{
+    FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_WORKERS,
+};
+use quorate_types::plugin::RegistryChange;
+
+use super::System;
+use super::audit_rules::audit_note;
+use super::context::Ctx;
+use super::nodes::Hosts;
+use super::swarms::SwarmReview;
+use super::tables::Tables;
+use crate::clock::ApplyAt;
+use crate::command::{Actor, AuditNote, DeploymentCommand, SystemCommand};
+use crate::limits::{check_agent, check_name, check_options};
+use crate::outcome::{Events, Outcome, StepResult};
+
+impl System {
+    /// Applies a command, and audits it if it succeeded or was denied.
+    pub(crate) fn apply(
+        &mut self,
+        at: ApplyAt,
+        command: SystemCommand,
+        events: &mut Events,
+    ) -> Outcome {
+        // From the council's level on, only a proposer bypassing rollouts uses `ActivatePolicy`.
+        let is_direct = matches!(command, SystemCommand::ActivatePolicy(_));
+        let audit_from = if is_direct { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_REGISTRY };
+        let Tables { drains, rotations, .. } = &*self.tables;
+        let entry = audit_note(&command, self.membership.list(), drains, rotations);
+        let review = SwarmReview::new(&self.agents, matches!(command, SystemCommand::Cluster(_)));
+
+        let mut cx = Ctx { at, level: self.feature_level, events };
+        let result = self.execute(&mut cx, command);
+        // The command may have raised the level.
+        cx.level = self.feature_level;
+
+        let Tables { drains, swarms, audit, .. } = Arc::make_mut(&mut self.tables);
+        if result.is_ok() {
+            self.agents.replace_absent_primaries(&mut cx, drains);
+        }
+        swarms.settle(at, &review, &self.agents, drains);
+
+        // Use the level after the command, as the first releases with an audit log did.
+        let entry = entry.filter(|_note| cx.level >= audit_from);
+        match (&result, entry) {
+            (Ok(_outcome), Some(note)) => audit.append(at, note),
+            (Err(RequestError::Denied(reason)), Some(note)) => {
+                audit.append(at, AuditNote { denied: Some(reason.clone()), ..note });
+            }
+            (Err(_), _) | (_, None) => {}
+        }
+        result.unwrap_or_else(Outcome::Rejected)
+    }
+
+    /// Records the actor of the entry being applied, if that entry was audited.
+    pub(crate) fn name_actor(&mut self, at: ApplyAt, actor: Actor) {
+        self.tables_mut().audit.name_actor(at.index, actor);
+    }
+
+    fn execute(&mut self, cx: &mut Ctx<'_>, command: SystemCommand) -> StepResult {
+        let at = cx.at;
+        let hosts = Hosts { nodes: &self.nodes, members: self.membership.list() };
+        let Tables {
+            drains,
+            audit,
+            access,
+            secrets,
+            rotations,
+            council,
+            registry,
+            swarms,
+            deployments,
+            ..
+        } = Arc::make_mut(&mut self.tables);
+
+        match command {
+            SystemCommand::RaiseFeatureLevel(level) => self.raise(level),
+            SystemCommand::Audit(note) => {
+                audit.append(at, note);
+                Ok(Outcome::Done)
+            }
+
+            SystemCommand::NodeUp(up) => self.node_up(cx, up),
+            SystemCommand::NodeDown(down) => self.node_down(cx, down),
+            SystemCommand::SeedMembers(members) => self.membership.seed(members),
+            SystemCommand::AdmitMember(member) => self.membership.admit(member),
+            SystemCommand::RemoveMember(id) => self.remove_member(cx, id),
+            SystemCommand::ReserveVoters(reservation) => {
+                self.membership.reserve_voters(reservation)
+            }
+            SystemCommand::Cluster(command) => self.change_cluster(cx, command),
+
+            SystemCommand::RegisterAgent(spec) => self.register(cx, spec.into()),
+            SystemCommand::Register(registration) => self.register(cx, registration),
+            SystemCommand::RetireAgent(retire) => self.agents.retire(cx, retire),
+            SystemCommand::SetCapabilities(change) => self.agents.set_capabilities(cx, change),
+            SystemCommand::SetLiveness(changes) => Ok(self.agents.set_liveness(at.now, &changes)),
+            SystemCommand::MoveAgents(moves) => Ok(self.agents.move_detached(cx, &moves, hosts)),
+            SystemCommand::RemoveAgents { absent_ms } => {
+                Ok(self.agents.remove_absent(cx, absent_ms))
+            }
+            SystemCommand::Promote(promote, reason) => {
+                self.agents.promote(cx, promote, reason, drains)
+            }
+            SystemCommand::Swarm(change) => swarms.change(at, change, &mut self.agents, drains),
+
+            SystemCommand::ActivatePolicy(activate) => {
+                self.slots.activate(cx, activate, council, registry, deployments, hosts)
+            }
+            SystemCommand::OfferPolicy(offer) => {
+                self.slots.offer(cx, offer, council, registry, deployments, hosts)
+            }
+            SystemCommand::AdvancePolicy(advance) => {
+                self.slots.advance(cx, advance, council, registry, audit)
+            }
+            SystemCommand::RevertPolicy(revert) => {
+                self.slots.revert(cx, revert, council, deployments, hosts)
+            }
+            SystemCommand::ChangeRegistry(change) => self.change_registry(cx, change),
+            SystemCommand::Deployment(command) => self.change_deployments(cx, command),
+
+            SystemCommand::SetSecret(id, value) => {
+                secrets.set(&id, value, at.civil)?;
+                deployments.reload_secret(at.index, &id, hosts);
+                Ok(Outcome::Done)
+            }
+            SystemCommand::RemoveSecret(id) => {
+                deployments.check_unused(&id)?;
+                secrets.remove(&id)
+            }
+            SystemCommand::ReencryptSecrets(values) => Ok(secrets.reencrypt(values)),
+            SystemCommand::RotateSecret(step) => {
+                rotations.take_step(at.civil, step, secrets, access)
+            }
+        }
+    }
+
+    fn raise(&mut self, level: u32) -> StepResult {
+        let current = self.feature_level;
+        if level < current {
+            return Err(RequestError::Conflict(format!(
+                "the feature level is {current} and is never lowered"
+            )));
+        }
+        self.feature_level = level;
+        Ok(Outcome::Done)
+    }
+
+    fn register(&mut self, cx: &mut Ctx<'_>, registration: Registration) -> StepResult {
+        if cx.level >= FEATURE_LEVEL_WORKERS {
+            self.tables.deployments.check_replica(&registration)?;
+        }
+        let Registration { spec, standby_for, plugin, options } = registration;
+        check_agent(&spec)?;
+        check_options(&options)?;
+        plugin.as_deref().map_or(Ok(()), |plugin| check_name("plugin", plugin))?;
+        Hosts { nodes: &self.nodes, members: self.membership.list() }.check_host(&spec)?;
+
+        let options = self.tables.swarms.with_joined(&self.agents, &spec, options)?;
+        self.agents.register(cx, Registration { spec, standby_for, plugin, options })
+    }
+
+    fn change_registry(&mut self, cx: &mut Ctx<'_>, change: RegistryChange) -> StepResult {
+        let hosts = Hosts { nodes: &self.nodes, members: self.membership.list() };
+        let Tables { council, registry, deployments, .. } = Arc::make_mut(&mut self.tables);
+
+        match change {
+            RegistryChange::Trust(publisher) => {
+                registry.add_publisher(publisher)?;
+                deployments.retry_refused(cx.at.index, hosts);
+            }
+            RegistryChange::Distrust(key) => registry.remove_publisher(key)?,
+            RegistryChange::Add(release) => registry.add_release(release)?,
+            RegistryChange::Remove(name, version) => registry.remove_release(name, version)?,
+            RegistryChange::Heed(decision) => {
+                council.follow(&decision)?;
+                self.slots.withdraw_disallowed(cx, council);
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn change_deployments(&mut self, cx: &mut Ctx<'_>, command: DeploymentCommand) -> StepResult {
+        let index = cx.at.index;
+        let hosts = Hosts { nodes: &self.nodes, members: self.membership.list() };
+        let Tables { secrets, council, registry, deployments, .. } =
+            Arc::make_mut(&mut self.tables);
+
+        match command {
+            DeploymentCommand::Deploy(new) => {
+                deployments.deploy(cx, *new, secrets, council, registry, hosts)?
+            }
+            DeploymentCommand::Deny(_id, reason) => return Err(RequestError::Denied(reason)),
+            DeploymentCommand::Scale(id, replicas) => {
+                deployments.scale(index, &id, replicas, hosts)?
+            }
+            DeploymentCommand::Undeploy(id) => deployments.undeploy(index, &id, hosts)?,
+            DeploymentCommand::Report(id, report) => deployments.record_report(&id, report, hosts),
+            DeploymentCommand::Place(placements) => {
+                for placement in placements {
+                    deployments.place(cx, placement, &mut self.agents, hosts);
+                }
+            }
+        }
+        Ok(Outcome::Done)
+    }
+}
