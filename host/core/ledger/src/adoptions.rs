@@ -10,7 +10,7 @@ use crate::command::{AdoptedStatus, AgentAdoption, PolicyAdoption, ShardCommand}
 use crate::feeds::{AgentFeed, catch_up};
 use crate::ledger::Ledger;
 use crate::limits::ADOPTIONS_MAX;
-use crate::shard::{AdoptedAgent, Shard};
+use crate::shard::epochs::{AdoptedAgent, Epochs};
 use crate::system::System;
 
 /// The adoptions of one shard. Each poll compares only the agents that have changed on either side.
@@ -28,13 +28,14 @@ impl Adoptions {
     /// left, which can take several rounds because entries are limited in size.
     pub fn poll(&mut self, system: &Ledger, shard: &Ledger) -> Vec<ShardCommand> {
         let (from, mut commands) = (system.index, Vec::new());
-        if from < shard.shard.counters.adopted_from {
+        if from < shard.shard.epochs().adopted_from() {
             return commands;
         }
         self.pending.extend(self.registered.poll(system).iter().map(|change| change.id));
-        let (system, shard) = (&system.system, &shard.shard);
-        self.pending.extend(catch_up(&mut self.adopted, &shard.agents, |id, _before, _after| id));
-        let agents = self.pending.iter().filter_map(|agent| adoption(system, shard, *agent));
+        let system = &system.system;
+        let epochs = shard.shard.epochs();
+        self.pending.extend(catch_up(&mut self.adopted, epochs.agents(), |id, _before, _after| id));
+        let agents = self.pending.iter().filter_map(|agent| adoption(system, epochs, *agent));
         let mut agents: Vec<_> = agents.collect();
         self.pending = agents.iter().map(|adoption| adoption.agent).collect();
         agents.sort_by_key(|adoption| adoption.status == AdoptedStatus::Evicted);
@@ -47,7 +48,7 @@ impl Adoptions {
             commands.push(ShardCommand::AdoptAgents { from, agents });
         }
         let newer = system.slots().policies().values();
-        let newer = newer.filter(|policy| policy.epoch > shard.adopted_epoch(&policy.slot));
+        let newer = newer.filter(|policy| policy.epoch > epochs.adopted_epoch(&policy.slot));
         commands.extend(newer.map(|policy| {
             let (slot, name) = (policy.slot.clone(), policy.name.clone());
             ShardCommand::AdoptPolicy(PolicyAdoption { slot, epoch: policy.epoch, name })
@@ -65,8 +66,8 @@ impl Ledger {
 }
 
 /// Returns the adoption that the shard is missing for an agent, if any.
-fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption> {
-    let recorded = shard.agents.get(&id);
+fn adoption(system: &System, epochs: &Epochs, id: AgentId) -> Option<AgentAdoption> {
+    let recorded = epochs.agents().get(&id);
     let Some(agent) = system.agents().get(id) else {
         return recorded.map(|recorded| AgentAdoption {
             agent: id,

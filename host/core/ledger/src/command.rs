@@ -31,6 +31,7 @@ use quorate_types::{
 pub use self::actor::Actor;
 pub use self::deployment::{DeploymentCommand, NewDeployment, Placement};
 pub use self::schedule::{ScheduleCommand, ScheduleStep};
+pub(crate) use self::shard::Revocation;
 pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
 pub use self::table::{CommandKind, ShardCommand, SystemCommand};
 pub use self::task_batch::TaskBatch;

@@ -45,7 +45,7 @@ pub struct LeaseFeed(OrdMap<AgentId, OrdSet<TaskId>>);
 impl LeaseFeed {
     /// Returns the agents that hold other leases than at the previous poll.
     pub fn poll(&mut self, shard: &Ledger) -> Vec<AgentId> {
-        catch_up(&mut self.0, &shard.shard.indexes.leases, |id, _before, _after| id)
+        catch_up(&mut self.0, shard.shard.leases().by_agent(), |id, _before, _after| id)
     }
 }
 

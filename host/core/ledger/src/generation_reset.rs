@@ -7,13 +7,11 @@
 //!
 //! The reset is deterministic: all members that start from the same backup get the same state.
 
-use quorate_types::{GroupId, Index, NodeId, Token};
+use quorate_types::{GroupId, Index, NodeId};
 
-use crate::clock::ApplyAt;
 use crate::command::ClusterMember;
 use crate::ledger::Ledger;
 use crate::limits::GENERATION_GAP;
-use crate::shard::Shard;
 
 /// The parameters of a new generation.
 #[derive(Clone, Debug)]
@@ -39,21 +37,5 @@ impl Ledger {
         }
         self.shard.reset_generation(at, &reset.reason);
         self
-    }
-}
-
-impl Shard {
-    fn reset_generation(&mut self, at: ApplyAt, reason: &str) {
-        self.counters.tasks += GENERATION_GAP;
-        self.counters.token = Token(self.counters.token.0 + GENERATION_GAP);
-        // Task watchers must list again, so these events are discarded.
-        let mut discarded = Vec::new();
-        for (id, token) in self.held_leases() {
-            let lost = self.lose(at, id, token, reason, &mut discarded);
-            assert!(lost.is_some(), "the indexed lease of {id} is missing");
-        }
-        self.follow_up(at, &mut discarded, 0);
-        self.retire_recorded();
-        self.kv.reset_generation(at);
     }
 }

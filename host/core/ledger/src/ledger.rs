@@ -44,7 +44,7 @@ impl Ledger {
         let role = layout.role(group);
         let mut ledger = Self { role, ..Self::with_limits(group, faults, Limits::default()) };
         let next = layout.shards().find(|next| *next > group);
-        ledger.shard.next_shard = next.and_then(|next| u16::try_from(next.0).ok());
+        ledger.shard.set_next_shard(next.and_then(|next| u16::try_from(next.0).ok()));
         ledger
     }
 
@@ -190,7 +190,7 @@ impl Ledger {
 
     /// The group that this state belongs to.
     pub const fn group(&self) -> GroupId {
-        self.shard.group
+        self.shard.group()
     }
 
     /// The index of the last applied entry.
@@ -205,7 +205,7 @@ impl Ledger {
 
     /// Civil time minus ledger time.
     pub fn clock_offset(&self) -> ClockOffset {
-        self.shard.clock.offset()
+        self.shard.clock().offset()
     }
 
     /// The civil time of the last entry.
@@ -215,7 +215,7 @@ impl Ledger {
 
     /// The civil time at which something with this ledger time happened.
     pub fn display_time(&self, time: Time) -> Time {
-        self.shard.clock.display(time)
+        self.shard.clock().display(time)
     }
 
     /// The agreed feature level. Commands up to this level may be proposed.
@@ -233,6 +233,12 @@ impl Ledger {
         self.digest_with(self.system.sum(), self.shard.sum())
     }
 
+    /// The digest of all that an assignment depends on in a shard. It covers neither the keys nor
+    /// the index, so a concurrent write of a key does not change it.
+    pub fn task_digest(&self) -> Digest {
+        self.shard.task_digest()
+    }
+
     /// Computes the digest from scratch.
     pub fn recompute_digest(&self) -> Digest {
         self.digest_with(self.system.recompute_sum(), self.shard.recompute_sum())
@@ -243,8 +249,8 @@ impl Ledger {
         sum.merge(shard);
         sum.add(RecordHash::of("ledger", &(self.group(), self.index, self.time)));
         // A clock that was never set adds nothing, so the digest matches that of older levels.
-        if !self.shard.clock.is_unset() {
-            sum.add(RecordHash::of("clock", &self.shard.clock));
+        if !self.shard.clock().is_unset() {
+            sum.add(RecordHash::of("clock", self.shard.clock()));
         }
         sum.digest()
     }
@@ -255,7 +261,7 @@ impl Ledger {
     /// A namespace's records in this group. Idempotency keys count only while they have a cap.
     pub(crate) fn stored(&self, namespace: &str) -> StoredAmounts {
         let mut stored = self.shard.kv.stored(namespace);
-        stored.schedules = Some(self.shard.schedule_count(namespace));
+        stored.schedules = Some(self.shard.schedules().count_in(namespace));
         stored.swarms = Some(self.system.agents().swarms().names(namespace).count() as u64);
         stored
     }

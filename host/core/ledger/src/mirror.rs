@@ -77,7 +77,7 @@ impl Ledger {
     pub fn system_snapshot(&self) -> Bytes {
         let mut system = self.clone();
         system.shard = Shard::new(self.group(), &Faults::none(), Limits::default());
-        system.shard.store_clock(self.shard.clock.clone());
+        system.shard.store_clock(self.shard.clock().clone());
         system.system.drop_ciphertexts();
         system.snapshot()
     }
@@ -106,7 +106,7 @@ impl Ledger {
         let restored = Self::restore(empty, snapshot)?;
         self.mirror_position(restored.index, restored.time);
         self.system = restored.system;
-        self.shard.store_clock(restored.shard.clock);
+        self.shard.store_clock(restored.shard.clock().clone());
         Ok(())
     }
 
@@ -150,7 +150,7 @@ impl Ledger {
             }));
             events.extend(new.map(|(task, lease)| task.event(Some(lease), None)));
         }
-        self.shard.purge(id);
+        self.shard.forget_task(id);
         if let Some(task) = task {
             self.shard.restore_task(task);
         }
@@ -158,6 +158,6 @@ impl Ledger {
 
     /// The ids of all tasks.
     pub fn task_ids(&self) -> impl Iterator<Item = TaskId> {
-        self.shard.tasks.keys().copied()
+        self.shard.tasks().records().keys().copied()
     }
 }

@@ -50,12 +50,12 @@ impl Ledger {
 
     /// The limits on this shard's unfinished tasks.
     pub fn task_limits(&self) -> TaskLimits {
-        self.shard.task_limits()
+        self.shard.tasks().limits()
     }
 
     /// Looks up a task that is in memory.
     pub fn task(&self, id: TaskId) -> Option<TaskView> {
-        self.shard.task(id).map(|task| task.view(&self.shard.clock))
+        self.shard.task(id).map(|task| task.view(self.shard.clock()))
     }
 
     /// A task's timeouts.
@@ -70,13 +70,14 @@ impl Ledger {
 
     /// Returns whether the task once existed and has been purged.
     pub fn was_purged(&self, id: TaskId) -> bool {
-        self.shard.allocated(id) && !self.shard.is_stored(id)
+        self.shard.tasks().allocated(id) && !self.shard.listing().is_stored(id)
     }
 
     /// Counts a namespace's tasks by state, omitting states with no tasks.
     pub fn counts(&self, namespace: &str) -> BTreeMap<TaskState, u64> {
         let mut counts = BTreeMap::new();
-        for (state, tasks) in self.shard.task_sets(namespace, None).filter(|(_, it)| !it.is_empty())
+        for (state, tasks) in
+            self.shard.listing().task_sets(namespace, None).filter(|(_, it)| !it.is_empty())
         {
             *counts.entry(state).or_default() += tasks.len();
         }
@@ -85,8 +86,8 @@ impl Ledger {
 
     /// The namespaces that have tasks.
     pub fn namespaces(&self) -> impl Iterator<Item = &str> {
-        let in_memory = &self.shard.indexes.by_state;
-        let archived = self.shard.archive.shares().iter().map(|(namespace, _packs)| namespace);
+        let in_memory = self.shard.tasks().by_namespace();
+        let archived = self.shard.archive().shares().iter().map(|(namespace, _packs)| namespace);
         in_memory.keys().map(Arc::as_ref).chain(archived.filter(|it| !in_memory.contains_key(*it)))
     }
 }
@@ -133,23 +134,22 @@ impl Ledger {
 
     /// All task leases, ordered by agent.
     pub fn leases(&self) -> impl Iterator<Item = LeaseView> {
-        self.shard.indexes.leases.values().flatten().filter_map(|id| self.lease(*id))
+        self.shard.leases().by_agent().values().flatten().filter_map(|id| self.lease(*id))
     }
 
     /// One agent's leases.
     pub fn leases_of(&self, agent: AgentId) -> impl Iterator<Item = LeaseView> {
-        let held = self.shard.indexes.leases.get(&agent).into_iter().flatten();
-        held.filter_map(|id| self.lease(*id))
+        self.shard.leases().held_by(agent).filter_map(|id| self.lease(id))
     }
 
     /// The number of leases that an agent holds.
     pub fn leases_count(&self, agent: AgentId) -> usize {
-        self.shard.indexes.leases.get(&agent).map_or(0, imbl::OrdSet::len)
+        self.shard.leases().by_agent().get(&agent).map_or(0, imbl::OrdSet::len)
     }
 
     /// The live, adopted incarnation that assignments to the agent must carry, if any.
     pub fn assignable(&self, agent: AgentId) -> Option<Incarnation> {
-        self.shard.assignable(agent)
+        self.shard.epochs().assignable(agent)
     }
 }
 
@@ -211,17 +211,17 @@ impl Ledger {
 
     /// The epoch that the shard has adopted for a slot, which assignments must carry.
     pub fn adopted_epoch(&self, slot: &str) -> PolicyEpoch {
-        self.shard.adopted_epoch(slot)
+        self.shard.epochs().adopted_epoch(slot)
     }
 
     /// Returns whether the shard accepts assignments under this balancer epoch.
     pub fn assigns_under(&self, epoch: PolicyEpoch) -> bool {
-        self.shard.assigns_under(epoch)
+        self.shard.epochs().assigns_under(epoch, self.shard.faults())
     }
 
     /// The number of assignments made under each epoch of a slot.
     pub fn decisions(&self, slot: &str) -> BTreeMap<PolicyEpoch, u64> {
-        let counted = (slot == SLOT_BALANCER).then(|| self.shard.decided.values());
+        let counted = (slot == SLOT_BALANCER).then(|| self.shard.epochs().decided().values());
         let counted = counted.into_iter().flatten();
         counted.map(|decided| (decided.epoch, decided.count)).collect()
     }

@@ -9,7 +9,7 @@ use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{Digest, GroupId, Index, TaskId, TaskSpec, Time, cbor};
+use quorate_types::{Digest, GroupId, Index, TaskId, Time, cbor};
 
 use crate::clock::CivilClock;
 use crate::kv;
@@ -17,9 +17,9 @@ use crate::ledger::Ledger;
 use crate::outcome::RestoreError;
 use crate::recent::RecentCommands;
 use crate::shard::archive::Pack;
-use crate::shard::stored::StoredTask;
+use crate::shard::counters::ShardCounters;
+use crate::shard::epochs::{AdoptedAgent, AdoptedPolicy, EpochCount};
 use crate::shard::task::Task;
-use crate::shard::{AdoptedAgent, AdoptedPolicy, EpochCount, ShardCounters};
 use crate::system::SystemCounters;
 use crate::system::members::MemberList;
 use crate::system::records::{Agent, Node, Policy};
@@ -141,9 +141,9 @@ impl Ledger {
         // Reserve up front: untouched pages are free, but growing would copy the whole buffer.
         let mut bytes = BytesMut::with_capacity(self.shard.kv.approx_bytes());
         self.write_before_tasks(&mut bytes);
-        self.shard.tasks.values().for_each(|task| cbor::append(&mut bytes, task));
+        self.shard.tasks().records().values().for_each(|task| cbor::append(&mut bytes, task));
         self.write_after_tasks(&mut bytes);
-        self.shard.archive.packs().values().for_each(|pack| cbor::append(&mut bytes, pack));
+        self.shard.archive().packs().values().for_each(|pack| cbor::append(&mut bytes, pack));
         bytes.freeze()
     }
 
@@ -154,8 +154,8 @@ impl Ledger {
         let mut after = BytesMut::with_capacity(self.shard.kv.approx_bytes());
         self.write_before_tasks(&mut before);
         self.write_after_tasks(&mut after);
-        let (tasks, packs) =
-            (Unwritten::of(&self.shard.tasks), Unwritten::of(self.shard.archive.packs()));
+        let tasks = Unwritten::of(self.shard.tasks().records());
+        let packs = Unwritten::of(self.shard.archive().packs());
         let bytes = before.len() + tasks.bytes + after.len() + packs.bytes;
         SnapshotParts {
             bytes,
@@ -173,24 +173,24 @@ impl Ledger {
             index: self.index,
             time: self.time,
             system: self.system.counters(),
-            shard: self.shard.counters.clone(),
+            shard: self.shard.counters(),
             member_list: MemberList::clone(self.system.member_list()),
             nodes: count(self.system.nodes().records().len()),
             agents: count(self.system.agents().records().len()),
             policies: count(self.system.slots().policies().len()),
             rollouts: count(self.system.slots().rollouts().len()),
             items: count(self.system.tables().count()),
-            tasks: count(self.shard.tasks.len()),
-            adopted_agents: count(self.shard.agents.len()),
-            adopted_policies: count(self.shard.policies.len()),
-            decided: count(self.shard.decided.len()),
+            tasks: count(self.shard.tasks().records().len()),
+            adopted_agents: count(self.shard.epochs().agents().len()),
+            adopted_policies: count(self.shard.epochs().policies().len()),
+            decided: count(self.shard.epochs().decided().len()),
             kv: self.shard.kv.head(),
-            paused_queues: count(self.shard.indexes.by_queue.paused.len()),
-            schedules: count(self.shard.schedules.records.len()),
-            clock: self.shard.clock.clone(),
-            workflow_records: count(self.shard.workflows.record_count()),
-            quota_records: count(self.shard.quotas.record_count()),
-            packs: count(self.shard.archive.packs().len()),
+            paused_queues: count(self.shard.queues().totals().paused().len()),
+            schedules: count(self.shard.schedules().records().len()),
+            clock: self.shard.clock().clone(),
+            workflow_records: count(self.shard.journals().record_count()),
+            quota_records: count(self.shard.fairness().quotas().record_count()),
+            packs: count(self.shard.archive().packs().len()),
         };
         bytes.extend_from_slice(&KIND.to_be_bytes());
         bytes.extend_from_slice(&VERSION.to_be_bytes());
@@ -201,17 +201,17 @@ impl Ledger {
         self.system.slots().policies().values().for_each(|policy| cbor::append(bytes, policy));
         self.system.slots().rollouts().values().for_each(|history| cbor::append(bytes, history));
         self.system.tables().items().for_each(|item| cbor::append(bytes, &item));
-        self.shard.indexes.by_queue.paused.iter().for_each(|queue| cbor::append(bytes, queue));
-        self.shard.schedules.records.values().for_each(|record| cbor::append(bytes, record));
-        self.shard.quotas.records().for_each(|record| cbor::append(bytes, &record));
+        self.shard.queues().totals().paused().iter().for_each(|queue| cbor::append(bytes, queue));
+        self.shard.schedules().records().values().for_each(|record| cbor::append(bytes, record));
+        self.shard.fairness().quotas().records().for_each(|record| cbor::append(bytes, &record));
     }
 
     fn write_after_tasks(&self, bytes: &mut BytesMut) {
-        self.shard.agents.values().for_each(|adopted| cbor::append(bytes, adopted));
-        self.shard.policies.values().for_each(|adopted| cbor::append(bytes, adopted));
-        self.shard.decided.values().for_each(|decided| cbor::append(bytes, decided));
+        self.shard.epochs().agents().values().for_each(|adopted| cbor::append(bytes, adopted));
+        self.shard.epochs().policies().values().for_each(|adopted| cbor::append(bytes, adopted));
+        self.shard.epochs().decided().values().for_each(|decided| cbor::append(bytes, decided));
         self.shard.kv.records().for_each(|record| cbor::append(bytes, &record));
-        self.shard.workflows.records().for_each(|record| cbor::append(bytes, &record));
+        self.shard.journals().records().for_each(|record| cbor::append(bytes, &record));
     }
 
     /// Restores a snapshot into `empty`, a new ledger of the same group.
@@ -251,7 +251,7 @@ impl Ledger {
         ledger.advance(head.time);
         ledger.shard.store_clock(head.clock);
         ledger.system.restore_header(head.system, head.member_list);
-        ledger.shard.counters = head.shard;
+        ledger.shard.restore_counters(head.shard);
         for _node in 0..head.nodes {
             ledger.system.restore_node(read::<Node>(rest)?);
         }
@@ -268,28 +268,27 @@ impl Ledger {
             ledger.system.restore_item(read(rest)?);
         }
         for _queue in 0..head.paused_queues {
-            ledger.shard.store_pause(read(rest)?, true);
+            ledger.shard.restore_pause(read(rest)?);
         }
         for _schedule in 0..head.schedules {
-            ledger.shard.store_schedule(read(rest)?);
+            ledger.shard.restore_schedule(read(rest)?);
         }
         for _record in 0..head.quota_records {
             ledger.shard.restore_quota_record(read(rest)?);
         }
         for _task in 0..head.tasks {
-            let task = read::<StoredTask<'_, TaskSpec>>(rest)?.into_task(&mut ledger.shard.specs);
-            if !ledger.shard.restore_task(task) {
+            if !ledger.shard.restore_stored_task(read(rest)?) {
                 return Err(RestoreError::Body("duplicate task id".to_owned()));
             }
         }
         for _adopted in 0..head.adopted_agents {
-            ledger.shard.store_agent(read::<AdoptedAgent>(rest)?);
+            ledger.shard.restore_agent(read::<AdoptedAgent>(rest)?);
         }
         for _adopted in 0..head.adopted_policies {
-            ledger.shard.store_policy(read::<AdoptedPolicy>(rest)?);
+            ledger.shard.restore_policy(read::<AdoptedPolicy>(rest)?);
         }
         for _decided in 0..head.decided {
-            ledger.shard.store_epoch_count(read::<EpochCount>(rest)?);
+            ledger.shard.restore_epoch_count(read::<EpochCount>(rest)?);
         }
         for _record in 0..ledger.shard.kv.restore_head(head.kv) {
             if !ledger.shard.kv.restore(read(rest)?) {
@@ -300,7 +299,7 @@ impl Ledger {
             ledger.shard.restore_workflow_record(read(rest)?);
         }
         for _pack in 0..head.packs {
-            ledger.shard.store_pack(read(rest)?);
+            ledger.shard.restore_pack(read(rest)?);
         }
         Ok(ledger)
     }
@@ -313,7 +312,7 @@ fn read<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, RestoreError> {
 #[cfg(test)]
 mod tests {
     use quorate_types::limits::INLINE_BYTES_MAX;
-    use quorate_types::{Faults, Payload, Submission};
+    use quorate_types::{Faults, Payload, Submission, TaskSpec};
 
     use super::*;
     use crate::{Command, ShardCommand};

@@ -191,7 +191,7 @@ impl Views {
 
     /// The number of leases ever granted to an agent.
     pub fn leases_granted(&self, agent: AgentId) -> u64 {
-        self.shards().map(|shard| shard.shard.given(agent)).sum()
+        self.shards().map(|shard| shard.shard.epochs().given(agent)).sum()
     }
 }
 
@@ -267,7 +267,7 @@ impl Views {
         let new = new.map(|slot| Arc::new(Policy::native(slot)));
         let slots = system.slots().policies().values().cloned().chain(new).map(|policy| {
             let adopted = self.shards().filter_map(|shard| {
-                let index = shard.shard.adopted_index(&policy.slot, policy.epoch)?;
+                let index = shard.shard.epochs().adopted_index(&policy.slot, policy.epoch)?;
                 Some((shard.group(), index))
             });
             let history = system.slots().rollouts().get(&policy.slot);

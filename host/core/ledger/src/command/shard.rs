@@ -6,6 +6,8 @@ use quorate_types::attestation::Attester;
 use quorate_types::recovery::{Loss, RecoveryPlan};
 use quorate_types::{AgentId, Incarnation, LoadSample, PolicyEpoch, TaskId, Token};
 
+use crate::limits::clip;
+
 /// An attempt that ended without a report from its agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -31,6 +33,49 @@ pub struct LostAttempt {
 impl LostAttempt {
     /// The feature level that adds `spares_suspect`.
     pub const FEATURE_LEVEL_SPARING: u32 = 17;
+}
+
+/// The end of a lease without a report. `Lose`, `Expire` and adoptions are all applied as these.
+#[derive(Debug)]
+pub(crate) struct Revocation {
+    pub(crate) task: TaskId,
+    pub(crate) token: Token,
+    /// Unknown for `Expire`, and for adoptions below feature level 11.
+    pub(crate) cause: Option<Loss>,
+    /// The reason, as it is recorded.
+    pub(crate) reason: String,
+    // The remaining fields are those of `LostAttempt`.
+    pub(crate) shared: bool,
+    pub(crate) spares_suspect: bool,
+    pub(crate) plan: Option<RecoveryPlan>,
+}
+
+impl Revocation {
+    pub(crate) const fn without_cause(task: TaskId, token: Token, reason: String) -> Self {
+        Self { task, token, cause: None, reason, shared: false, spares_suspect: false, plan: None }
+    }
+
+    pub(crate) fn of_expired(leases: Vec<(TaskId, Token)>, reason: String) -> Vec<Self> {
+        let reason = clip(reason);
+        let revoke = |(task, token)| Self::without_cause(task, token, reason.clone());
+        leases.into_iter().map(revoke).collect()
+    }
+
+    pub(crate) fn of_lost(attempts: Vec<LostAttempt>) -> Vec<Self> {
+        let revoke = |attempt| {
+            let LostAttempt { task, token, loss, reason, shared, spares_suspect, plan } = attempt;
+            Self {
+                task,
+                token,
+                cause: Some(loss),
+                reason: clip(reason),
+                shared,
+                spares_suspect,
+                plan,
+            }
+        };
+        attempts.into_iter().map(revoke).collect()
+    }
 }
 
 /// A routing decision made by the leader. Applying it checks the epochs but never runs a policy.
@@ -91,6 +136,27 @@ pub struct AgentAdoption {
     /// The cause that those leases are lost with. Requires feature level 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<Loss>,
+}
+
+impl AgentAdoption {
+    /// The loss of a lease that this adoption fences, if the adoption states a cause.
+    pub(crate) fn lost_attempt(&self, task: TaskId, token: Token) -> Option<LostAttempt> {
+        Some(LostAttempt {
+            task,
+            token,
+            loss: self.loss?,
+            reason: self.reason.clone(),
+            shared: false,
+            spares_suspect: false,
+            plan: None,
+        })
+    }
+
+    /// The revocation of a lease that this adoption fences.
+    pub(crate) fn revocation(&self, task: TaskId, token: Token) -> Revocation {
+        let reason = clip(self.reason.clone());
+        Revocation { cause: self.loss, ..Revocation::without_cause(task, token, reason) }
+    }
 }
 
 /// A slot's policy for a shard to adopt.

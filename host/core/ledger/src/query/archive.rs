@@ -8,26 +8,39 @@ use crate::command::ShardCommand;
 use crate::ledger::Ledger;
 use crate::outcome::Outcome;
 use crate::shard::archive::refusal_of_archived;
+use crate::shard::packs::Drafts;
+use crate::shard::select::select_removed;
 
 impl Ledger {
     /// The number of archived tasks.
     pub const fn archived_tasks(&self) -> u64 {
-        self.shard.archive.shares().weight()
+        self.shard.archive().shares().weight()
     }
 
     /// The ids of the archived tasks, pack by pack.
     pub fn archived_ids(&self) -> impl Iterator<Item = TaskId> {
-        self.shard.archive.packs().values().flat_map(|pack| pack.tasks()).map(|(_queue, id)| id)
+        self.shard.archive().packs().values().flat_map(|pack| pack.tasks()).map(|(_queue, id)| id)
     }
 
     /// The blobs that have archived records.
     pub fn packs(&self) -> impl Iterator<Item = Digest> {
-        self.shard.archive.packs().values().map(|pack| pack.digest)
+        self.shard.archive().packs().values().map(|pack| pack.digest)
+    }
+
+    /// An estimate of the memory that archiving could free at most, bytes.
+    pub const fn completed_memory(&self) -> u64 {
+        self.shard.completed_memory()
+    }
+
+    /// Writes packs of the tasks that completed first, so that three quarters of `memory_max` remain.
+    /// Tasks that would make a tiny pack wait for more of their namespace.
+    pub fn draft_packs(&self, memory_max: u64) -> Drafts {
+        self.shard.draft_packs(memory_max)
     }
 
     /// The tasks that limits have removed early, with the civil time of the latest eviction.
     pub fn evictions(&self) -> Option<Evictions> {
-        let evictions = self.shard.counters.evictions.clone()?;
+        let evictions = self.shard.tasks().evictions()?.clone();
         Some(Evictions { last: self.display_time(evictions.last), ..evictions })
     }
 
@@ -40,8 +53,8 @@ impl Ledger {
         &self,
         selector: &TaskSelector,
     ) -> Result<(ShardCommand, u64), RequestError> {
-        let (mut tasks, next) = self.shard.select_removed(selector)?;
-        let lost = tasks.extract_if(.., |id| self.shard.archive.is_lost(*id)).count();
+        let (mut tasks, next) = select_removed(self.shard.listing(), selector)?;
+        let lost = tasks.extract_if(.., |id| self.shard.archive().is_lost(*id)).count();
 
         let state = if let TaskSelector::Matching { state, .. } = selector { *state } else { None };
         let command = ShardCommand::RemoveListed { tasks, state, next };

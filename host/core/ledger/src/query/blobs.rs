@@ -14,13 +14,13 @@ use crate::ledger::Ledger;
 impl Ledger {
     /// The blobs that this group needs. A blob may be listed more than once.
     pub fn blobs(&self) -> impl Iterator<Item = Digest> {
-        let of_tasks = self.shard.indexes.blobs.keys().copied();
+        let of_tasks = self.shard.blobs().counts().keys().copied();
         of_tasks.chain(self.shard.kv.blob_refs.recorded()).chain(self.components())
     }
 
     /// Returns whether [`Self::blobs`] lists the blob.
     pub fn needs_blob(&self, blob: &Digest) -> bool {
-        self.shard.indexes.blobs.contains_key(blob)
+        self.shard.blobs().counts().contains_key(blob)
             || self.shard.kv.blob_refs.is_recorded(blob)
             || self.components().any(|digest| digest == *blob)
     }
@@ -43,7 +43,7 @@ impl Ledger {
 
     /// The digests in a range that this group refers to. A digest may be listed more than once.
     pub fn references_in(&self, range: &RangeInclusive<Digest>) -> impl Iterator<Item = Digest> {
-        let of_tasks = self.shard.indexes.blobs.range(range.clone()).map(|(blob, _count)| *blob);
+        let of_tasks = self.shard.blobs().counts().range(range.clone()).map(|(blob, _count)| *blob);
         let of_values = self.shard.kv.blob_refs.within(range.clone());
         of_tasks.chain(of_values).chain(self.components().filter(|blob| range.contains(blob)))
     }
@@ -56,7 +56,7 @@ impl Ledger {
             added.remove(&known);
         }
 
-        added.extend(added_keys(&earlier.shard.indexes.blobs, &self.shard.indexes.blobs));
+        added.extend(added_keys(earlier.shard.blobs().counts(), self.shard.blobs().counts()));
         added.extend(self.shard.kv.blob_refs.changed_since(&earlier.shard.kv.blob_refs));
         added
     }

@@ -39,7 +39,7 @@ impl Ledger {
 
     /// Returns true if both states have the same task leases. Equal leases may still give false.
     pub fn has_leases_of(&self, other: &Self) -> bool {
-        self.shard.indexes.leases.ptr_eq(&other.shard.indexes.leases)
+        self.shard.leases().by_agent().ptr_eq(other.shard.leases().by_agent())
     }
 
     /// A deployment with its state and its replicas.

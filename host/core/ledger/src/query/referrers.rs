@@ -51,10 +51,10 @@ impl Ledger {
     }
 
     fn find_in_tasks(&self, referrers: &mut Referrers<'_>) {
-        for (id, task) in &self.shard.tasks {
+        for (id, task) in self.shard.tasks().records() {
             referrers.add_payload(Some(&task.spec.input), format_args!("the input of task {id}"));
             referrers.add_payload(task.result(), format_args!("the result of task {id}"));
-            for entry in self.shard.workflows.entries(*id, 0) {
+            for entry in self.shard.journals().entries(*id, 0) {
                 let name = &entry.content.name;
                 let value = entry.content.value.as_ref();
                 referrers.add_payload(value, format_args!("journal entry `{name}` of task {id}"));
@@ -66,18 +66,18 @@ impl Ledger {
             }
         }
 
-        for (ScopedName { namespace, name }, schedule) in &self.shard.schedules.records {
+        for (ScopedName { namespace, name }, schedule) in self.shard.schedules().records() {
             let input = Some(&schedule.spec.task.input);
             referrers
                 .add_payload(input, format_args!("schedule `{name}` in namespace `{namespace}`"));
         }
 
-        for pack in self.shard.archive.packs().values() {
+        for pack in self.shard.archive().packs().values() {
             let namespace = &pack.namespace;
             referrers.add(pack.digest, format_args!("completed tasks of namespace `{namespace}`"));
         }
         // Every other reference that the index counts is in a pack, which is not in memory.
-        for blob in self.shard.indexes.blobs.keys() {
+        for blob in self.shard.blobs().counts().keys() {
             referrers.add(*blob, format_args!("an archived task"));
         }
     }

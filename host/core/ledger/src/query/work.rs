@@ -10,7 +10,7 @@ use quorate_types::{AgentId, Requirements, TaskId, TaskState, Time};
 
 use crate::command::{AgentAdoption, LostAttempt};
 use crate::ledger::Ledger;
-use crate::shard::expiry::Eviction;
+use crate::shard::eviction::Eviction;
 use crate::shard::fairness::{Claims, FairOrder, Turn, Unkeyed};
 use crate::shard::schedules::Schedule;
 use crate::system::agents::Kind;
@@ -75,18 +75,20 @@ impl Ledger {
     /// The requirements of each queue that has a task ready at `now`, or any with a fairness key.
     /// Quotas may hold back all of its tasks.
     pub fn ready_queues(&self, now: Time) -> impl Iterator<Item = &Arc<Requirements>> {
-        let queues = &self.shard.indexes.queues;
+        let queues = self.shard.queues().by_requirements();
         let ready = queues.iter().filter(move |(_wanted, queue)| queue.is_ready(now));
         let is_new =
             move |it: &&Arc<Requirements>| queues.get(*it).is_none_or(|it| !it.is_ready(now));
-        ready.map(|(wanted, _queue)| wanted).chain(self.shard.keys.wanted().filter(is_new))
+        ready
+            .map(|(wanted, _queue)| wanted)
+            .chain(self.shard.fairness().keys().wanted().filter(is_new))
     }
 
     /// The queues that have waiting tasks with these requirements, and that an agent of `system`
     /// names. Without fairness keys, the cost depends on the smaller of the two numbers of names.
     pub fn named_queues<'a>(&'a self, wanted: &Requirements, system: &'a Self) -> Vec<&'a str> {
         let served = system.system.agents().index().names(Kind::Queue);
-        let unkeyed = self.shard.indexes.named.get(wanted);
+        let unkeyed = self.shard.queues().named().get(wanted);
         let mut names = match unkeyed {
             Some(waiting) if waiting.len() < served.len() => common_names(waiting, served),
             Some(waiting) => common_names(served, waiting),
@@ -95,7 +97,7 @@ impl Ledger {
         let is_new = |name: &&str| {
             served.contains_key(*name) && unkeyed.is_none_or(|it| !it.contains_key(*name))
         };
-        names.extend(self.shard.keys.queues(wanted).filter(is_new));
+        names.extend(self.shard.fairness().keys().queues(wanted).filter(is_new));
         names
     }
 
@@ -119,12 +121,12 @@ impl Ledger {
     ) -> Option<Unkeyed> {
         let (mut unkeyed, mut has_keys) = (Unkeyed::default(), false);
         for ledger in shards {
-            has_keys |= ledger.shard.keys.has_keys_in(namespace);
-            let Some(tasks) = ledger.shard.indexes.by_state.get(namespace) else { continue };
-            let keyed = ledger.shard.keys.running_in(namespace);
+            has_keys |= ledger.shard.fairness().keys().has_keys_in(namespace);
+            let Some(tasks) = ledger.shard.tasks().by_namespace().get(namespace) else { continue };
+            let keyed = ledger.shard.fairness().keys().running_in(namespace);
             unkeyed.running += tasks.of(TaskState::Leased).len().saturating_sub(keyed);
             let served =
-                self.clock_offset().undo(ledger.clock_offset().apply(tasks.unkeyed_served.0));
+                self.clock_offset().undo(ledger.clock_offset().apply(tasks.unkeyed_served()));
             unkeyed.served = unkeyed.served.max(served);
         }
         has_keys.then_some(unkeyed)
@@ -137,13 +139,14 @@ impl Ledger {
         now: Time,
     ) -> impl Iterator<Item = ReadyTask> + use<'_> {
         let (shard, offset) = (&self.shard, self.clock_offset());
-        let is_fair = unkeyed.is_some() || shard.quotas.of(&wanted.namespace).is_some();
-        let fair =
-            is_fair.then(|| FairOrder::new(shard, (wanted, queue), (unkeyed, claims.clone()), now));
+        let is_fair =
+            unkeyed.is_some() || shard.fairness().quotas().of(&wanted.namespace).is_some();
+        let fair = is_fair
+            .then(|| FairOrder::new(shard.limiter(), wanted, queue, unkeyed, claims.clone(), now));
         let plain = match queue {
             _ if is_fair => None,
-            Some(name) => shard.indexes.named.get(wanted).and_then(|named| named.get(name)),
-            None => shard.indexes.queues.get(wanted),
+            Some(name) => shard.queues().named().get(wanted).and_then(|named| named.get(name)),
+            None => shard.queues().by_requirements().get(wanted),
         };
         let plain = plain.into_iter().flat_map(move |queue| queue.ready(now));
         let plain = plain.filter_map(move |id| Some((shard.task(id)?.as_ref(), Turn::default())));
@@ -175,7 +178,9 @@ impl Ledger {
 
     /// Whether the quotas allow a task to start at `now`, beside the claimed ones.
     pub fn may_start(&self, task: TaskId, claims: &Claims, now: Time) -> bool {
-        self.shard.task(task).is_some_and(|task| self.shard.hold(task, claims, now).is_none())
+        self.shard
+            .task(task)
+            .is_some_and(|task| self.shard.limiter().hold(task, claims, now).is_none())
     }
 
     /// Adds a task to the claims.
@@ -199,9 +204,8 @@ impl Ledger {
 
     /// A task on this agent that was to run alone, with the end of its isolation.
     pub(crate) fn isolated_on(&self, agent: AgentId) -> Option<(TaskId, Time)> {
-        let first = self.shard.indexes.suspects.get_next(&(agent, TaskId(0)));
-        let (_holder, id) = first.filter(|(holder, _task)| *holder == agent)?;
-        Some((*id, self.shard.task(*id)?.isolated_until()?))
+        let id = self.shard.leases().suspect_on(agent)?;
+        Some((id, self.shard.task(id)?.isolated_until()?))
     }
 
     /// A leased task's attempt.
@@ -220,9 +224,9 @@ impl Ledger {
 
     /// The attempts that these adoptions would end, without a plan. Empty below feature level 11.
     pub fn fenced_by(&self, adoptions: &[AgentAdoption]) -> Vec<LostAttempt> {
-        let current = adoptions.iter().filter(|adoption| !self.shard.is_stale(adoption));
+        let current = adoptions.iter().filter(|adoption| !self.shard.epochs().is_stale(adoption));
         let lost = current.flat_map(|adoption| {
-            let leases = self.shard.fenced_leases(adoption).into_iter();
+            let leases = self.shard.leases().fenced_by(adoption, self.shard.tasks()).into_iter();
             leases.filter_map(|(task, token)| adoption.lost_attempt(task, token))
         });
         lost.collect()
@@ -230,8 +234,8 @@ impl Ledger {
 
     /// The earliest time after `now` at which a delayed task becomes ready, or a rate allows a start.
     pub fn next_ready(&self, now: Time) -> Option<Time> {
-        let wake = self.shard.indexes.wakes.keys().map(|(from, ..)| *from).find(|from| *from > now);
-        let quotas = Some(&self.shard.quotas).filter(|quotas| !quotas.is_empty());
+        let wake = self.shard.queues().next_wake(now);
+        let quotas = Some(self.shard.fairness().quotas()).filter(|quotas| !quotas.is_empty());
         wake.into_iter().chain(quotas.and_then(|quotas| quotas.next_allowance(now))).min()
     }
 
@@ -239,7 +243,7 @@ impl Ledger {
     /// at civil time `now`.
     pub fn backlogs(&self, now: Time) -> impl Iterator<Item = (&str, &str, u64, Option<u64>)> {
         let now = self.clock_offset().undo(now).max(self.time);
-        self.shard.indexes.by_queue.totals.iter().flat_map(move |(namespace, queues)| {
+        self.shard.queues().totals().all().iter().flat_map(move |(namespace, queues)| {
             queues.iter().map(move |(name, totals)| {
                 (&**namespace, &**name, totals.depth(), totals.oldest_age_ms(now))
             })
@@ -249,10 +253,9 @@ impl Ledger {
     /// The schedules that will be due, earliest first, each with that civil time. Leaves out those
     /// whose next firing waits for the previous task or for a quota.
     pub fn upcoming_schedules(&self) -> impl Iterator<Item = (Time, &Schedule)> {
-        let schedules = &self.shard.schedules;
-        let all =
-            schedules.due.iter().filter_map(|(due, id)| Some((*due, schedules.records.get(id)?)));
-        all.filter(|(_due, schedule)| !self.shard.holds_back(schedule))
+        let shard = &self.shard;
+        let all = shard.schedules().upcoming();
+        all.filter(|(_due, schedule)| !schedule.is_held_back(shard.tasks(), shard.limiter()))
     }
 
     /// The earliest time at which `Sweep` has work to do.

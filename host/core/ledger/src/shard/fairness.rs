@@ -9,9 +9,100 @@ mod limits;
 mod order;
 mod quotas;
 
-pub(crate) use keys::{Hint, KeyIndex};
-pub use limits::Claims;
-pub(crate) use limits::Hold;
-pub use order::Turn;
-pub(crate) use order::{FairOrder, Unkeyed};
-pub(crate) use quotas::QuotaTable;
+use std::sync::Arc;
+
+use quorate_types::quota::QuotaChange;
+use quorate_types::{Faults, Time};
+
+pub(crate) use self::keys::KeyIndex;
+pub use self::limits::Claims;
+use self::limits::Member;
+pub(crate) use self::limits::{Hold, Limiter};
+pub use self::order::Turn;
+pub(crate) use self::order::{FairOrder, Unkeyed};
+use self::quotas::Changed;
+pub(crate) use self::quotas::{QuotaRecord, QuotaTable};
+use super::task::Task;
+use super::transition::Transition;
+use crate::caps::Caps;
+use crate::outcome::{Outcome, StepResult};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Fairness {
+    quotas: QuotaTable,
+    /// Derived from the tasks and `quotas`.
+    keys: KeyIndex,
+}
+
+impl Fairness {
+    pub(crate) const fn quotas(&self) -> &QuotaTable {
+        &self.quotas
+    }
+
+    pub(crate) const fn keys(&self) -> &KeyIndex {
+        &self.keys
+    }
+
+    /// The earliest time at which a sweep has work to do.
+    pub(super) fn next_due(&self) -> Option<Time> {
+        self.quotas.next_due().into_iter().chain(self.keys.next_due()).min()
+    }
+
+    pub(super) fn on_transition(&mut self, transition: &Transition<'_>) {
+        self.keys.update(transition, &self.quotas);
+    }
+
+    /// Returns a time that is later than any before, so that keys are served in rotation.
+    pub(super) fn tick(&mut self, now: Time) -> Time {
+        self.keys.tick(now)
+    }
+
+    /// Wakes the delayed tasks and the keys that are due.
+    pub(super) fn advance(&mut self, now: Time) {
+        self.keys.advance(&self.quotas, now);
+    }
+
+    /// Drops one debt that is paid. Returns whether there was any.
+    pub(super) fn drop_paid_debt(&mut self, now: Time) -> bool {
+        self.quotas.drop_paid_debt(now)
+    }
+
+    /// Counts a task's start against the rates that cover it.
+    pub(super) fn charge_rates(&mut self, task: &Task, now: Time, faults: &Faults) {
+        if self.quotas.is_empty() || faults.injected().rate_uncharged {
+            return;
+        }
+
+        let rules = self.quotas.covering(Member::of(task));
+        let rated = rules.filter(|(rule, _key)| rule.quota.rate.is_some());
+        let rated: Vec<_> = rated.map(|(rule, key)| (rule.clone(), key.to_owned())).collect();
+        rated.iter().for_each(|(rule, key)| self.quotas.charge(rule, key, now));
+    }
+
+    /// Sets or removes a quota in one of `shards` shards, and updates the caps of its namespace.
+    pub(super) fn change_quota(
+        &mut self,
+        now: Time,
+        change: QuotaChange,
+        shards: u16,
+        caps: &mut Caps,
+    ) -> StepResult {
+        let Some(Changed { id, old, new }) = self.quotas.change(change, shards)? else {
+            return Ok(Outcome::Done);
+        };
+
+        caps.set(&id.namespace, self.quotas.caps(&id.namespace));
+        self.keys.on_quota_changed(old.as_deref(), new.as_deref(), &self.quotas, now);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn restore(&mut self, record: QuotaRecord, caps: &mut Caps) {
+        let rule =
+            if let QuotaRecord::Rule(rule) = &record { Some(Arc::clone(rule)) } else { None };
+        self.quotas.insert(record);
+
+        if let Some(rule) = rule {
+            caps.set(&rule.id.namespace, self.quotas.caps(&rule.id.namespace));
+        }
+    }
+}

@@ -1,18 +1,28 @@
-//! The ids of a namespace's tasks, whether they are in memory or archived.
+//! Lookups of tasks, whether they are in memory or archived.
 
-use quorate_types::{TaskId, TaskState};
+use std::sync::Arc;
 
-use super::Shard;
+use quorate_types::{RequestError, TaskId, TaskState};
+
+use super::archive::{Archive, refusal_of_archived};
+use super::task::Task;
 use super::task_set::TaskSet;
+use super::tasks::Tasks;
 
-impl Shard {
+#[derive(Clone, Copy)]
+pub(crate) struct Listing<'a> {
+    pub(super) tasks: &'a Tasks,
+    pub(super) archive: &'a Archive,
+}
+
+impl<'a> Listing<'a> {
     /// The disjoint sets of a namespace's tasks, optionally only those in `state`.
     pub(crate) fn task_sets(
-        &self,
+        self,
         namespace: &str,
         state: Option<TaskState>,
-    ) -> impl Iterator<Item = (TaskState, &TaskSet)> + use<'_> {
-        let in_memory = self.indexes.by_state.get(namespace).into_iter();
+    ) -> impl Iterator<Item = (TaskState, &'a TaskSet)> + use<'a> {
+        let in_memory = self.tasks.by_namespace().get(namespace).into_iter();
         let in_memory = in_memory.flat_map(|tasks| TaskState::ALL.map(|one| (one, tasks.of(one))));
         let archived = self.archive.tasks_of(namespace).map(|tasks| (TaskState::Completed, tasks));
         in_memory.chain(archived).filter(move |(one, _tasks)| state.is_none_or(|it| it == *one))
@@ -20,11 +30,11 @@ impl Shard {
 
     /// A namespace's task ids after `after`, ascending, optionally only those in `state`.
     pub(crate) fn ids(
-        &self,
+        self,
         namespace: &str,
         state: Option<TaskState>,
         after: Option<TaskId>,
-    ) -> impl Iterator<Item = TaskId> + use<'_> {
+    ) -> impl Iterator<Item = TaskId> + use<'a> {
         let sets = self.task_sets(namespace, state);
         let mut heads: Vec<_> = sets.map(|(_state, set)| set.after(after).peekable()).collect();
         std::iter::from_fn(move || {
@@ -35,7 +45,7 @@ impl Shard {
 
     /// A namespace's highest task id up to `until`, optionally among those in `state`.
     pub(crate) fn latest(
-        &self,
+        self,
         namespace: &str,
         state: Option<TaskState>,
         until: TaskId,
@@ -44,12 +54,31 @@ impl Shard {
     }
 
     /// Whether the task's record is in memory or in the archive.
-    pub(crate) fn is_stored(&self, id: TaskId) -> bool {
-        self.task(id).is_some() || self.archive.contains(id)
+    pub(crate) fn is_stored(self, id: TaskId) -> bool {
+        self.tasks.get(id).is_some() || self.archive.contains(id)
     }
 
-    pub(super) fn namespace_of(&self, id: TaskId) -> Option<&str> {
-        let in_memory = self.task(id).map(|task| task.spec.namespace.as_str());
+    pub(super) fn namespace_of(self, id: TaskId) -> Option<&'a str> {
+        let in_memory = self.tasks.get(id).map(|task| task.spec.namespace.as_str());
         in_memory.or_else(|| self.archive.pack_of(id).map(|pack| pack.namespace.as_str()))
+    }
+
+    /// The record of a task in memory, or the error for a command that needs it.
+    pub(super) fn find(self, id: TaskId) -> Result<Arc<Task>, RequestError> {
+        self.tasks.get(id).cloned().ok_or_else(|| {
+            if self.archive.contains(id) {
+                return refusal_of_archived(id);
+            }
+            let note = if self.tasks.allocated(id) { " (finished and purged)" } else { "" };
+            RequestError::NotFound(format!("task {id}{note}"))
+        })
+    }
+
+    pub(super) fn state_of(self, id: TaskId) -> Result<TaskState, RequestError> {
+        if self.archive.contains(id) {
+            Ok(TaskState::Completed)
+        } else {
+            Ok(self.find(id)?.state())
+        }
     }
 }

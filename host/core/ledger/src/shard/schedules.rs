@@ -17,13 +17,17 @@ use quorate_types::schedule::{
 use quorate_types::view::Submitted;
 use quorate_types::{Index, RequestError, Submission, TaskId, TaskSpec, Time, TraceId};
 
-use super::Shard;
-use crate::caps::check_cap;
-use crate::clock::ApplyAt;
+use super::blobs::Blobs;
+use super::context::Ctx;
+use super::fairness::Limiter;
+use super::journals::Journals;
+use super::submit::submit_one;
+use super::tasks::Tasks;
+use crate::caps::{Caps, check_cap};
 use crate::command::{ScheduleCommand, ScheduleStep};
 use crate::limits::{SCHEDULES_MAX, check_plain_name, check_task};
-use crate::outcome::{Events, Outcome, StepResult};
-use crate::set_hash::{Canonical, HashWriter, RecordHash, digest_of};
+use crate::outcome::{Outcome, StepResult};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, digest_of};
 
 /// Periods that a schedule remembers as fired. Beyond this, two are merged, and any firing between
 /// them counts as submitted.
@@ -109,8 +113,23 @@ impl Schedule {
         self.due = (!self.spec.paused).then_some(now);
     }
 
-    pub(super) fn hash(&self) -> RecordHash {
+    fn hash(&self) -> RecordHash {
         RecordHash::of("schedule", self)
+    }
+
+    /// The task of the latest firing, unless it has finished.
+    fn unfinished_firing(&self, tasks: &Tasks) -> Option<TaskId> {
+        let (_time, id) = self.last?;
+        tasks.unfinished(id).map(|task| task.id)
+    }
+
+    /// Whether the next firing has to wait, for the previous task or for a quota.
+    pub(crate) fn is_held_back(&self, tasks: &Tasks, limiter: Limiter<'_>) -> bool {
+        match (self.spec.overlap(), self.unfinished_firing(tasks)) {
+            (Overlap::Queue, Some(_previous)) => true,
+            (Overlap::Skip | Overlap::Cancel, Some(_previous)) => false,
+            _ => limiter.check_waiting(&self.spec.task).is_err(),
+        }
     }
 
     /// The API's view. Its `next` is [`Self::due`].
@@ -135,9 +154,10 @@ impl Schedule {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Schedules {
-    pub(crate) records: OrdMap<ScopedName, Schedule>,
-    /// Derived from `records`.
-    pub(crate) due: OrdSet<(Time, ScopedName)>,
+    records: OrdMap<ScopedName, Schedule>,
+    /// Derived from `records`, like `sum`.
+    due: OrdSet<(Time, ScopedName)>,
+    sum: SetHash,
 }
 
 fn labelled_task(spec: &ScheduleSpec, time: String) -> TaskSpec {
@@ -166,30 +186,62 @@ fn check_schedule(spec: &ScheduleSpec) -> Result<(), RequestError> {
     check_task(&labelled_task(spec, String::new()))
 }
 
-impl Shard {
-    pub(super) fn change_schedules(
+/// Reads.
+impl Schedules {
+    pub(crate) const fn records(&self) -> &OrdMap<ScopedName, Schedule> {
+        &self.records
+    }
+
+    /// The schedules that will be due, earliest first, each with that civil time.
+    pub(crate) fn upcoming(&self) -> impl Iterator<Item = (Time, &Schedule)> {
+        self.due.iter().filter_map(|(due, id)| Some((*due, self.records.get(id)?)))
+    }
+
+    pub(crate) fn count_in(&self, namespace: &str) -> u64 {
+        let later = self.records.range(ScopedName::new(namespace, "")..);
+        later.take_while(|(id, _record)| id.namespace == namespace).count() as u64
+    }
+
+    pub(super) const fn sum(&self) -> SetHash {
+        self.sum
+    }
+
+    pub(super) fn recompute_sum(&self) -> SetHash {
+        self.records.values().map(Schedule::hash).collect()
+    }
+}
+
+/// Changes.
+impl Schedules {
+    pub(super) fn change(
         &mut self,
-        at: ApplyAt,
+        cx: &mut Ctx<'_>,
+        journals: &mut Journals,
+        caps: &Caps,
         command: ScheduleCommand,
-        events: &mut Events,
     ) -> StepResult {
         match command {
-            ScheduleCommand::Add(spec) => self.add_schedule(at, *spec)?,
-            ScheduleCommand::SetPaused(id, paused) => self.pause_schedule(at, &id, paused)?,
+            ScheduleCommand::Add(spec) => self.add(cx, caps, *spec)?,
+            ScheduleCommand::SetPaused(id, paused) => self.pause(cx, &id, paused)?,
             ScheduleCommand::Remove(id) => {
-                self.drop_schedule(&id).ok_or_else(|| schedule_not_found(&id))?;
+                self.remove(&id, cx.store.blobs_mut()).ok_or_else(|| schedule_not_found(&id))?;
             }
             ScheduleCommand::Advance(steps) => {
-                let submitted = steps.into_iter().filter_map(|step| self.step(at, step, events));
+                let submitted = steps.into_iter().filter_map(|step| self.step(cx, journals, step));
                 return Ok(Outcome::Submitted(submitted.collect()));
             }
         }
         Ok(Outcome::Done)
     }
 
-    fn add_schedule(&mut self, at: ApplyAt, mut spec: ScheduleSpec) -> Result<(), RequestError> {
+    fn add(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        caps: &Caps,
+        mut spec: ScheduleSpec,
+    ) -> Result<(), RequestError> {
         check_schedule(&spec)?;
-        if let Some(existing) = self.schedules.records.get(&spec.id()) {
+        if let Some(existing) = self.records.get(&spec.id()) {
             // A script that adds its schedules at every deployment must not undo or trip on a pause.
             spec.paused |= existing.spec.paused;
             if *existing.spec == spec {
@@ -201,7 +253,8 @@ impl Shard {
                 spec.name
             )));
         }
-        if self.schedules.records.len() >= SCHEDULES_MAX {
+
+        if self.records.len() >= SCHEDULES_MAX {
             return Err(RequestError::Full {
                 what: format!("the shard's table of {SCHEDULES_MAX} schedules"),
                 next: "remove a schedule first".to_owned(),
@@ -211,10 +264,12 @@ impl Shard {
         check_cap(
             namespace,
             "schedules",
-            self.kv.caps.of(namespace).schedules,
-            self.schedule_count(namespace) + 1,
+            caps.of(namespace).schedules,
+            self.count_in(namespace) + 1,
         )?;
-        self.store_schedule(Schedule {
+
+        let at = cx.at;
+        let record = Schedule {
             due: (!spec.paused).then_some(at.civil),
             spec: Arc::new(spec),
             revision: at.index,
@@ -224,24 +279,28 @@ impl Shard {
             last: None,
             last_missed: None,
             periods: Vec::new(),
-        });
+        };
+        self.store(record, cx.store.blobs_mut());
         Ok(())
     }
 
-    fn pause_schedule(
+    fn pause(
         &mut self,
-        at: ApplyAt,
+        cx: &mut Ctx<'_>,
         id: &ScopedName,
         paused: bool,
     ) -> Result<(), RequestError> {
-        let record = self.schedules.records.get(id).ok_or_else(|| schedule_not_found(id))?;
-        if record.spec.paused != paused {
-            let mut record = record.clone();
-            Arc::make_mut(&mut record.spec).paused = paused;
-            (record.revision, record.after) = (at.index, record.after.max(at.civil));
-            record.due = (!paused).then_some(record.after);
-            self.store_schedule(record);
+        let record = self.records.get(id).ok_or_else(|| schedule_not_found(id))?;
+        if record.spec.paused == paused {
+            return Ok(());
         }
+
+        let mut record = record.clone();
+        Arc::make_mut(&mut record.spec).paused = paused;
+        record.revision = cx.at.index;
+        record.after = record.after.max(cx.at.civil);
+        record.due = (!paused).then_some(record.after);
+        self.store(record, cx.store.blobs_mut());
         Ok(())
     }
 
@@ -249,17 +308,27 @@ impl Shard {
     /// stays due.
     fn step(
         &mut self,
-        at: ApplyAt,
-        ScheduleStep { schedule, revision, firing, missed, next, closes_period, applies_overlap }: ScheduleStep,
-        events: &mut Events,
+        cx: &mut Ctx<'_>,
+        journals: &mut Journals,
+        step: ScheduleStep,
     ) -> Option<Result<Submitted, RequestError>> {
-        let record = self.schedules.records.get(&schedule);
+        let ScheduleStep {
+            schedule,
+            revision,
+            firing,
+            missed,
+            next,
+            closes_period,
+            applies_overlap,
+        } = step;
+        let record = self.records.get(&schedule);
         let mut record = record.filter(|record| record.revision == revision)?.clone();
-        let previous = self.unfinished_firing(&record).filter(|_task| applies_overlap);
+        let previous = record.unfinished_firing(cx.tasks()).filter(|_task| applies_overlap);
         let overlap = record.spec.overlap();
         if firing.is_some() && previous.is_some() && overlap == Overlap::Queue {
             return None;
         }
+
         if closes_period {
             record.close_period(record.after);
         }
@@ -271,88 +340,66 @@ impl Shard {
         } else if let Some((time, text)) = firing {
             // This comes first, because the previous task may fill a quota.
             if let Some(previous) = previous.filter(|_task| overlap == Overlap::Cancel) {
-                self.cancel_by(
-                    at,
-                    previous,
-                    at.now,
-                    "cancelled by its schedule's next firing",
-                    events,
-                );
+                let reason = "cancelled by its schedule's next firing";
+                journals.cancel_by(cx, previous, cx.at.now, reason);
             }
+
             // No node has this id, and the sequence number makes the nonce unique in the shard.
-            let nonce = (u64::MAX, u64::MAX, self.counters.tasks);
-            let digest = digest_of("firing", &(schedule, time, at.index));
+            let nonce = (u64::MAX, u64::MAX, cx.tasks().counters().submitted);
+            let digest = digest_of("firing", &(schedule, time, cx.at.index));
             let trace =
                 TraceId(digest.0.first_chunk().map_or(0, |bytes| u128::from_be_bytes(*bytes)));
             let task = TaskSpec { trace, ..labelled_task(&record.spec, text) };
             let counts_lost = record.spec.counts_lost;
             let submission = Submission { counts_lost, ..Submission::new(task, nonce) };
-            let task = match self.submit_one(at, submission, events) {
+            let task = match submit_one(cx, journals, submission) {
                 Ok(task) => task,
                 Err(error) => return Some(Err(error)),
             };
-            (record.after, record.last) = (time, Some((time, task.id)));
+
+            record.after = time;
+            record.last = Some((time, task.id));
             record.fired += 1;
             submitted = Some(Ok(task));
         }
-        (record.revision, record.due) = (at.index, next);
+
+        record.revision = cx.at.index;
+        record.due = next;
         record.last_missed = missed.or(record.last_missed);
-        self.store_schedule(record);
+        self.store(record, cx.store.blobs_mut());
         submitted
-    }
-
-    /// The task of a schedule's latest firing, unless it has finished.
-    fn unfinished_firing(&self, schedule: &Schedule) -> Option<TaskId> {
-        let (_time, id) = schedule.last?;
-        self.task(id).filter(|task| task.finished().is_none()).map(|task| task.id)
-    }
-
-    /// Whether a schedule's next firing has to wait, for the previous task or for a quota.
-    pub(crate) fn holds_back(&self, schedule: &Schedule) -> bool {
-        match (schedule.spec.overlap(), self.unfinished_firing(schedule)) {
-            (Overlap::Queue, Some(_previous)) => true,
-            (Overlap::Skip | Overlap::Cancel, Some(_previous)) => false,
-            _ => self.check_waiting(&schedule.spec.task).is_err(),
-        }
     }
 
     /// Rewinds the schedules that are ahead of the clock, which was set to `now`. All get a new
     /// revision, because a step in flight was computed by the old clock.
-    pub(super) fn rewind_schedules(&mut self, index: Index, now: Time) {
-        for record in self.schedules.records.clone().values() {
+    pub(super) fn rewind(&mut self, index: Index, now: Time, blobs: &mut Blobs) {
+        for record in self.records.clone().values() {
             let mut record = Schedule { revision: index, ..record.clone() };
             if record.after > now {
                 record.rewind(now);
             }
-            self.store_schedule(record);
+            self.store(record, blobs);
         }
     }
 
-    pub(crate) fn store_schedule(&mut self, record: Schedule) {
+    pub(super) fn store(&mut self, record: Schedule, blobs: &mut Blobs) {
         let id = record.spec.id();
-        self.drop_schedule(&id);
+        self.remove(&id, blobs);
         self.sum.add(record.hash());
-        self.indexes.add_ref(&record.spec.task.input);
+        blobs.add_ref(&record.spec.task.input);
         if let Some(due) = record.due {
-            self.schedules.due.insert((due, id.clone()));
+            self.due.insert((due, id.clone()));
         }
-        self.schedules.records.insert(id, record);
+        self.records.insert(id, record);
     }
 
-    fn drop_schedule(&mut self, id: &ScopedName) -> Option<Schedule> {
-        let record = self.schedules.records.remove(id)?;
+    fn remove(&mut self, id: &ScopedName, blobs: &mut Blobs) -> Option<Schedule> {
+        let record = self.records.remove(id)?;
         self.sum.remove(record.hash());
-        self.indexes.drop_ref(&record.spec.task.input);
+        blobs.drop_ref(&record.spec.task.input);
         if let Some(due) = record.due {
-            self.schedules.due.remove(&(due, id.clone()));
+            self.due.remove(&(due, id.clone()));
         }
         Some(record)
-    }
-}
-
-impl Shard {
-    pub(crate) fn schedule_count(&self, namespace: &str) -> u64 {
-        let later = self.schedules.records.range(ScopedName::new(namespace, "")..);
-        later.take_while(|(id, _record)| id.namespace == namespace).count() as u64
     }
 }

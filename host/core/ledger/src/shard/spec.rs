@@ -10,13 +10,19 @@ use imbl::OrdMap;
 use serde::{Serialize, Serializer};
 
 use quorate_types::task::LABEL_FAIRNESS_KEY;
-use quorate_types::{Payload, Requirements, Retry, TaskSpec, Time, Timeouts, TraceId};
+use quorate_types::{Digest, Payload, Requirements, Retry, TaskSpec, Time, Timeouts, TraceId};
 
 use crate::command::SubmitNonce;
+use crate::set_hash::digest_of;
 
 /// Distinct shared parts that a shard remembers. At the limit it forgets all of them, which costs
 /// only a second copy of those that are still in use.
 const CACHED_MAX: usize = 4096;
+
+/// The digest of a specification, which stands for it in the task's hash.
+pub(super) fn body_digest(spec: &TaskSpec) -> Digest {
+    digest_of("task-spec", spec)
+}
 
 /// The fields of a [`TaskSpec`] that tasks of one kind have in common.
 #[derive(Debug, PartialEq, Eq)]

@@ -8,10 +8,8 @@ use quorate_types::attestation::Attestation;
 use quorate_types::view::Decision;
 use quorate_types::{Digest, TaskId, TaskSpec, Time, Token};
 
-use super::recovery::RecoveryState;
-use super::spec::SpecCache;
-use super::submit::body_digest;
-use super::task::{NodeFailures, Phase, Progress, Task};
+use super::spec::{SpecCache, body_digest};
+use super::task::{NodeFailures, Phase, Progress, RecoveryState, Task};
 use crate::command::SubmitNonce;
 use crate::set_hash::RecordHash;
 

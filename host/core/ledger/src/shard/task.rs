@@ -1,5 +1,9 @@
 //! A task's record: specification, phase and attempt history. All index keys derive from it.
 
+mod attempt;
+mod attestation;
+mod recovery;
+
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -8,14 +12,20 @@ use quorate_types::attestation::{Attestation, Attester};
 use quorate_types::view::{Decision, LeaseView, TaskView};
 use quorate_types::{
     AgentId, Digest, EventKind, Incarnation, NodeId, Payload, PolicyEpoch, Requirements, TaskId,
-    TaskState, Time, Token,
+    TaskSpec, TaskState, Time, Token,
 };
 
-use super::recovery::RecoveryState;
-use super::spec::Spec;
+pub(crate) use self::attempt::{DEFERRED, SUSPENDED};
+pub(crate) use self::recovery::RecoveryState;
+use super::spec::{Spec, SpecCache, body_digest};
 use crate::clock::{CivilClock, ClockOffset};
 use crate::limits::DECISIONS_MAX;
 use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
+
+/// The memory of a finished record and its index keys, apart from its inline content.
+pub(super) const RECORD_BYTES: u64 = 800;
+/// A task with a shorter retention would expire soon after it was archived.
+const RETENTION_MS_MIN: u64 = 60_000;
 
 /// A task's lifecycle state, with the data specific to that state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -319,8 +329,44 @@ impl Task {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
+    /// The memory that archiving the task would free, apart from its journal.
+    pub(super) fn archivable_bytes(&self) -> Option<u64> {
+        let is_kept = self.result().is_some() && self.spec.retention_ms >= RETENTION_MS_MIN;
+        is_kept.then(|| RECORD_BYTES + self.inline_bytes())
+    }
+
+    /// Replaces the specification. The task keeps its nonce.
+    pub(super) fn respecify(&mut self, spec: TaskSpec, specs: &mut SpecCache) {
+        self.body = body_digest(&spec);
+        self.spec = specs.compact(spec, self.spec.nonce());
+    }
+
+    /// Counts the task's delay from `created`, after its time of submission was corrected.
+    ///
+    /// Records do not say whether `not_before` came from a delay. But a delay is a whole number of
+    /// milliseconds after a time in microseconds, which a time that a client chose hardly ever is.
+    /// A round time counts as chosen.
+    pub(super) fn restart_delay(
+        &mut self,
+        was_created: Time,
+        created: Time,
+        specs: &mut SpecCache,
+    ) {
+        let Some(not_before) = self.spec.not_before().filter(|time| *time > was_created) else {
+            return;
+        };
+        let micros = |time: Time| time.0 % 1_000;
+        let is_delay = micros(not_before) == micros(was_created) && micros(not_before) != 0;
+        if created == was_created || !is_delay {
+            return;
+        }
+
+        let not_before = Some(created + not_before.since(was_created));
+        self.respecify(TaskSpec { not_before, ..self.spec.expand() }, specs);
+    }
+
     /// Appends a routing decision, evicting the oldest at the limit.
-    pub(crate) fn decided(&mut self, decision: Decision) {
+    fn decided(&mut self, decision: Decision) {
         let decisions = &mut self.progress_mut().decisions;
         if decisions.len() == DECISIONS_MAX {
             decisions.remove(0);

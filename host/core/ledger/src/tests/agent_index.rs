@@ -201,7 +201,7 @@ fn tasks_are_found_by_queue_through_delays_leases_and_snapshots() {
     world.apply(ShardCommand::Cancel(delayed));
     assert!(world.ledger.named_queues(&wanted, &world.ledger).is_empty());
     world.apply(ShardCommand::Cancel(other));
-    assert!(world.ledger.shard.indexes.named.is_empty());
+    assert!(world.ledger.shard.queues().named().is_empty());
 }
 
 #[test]

@@ -112,8 +112,8 @@ fn assignments_count_the_same_together_and_apart() {
     together.apply(ShardCommand::Assign(all));
     assert_eq!(together.ledger.task_digest(), apart.ledger.task_digest());
     let shard = &together.ledger.shard;
-    assert_eq!(shard.agents.values().map(|agent| agent.given).sum::<u64>(), 3);
-    assert_eq!(shard.decided.values().map(|epoch| epoch.count).sum::<u64>(), 3);
+    assert_eq!(shard.epochs().agents().values().map(|agent| agent.given).sum::<u64>(), 3);
+    assert_eq!(shard.epochs().decided().values().map(|epoch| epoch.count).sum::<u64>(), 3);
 }
 
 #[test]

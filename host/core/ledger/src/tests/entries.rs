@@ -10,7 +10,9 @@ use quorate_types::{
     TaskId, Time, Token,
 };
 
-use super::fixture::{N1, World, activation, agent, assignment, complete, fail, member, task};
+use super::fixture::{
+    N1, World, activation, agent, assert_same_indexes, assignment, complete, fail, member, task,
+};
 use crate::{
     AdoptedStatus, AgentAdoption, ApplyError, Command, Ledger, NodeDown, NodeUp, PolicyAdoption,
     RestoreError, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
@@ -163,7 +165,7 @@ fn restored_ledger_equals_original() {
     let restored = restored(&snapshot).expect("a snapshot");
     assert_eq!(restored.digest(), world.ledger.digest());
     assert_eq!(restored.snapshot(), snapshot);
-    assert_eq!(restored.shard.indexes, world.ledger.shard.indexes);
+    assert_same_indexes(&restored, &world.ledger);
     assert_eq!(Ledger::adoptions(&restored, &restored), world.pending_adoptions());
     assert_eq!(world.pending_adoptions().len(), 1);
     let mut views = world.views();

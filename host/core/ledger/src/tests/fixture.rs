@@ -50,14 +50,13 @@ impl World {
     pub(super) fn restart(&mut self) {
         let restored = Ledger::restore(Ledger::new(&Faults::none()), &self.ledger.snapshot());
         let restored = restored.expect("a valid snapshot");
-        assert_eq!(restored.shard.indexes, self.ledger.shard.indexes);
-        assert_eq!(restored.shard.schedules, self.ledger.shard.schedules);
-        assert_eq!(restored.shard.workflows, self.ledger.shard.workflows);
-        assert_eq!(restored.shard.quotas, self.ledger.shard.quotas);
-        assert_eq!(restored.shard.archive, self.ledger.shard.archive);
+        assert_same_indexes(&restored, &self.ledger);
+        assert_eq!(restored.shard.schedules(), self.ledger.shard.schedules());
+        assert_eq!(restored.shard.journals(), self.ledger.shard.journals());
+        assert_eq!(restored.shard.fairness(), self.ledger.shard.fairness());
+        assert_eq!(restored.shard.archive(), self.ledger.shard.archive());
         assert_eq!(restored.shard.kv.caps, self.ledger.shard.kv.caps);
         assert_eq!(restored.stored("team"), self.ledger.stored("team"));
-        assert_eq!(restored.shard.keys, self.ledger.shard.keys);
         restored.system.agents().assert_same_indexes(self.ledger.system.agents());
         assert_eq!(restored.oldest_absence(), self.ledger.oldest_absence());
         self.ledger = restored;
@@ -216,6 +215,14 @@ impl World {
     pub(super) fn state(&self, id: TaskId) -> TaskState {
         self.task(id).state
     }
+}
+
+/// Asserts that the parts that index tasks are equal in two ledgers.
+pub(super) fn assert_same_indexes(one: &Ledger, other: &Ledger) {
+    one.shard.tasks().assert_same_index(other.shard.tasks());
+    assert_eq!(one.shard.queues(), other.shard.queues());
+    assert_eq!(one.shard.leases(), other.shard.leases());
+    assert_eq!(one.shard.blobs(), other.shard.blobs());
 }
 
 pub(super) fn member(id: u64) -> ClusterMember {

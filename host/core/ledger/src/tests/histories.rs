@@ -10,7 +10,9 @@ use quorate_types::{
     TaskSpec, TaskState, Time, Timeouts, Token,
 };
 
-use super::fixture::{activation, agent, assignment, complete, fail, task, text};
+use super::fixture::{
+    activation, agent, assert_same_indexes, assignment, complete, fail, task, text,
+};
 use super::oracle::Oracle;
 use crate::limits::Limits;
 use crate::{
@@ -146,9 +148,9 @@ impl History {
 
     /// Usually picks a task in one of `states`, and otherwise counts back from the newest task.
     fn task(&self, random: u64, states: &[TaskState]) -> TaskId {
-        let newest = self.one.shard.counters.tasks;
+        let newest = self.one.shard.counters().tasks;
         let any = TaskId::new(0, newest.saturating_sub(random + 1));
-        let fit = self.one.shard.tasks.values();
+        let fit = self.one.shard.tasks().records().values();
         let fit = fit.filter(|task| states.contains(&task.state())).map(|task| task.id);
         one_of(&fit.collect::<Vec<_>>(), random).filter(|_id| random < 10).unwrap_or(any)
     }
@@ -267,10 +269,7 @@ impl History {
         let empty = Ledger::with_limits(GroupId::SYSTEM, &Faults::none(), LIMITS);
         let restored = Ledger::restore(empty, &snapshot).expect("a valid snapshot");
         assert_eq!(restored.digest(), self.one.digest());
-        assert_eq!(
-            restored.shard.indexes, self.one.shard.indexes,
-            "indexes are rebuilt from the records"
-        );
+        assert_same_indexes(&restored, &self.one);
         assert_eq!(
             Ledger::adoptions(&restored, &restored),
             Ledger::adoptions(&self.one, &self.one)

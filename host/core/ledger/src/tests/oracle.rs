@@ -146,15 +146,13 @@ fn check_indexes(ledger: &Ledger) {
         ledger.system.agents().records().len(),
         "one name per agent"
     );
-    let indexes = &ledger.shard.indexes;
-    let ready = indexes.queues.values().flat_map(|queue| {
-        let waiting = queue.waiting.iter().map(|(_from, id)| id);
-        queue.ready.iter().map(|(_priority, id)| id).chain(waiting)
-    });
-    let ready: Vec<_> = ready.collect();
-    let leased: Vec<_> = indexes.leases.values().flatten().copied().collect();
-    let ended: Vec<_> = indexes
-        .expires
+    let shard = &ledger.shard;
+    let queues = shard.queues().by_requirements().values();
+    let ready: Vec<_> = queues.flat_map(|queue| queue.ready(Time(u64::MAX))).collect();
+    let leased: Vec<_> = shard.leases().by_agent().values().flatten().copied().collect();
+    let ended: Vec<_> = shard
+        .tasks()
+        .finished()
         .iter()
         .flat_map(|(_name, share)| &share.records)
         .map(|(_at, id)| *id)
@@ -163,7 +161,7 @@ fn check_indexes(ledger: &Ledger) {
     let all: Vec<_> = all.into_iter().flatten().collect();
     let once: BTreeSet<_> = all.iter().copied().collect();
     assert_eq!(all.len(), once.len(), "a task is in two indexes");
-    assert!(once.iter().eq(ledger.shard.tasks.keys()), "a task is in no index");
+    assert!(once.iter().eq(ledger.shard.tasks().records().keys()), "a task is in no index");
     let counted: u64 = ledger.namespaces().flat_map(|name| ledger.counts(name).into_values()).sum();
     assert_eq!(usize::try_from(counted), Ok(all.len()), "the counts by state");
     for (index, wanted) in [

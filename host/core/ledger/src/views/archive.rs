@@ -13,7 +13,8 @@ use super::Views;
 use super::search::{namespace_of, page_size};
 use crate::ledger::Ledger;
 use crate::shard::Shard;
-use crate::shard::archive::{Pack, PackError};
+use crate::shard::archive::Pack;
+use crate::shard::packs::PackError;
 use crate::shard::select;
 
 /// The packs that are wanted at once. Shards divide them, and each gets at least one.
@@ -72,7 +73,7 @@ fn may_be_completed(state: Option<TaskState>) -> bool {
 
 impl Views {
     fn pack_of(&self, task: TaskId) -> Option<&Arc<Pack>> {
-        self.shard_of(task)?.shard.archive.pack_of(task)
+        self.shard_of(task)?.shard.archive().pack_of(task)
     }
 
     /// Whether a task's record has to be loaded before it can be read.
@@ -86,7 +87,7 @@ impl Views {
     }
 
     fn is_lost(&self, task: TaskId) -> bool {
-        self.shard_of(task).is_some_and(|it| it.shard.archive.is_lost(task))
+        self.shard_of(task).is_some_and(|it| it.shard.archive().is_lost(task))
     }
 
     /// A task's namespace, whether or not the task is archived.
@@ -102,14 +103,14 @@ impl Views {
     /// A cheap check that is false only if the read involves no archived task.
     pub fn may_need_archive(&self, read: &TaskRead) -> bool {
         let in_namespace = |namespace: &str| {
-            self.shards().any(|it| it.shard.archive.tasks_of(namespace).is_some())
+            self.shards().any(|it| it.shard.archive().tasks_of(namespace).is_some())
         };
         match read {
             TaskRead::Task(task) => self.is_archived(*task),
             TaskRead::Reported(tasks) => tasks.iter().any(|task| self.is_archived(*task)),
             TaskRead::Fields(tasks) => tasks.iter().any(|task| self.has_archived_workflow(*task)),
             TaskRead::Tree(task, _limit) => {
-                self.shard_of(*task).is_some_and(|it| !it.shard.archive.is_empty())
+                self.shard_of(*task).is_some_and(|it| !it.shard.archive().is_empty())
             }
             TaskRead::Page { query, .. } => {
                 may_be_completed(query.filter.state) && in_namespace(namespace_of(query))
@@ -165,7 +166,10 @@ impl ArchiveRead {
             _ if self.cost >= COST_MAX => Vec::new(),
             TaskRead::Reported(tasks) => tasks.clone(),
             TaskRead::Tree(root, limit) => {
-                let tasks = views.shard_of(*root).into_iter().flat_map(|it| it.shard.walk(*root));
+                let tasks = views
+                    .shard_of(*root)
+                    .into_iter()
+                    .flat_map(|it| it.shard.journals().walk(*root, it.shard.archive()));
                 let shown = tasks.map(|(id, _depth)| id).filter(|id| !views.is_lost(*id));
                 shown.take((*limit).max(1)).collect()
             }
@@ -188,7 +192,7 @@ impl ArchiveRead {
                 let ids = shard.into_iter().flat_map(|it| {
                     let is_finished =
                         |id: &TaskId| it.shard.task(*id).is_none_or(|it| it.finished().is_some());
-                    it.shard.ids(namespace, *state, after).filter(is_finished)
+                    it.shard.listing().ids(namespace, *state, after).filter(is_finished)
                 });
                 ids.take(select::PAGE_MAX).collect()
             }
@@ -222,7 +226,7 @@ impl ArchiveRead {
         }
 
         let Some(ledger) = self.ledger_mut(wanted.first) else { return false };
-        ledger.shard.archive.mark_lost(wanted.digest);
+        ledger.shard.mark_lost(wanted.digest);
         self.cost += PACK_COST;
         true
     }
@@ -247,7 +251,7 @@ impl ArchiveRead {
 
 /// A shard's archived tasks in the order of a query, starting with `first`.
 fn following(shard: &Shard, query: &TaskQuery, first: TaskId, count: usize) -> Vec<TaskId> {
-    let Some(tasks) = shard.archive.tasks_of(namespace_of(query)) else { return Vec::new() };
+    let Some(tasks) = shard.archive().tasks_of(namespace_of(query)) else { return Vec::new() };
     if query.newest_first {
         let earlier = |id: &TaskId| tasks.latest(TaskId(id.0.checked_sub(1)?));
         std::iter::successors(Some(first), earlier).take(count).collect()

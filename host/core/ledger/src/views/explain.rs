@@ -7,8 +7,8 @@ use quorate_types::{Requirements, TaskId, Time};
 use super::Views;
 use crate::ledger::Ledger;
 use crate::query::ReadyTask;
+use crate::shard::journals::Entry;
 use crate::shard::task::{Phase, Task};
-use crate::shard::workflows::Entry;
 use crate::system::agents::Tag;
 use crate::system::records::Agent;
 
@@ -49,7 +49,7 @@ impl Views {
             return Some(suspension_reason(shard, task.id, now(shard)));
         }
         let from = task.ready_from(shard.clock_offset())?;
-        if shard.shard.indexes.by_queue.is_paused(&task.spec) {
+        if shard.shard.queues().totals().is_paused(&task.spec) {
             return Some(format!("queue `{}` is paused", task.spec.queue));
         }
         if from > now(shard) {
@@ -162,8 +162,8 @@ fn suspension_reason(shard: &Ledger, task: TaskId, now: Time) -> String {
         };
         format!("{} `{}`{detail}", content.kind, content.name)
     };
-    let awaited: Vec<_> = shard.shard.awaited(task).map(describe).collect();
-    let missing = shard.shard.workflows.get(task).map_or(0, |workflow| workflow.missing);
+    let awaited: Vec<_> = shard.shard.journals().awaited(task).map(describe).collect();
+    let missing = shard.shard.journals().get(task).map_or(0, |workflow| workflow.missing);
     match awaited.as_slice() {
         [] => "it is suspended until its failed children are queued again".to_owned(),
         [only] => format!("it waits for {only}"),

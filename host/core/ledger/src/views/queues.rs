@@ -18,8 +18,8 @@ impl Views {
             ..QueueView::default()
         };
         for shard in self.shards() {
-            let Some(totals) = shard.shard.indexes.by_queue.get(namespace, name) else { continue };
-            view.paused |= totals.paused;
+            let Some(totals) = shard.shard.queues().totals().get(namespace, name) else { continue };
+            view.paused |= totals.is_paused();
             for (state, count) in totals.by_state() {
                 *view.counts.entry(state).or_default() += count;
             }
@@ -40,7 +40,7 @@ impl Views {
     ) -> impl Iterator<Item = QueueView> + use<'a> {
         // No name is empty.
         let next = move |after: &str| {
-            let tables = self.shards().map(|shard| &shard.shard.indexes.by_queue.totals);
+            let tables = self.shards().map(|shard| shard.shard.queues().totals().all());
             let names = tables.filter_map(|totals| {
                 let later = (Bound::Excluded(after), Bound::Unbounded);
                 totals.get(namespace)?.range::<_, str>(later).next().map(|(name, _totals)| name)
@@ -52,7 +52,7 @@ impl Views {
 
     /// Looks up a schedule.
     pub fn schedule(&self, id: &ScopedName) -> Option<&Schedule> {
-        self.group(group_of_schedule(self.layout, id))?.shard.schedules.records.get(id)
+        self.group(group_of_schedule(self.layout, id))?.shard.schedules().records().get(id)
     }
 
     /// The first `limit` schedules of a namespace, ordered by name, starting after a name.
@@ -61,7 +61,7 @@ impl Views {
             (ScopedName::new(namespace, after.unwrap_or_default()), Vec::new());
         for shard in self.shards() {
             let later = (Bound::Excluded(&start), Bound::Unbounded);
-            let later = shard.shard.schedules.records.range::<_, ScopedName>(later);
+            let later = shard.shard.schedules().records().range::<_, ScopedName>(later);
             found.extend(later.take_while(|(id, _record)| id.namespace == namespace).take(limit));
         }
         found.sort_unstable_by_key(|(id, _record)| *id);

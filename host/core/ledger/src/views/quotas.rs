@@ -15,15 +15,15 @@ impl Views {
     pub fn quotas(&self, namespace: Option<&str>) -> Vec<QuotaView> {
         let mut views = std::collections::BTreeMap::<&ScopedName, QuotaView>::new();
         for shard in self.shards() {
-            let table = &shard.shard.quotas;
+            let table = shard.shard.fairness().quotas();
             let rules: Vec<_> = match namespace {
                 Some(namespace) => table.in_namespace(namespace).collect(),
-                None => table.rules.values().collect(),
+                None => table.rules().values().collect(),
             };
             for rule in rules {
                 let new = || QuotaView::new(ScopedName::clone(&rule.id), rule.quota.clone());
-                let (view, usage) =
-                    (views.entry(&rule.id).or_insert_with(new), shard.shard.total_usage(&rule.id));
+                let view = views.entry(&rule.id).or_insert_with(new);
+                let usage = shard.shard.limiter().total_usage(&rule.id);
                 view.usage.running += usage.running;
                 view.usage.waiting += usage.waiting;
             }
@@ -40,7 +40,9 @@ impl Views {
 
     /// Whether any task has a fairness key, or any quota exists.
     pub fn has_fairness(&self) -> bool {
-        self.shards().any(|it| !it.shard.keys.is_empty() || !it.shard.quotas.is_empty())
+        self.shards().any(|it| {
+            !it.shard.fairness().keys().is_empty() || !it.shard.fairness().quotas().is_empty()
+        })
     }
 
     /// Like [`Ledger::ready_in`], without the claimed tasks and with the shares of all shards.
@@ -58,8 +60,9 @@ impl Views {
 
 /// Names the quota that holds a ready task back, and says when the task may start.
 pub(super) fn hold_reason(shard: &Ledger, task: &Task, now: Time) -> Option<String> {
-    let (quota, hold) = shard.shard.hold(task, &Claims::default(), now)?;
-    let is_for_key = shard.shard.quotas.rules.get(quota).is_some_and(|it| it.quota.key.is_some());
+    let (quota, hold) = shard.shard.limiter().hold(task, &Claims::default(), now)?;
+    let is_for_key =
+        shard.shard.fairness().quotas().rules().get(quota).is_some_and(|it| it.quota.key.is_some());
     let key = task.spec.fairness_key().filter(|_key| is_for_key);
     let key = key.map_or(String::new(), |key| format!(" for key `{key}`"));
     let reason = match hold {

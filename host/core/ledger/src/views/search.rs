@@ -48,7 +48,7 @@ impl Filling<'_> {
         if self.tasks == 0 || self.scans == 0 {
             return false;
         }
-        if shard.archive.is_lost(id) {
+        if shard.archive().is_lost(id) {
             self.skip(shard, id);
             return true;
         }
@@ -58,8 +58,10 @@ impl Filling<'_> {
             return false;
         };
         self.scans -= 1;
-        if (!self.only_roots || shard.is_root(task.id)) && self.query.matches(&task.spec.expand()) {
-            let view = task.view(&shard.clock);
+        if (!self.only_roots || shard.journals().is_root(task.id, shard.listing()))
+            && self.query.matches(&task.spec.expand())
+        {
+            let view = task.view(shard.clock());
             let bytes = cbor::encode(&view).len();
             if bytes > self.bytes && !self.page.tasks.is_empty() {
                 return false;
@@ -75,7 +77,7 @@ impl Filling<'_> {
     fn skip(&mut self, shard: &Shard, id: TaskId) {
         self.scans -= 1;
 
-        let queue = shard.archive.pack_of(id).and_then(|pack| pack.queue_of(id));
+        let queue = shard.archive().pack_of(id).and_then(|pack| pack.queue_of(id));
         if self.query.filter.queue.as_deref().is_none_or(|wanted| queue == Some(wanted)) {
             self.skipped.push(id);
         }
@@ -163,7 +165,7 @@ impl Views {
         let after = query.filter.cursor.as_deref().map(parse_cursor).transpose()?;
         let mut last = after;
         for shard in self.shards().map(|ledger| &ledger.shard) {
-            for id in shard.ids(namespace, query.filter.state, after) {
+            for id in shard.listing().ids(namespace, query.filter.state, after) {
                 if !filling.offer(shard, id) {
                     return Ok(last.map(|id| id.to_string()));
                 }
@@ -184,15 +186,18 @@ impl Views {
         let shard_of = |id| self.shard_of(id).map(|ledger| &ledger.shard);
         let latest = |until: TaskId| {
             let shard = shard_of(until)?;
-            let id = shard.latest(namespace, query.filter.state, until)?;
+            let id = shard.listing().latest(namespace, query.filter.state, until)?;
             // An archived task could be the newest of all.
-            Some((shard.task(id).map_or(Time(u64::MAX), |it| shard.clock.display(it.created)), id))
+            Some((
+                shard.task(id).map_or(Time(u64::MAX), |it| shard.clock().display(it.created)),
+                id,
+            ))
         };
         let mut starts: Vec<TaskId> = match &query.filter.cursor {
             Some(cursor) => cursor.split('.').map(parse_cursor).collect::<Result<_, _>>()?,
             None => {
                 let shards = self.shards().map(|ledger| &ledger.shard);
-                shards.map(Shard::next_id).collect()
+                shards.map(|shard| shard.tasks().next_id()).collect()
             }
         };
         starts.sort_unstable();

@@ -46,18 +46,18 @@ impl Views {
     fn stuck_queues(&self, now: Time) -> [Vec<StuckQueue>; 2] {
         let (mut unserved, mut stalled) = (BTreeMap::new(), BTreeMap::new());
         for shard in self.shards() {
-            let indexes = &shard.shard.indexes;
+            let queues = shard.shard.queues();
             let now = shard.clock_offset().undo(now).max(shard.time());
-            let keys = &shard.shard.keys;
-            let unkeyed = indexes
-                .named
+            let keys = shard.shard.fairness().keys();
+            let unkeyed = queues
+                .named()
                 .iter()
                 .flat_map(|(wanted, named)| named.keys().map(move |name| (wanted, &**name)));
             let keyed = keys.wanted().flat_map(|it| keys.queues(it).map(move |name| (it, name)));
             for (wanted, name) in unkeyed.chain(keyed).take(SCANNED_MAX) {
                 let first = shard.ready_in(wanted, Some(name), now).next();
                 let Some(task) = first.map(|task| task.id) else { continue };
-                let totals = indexes.by_queue.get(&wanted.namespace, name);
+                let totals = queues.totals().get(&wanted.namespace, name);
                 let waited_ms = totals.and_then(|totals| totals.oldest_age_ms(now)).unwrap_or(0);
                 let list = match self.agents_for(wanted).any(|agent| agent.serves(name)) {
                     false => &mut unserved,
@@ -80,7 +80,7 @@ impl Views {
 
     fn paused_backlogs(&self, now: Time) -> Vec<ScopedName> {
         // Every shard records every pause.
-        let paused = self.shards().take(1).flat_map(|shard| &shard.shard.indexes.by_queue.paused);
+        let paused = self.shards().take(1).flat_map(|shard| shard.shard.queues().totals().paused());
         let waiting = paused.filter(|id| self.queue(&id.namespace, &id.name, now).depth > 0);
         waiting.take(LISTED_MAX).cloned().collect()
     }

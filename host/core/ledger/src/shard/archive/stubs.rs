@@ -14,8 +14,7 @@ use quorate_types::{Digest, TaskId, TaskSpec, Time, TraceId};
 
 use crate::command::SubmitNonce;
 use crate::set_hash::{Canonical, HashWriter, digest_of};
-use crate::shard::spec::Identity;
-use crate::shard::submit::body_digest;
+use crate::shard::spec::{Identity, body_digest};
 use crate::shard::task::Task;
 
 /// A node repeats a nonce only until the deadline of its request. This adds a margin.

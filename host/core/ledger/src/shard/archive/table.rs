@@ -169,7 +169,7 @@ impl Archive {
     }
 
     /// Only a reader's copy of the state may do this.
-    pub(crate) fn mark_lost(&mut self, pack: Digest) {
+    pub(in crate::shard) fn mark_lost(&mut self, pack: Digest) {
         self.lost.insert(pack);
     }
 

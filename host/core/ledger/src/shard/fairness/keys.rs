@@ -16,26 +16,15 @@ use quorate_types::{Requirements, TaskId, Time};
 
 use super::order::Turn;
 use super::quotas::{QuotaTable, Rule};
-use crate::clock::ClockOffset;
 use crate::limits::SWEEP_MAX;
 use crate::maps::count_down;
 use crate::set_hash::digest_of;
+use crate::shard::hint::Hint;
 use crate::shard::task::Task;
+use crate::shard::transition::Transition;
 
 /// A sweep follows a wake time by this much, if no assignment has advanced ledger time by then.
 const WAKE_SWEEP_DELAY: Duration = Duration::from_millis(100);
-
-/// A value that only breaks ties for the leader. It may differ between replicas, so it compares equal.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Hint<T>(pub(crate) T);
-
-impl<T> PartialEq for Hint<T> {
-    fn eq(&self, _other: &Self) -> bool {
-        true
-    }
-}
-
-impl<T> Eq for Hint<T> {}
 
 /// A hash of a fairness key and its namespace. The trees hold it instead of the name, because each
 /// change copies some of their nodes, and a name would cost a cache miss per copy and comparison.
@@ -166,7 +155,7 @@ impl KeyIndex {
     }
 
     /// Returns a time that is later than any before, so that keys are served in rotation.
-    pub(crate) fn tick(&mut self, now: Time) -> Time {
+    pub(super) fn tick(&mut self, now: Time) -> Time {
         self.latest.0 = now.max(Time(self.latest.0.0 + 1));
         self.latest.0
     }
@@ -177,13 +166,9 @@ impl KeyIndex {
         (*of == key).then_some(*id)
     }
 
-    /// Replaces a task's entries. Either record is absent if the task is new or is purged.
-    pub(crate) fn update(
-        &mut self,
-        [before, after]: [Option<&Task>; 2],
-        quotas: &QuotaTable,
-        (now, offset): (Time, ClockOffset),
-    ) {
+    /// Replaces a task's entries.
+    pub(super) fn update(&mut self, transition: &Transition<'_>, quotas: &QuotaTable) {
+        let Transition { before, after, now, offset } = *transition;
         let [before, after] = [before, after].map(|it| it.filter(|it| it.finished().is_none()));
         let Some(task) = before.or(after) else { return };
         let Some(name) = task.spec.fairness_key() else { return };
@@ -433,12 +418,12 @@ impl KeyIndex {
         delayed.into_iter().chain(self.asleep.get_min().map(|(until, _key)| *until)).min()
     }
 
-    pub(crate) fn next_due(&self) -> Option<Time> {
+    pub(super) fn next_due(&self) -> Option<Time> {
         self.next_wake().map(|time| time + WAKE_SWEEP_DELAY)
     }
 
     /// Wakes delayed tasks and keys that are due, at most `SWEEP_MAX` of each. Sweeps wake the rest.
-    pub(crate) fn advance(&mut self, quotas: &QuotaTable, now: Time) {
+    pub(super) fn advance(&mut self, quotas: &QuotaTable, now: Time) {
         if self.next_wake().is_none_or(|time| time > now) {
             return;
         }

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaUsage;
-use quorate_types::{RequestError, TaskId, TaskSpec, TaskState, Time};
+use quorate_types::{Faults, RequestError, TaskId, TaskSpec, TaskState, Time};
 
-use super::keys::Key;
-use super::quotas::Rule;
+use super::Fairness;
+use super::keys::{Key, KeyIndex};
+use super::quotas::{QuotaTable, Rule};
 use crate::limits::BUSY_RETRY_MS;
-use crate::shard::Shard;
+use crate::shard::queues::Queues;
 use crate::shard::task::Task;
+use crate::shard::tasks::Tasks;
 
 /// The names by which quotas cover a task.
 #[derive(Clone, Copy, Debug)]
@@ -92,10 +94,13 @@ fn usage_of(counts: impl Iterator<Item = (TaskState, u64)>) -> QuotaUsage {
     usage
 }
 
-impl Shard {
+impl QuotaTable {
     /// The quotas that cover a task, each with the key that it counts by, or else an empty one.
-    fn rules_of<'a>(&'a self, member: Member<'a>) -> impl Iterator<Item = (&'a Rule, &'a str)> {
-        self.quotas.of(member.namespace).into_iter().flat_map(move |rules| {
+    pub(super) fn covering<'a>(
+        &'a self,
+        member: Member<'a>,
+    ) -> impl Iterator<Item = (&'a Rule, &'a str)> {
+        self.of(member.namespace).into_iter().flat_map(move |rules| {
             let shared =
                 rules.whole.iter().chain(rules.queues.get(member.queue).into_iter().flatten());
             let own =
@@ -103,18 +108,39 @@ impl Shard {
             shared.map(|rule| (rule.as_ref(), "")).chain(own)
         })
     }
+}
+
+/// The quotas, together with the counts of tasks that they limit.
+#[derive(Clone, Copy)]
+pub(crate) struct Limiter<'a> {
+    pub(super) quotas: &'a QuotaTable,
+    pub(super) keys: &'a KeyIndex,
+    pub(super) tasks: &'a Tasks,
+    pub(super) queues: &'a Queues,
+    pub(super) faults: &'a Faults,
+}
+
+impl<'a> Limiter<'a> {
+    pub(in crate::shard) const fn new(
+        fairness: &'a Fairness,
+        tasks: &'a Tasks,
+        queues: &'a Queues,
+        faults: &'a Faults,
+    ) -> Self {
+        Self { quotas: fairness.quotas(), keys: fairness.keys(), tasks, queues, faults }
+    }
 
     /// The tasks that count against a quota's limits. For a pattern, those of `key`.
-    fn usage(&self, rule: &Rule, key: &str) -> QuotaUsage {
+    fn usage(self, rule: &Rule, key: &str) -> QuotaUsage {
         let namespace = rule.id.namespace.as_str();
         let usage = match (&rule.quota.queue, &rule.quota.key) {
             (Some(queue), _) => {
-                self.indexes.by_queue.get(namespace, queue).map(|it| usage_of(it.by_state()))
+                self.queues.totals().get(namespace, queue).map(|it| usage_of(it.by_state()))
             }
             (None, Some(_pattern)) => {
                 self.keys.keys.get(&Key::of(namespace, key)).map(|it| it.usage)
             }
-            (None, None) => self.indexes.by_state.get(namespace).map(|tasks| {
+            (None, None) => self.tasks.by_namespace().get(namespace).map(|tasks| {
                 usage_of(TaskState::ALL.into_iter().map(|state| (state, tasks.of(state).len())))
             }),
         };
@@ -122,20 +148,20 @@ impl Shard {
     }
 
     /// All tasks that a quota covers.
-    pub(crate) fn total_usage(&self, id: &ScopedName) -> QuotaUsage {
-        let shared = self.quotas.rules.get(id).filter(|rule| rule.quota.key.is_none());
+    pub(crate) fn total_usage(self, id: &ScopedName) -> QuotaUsage {
+        let shared = self.quotas.rules().get(id).filter(|rule| rule.quota.key.is_none());
         shared.map_or_else(|| self.keys.total(id), |rule| self.usage(rule, ""))
     }
 
     /// A limit that one more start would exceed: the rate that allows it last, or else one on running
     /// tasks.
-    pub(super) fn limit_reached<'a>(
-        &'a self,
+    pub(super) fn limit_reached(
+        self,
         member: Member<'a>,
         claims: &Claims,
         now: Time,
     ) -> Option<(&'a ScopedName, Hold)> {
-        let reached = self.rules_of(member).filter_map(|(rule, key)| {
+        let reached = self.quotas.covering(member).filter_map(|(rule, key)| {
             let claimed = claims.under(rule, key);
             let is_reached = |limit: &u64| self.usage(rule, key).running + claimed >= *limit;
             let is_enforced = !self.faults.injected().running_unlimited;
@@ -149,8 +175,8 @@ impl Shard {
     }
 
     /// The quota that keeps a waiting task from starting at `now`, if any does.
-    pub(crate) fn hold<'a>(
-        &'a self,
+    pub(crate) fn hold(
+        self,
         task: &'a Task,
         claims: &Claims,
         now: Time,
@@ -160,7 +186,8 @@ impl Shard {
         }
         let member = Member::of(task);
         let behind = || {
-            let (rule, key) = self.rules_of(member).find(|(rule, _key)| rule.quota.ordered)?;
+            let (rule, key) =
+                self.quotas.covering(member).find(|(rule, _key)| rule.quota.ordered)?;
             let key = Key::of(member.namespace, key);
             let ahead = self.keys.head(key).filter(|head| *head != task.id);
             let is_busy = self.keys.keys.get(&key).is_some_and(|state| state.line_running > 0);
@@ -170,22 +197,11 @@ impl Shard {
         is_in_line.then(behind).flatten().or_else(|| self.limit_reached(member, claims, now))
     }
 
-    /// Counts a task's start against the rates that cover it.
-    pub(in crate::shard) fn charge_rates(&mut self, task: &Task, now: Time) {
-        if self.quotas.is_empty() || self.faults.injected().rate_uncharged {
-            return;
-        }
-        let rated =
-            self.rules_of(Member::of(task)).filter(|(rule, _key)| rule.quota.rate.is_some());
-        let rated: Vec<_> = rated.map(|(rule, key)| (rule.clone(), key.to_owned())).collect();
-        rated.iter().for_each(|(rule, key)| self.quotas.charge(rule, key, now));
-    }
-
     /// Checks that no quota on waiting tasks refuses a submission.
-    pub(in crate::shard) fn check_waiting(&self, spec: &TaskSpec) -> Result<(), RequestError> {
+    pub(in crate::shard) fn check_waiting(self, spec: &TaskSpec) -> Result<(), RequestError> {
         let member =
             Member { namespace: &spec.namespace, queue: &spec.queue, key: spec.fairness_key() };
-        let refusal = self.rules_of(member).find_map(|(rule, key)| {
+        let refusal = self.quotas.covering(member).find_map(|(rule, key)| {
             let (name, limit) = (&rule.id.name, rule.quota.waiting.unwrap_or(0));
             if rule.waiting().is_some_and(|part| self.usage(rule, key).waiting >= part) {
                 return Some(format!("the backlog under quota `{name}` ({limit} waiting tasks)"));

@@ -13,8 +13,7 @@ use std::sync::Arc;
 use quorate_types::{Requirements, TaskId, Time};
 
 use super::keys::{Key, KeyIndex, Line, Part, Place, Rank};
-use super::limits::{Claims, Member};
-use crate::shard::Shard;
+use super::limits::{Claims, Limiter, Member};
 use crate::shard::task::Task;
 
 /// A key's claim to the next slot. The smallest goes first.
@@ -49,7 +48,7 @@ enum Source<'a> {
 }
 
 pub(crate) struct FairOrder<'a> {
-    shard: &'a Shard,
+    limiter: Limiter<'a>,
     wanted: Arc<Requirements>,
     /// A copy if time has passed since the last entry, and some of it has become due.
     keys: Cow<'a, KeyIndex>,
@@ -65,26 +64,37 @@ pub(crate) struct FairOrder<'a> {
 impl<'a> FairOrder<'a> {
     /// The tasks with these requirements, in one queue or in all that are not paused.
     pub(crate) fn new(
-        shard: &'a Shard,
-        (wanted, queue): (&Requirements, Option<&str>),
-        (unkeyed, claims): (Option<Unkeyed>, Claims),
+        limiter: Limiter<'a>,
+        wanted: &Requirements,
+        queue: Option<&str>,
+        unkeyed: Option<Unkeyed>,
+        claims: Claims,
         now: Time,
     ) -> Self {
-        let mut keys = Cow::Borrowed(&shard.keys);
+        let mut keys = Cow::Borrowed(limiter.keys);
         if keys.next_wake().is_some_and(|time| time <= now) {
-            keys.to_mut().advance(&shard.quotas, now);
+            keys.to_mut().advance(limiter.quotas, now);
         }
-        let (sources, heads, wanted) = (Vec::new(), BinaryHeap::new(), Arc::new(wanted.clone()));
-        let mut order = Self { shard, wanted, keys, unkeyed, claims, now, sources, heads };
+
+        let mut order = Self {
+            limiter,
+            wanted: Arc::new(wanted.clone()),
+            keys,
+            unkeyed,
+            claims,
+            now,
+            sources: Vec::new(),
+            heads: BinaryHeap::new(),
+        };
         order.add_unkeyed(queue);
         order.add_parts(queue);
         order
     }
 
     fn add_unkeyed(&mut self, queue: Option<&str>) {
-        let (shard, now) = (self.shard, self.now);
-        let named = shard.indexes.named.get(&self.wanted);
-        let limited = shard.quotas.of(&self.wanted.namespace).map(|rules| &rules.queues);
+        let Self { limiter, now, .. } = *self;
+        let named = limiter.queues.named().get(&self.wanted);
+        let limited = limiter.quotas.of(&self.wanted.namespace).map(|rules| &rules.queues);
         let is_limited = |name: &String| named.is_some_and(|it| it.contains_key(name.as_str()));
         let queues: Vec<_> = match queue {
             Some(name) => named.and_then(|named| named.get(name)).into_iter().collect(),
@@ -92,10 +102,11 @@ impl<'a> FairOrder<'a> {
             None if limited.is_some_and(|limited| limited.keys().any(is_limited)) => {
                 named.into_iter().flat_map(|named| named.values()).collect()
             }
-            None => shard.indexes.queues.get(&self.wanted).into_iter().collect(),
+            None => limiter.queues.by_requirements().get(&self.wanted).into_iter().collect(),
         };
         for queue in queues {
-            let mut tasks = queue.ready(now).filter_map(move |id| shard.task(id)).map(Arc::as_ref);
+            let mut tasks =
+                queue.ready(now).filter_map(move |id| limiter.tasks.get(id)).map(Arc::as_ref);
             if let Some(first) = tasks.next() {
                 self.push(Source::Unkeyed(first, Box::new(tasks)));
             }
@@ -108,9 +119,9 @@ impl<'a> FairOrder<'a> {
             Some(name) => parts.get_key_value(name).into_iter().collect(),
             None => parts.iter().collect(),
         };
-        let totals = |name| self.shard.indexes.by_queue.get(&self.wanted.namespace, name);
+        let totals = |name| self.limiter.queues.totals().get(&self.wanted.namespace, name);
         let firsts =
-            names.into_iter().filter(|(name, _keys)| totals(name).is_none_or(|it| !it.paused));
+            names.into_iter().filter(|(name, _keys)| totals(name).is_none_or(|it| !it.is_paused()));
         let firsts = firsts.filter_map(|(name, keys)| {
             let part = (Arc::clone(&self.wanted), Arc::clone(name));
             Some(Source::Keys(part, *keys.listed.0.get_min()?))
@@ -121,13 +132,13 @@ impl<'a> FairOrder<'a> {
     /// The rank and the id of a source's next task. Further claims can only raise the rank.
     fn head(&self, source: &Source<'_>) -> (Rank, TaskId) {
         let claimed = |key: &str| self.claims.of_key(&self.wanted.namespace, key);
-        let is_unfair = self.shard.faults.injected().fairness_ignored;
+        let is_unfair = self.limiter.faults.injected().fairness_ignored;
         let (priority, turn, id) = match source {
             Source::Keys(_part, ((priority, turn), _key)) => (*priority, *turn, TaskId(0)),
             Source::Key(_part, key, (priority, id)) => {
                 let turn = self.keys.keys.get(key).map(|state| {
                     let running = state.usage.running + claimed(&state.name.name);
-                    Turn::new(running, self.shard.quotas.weight(&state.name), state.served.0)
+                    Turn::new(running, self.limiter.quotas.weight(&state.name), state.served.0)
                 });
                 (*priority, turn.unwrap_or_default(), *id)
             }
@@ -147,8 +158,8 @@ impl<'a> FairOrder<'a> {
 
     fn push_key(&mut self, part: Part, key: Key, after: Option<Place>) {
         let Some(state) = self.keys.keys.get(&key) else { return };
-        let is_ordered = self.shard.quotas.of_key(&state.name).any(|rule| rule.quota.ordered)
-            && !self.shard.faults.injected().order_ignored;
+        let is_ordered = self.limiter.quotas.of_key(&state.name).any(|rule| rule.quota.ordered)
+            && !self.limiter.faults.injected().order_ignored;
         if let Some(place) = self.keys.next_task(key, &part, after, Line::of(state, is_ordered)) {
             self.push(Source::Key(part, key, place));
         }
@@ -157,7 +168,7 @@ impl<'a> FairOrder<'a> {
     /// Opens the first of a part's remaining keys, unless its queue or namespace is held back.
     fn open_key(&mut self, part: Part, listed: &(Rank, Key)) {
         let member = Member { namespace: &self.wanted.namespace, queue: &part.1, key: None };
-        if self.shard.limit_reached(member, &self.claims, self.now).is_some() {
+        if self.limiter.limit_reached(member, &self.claims, self.now).is_some() {
             return;
         }
         let keys = self.keys.parts.get(&part.0).and_then(|parts| parts.get(&part.1));
@@ -187,12 +198,12 @@ impl<'a> Iterator for FairOrder<'a> {
                     self.open_key(part.clone(), listed);
                     continue;
                 }
-                Source::Key(..) => self.shard.task(id)?.as_ref(),
+                Source::Key(..) => self.limiter.tasks.get(id)?.as_ref(),
                 Source::Unkeyed(task, _rest) => task,
             };
             let is_new = !self.claims.contains(id);
             if is_new
-                && self.shard.limit_reached(Member::of(task), &self.claims, self.now).is_some()
+                && self.limiter.limit_reached(Member::of(task), &self.claims, self.now).is_some()
             {
                 // The same quota holds back the rest of this source.
                 continue;

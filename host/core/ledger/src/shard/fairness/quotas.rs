@@ -14,11 +14,8 @@ use quorate_types::queue::ScopedName;
 use quorate_types::quota::{Quota, QuotaChange, StoredAmounts};
 use quorate_types::{RequestError, Time};
 
-use crate::clock::ApplyAt;
 use crate::limits::{check_name, check_plain_name};
-use crate::outcome::{Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
-use crate::shard::Shard;
 
 /// Quotas in the cluster, and in one namespace. More get `Full`.
 const QUOTAS_MAX: usize = 16_384;
@@ -161,7 +158,7 @@ impl QuotaRecord {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QuotaTable {
-    pub(crate) rules: OrdMap<Arc<ScopedName>, Arc<Rule>>,
+    rules: OrdMap<Arc<ScopedName>, Arc<Rule>>,
     debts: OrdMap<Debtor, Debt>,
     /// Derived, like the following fields.
     by_namespace: OrdMap<String, Arc<Rules>>,
@@ -173,6 +170,10 @@ pub(crate) struct QuotaTable {
 impl QuotaTable {
     pub(crate) fn is_empty(&self) -> bool {
         self.rules.is_empty()
+    }
+
+    pub(crate) const fn rules(&self) -> &OrdMap<Arc<ScopedName>, Arc<Rule>> {
+        &self.rules
     }
 
     pub(crate) fn of(&self, namespace: &str) -> Option<&Rules> {
@@ -236,12 +237,12 @@ impl QuotaTable {
     }
 
     /// The time at which a sweep should drop debts.
-    pub(crate) fn next_due(&self) -> Option<Time> {
+    pub(super) fn next_due(&self) -> Option<Time> {
         self.paid.get_min().map(|(paid_at, _debtor)| *paid_at + DEBT_LINGER)
     }
 
     /// Drops one debt that is paid. Returns whether there was any.
-    pub(crate) fn drop_paid_debt(&mut self, now: Time) -> bool {
+    pub(super) fn drop_paid_debt(&mut self, now: Time) -> bool {
         let paid = self.paid.get_min().filter(|(paid_at, _debtor)| *paid_at <= now).cloned();
         paid.and_then(|(_paid_at, debtor)| self.remove_debt(&debtor)).is_some()
     }
@@ -255,7 +256,7 @@ impl QuotaTable {
     }
 
     /// Adds a record that the table lacks. A snapshot's quotas must precede its tasks.
-    pub(crate) fn insert(&mut self, record: QuotaRecord) {
+    pub(super) fn insert(&mut self, record: QuotaRecord) {
         self.sum.add(record.hash());
         match record {
             QuotaRecord::Rule(rule) => {
@@ -327,54 +328,54 @@ impl QuotaTable {
     }
 }
 
-impl Shard {
-    pub(crate) fn restore_quota_record(&mut self, record: QuotaRecord) {
-        let rule =
-            if let QuotaRecord::Rule(rule) = &record { Some(Arc::clone(rule)) } else { None };
-        self.quotas.insert(record);
-        rule.iter().for_each(|rule| self.update_caps(&rule.id.namespace));
-    }
+/// A quota before and after a change.
+pub(super) struct Changed {
+    pub(super) id: Arc<ScopedName>,
+    pub(super) old: Option<Arc<Rule>>,
+    pub(super) new: Option<Arc<Rule>>,
+}
 
-    fn update_caps(&mut self, namespace: &str) {
-        let rules = self.quotas.of(namespace).into_iter().flat_map(|rules| &rules.whole);
+impl QuotaTable {
+    /// This shard's part of the lowest cap on each of a namespace's tables.
+    pub(super) fn caps(&self, namespace: &str) -> StoredAmounts {
+        let rules = self.of(namespace).into_iter().flat_map(|rules| &rules.whole);
         let lower = |one: Option<u64>, other| one.into_iter().chain(other).min();
-        let caps = rules.fold(StoredAmounts::default(), |caps, rule| caps.zip(rule.caps(), lower));
-        self.kv.caps.set(namespace, caps);
+        rules.fold(StoredAmounts::default(), |caps, rule| caps.zip(rule.caps(), lower))
     }
 
-    pub(crate) fn change_quota(
+    /// Sets or removes a quota. Returns `None` if it already is as requested.
+    pub(super) fn change(
         &mut self,
-        at: ApplyAt,
-        QuotaChange { id, quota, is_confined }: QuotaChange,
+        change: QuotaChange,
         shards: u16,
-    ) -> StepResult {
+    ) -> Result<Option<Changed>, RequestError> {
+        let QuotaChange { id, quota, is_confined } = change;
         check_name("namespace", &id.namespace)?;
         check_plain_name("the quota's name", &id.name)?;
         let id = Arc::new(id);
-        let old = self.quotas.rules.get(&id).cloned();
+        let old = self.rules.get(&id).cloned();
         let new = quota.map(|quota| Arc::new(Rule { id: Arc::clone(&id), quota, shards }));
         if let Some(new) = &new {
             new.quota.check()?;
             new.quota.queue.as_deref().map_or(Ok(()), |queue| check_name("queue", queue))?;
-            self.quotas.check_capacity(new, old.as_deref())?;
+            self.check_capacity(new, old.as_deref())?;
         }
         if is_confined && old.iter().chain(&new).any(|rule| rule.quota.is_for_namespace()) {
             let reason = "a quota on a whole namespace needs a token for all namespaces";
             return Err(RequestError::Denied(reason.to_owned()));
         }
         if old == new {
-            return Ok(Outcome::Done);
+            return Ok(None);
         }
+
         if let Some(old) = &old {
             let pace =
                 |rule: &Rule| (rule.pace(), rule.quota.queue.clone(), rule.quota.key.clone());
-            self.quotas.remove_rule(old, new.as_deref().map(pace) == Some(pace(old)));
+            self.remove_rule(old, new.as_deref().map(pace) == Some(pace(old)));
         }
         if let Some(new) = &new {
-            self.quotas.insert(QuotaRecord::Rule(Arc::clone(new)));
+            self.insert(QuotaRecord::Rule(Arc::clone(new)));
         }
-        self.update_caps(&id.namespace);
-        self.keys.on_quota_changed(old.as_deref(), new.as_deref(), &self.quotas, at.now);
-        Ok(Outcome::Done)
+        Ok(Some(Changed { id, old, new }))
     }
 }

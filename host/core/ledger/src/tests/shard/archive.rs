@@ -149,7 +149,7 @@ fn key_deduplicates_until_its_pack_expires() {
     assert!(world.ledger.next_due() <= Some(world.now + HOUR));
     world.wait(HOUR).apply(ShardCommand::SweepByNamespace);
     assert!(world.ledger.was_purged(id) && world.submit(keyed("a")) > id);
-    assert_eq!(world.ledger.shard.archive, Default::default());
+    assert_eq!(world.ledger.shard.archive(), &Default::default());
     assert_eq!((world.ledger.blobs().count(), world.ledger.evictions()), (0, None));
 }
 

@@ -10,7 +10,7 @@ use quorate_types::{
     TaskState, Token,
 };
 
-use crate::tests::fixture::{World, agent, assignment, complete, task, text};
+use crate::tests::fixture::{World, agent, assert_same_indexes, assignment, complete, task, text};
 use crate::{
     AssignError, Assignment, FEATURE_LEVEL_ATTESTATION, Ledger, Outcome, SLOT_BALANCER,
     ShardCommand, SystemCommand,
@@ -208,7 +208,7 @@ fn attestations_survive_snapshot() {
     let restored = restored.expect("a valid snapshot");
     assert_eq!(restored.digest(), ledger.digest());
     assert_eq!(restored.task(cluster.task), ledger.task(cluster.task));
-    assert_eq!(restored.shard.indexes, ledger.shard.indexes);
+    assert_same_indexes(&restored, ledger);
 }
 
 #[test]

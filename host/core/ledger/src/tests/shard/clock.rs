@@ -99,9 +99,9 @@ fn repeated_step_changes_nothing() {
     let mut world = world();
     let now = world.now;
     set_clock(&mut world, now - DAY);
-    let clock = world.ledger.shard.clock.clone();
+    let clock = world.ledger.shard.clock().clone();
     set_clock(&mut world, now - DAY + Duration::from_millis(30));
-    assert_eq!(world.ledger.shard.clock, clock);
+    assert_eq!(world.ledger.shard.clock(), &clock);
 }
 
 #[test]

@@ -325,8 +325,8 @@ fn tasks_are_ordered_by_priority_then_age() {
     assert_eq!(order(&world, then), all, "for a reader whose clock is ahead of the log");
     world.wait(Duration::from_secs(1)).apply(ShardCommand::Sweep);
     assert_eq!(order(&world, world.now), all, "after ledger time catches up");
-    let mut queues = world.ledger.shard.indexes.queues.values();
-    assert!(queues.all(|queue| queue.waiting.is_empty()), "due tasks moved to the ready set");
+    let mut queues = world.ledger.shard.queues().by_requirements().values();
+    assert!(queues.all(|queue| !queue.has_delayed()), "due tasks moved to the ready set");
     assert_eq!(world.ledger.next_ready(world.now), None);
 }
 

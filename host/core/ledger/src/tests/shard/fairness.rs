@@ -202,13 +202,13 @@ fn key_costs_nothing_once_its_tasks_and_its_debt_are_gone() {
     let first = pool.world.submit(keyed("k"));
     let token = pool.world.assign(first, pool.agent);
     pool.finish((first, token));
-    assert_eq!(pool.world.ledger.shard.keys, KeyIndex::default());
+    assert_eq!(pool.world.ledger.shard.fairness().keys(), &KeyIndex::default());
     let second = pool.world.submit(keyed("k"));
     assert!(pool.is_refused(second), "the debt outlasts the key's tasks");
     pool.world.apply(ShardCommand::Cancel(second));
     pool.world.now = pool.world.ledger.next_due().expect("a sweep");
     pool.world.apply(ShardCommand::Sweep);
-    assert_eq!(pool.world.ledger.shard.quotas.record_count(), 1);
+    assert_eq!(pool.world.ledger.shard.fairness().quotas().record_count(), 1);
     assert_eq!(pool.world.state(first), quorate_types::TaskState::Completed);
 }
 
@@ -358,7 +358,7 @@ fn random_histories_offer_what_the_quotas_allow() {
             let may_start = |id: &TaskId| {
                 let task = shard.shard.task(*id).expect("a task");
                 task.ready_from(shard.clock_offset()).is_some_and(|from| from <= now)
-                    && !shard.shard.indexes.by_queue.is_paused(&task.spec)
+                    && !shard.shard.queues().totals().is_paused(&task.spec)
                     && shard.may_start(*id, &Claims::default(), now)
             };
             let top = shard

@@ -243,3 +243,21 @@ fn explanation_quotes_capabilities_that_look_like_others() {
         assert!(waits.contains(quoted), "{waits}");
     }
 }
+
+#[test]
+fn expiry_counts_only_the_losses_without_a_backoff_in_its_error() {
+    let (mut world, worker) = with_worker();
+    let id = submit_counting(&mut world, retrying(2 * LOST_MAX, 1));
+    for _attempt in 0..=LOST_MAX {
+        let token = world.wait(HOUR).assign(id, worker);
+        world.apply(lose(id, token, Loss::Timeout, None));
+    }
+
+    for _attempt in 0..LOST_MAX {
+        let token = world.wait(HOUR).assign(id, worker);
+        world.apply(ShardCommand::Expire { leases: vec![(id, token)], reason: "silent".into() });
+    }
+
+    let expected = format!("{LOST_MAX} attempts were lost with their agents; last: silent");
+    assert_eq!(world.task(id).error, Some(expected));
+}

@@ -210,7 +210,7 @@ fn full_table_evicts_from_its_largest_namespace_and_counts_that() {
         assert_eq!(all.map(|id| world.ledger.was_purged(id)), [false, true, true, false, false]);
         world.wait(SECOND * 86_400).apply(ShardCommand::SweepByNamespace);
         world.restart();
-        let evictions = world.ledger.shard.counters.evictions.clone().expect("evictions");
+        let evictions = world.ledger.shard.tasks().evictions().expect("evictions");
         assert_eq!((evictions.tasks, evictions.namespace.as_str()), (2, "busy"), "not expiries");
     }
 }

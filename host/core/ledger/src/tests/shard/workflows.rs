@@ -67,7 +67,7 @@ impl Run {
     }
 
     fn entry(&self, id: TaskId, name: &str) -> JournalEntry {
-        self.ledger.shard.workflows.entry(id, name).expect("an entry").content.clone()
+        self.ledger.shard.journals().entry(id, name).expect("an entry").content.clone()
     }
 
     fn child(&self, id: TaskId, name: &str) -> TaskId {

@@ -199,7 +199,7 @@ fn longest_retired_agent_is_evicted_at_limit() {
     assert!(world.ledger.agent(b.0).is_none() && world.ledger.agent(a.0).is_some());
     assert!(world.ledger.agent_named("default", "b").is_none());
     assert_eq!(states(&world.adopt()), [(id, TaskState::Queued)], "though never seen retired");
-    assert!(!world.ledger.shard.agents.contains_key(&b.0));
+    assert!(!world.ledger.shard.epochs().agents().contains_key(&b.0));
     let again = world.register(named("b"));
     assert!(again.0 > c.0 && again.1 == Incarnation(1), "ids are never reused");
     world.adopt();

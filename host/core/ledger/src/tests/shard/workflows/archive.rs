@@ -41,7 +41,7 @@ fn journal_and_tree_read_the_same_as_their_tasks_leave_memory() {
         assert!(run.views().is_archived(id));
         assert_eq!(read_all(&run), before, "after {id}");
     }
-    assert!(run.ledger.shard.workflows.is_empty());
+    assert!(run.ledger.shard.journals().is_empty());
 }
 
 #[test]

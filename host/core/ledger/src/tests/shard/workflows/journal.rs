@@ -80,7 +80,7 @@ fn parent_keeps_the_result_and_the_blob_of_a_purged_child() {
     assert_eq!(run.entry(id, "c").value, Some(result));
     run.finish(id, Some("done"));
     run.sweep_after(TaskSpec::default().retention_ms);
-    assert_eq!(run.ledger.shard.workflows, Default::default());
+    assert_eq!(run.ledger.shard.journals(), &Default::default());
     assert!(!run.ledger.refers_to(&digest));
 }
 

@@ -8,17 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_types::workflow::{
     EntryKind, GraphSubmitted, GraphTask, WAIT_NAMES_MAX, WRITE_ENTRIES_MAX,
 };
-use quorate_types::{Digest, RequestError, TaskId, TaskSpec, TraceId};
+use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, TraceId};
 
-use super::table::Entry;
+use super::table::{Entry, Journals};
 use super::write::check_entry_name;
-use crate::clock::ApplyAt;
 use crate::limits::{check_task, clip};
-use crate::outcome::{Events, Outcome, StepResult};
+use crate::outcome::{Outcome, StepResult};
 use crate::set_hash::digest_of;
-use crate::shard::Shard;
 use crate::shard::archive::Fingerprint;
-use crate::shard::submit::body_digest;
+use crate::shard::context::Ctx;
+use crate::shard::spec::body_digest;
 use crate::shard::task::{Phase, Task};
 
 /// Validates a graph, and returns its first task.
@@ -124,55 +123,71 @@ fn ids(tasks: &[GraphTask], first: TaskId) -> BTreeMap<String, TaskId> {
     tasks.iter().zip(first.0..).map(|(task, id)| (task.name.clone(), TaskId(id))).collect()
 }
 
-impl Shard {
+impl Journals {
     pub(in crate::shard) fn submit_graph(
         &mut self,
-        at: ApplyAt,
+        cx: &mut Ctx<'_>,
         graph: Vec<GraphTask>,
-        events: &mut Events,
     ) -> StepResult {
         let identity = &check_graph(&graph)?.submission;
-        let (digest, key) = (graph_digest(&graph), &identity.spec.idempotency_key);
-        let prior = match key {
-            Some(_) => self.indexes.identities.by_key(&identity.spec),
-            None => self.indexes.identities.by_nonce(identity.nonce),
-        };
-        let graph_of = |first| self.workflows.get(first).and_then(|workflow| workflow.graph);
-        let prior = prior.map(|first| (first, graph_of(first) == Some(digest))).or_else(|| {
-            let (first, body) = self.archive.find(self.number, &identity.spec, identity.nonce)?;
-            Some((first, body == Fingerprint::of_graph(digest)))
-        });
-        if let Some((first, is_same)) = prior {
-            if !is_same {
-                return Err(RequestError::Conflict(format!(
-                    "the idempotency key already belongs to task {first} with another body; use \
-                     another key, or resend the original request"
-                )));
-            }
-            let (tasks, existed) = (ids(&graph, first), key.is_some());
+        let digest = graph_digest(&graph);
+        if let Some(first) = self.prior_graph(cx, identity, digest)? {
+            let tasks = ids(&graph, first);
+            let existed = identity.spec.idempotency_key.is_some();
             return Ok(Outcome::GraphSubmitted(GraphSubmitted { tasks, existed }));
         }
-        graph.iter().try_for_each(|task| self.admit(&task.submission.spec, at.civil))?;
-        let first = TaskId::new(self.number, self.counters.tasks);
-        let (tasks, mut nonce) = (ids(&graph, first), Some(identity.nonce));
+        graph.iter().try_for_each(|task| cx.admit(&task.submission.spec, self.open_bytes()))?;
+
+        let first = cx.tasks().next_id();
+        let tasks = ids(&graph, first);
+        let mut nonce = Some(identity.nonce);
         for GraphTask { name: _, after, submission } in graph {
             let suspend = |task: &mut Task| {
                 if !after.is_empty() {
                     task.progress_mut().stage = Phase::Suspended;
                 }
             };
-            let id = self.create(at, submission, nonce.take(), suspend, events);
+            let id = cx.create(submission, nonce.take(), suspend);
             let after: BTreeSet<String> = after.into_iter().collect();
             for name in &after {
-                let mut entry = Entry::new(id, name.clone(), EntryKind::Dependency, at.now);
+                let mut entry = Entry::new(id, name.clone(), EntryKind::Dependency, cx.at.now);
                 entry.content.task = tasks.get(name).copied();
-                self.append_entry(entry);
+                self.append_entry(entry, cx.store.blobs_mut());
             }
             if let Ok(missing @ 1..) = u32::try_from(after.len()) {
                 self.start_wait(id, after, missing);
             }
         }
-        self.workflows.update(first, |workflow| workflow.graph = Some(digest));
+
+        self.update(first, |workflow| workflow.graph = Some(digest));
         Ok(Outcome::GraphSubmitted(GraphSubmitted { tasks, existed: false }))
+    }
+
+    /// The first task of the graph that this one repeats, if any.
+    fn prior_graph(
+        &self,
+        cx: &Ctx<'_>,
+        identity: &Submission,
+        digest: Digest,
+    ) -> Result<Option<TaskId>, RequestError> {
+        let Submission { spec, nonce, .. } = identity;
+        let in_memory = match spec.idempotency_key {
+            Some(_) => cx.tasks().by_key(spec),
+            None => cx.tasks().by_nonce(*nonce),
+        };
+        let graph_of = |first| self.get(first).and_then(|workflow| workflow.graph);
+        let prior = in_memory.map(|first| (first, graph_of(first) == Some(digest))).or_else(|| {
+            let (first, body) = cx.archive.find(cx.tasks().shard(), spec, *nonce)?;
+            Some((first, body == Fingerprint::of_graph(digest)))
+        });
+
+        match prior {
+            Some((first, false)) => Err(RequestError::Conflict(format!(
+                "the idempotency key already belongs to task {first} with another body; use \
+                 another key, or resend the original request"
+            ))),
+            Some((first, true)) => Ok(Some(first)),
+            None => Ok(None),
+        }
     }
 }

@@ -10,10 +10,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use quorate_types::{TaskId, TaskSpec, cbor};
 
+use crate::shard::journals::Record;
 use crate::shard::spec::SpecCache;
 use crate::shard::stored::StoredTask;
 use crate::shard::task::Task;
-use crate::shard::workflows::Record;
 
 const MAGIC: [u8; 4] = *b"QPAK";
 const VERSION: u16 = 1;
@@ -81,7 +81,7 @@ fn split_record(body: &[u8]) -> Option<(TaskId, &[u8], &[u8])> {
 }
 
 /// Decodes only these tasks, and returns them with their encoded size.
-pub(super) fn read(
+pub(in crate::shard) fn read(
     content: &[u8],
     tasks: &[TaskId],
     specs: &mut SpecCache,

@@ -7,10 +7,10 @@ use imbl::OrdMap;
 
 use quorate_types::{TaskId, TaskSpec};
 
-use super::spec::Identity;
-use super::task::Task;
 use crate::command::SubmitNonce;
 use crate::maps::slot;
+use crate::shard::spec::Identity;
+use crate::shard::task::Task;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Identities {

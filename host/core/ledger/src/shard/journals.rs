@@ -9,8 +9,11 @@
 
 mod cascade;
 mod graph;
+mod read;
+mod retry;
 mod settle;
 mod table;
 mod write;
 
-pub(crate) use self::table::{Entry, Record, WorkflowTable};
+pub(crate) use self::read::PAGE_BYTES_MAX;
+pub(crate) use self::table::{Entry, Journals, Record};

@@ -10,38 +10,14 @@ use quorate_types::workflow::{
     JOURNAL_BYTES_MAX, JOURNAL_ENTRIES_MAX, JournalPage, JournalWrite, JournalWritten, NewEntry,
     Signal, WAIT_NAMES_MAX, WRITE_ENTRIES_MAX, Wait,
 };
-use quorate_types::{RequestError, Submission, TaskId, Time, Token};
+use quorate_types::{RequestError, Submission, TaskId, Time};
 
-use super::table::{Entry, Parent, inline_bytes};
-use crate::clock::ApplyAt;
+use super::table::{Entry, Journals, Parent, inline_bytes};
 use crate::limits::{check_payload, check_task, check_timer, clip};
-use crate::outcome::{Events, Outcome, StepResult};
-use crate::shard::Shard;
-use crate::shard::task::{Phase, Task, TaskLease};
-
-/// The outcome of an attempt that suspended. It is stored, so it cannot be reworded.
-const SUSPENDED: &str = "suspended";
-
-impl Task {
-    /// Whether the attempt under this lease suspended, if it is among the latest attempts.
-    pub(crate) fn was_suspended(&self, token: Token) -> bool {
-        let mut decisions = self.progress().decisions.iter();
-        decisions.any(|one| one.token == token && one.ended.as_deref() == Some(SUSPENDED))
-    }
-
-    /// Forgets the failed and lost attempts, so that they limit each step and not the whole run.
-    /// Returns whether there were any.
-    fn reset_failures(&mut self) -> bool {
-        let progress = self.progress_mut();
-        let mut had_any = progress.failures > 0 || progress.lost > 0;
-        (progress.failures, progress.lost, progress.error) = (0, 0, None);
-        if let Some(recovery) = &mut self.recovery {
-            had_any |= recovery.losses > 0 || recovery.suspected;
-            (recovery.losses, recovery.suspected) = (0, false);
-        }
-        had_any
-    }
-}
+use crate::outcome::{Outcome, StepResult};
+use crate::shard::context::Ctx;
+use crate::shard::task::{Phase, SUSPENDED, Task, TaskLease};
+use crate::shard::tasks::Tasks;
 
 fn invalid<T>(reason: String) -> Result<T, RequestError> {
     Err(RequestError::Invalid(reason))
@@ -104,32 +80,34 @@ fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
     ))
 }
 
-impl Shard {
-    pub(in crate::shard) fn write_journal(
-        &mut self,
-        at: ApplyAt,
-        write: JournalWrite,
-        events: &mut Events,
-    ) -> StepResult {
-        let (id, after) = (write.task, write.after);
-        let task = self.find(id)?;
-        let is_stored = |new: &NewEntry| self.workflows.entry(id, &new.name).is_some();
+impl Journals {
+    pub(in crate::shard) fn write(&mut self, cx: &mut Ctx<'_>, write: JournalWrite) -> StepResult {
+        let JournalWrite { task: id, after, .. } = write;
+        let task = cx.find(id)?;
+        let is_stored = |new: &NewEntry| self.entry(id, &new.name).is_some();
         let is_repeat = write.suspend.is_some()
             && task.was_suspended(write.token)
             && write.entries.iter().all(is_stored);
+
         let suspended = if is_repeat {
             true
         } else {
-            let unfenced = task.lease().filter(|_lease| self.faults.injected().journal_unfenced);
-            let lease = unfenced.map_or_else(|| self.check_token(&task, write.token), Ok)?;
-            self.check_write(&task, &write)?;
-            self.apply_write(at, &task, lease, write, events)
+            let unfenced = task.lease().filter(|_lease| cx.faults.injected().journal_unfenced);
+            let lease = unfenced.map_or_else(|| cx.check_token(&task, write.token), Ok)?;
+            self.check_write(cx.tasks(), &task, &write)?;
+            self.apply_write(cx, &task, lease, write)
         };
-        let JournalPage { entries, more } = self.journal_page(id, after);
+
+        let JournalPage { entries, more } = self.page(id, after, cx.clock);
         Ok(Outcome::JournalWritten(JournalWritten { suspended, entries, more }))
     }
 
-    fn check_write(&self, task: &Task, write: &JournalWrite) -> Result<(), RequestError> {
+    fn check_write(
+        &self,
+        tasks: &Tasks,
+        task: &Task,
+        write: &JournalWrite,
+    ) -> Result<(), RequestError> {
         let id = task.id;
         if task.spec.liars_max > 0 {
             // One node's entries would decide the results of all the others.
@@ -141,14 +119,19 @@ impl Shard {
                 "{count} entries in one write; the limit is {WRITE_ENTRIES_MAX}"
             ));
         }
-        let (mut names, mut added, mut children, mut bytes) = (BTreeSet::new(), 0, 0, 0);
+
+        let mut names = BTreeSet::new();
+        let mut added = 0;
+        let mut children = 0;
+        let mut bytes = 0;
         for new in &write.entries {
-            let (size, kind) = (check_entry(new)?, new.content.kind());
+            let size = check_entry(new)?;
+            let kind = new.content.kind();
             check_child_key(task, new)?;
             if !names.insert(new.name.as_str()) {
                 return invalid(format!("the name `{}` is used twice in one write", new.name));
             }
-            match self.workflows.entry(id, &new.name) {
+            match self.entry(id, &new.name) {
                 Some(stored) if stored.content.kind != kind => {
                     return Err(other_kind(stored, kind));
                 }
@@ -160,15 +143,15 @@ impl Shard {
                 }
             }
         }
+
         if children > 0 && self.depth(id) >= DEPTH_MAX {
             return invalid(format!(
                 "task {id} has {DEPTH_MAX} ancestors, which is the limit, so it cannot have children"
             ));
         }
         let awaited = write.suspend.iter().flat_map(|wait| &wait.on);
-        let is_unknown = |name: &&String| {
-            !names.contains(name.as_str()) && self.workflows.entry(id, name).is_none()
-        };
+        let is_unknown =
+            |name: &&String| !names.contains(name.as_str()) && self.entry(id, name).is_none();
         if let Some(name) = awaited.chain(&write.handled).find(is_unknown) {
             let name = clip(name.clone());
             return invalid(format!(
@@ -176,19 +159,32 @@ impl Shard {
             ));
         }
         write.suspend.as_ref().map_or(Ok(()), check_wait)?;
+
         if added == 0 {
             return Ok(());
         }
         self.check_journal_limits(id, added, bytes)?;
         if children > 0 {
-            self.check_workflow_capacity(children)
+            tasks.check_workflow_capacity(children, self.open_bytes())
         } else {
-            self.check_journal_capacity()
+            self.check_journal_capacity(tasks)
         }
     }
 
+    /// Checks the capacity for entries other than children and signals. Journals shrink only when
+    /// their tasks end, so waiting would not help, and the error is final.
+    fn check_journal_capacity(&self, tasks: &Tasks) -> Result<(), RequestError> {
+        if self.open_bytes() < tasks.limits().open_bytes_max.saturating_mul(3) {
+            return Ok(());
+        }
+        Err(RequestError::Full {
+            what: "the shard's memory for journals".to_owned(),
+            next: "cancel unfinished workflows, or raise `cluster.open_tasks_mib`".to_owned(),
+        })
+    }
+
     fn depth(&self, id: TaskId) -> u32 {
-        self.workflows.parent(id).map_or(0, |parent| parent.depth)
+        self.parent(id).map_or(0, |parent| parent.depth)
     }
 
     fn check_journal_limits(
@@ -197,7 +193,7 @@ impl Shard {
         added: u32,
         bytes: usize,
     ) -> Result<(), RequestError> {
-        let size = self.workflows.size(id);
+        let size = self.size(id);
         if added > 0 && size.entries + added > JOURNAL_ENTRIES_MAX {
             return invalid(format!(
                 "the journal of task {id} would exceed {JOURNAL_ENTRIES_MAX} entries; move part of \
@@ -216,32 +212,35 @@ impl Shard {
     /// Applies a checked write, and returns whether the task is suspended.
     fn apply_write(
         &mut self,
-        at: ApplyAt,
+        cx: &mut Ctx<'_>,
         task: &Task,
         lease: &TaskLease,
-        JournalWrite { task: id, token: _, after, entries, handled, suspend }: JournalWrite,
-        events: &mut Events,
+        write: JournalWrite,
     ) -> bool {
+        let JournalWrite { task: id, token: _, after, entries, handled, suspend } = write;
         let mut has_progressed = false;
         for new in entries {
             let is_repeated = match new.content {
-                EntryContent::Step { .. } => self.faults.injected().step_overwritten,
-                EntryContent::Child { .. } => self.faults.injected().child_doubled,
+                EntryContent::Step { .. } => cx.faults.injected().step_overwritten,
+                EntryContent::Child { .. } => cx.faults.injected().child_doubled,
                 EntryContent::Signal { .. } | EntryContent::Sleep { .. } => false,
             };
-            if is_repeated || self.workflows.entry(id, &new.name).is_none() {
+            if is_repeated || self.entry(id, &new.name).is_none() {
                 has_progressed |= matches!(new.content, EntryContent::Step { result: Ok(_), .. });
-                self.add_entry(at, task, new, events);
+                self.add_entry(cx, task, new);
             }
         }
+
         for name in handled {
-            let entry = self.workflows.entry(id, &name);
+            let entry = self.entry(id, &name);
             if let Some(entry) = entry.filter(|it| it.content.error.is_some() && !it.handled) {
-                self.store_entry(Entry { handled: true, ..entry.clone() }.into());
+                let entry = Entry { handled: true, ..entry.clone() };
+                self.store_entry(entry.into(), cx.store.blobs_mut());
             }
         }
+
         // The writer must learn of a graceful cancel, which has already woken the task once.
-        let cancel = self.workflows.entry(id, ENTRY_CANCEL);
+        let cancel = self.entry(id, ENTRY_CANCEL);
         let is_informed = cancel.is_none_or(|cancel| cancel.content.seq <= after);
         let suspends = suspend.filter(|_wait| is_informed).is_some_and(|it| self.suspend(id, it));
         if suspends || has_progressed {
@@ -249,21 +248,25 @@ impl Shard {
             let had_failures = task.reset_failures();
             if suspends {
                 task.attempt_ended(lease.token, SUSPENDED.to_owned());
-                self.release(task, lease, (Phase::Suspended, SUSPENDED.to_owned()), events);
+                cx.release(task, lease, Phase::Suspended, SUSPENDED.to_owned());
             } else if had_failures {
-                self.replace(task);
+                cx.store.replace(task);
             }
         }
         suspends
     }
 
-    fn add_entry(&mut self, at: ApplyAt, task: &Task, new: NewEntry, events: &mut Events) {
-        let mut entry = Entry::new(task.id, new.name, new.content.kind(), at.now);
-        let (stored, later) = (&mut entry.content, |ms| at.now + Duration::from_millis(ms));
+    fn add_entry(&mut self, cx: &mut Ctx<'_>, task: &Task, new: NewEntry) {
+        let now = cx.at.now;
+        let later = |ms| now + Duration::from_millis(ms);
+        let mut entry = Entry::new(task.id, new.name, new.content.kind(), now);
+        let stored = &mut entry.content;
+
         match new.content {
             EntryContent::Step { result, took_ms } => {
-                let started = Time(at.now.0.saturating_sub(took_ms.saturating_mul(1000)));
-                (stored.created, stored.settled) = (started.max(task.created), Some(at.now));
+                let started = Time(now.0.saturating_sub(took_ms.saturating_mul(1000)));
+                stored.created = started.max(task.created);
+                stored.settled = Some(now);
                 match result {
                     Ok(value) => stored.value = Some(value),
                     Err(error) => stored.error = Some(clip(error)),
@@ -272,21 +275,20 @@ impl Shard {
             EntryContent::Child { submission, detached } => {
                 let depth = self.depth(task.id) + 1;
                 let parent = Parent { task: task.id, name: stored.name.clone(), detached, depth };
-                stored.task = Some(self.spawn(at, task, parent, *submission, events));
+                stored.task = Some(self.spawn(cx, task, parent, *submission));
             }
             EntryContent::Signal { timeout_ms } => stored.due = timeout_ms.map(later),
             EntryContent::Sleep { sleep_ms } => stored.due = Some(later(sleep_ms)),
         }
-        self.append_entry(entry);
+        self.append_entry(entry, cx.store.blobs_mut());
     }
 
     fn spawn(
         &mut self,
-        at: ApplyAt,
+        cx: &mut Ctx<'_>,
         task: &Task,
         parent: Parent,
         mut submission: Submission,
-        events: &mut Events,
     ) -> TaskId {
         submission.spec.namespace.clone_from(&task.spec.namespace);
         submission.spec.trace = task.spec.trace;
@@ -294,13 +296,14 @@ impl Shard {
         if let Some(key) = key {
             submission.spec = submission.spec.with_fairness_key(key);
         }
+
         let inherit = |child: &mut Task| {
             if key.is_some() {
                 child.recovery_mut().inherits_key = true;
             }
         };
-        let child = self.create(at, submission, None, inherit, events);
-        self.workflows.update(child, |workflow| workflow.parent = Some(parent));
+        let child = cx.create(submission, None, inherit);
+        self.update(child, |workflow| workflow.parent = Some(parent));
         child
     }
 
@@ -309,7 +312,7 @@ impl Shard {
         let count = |names: &BTreeSet<String>| u32::try_from(names.len()).unwrap_or(u32::MAX);
         let mut on: BTreeSet<String> = on.into_iter().collect();
         let all = count(&on);
-        on.retain(|name| self.workflows.entry(id, name).is_some_and(Entry::is_pending));
+        on.retain(|name| self.entry(id, name).is_some_and(Entry::is_pending));
         let missing = need.unwrap_or(all).saturating_sub(all - count(&on));
         if missing > 0 {
             self.start_wait(id, on, missing);
@@ -317,17 +320,14 @@ impl Shard {
         missing > 0
     }
 
-    pub(in crate::shard) fn signal(
-        &mut self,
-        at: ApplyAt,
-        Signal { task: id, name, value }: Signal,
-        events: &mut Events,
-    ) -> StepResult {
-        let task = self.find(id)?;
+    pub(in crate::shard) fn signal(&mut self, cx: &mut Ctx<'_>, signal: Signal) -> StepResult {
+        let Signal { task: id, name, value } = signal;
+        let task = cx.find(id)?;
         check_entry_name(&name)?;
         check_payload("the signal's value", &value)?;
+
         let conflict = |reason| Err(RequestError::Conflict(reason));
-        let stored = self.workflows.entry(id, &name);
+        let stored = self.entry(id, &name);
         match stored {
             Some(entry) if entry.content.kind != EntryKind::Signal => {
                 return Err(other_kind(entry, EntryKind::Signal));
@@ -345,7 +345,7 @@ impl Shard {
             _ if task.finished().is_some() => {
                 return conflict(format!("task {id} has already ended: {}", task.state()));
             }
-            Some(entry) if entry.content.timed_out && !self.faults.injected().timeout_ignored => {
+            Some(entry) if entry.content.timed_out && !cx.faults.injected().timeout_ignored => {
                 return conflict(format!(
                     "the wait of task {id} for the signal `{name}` has timed out"
                 ));
@@ -354,12 +354,13 @@ impl Shard {
         }
         self.check_journal_limits(id, u32::from(stored.is_none()), inline_bytes(&value))?;
         if stored.is_none() {
-            self.check_workflow_capacity(0)?;
+            cx.tasks().check_workflow_capacity(0, self.open_bytes())?;
         }
-        let new = || Entry::new(id, name, EntryKind::Signal, at.now);
+
+        let new = || Entry::new(id, name, EntryKind::Signal, cx.at.now);
         let mut entry = stored.cloned().unwrap_or_else(new);
         entry.content.value = Some(value);
-        self.settle(at, entry, events);
+        self.settle(cx, entry);
         Ok(Outcome::Done)
     }
 }

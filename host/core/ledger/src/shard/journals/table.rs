@@ -214,7 +214,7 @@ pub(crate) struct JournalSize {
 type EntryKey = (TaskId, Arc<str>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct WorkflowTable {
+pub(crate) struct Journals {
     workflows: OrdMap<TaskId, Arc<Workflow>>,
     entries: OrdMap<EntryKey, Arc<Entry>>,
     waits: OrdMap<TaskId, Arc<Wait>>,
@@ -247,7 +247,7 @@ fn toggle<K: Ord + Clone>(set: &mut OrdSet<K>, key: Option<K>, present: bool) {
 }
 
 /// Reads.
-impl WorkflowTable {
+impl Journals {
     pub(crate) fn is_empty(&self) -> bool {
         self.workflows.is_empty()
     }
@@ -363,8 +363,8 @@ impl WorkflowTable {
     }
 }
 
-/// Changes. The shard counts the references to blobs, so only it adds and removes entries.
-impl WorkflowTable {
+/// Changes. Entries may refer to blobs, so only `settle`, which counts those, adds and removes them.
+impl Journals {
     /// Changes a task's record, which this creates if there is none.
     pub(super) fn update<T>(&mut self, task: TaskId, change: impl FnOnce(&mut Workflow) -> T) -> T {
         let mut workflow = self.get(task).cloned().unwrap_or_else(|| Workflow::new(task));

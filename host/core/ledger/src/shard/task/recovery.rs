@@ -13,16 +13,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::recovery::{Loss, NextAttempt, Recovery, RecoveryPlan};
+use quorate_types::rng::Rng;
 use quorate_types::text::clipped;
 use quorate_types::{AgentId, Retry, TaskId, Time};
 
-use super::Shard;
-use super::lease::backoff;
-use super::task::{Phase, Task, TaskLease};
-use crate::clock::ApplyAt;
-use crate::command::LostAttempt;
-use crate::limits::{DECISIONS_MAX, LOST_MAX, clip};
-use crate::outcome::{Events, Outcome};
+use super::{Phase, Task, TaskLease};
+use crate::limits::{DECISIONS_MAX, LOST_MAX};
 use crate::set_hash::{Canonical, HashWriter};
 
 /// A policy returns at most this many actions. Each is described in a few words.
@@ -88,7 +84,7 @@ impl Task {
         self.recovery.as_deref().unwrap_or(&NO_RECOVERY)
     }
 
-    pub(super) fn recovery_mut(&mut self) -> &mut RecoveryState {
+    pub(crate) fn recovery_mut(&mut self) -> &mut RecoveryState {
         self.recovery.get_or_insert_default()
     }
 
@@ -133,7 +129,7 @@ impl Task {
 
     /// The delay before the next attempt, or `None` if the plan gives up. A backoff that the
     /// submitter chose takes precedence over the plan's delay.
-    pub(super) fn planned_delay(&self, plan: Option<&RecoveryPlan>) -> Option<Duration> {
+    pub(crate) fn planned_delay(&self, plan: Option<&RecoveryPlan>) -> Option<Duration> {
         let retry = &self.spec.retry;
         let is_default = retry.backoff_ms == Retry::default().backoff_ms;
         match plan.map_or(NextAttempt::Default, |plan| plan.next) {
@@ -146,7 +142,7 @@ impl Task {
     }
 
     /// Records a plan together with the delay that was applied.
-    pub(super) fn record_plan(
+    pub(crate) fn record_plan(
         &mut self,
         lease: &TaskLease,
         plan: Option<RecoveryPlan>,
@@ -171,8 +167,18 @@ impl Task {
         });
     }
 
+    /// Whether the task survives the loss of a worker that it shared with other tasks.
+    pub(crate) fn is_spared(&self, spares_suspect: bool) -> bool {
+        let RecoveryState { suspected, losses, .. } = *self.recovery();
+        !suspected || spares_suspect && losses < SPARED_LOSSES_MAX
+    }
+
     /// Counts a lost attempt. Returns the delay before the next one, or `None` if there is none.
-    fn count_loss(&mut self, loss: Loss, plan: Option<&RecoveryPlan>) -> Option<Duration> {
+    pub(crate) fn count_loss(
+        &mut self,
+        loss: Loss,
+        plan: Option<&RecoveryPlan>,
+    ) -> Option<Duration> {
         let backs_off = matches!(loss, Loss::Worker | Loss::Timeout);
         let is_spent = backs_off && self.recovery().counts_lost;
         self.progress_mut().lost =
@@ -194,80 +200,36 @@ impl Task {
     }
 }
 
-impl Shard {
-    pub(super) fn lose_attempts(
-        &mut self,
-        at: ApplyAt,
-        attempts: Vec<LostAttempt>,
-        events: &mut Events,
-    ) -> Outcome {
-        let (mut requeued, mut dead) = (0, 0);
-        for attempt in attempts {
-            match self.lose_attempt(at, attempt, events) {
-                Some(true) => requeued += 1,
-                Some(false) => dead += 1,
-                None => {}
-            }
-        }
-        Outcome::Requeued { requeued, dead }
-    }
+/// Capped exponential backoff, minus jitter that is seeded by the task id so that replicas agree.
+fn backoff(retry: &Retry, id: TaskId, failures: u32) -> Duration {
+    let doublings = failures.saturating_sub(1).min(63);
+    let wait_ms = retry.backoff_ms.saturating_mul(1 << doublings).min(retry.backoff_max_ms);
+    let wait_us = wait_ms.saturating_mul(1000);
+    let share = u128::from(wait_us) * u128::from(retry.jitter_ppm) / 1_000_000;
+    let share = u64::try_from(share).unwrap_or(u64::MAX).min(wait_us);
+    let mut rng = Rng::new(id.0);
+    let mut rng = Rng::new(rng.next_u64() ^ u64::from(failures));
+    let jitter = rng.below(share.saturating_add(1));
+    Duration::from_micros(wait_us - jitter)
+}
 
-    /// Revokes the lease of a lost attempt. Returns whether the task will run again, or `None` if
-    /// the lease had already ended.
-    pub(super) fn lose_attempt(
-        &mut self,
-        at: ApplyAt,
-        LostAttempt { task: id, token, loss, reason, shared, spares_suspect, plan }: LostAttempt,
-        events: &mut Events,
-    ) -> Option<bool> {
-        let task = self.task(id)?;
-        if self.faults.injected().requeue_lost {
-            return Some(true);
-        }
-        let lease = task.lease().filter(|lease| lease.token == token)?.clone();
-        let (mut task, reason) = (Task::clone(task), clip(reason));
-        let is_shared = loss == Loss::Worker
-            && (task.recovery().shared || self.mark_shared(lease.agent, id) || shared);
-        let RecoveryState { suspected, losses, .. } = *task.recovery();
-        let is_spared = is_shared && (!suspected || spares_suspect && losses < SPARED_LOSSES_MAX);
-        task.attempt_ended(token, format!("lost: {reason}"));
-        let delay =
-            task.count_loss(loss, plan.as_ref()).or_else(|| is_spared.then(|| task.backoff(0)));
-        let has_node = task.count_failure(&lease, false);
-        let delay = delay.filter(|_delay| has_node);
-        let gave_up = plan.as_ref().is_some_and(|plan| plan.next == NextAttempt::GiveUp);
-        task.record_plan(&lease, plan, delay);
-        let end = match (delay, loss) {
-            (Some(_), Loss::Node | Loss::Released) => (Phase::Queued, reason),
-            (Some(delay), Loss::Worker | Loss::Timeout) => {
-                (Phase::Retrying { at: at.now + delay }, reason)
-            }
-            (None, _) => {
-                let lost = task.progress().lost.max(task.recovery().losses);
-                let reason = if gave_up && lost <= 1 {
-                    format!("its attempt was lost and is not retried: {reason}")
-                } else {
-                    format!("{lost} attempts were lost with their agents; last: {reason}")
-                };
-                task.progress_mut().error = Some(reason.clone());
-                (Phase::DeadLetter { at: at.now }, reason)
-            }
-        };
-        self.release(task, &lease, end, events);
-        Some(delay.is_some())
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// Marks the agent's other attempts, so that the last one to be lost does not seem to have run
-    /// alone. Returns whether there are any.
-    fn mark_shared(&mut self, agent: AgentId, lost: TaskId) -> bool {
-        let held = self.indexes.leases.get(&agent).into_iter().flatten();
-        let others: Vec<_> =
-            held.filter(|id| **id != lost).filter_map(|id| self.task(*id)).cloned().collect();
-        for other in others.iter().filter(|other| !other.recovery().shared) {
-            let mut other = Task::clone(other);
-            other.recovery_mut().shared = true;
-            self.replace(other);
-        }
-        !others.is_empty()
+    #[test]
+    fn backoff_doubles_and_jitter_differs_per_task() {
+        let exact =
+            Retry { backoff_ms: 100, backoff_max_ms: 1_000, jitter_ppm: 0, ..Retry::default() };
+        let wait = |retry: &Retry, id, failures| backoff(retry, TaskId(id), failures).as_micros();
+        let waits = [1, 2, 3, 4, 5, 99].map(|failures| wait(&exact, 7, failures) / 1_000);
+        assert_eq!(waits, [100, 200, 400, 800, 1_000, 1_000]);
+        let half = Retry { jitter_ppm: 500_000, ..exact };
+        let jitter: Vec<u128> = (0..1_000).map(|id| wait(&half, id, 1)).collect();
+        let (least, most) = (jitter.iter().min().copied(), jitter.iter().max().copied());
+        assert!(least.is_some_and(|least| (50_000..55_000).contains(&least)), "{least:?}");
+        assert!(most.is_some_and(|most| (95_000..=100_000).contains(&most)), "{most:?}");
+        let again = (0..100).filter(|id| wait(&half, *id, 8) == wait(&half, *id, 9)).count();
+        assert_eq!(again, 0, "each failure gets new jitter");
     }
 }

@@ -1,0 +1,192 @@
+//! Hands each shard command to the parts that it concerns, and then lets the journals follow the
+//! tasks that it has ended.
+
+use std::sync::Arc;
+
+use quorate_types::attestation::AttemptFailure;
+use quorate_types::quota::QuotaChange;
+use quorate_types::worker::AttemptEnd;
+use quorate_types::{RequestError, Time};
+
+use super::eviction::Eviction;
+use super::submit::{self, GraphKeys};
+use super::task::Task;
+use super::{Lent, Shard, attempts, select};
+use crate::clock::{ApplyAt, CLOCK_STEP_MIN, CivilClock, ClockOffset};
+use crate::command::{Revocation, ShardCommand};
+use crate::outcome::{Events, Outcome, StepResult};
+
+impl Shard {
+    /// Advances ledger time, which wakes the delayed tasks that are due.
+    pub(crate) fn advance(&mut self, now: Time) {
+        self.queues.advance(now);
+        self.fairness.advance(now);
+    }
+
+    pub(crate) fn apply(
+        &mut self,
+        at: ApplyAt,
+        command: ShardCommand,
+        events: &mut Events,
+    ) -> Outcome {
+        let first_event = events.len();
+        let step = self.execute(at, command, events);
+
+        let Lent { cx, journals, .. } = &mut self.lend(at, events);
+        journals.follow_up(cx, first_event);
+        step.unwrap_or_else(Outcome::Rejected)
+    }
+
+    fn execute(&mut self, at: ApplyAt, command: ShardCommand, events: &mut Events) -> StepResult {
+        let Lent { cx, epochs, journals, schedules, caps } = &mut self.lend(at, events);
+        match command {
+            ShardCommand::Submit(submissions) => Ok(submit::submit(cx, journals, submissions)),
+            ShardCommand::SubmitBatches(batches) => {
+                Ok(submit::submit_batches(cx, journals, batches, GraphKeys::Shared))
+            }
+            ShardCommand::SubmitTasks(batches) => {
+                Ok(submit::submit_batches(cx, journals, batches, GraphKeys::Exclusive))
+            }
+            ShardCommand::SubmitGraph(tasks) => journals.submit_graph(cx, tasks),
+
+            ShardCommand::Assign(assignments) => Ok(attempts::assign(cx, epochs, assignments)),
+            ShardCommand::AssignIf(predicted, assignments) => {
+                // The leader assigned on the state that it predicted after the commands that precede
+                // this one in its entry. Any other state could give the same ids to other tasks.
+                if predicted != self.task_digest() {
+                    let reason = "the tasks differ from the prediction".to_owned();
+                    return Err(RequestError::Conflict(reason));
+                }
+                let Lent { cx, epochs, .. } = &mut self.lend(at, events);
+                Ok(attempts::assign(cx, epochs, assignments))
+            }
+            ShardCommand::Finish { namespace, attempts } => {
+                let finish =
+                    |(end, plan)| attempts::finish(cx, journals, namespace.as_deref(), end, plan);
+                Ok(Outcome::Finished(attempts.into_iter().map(finish).collect()))
+            }
+            ShardCommand::Complete { task, token, result } => {
+                let end = AttemptEnd { task, token, result: Ok(result), signature: None };
+                attempts::finish(cx, journals, None, end, None).map(|()| Outcome::Done)
+            }
+            ShardCommand::Attest { task, token, found, signature } => {
+                let end = AttemptEnd { task, token, result: found, signature: Some(signature) };
+                attempts::finish(cx, journals, None, end, None).map(|()| Outcome::Done)
+            }
+            ShardCommand::Fail { task, token, error, retry } => {
+                let result = Err(AttemptFailure { error, retry });
+                let end = AttemptEnd { task, token, result, signature: None };
+                attempts::finish(cx, journals, None, end, None).map(|()| Outcome::Done)
+            }
+            ShardCommand::FailPlanned { task, token, error, retry, plan } => {
+                let result = Err(AttemptFailure { error, retry });
+                let end = AttemptEnd { task, token, result, signature: None };
+                attempts::finish(cx, journals, None, end, Some(plan)).map(|()| Outcome::Done)
+            }
+            ShardCommand::Expire { leases, reason } => {
+                Ok(attempts::revoke_all(cx, journals, Revocation::of_expired(leases, reason)))
+            }
+            ShardCommand::Lose(lost) => {
+                Ok(attempts::revoke_all(cx, journals, Revocation::of_lost(lost)))
+            }
+            ShardCommand::Defer(deferral) => attempts::defer(cx, deferral),
+
+            ShardCommand::AdoptAgents { from, agents } => {
+                Ok(attempts::adopt_agents(cx, epochs, journals, from, agents))
+            }
+            ShardCommand::AdoptPolicy(adoption) => {
+                events.extend(self.epochs.adopt_policy(at.index, self.group, adoption));
+                Ok(Outcome::Done)
+            }
+
+            ShardCommand::WriteJournal(write) => journals.write(cx, write),
+            ShardCommand::Signal(signal) => journals.signal(cx, signal),
+            ShardCommand::Schedule(command) => schedules.change(cx, journals, caps, command),
+
+            ShardCommand::Cancel(task) => select::cancel(cx, journals, task),
+            ShardCommand::CancelTasks(selector, grace_ms) => {
+                select::cancel_tasks(cx, journals, &selector, grace_ms)
+            }
+            ShardCommand::RetryTasks(selector) => select::retry_tasks(cx, journals, &selector),
+            ShardCommand::RemoveTasks(selector) => {
+                let (tasks, next) = select::select_removed(cx.listing(), &selector)?;
+                Ok(self.remove_listed(at, tasks, None, next, events))
+            }
+            ShardCommand::RemoveListed { tasks, state, next } => {
+                Ok(self.remove_listed(at, tasks, state, next, events))
+            }
+
+            ShardCommand::Sweep => Ok(self.sweep(at, Eviction::Earliest, events)),
+            ShardCommand::SweepByNamespace => Ok(self.sweep(at, Eviction::FromLargest, events)),
+            ShardCommand::Archive(pack, tasks) => Ok(self.archive_tasks(at, pack, tasks, events)),
+            ShardCommand::TrimArchive(tasks_max) => Ok(self.trim_archive(at.now, tasks_max)),
+
+            ShardCommand::PauseQueue(queue, paused) => self.queues.pause(queue, paused),
+            ShardCommand::ChangeQuota(change, shards) => self.change_quota(at, *change, shards),
+            ShardCommand::SetLimits(limits) => {
+                self.tasks.set_limits(limits);
+                Ok(Outcome::Done)
+            }
+
+            ShardCommand::Kv(requests) => Ok(self.kv.apply(at, requests)),
+            ShardCommand::AgentKv { agent, incarnation, request } => {
+                self.epochs.check_primary(agent, incarnation)?;
+                Ok(self.kv.apply(at, vec![request]))
+            }
+            ShardCommand::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
+            ShardCommand::RecordBlobs(blobs) => {
+                for blob in blobs {
+                    self.kv.blob_refs.record(blob);
+                }
+                Ok(Outcome::Done)
+            }
+        }
+    }
+
+    pub(crate) fn change_quota(
+        &mut self,
+        at: ApplyAt,
+        change: QuotaChange,
+        shards: u16,
+    ) -> StepResult {
+        self.fairness.change_quota(at.now, change, shards, &mut self.kv.caps)
+    }
+}
+
+/// A step of civil time moves the appointments of tasks and schedules, and no duration.
+impl Shard {
+    /// Makes `civil` the current civil time, unless the clock is close to it already.
+    pub(crate) fn set_clock(&mut self, at: ApplyAt, civil: Time) {
+        if ClockOffset::between(at.now, civil).distance(self.clock.offset()) < CLOCK_STEP_MIN / 2 {
+            return;
+        }
+        if civil < at.civil && self.faults.injected().clock_not_set_back {
+            return;
+        }
+
+        let mut clock = self.clock.clone();
+        clock.set(at.now, civil);
+        self.store_clock(clock);
+        // Only now, because a forgotten step corrects no task's time.
+        self.clock.trim();
+        self.schedules.rewind(at.index, civil, &mut self.blobs);
+    }
+
+    /// Replaces the clock. Scans all tasks, and stores those with an appointment again.
+    pub(crate) fn store_clock(&mut self, clock: CivilClock) {
+        let is_dated =
+            |task: &&Arc<Task>| task.spec.not_before().or(task.spec.deadline()).is_some();
+        let dated: Vec<_> = self.tasks.records().values().filter(is_dated).cloned().collect();
+        // Their index keys depend on the offset, so they must leave under the old one.
+        dated.iter().for_each(|task| self.store().purge(task.id));
+
+        let before = std::mem::replace(&mut self.clock, clock);
+        for task in dated {
+            let mut task = Arc::unwrap_or_clone(task);
+            let was_created = before.display(task.created);
+            let created = self.clock.display(task.created);
+            task.restart_delay(was_created, created, &mut self.specs);
+            self.store().put(task);
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The effects of ending, cancelling and purging a task on the tasks around it.
+
+use std::time::Duration;
+
+use quorate_types::workflow::{ENTRY_CANCEL, EntryKind};
+use quorate_types::{EventKind, TaskId, Time};
+
+use super::table::{Cascade, Entry, Journals};
+use crate::limits::SWEEP_MAX;
+use crate::shard::context::Ctx;
+use crate::shard::task::Phase;
+use crate::shard::tasks::Tasks;
+
+impl Journals {
+    /// Acts on the tasks whose end is reported in the events from `seen` on. Then runs cascades until
+    /// they have changed `SWEEP_MAX` tasks. One parent's children are never split over commands.
+    pub(in crate::shard) fn follow_up(&mut self, cx: &mut Ctx<'_>, mut seen: usize) {
+        if self.is_empty() {
+            return;
+        }
+
+        let mut budget = SWEEP_MAX;
+        loop {
+            while let Some(event) = cx.events.get(seen) {
+                seen += 1;
+                if let EventKind::Task { task, state, .. } = *event
+                    && state.is_final()
+                {
+                    self.on_finished(cx, task);
+                }
+            }
+            let Some(task) = self.next_cascade().filter(|_task| budget > 0) else {
+                return;
+            };
+            self.run_cascade(cx, task);
+            budget = budget.saturating_sub(1 + cx.events.len() - seen);
+        }
+    }
+
+    /// Reports a task's end to the entries that wait for it, and to its children. Safe to repeat.
+    pub(super) fn on_finished(&mut self, cx: &mut Ctx<'_>, id: TaskId) {
+        let Some(task) = cx.task(id).filter(|task| task.finished().is_some()).cloned() else {
+            return;
+        };
+        self.settle_watchers(cx, &task);
+
+        let Some(workflow) = self.get(id).filter(|it| it.finished.is_none()) else { return };
+        if matches!(workflow.cascade, Some(Cascade::Grace(_))) {
+            self.run_cascade(cx, id);
+        }
+
+        let has_children = self.attached_children(id, cx.tasks()).next().is_some();
+        let cascade = has_children && !cx.faults.injected().children_orphaned;
+        self.remove_wait(id);
+        self.update(id, |workflow| {
+            workflow.finished = Some(cx.at.now);
+            workflow.missing = 0;
+            workflow.namespace = Some(task.spec.namespace.as_str().into());
+            workflow.cascade = cascade.then_some(Cascade::End);
+        });
+    }
+
+    /// The unfinished children that end with their parent.
+    fn attached_children(&self, id: TaskId, tasks: &Tasks) -> impl Iterator<Item = TaskId> {
+        self.children(id).filter(|child| {
+            tasks.unfinished(*child).is_some()
+                && self.parent(*child).is_some_and(|parent| !parent.detached)
+        })
+    }
+
+    fn run_cascade(&mut self, cx: &mut Ctx<'_>, id: TaskId) {
+        let (cascade, cancel_by) =
+            self.update(id, |workflow| (workflow.cascade.take(), workflow.cancel_by));
+        let children: Vec<_> = self.attached_children(id, cx.tasks()).collect();
+
+        match (cascade, cancel_by) {
+            (Some(Cascade::End), _) => {
+                for child in children {
+                    // A child that shares the parent's grace period may use all of it.
+                    let end = cancel_by.filter(|_end| self.is_cancelling(child));
+                    self.cancel_by(cx, child, end.unwrap_or(cx.at.now), "its parent ended");
+                }
+            }
+            (Some(Cascade::Grace(before)), Some(end)) => {
+                for child in children.into_iter().filter(|child| *child < before) {
+                    self.cancel_by(cx, child, end, "its parent was cancelled");
+                }
+            }
+            (Some(Cascade::Retry), _) => self.retry_failed_entries(cx, id),
+            (Some(Cascade::Grace(_)), None) | (None, _) => {}
+        }
+    }
+
+    /// Cancels an unfinished task, whose handler gets `grace_ms` to compensate.
+    pub(in crate::shard) fn cancel_within(&mut self, cx: &mut Ctx<'_>, id: TaskId, grace_ms: u64) {
+        let end = cx.at.now + Duration::from_millis(grace_ms);
+        self.cancel_by(cx, id, end, "cancelled by its owner");
+    }
+
+    pub(in crate::shard) fn cancel_by(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: TaskId,
+        end: Time,
+        reason: &str,
+    ) {
+        let now = cx.at.now;
+        let Some(task) = cx.tasks().unfinished(id) else { return };
+        let has_run = task.progress().attempts > 0 && self.size(id).entries > 0;
+        let may_compensate = (has_run || task.lease().is_some()) && task.spec.liars_max == 0;
+        if end <= now || !may_compensate {
+            if self.is_cancelling(id) {
+                self.update(id, |workflow| workflow.cancel_by = None);
+            }
+            return cx.end_if_open(id, Phase::Cancelled { at: now }, reason);
+        }
+
+        let next_id = cx.tasks().next_id();
+        let was_cancelling = self.update(id, |workflow| {
+            let earlier = workflow.cancel_by;
+            workflow.cancel_by = Some(earlier.map_or(end, |earlier| earlier.min(end)));
+            if earlier.is_none() {
+                workflow.cascade = Some(Cascade::Grace(next_id));
+            }
+            earlier.is_some()
+        });
+
+        if !was_cancelling {
+            let mut entry = Entry::new(id, ENTRY_CANCEL.to_owned(), EntryKind::Cancel, now);
+            entry.content.due = Some(end);
+            self.settle(cx, entry);
+            self.wake(cx, id, "it is being cancelled");
+        }
+    }
+
+    /// Purges a finished task with its journal. Returns the number of records removed.
+    pub(in crate::shard) fn discard(&mut self, cx: &mut Ctx<'_>, id: TaskId) -> usize {
+        let mut names = Vec::new();
+        if !self.is_empty() {
+            // The task may have ended in this very command.
+            self.on_finished(cx, id);
+            if self.get(id).is_some_and(|workflow| workflow.cascade.is_some()) {
+                self.run_cascade(cx, id);
+            }
+            names.extend(self.entries(id, 0).map(|entry| entry.content.name.clone()));
+            names.iter().for_each(|name| self.drop_entry(id, name, cx.store.blobs_mut()));
+            self.remove_workflow(id);
+        }
+
+        cx.store.purge(id);
+        1 + names.len()
+    }
+}

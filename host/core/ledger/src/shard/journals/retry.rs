@@ -1,0 +1,129 @@
+//! An operator's retry of a task, which continues with its failed children and dependencies.
+
+use std::collections::BTreeSet;
+
+use quorate_types::workflow::{ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryKind};
+use quorate_types::{RequestError, TaskId};
+
+use super::table::{Cascade, Entry, Journals};
+use crate::shard::blobs::Blobs;
+use crate::shard::context::Ctx;
+use crate::shard::task::{Phase, Task};
+
+impl Journals {
+    pub(in crate::shard) fn check_retry(
+        &self,
+        cx: &Ctx<'_>,
+        task: &Task,
+    ) -> Result<(), RequestError> {
+        let id = task.id;
+        let parent = self.parent(id).filter(|parent| !parent.detached);
+        let is_completed = |parent: &TaskId| {
+            cx.task(*parent)
+                .map_or_else(|| cx.archive.contains(*parent), |it| it.result().is_some())
+        };
+
+        let reason = if task.spec.deadline().is_some_and(|deadline| deadline <= cx.at.civil) {
+            format!("the deadline of task {id} has passed; submit it again with a later one")
+        } else if task.finished().is_some() && self.has_compensated(id) {
+            // Its handler would trust the recorded steps, although they have been undone.
+            format!("task {id} has compensated for its steps after a cancel; submit it again")
+        } else if let Some(parent) = parent.map(|parent| parent.task).filter(is_completed) {
+            format!("task {id} belongs to task {parent}, which has completed without it")
+        } else {
+            return Ok(());
+        };
+        Err(RequestError::Conflict(reason))
+    }
+
+    /// Whether the handler did further work after a graceful cancel had interrupted it.
+    fn has_compensated(&self, id: TaskId) -> bool {
+        self.entry(id, ENTRY_INTERRUPTED).is_some_and(|Entry { content: mark, .. }| {
+            self.entries(id, mark.seq).any(|Entry { content, .. }| {
+                content.kind == EntryKind::Step
+                    || content.kind == EntryKind::Child && Some(content.created) >= mark.settled
+            })
+        })
+    }
+
+    /// Queues a task with all its attempts. Its history stays, and so does a suspicion.
+    pub(in crate::shard) fn requeue(&mut self, cx: &mut Ctx<'_>, mut task: Task) {
+        let must_wait = self.start_retry(task.id, cx.store.blobs_mut());
+
+        let progress = task.progress_mut();
+        progress.stage = if must_wait { Phase::Suspended } else { Phase::Queued };
+        progress.error = None;
+        progress.failures = 0;
+        progress.lost = 0;
+        progress.attestations.clear();
+        progress.blobs.clear();
+        progress.node_failures.clear();
+
+        let recovery = task.recovery_mut();
+        recovery.losses = 0;
+        recovery.retried = Some(cx.at.now);
+        task.exclude_nodes();
+
+        cx.events.push(task.event(None, Some("retried by its owner".to_owned())));
+        cx.store.replace(task);
+    }
+
+    /// Prepares an operator's retry. Returns whether the task must stay suspended until its failed
+    /// children and dependencies have been retried.
+    fn start_retry(&mut self, id: TaskId, blobs: &mut Blobs) -> bool {
+        let Some(workflow) = self.get(id) else { return false };
+        if workflow.finished.is_some() {
+            self.update(id, |workflow| {
+                workflow.finished = None;
+                workflow.namespace = None;
+                workflow.cancel_by = None;
+            });
+            self.drop_entry(id, ENTRY_CANCEL, blobs);
+            self.drop_entry(id, ENTRY_INTERRUPTED, blobs);
+        } else if workflow.cancel_by.is_some() {
+            return false;
+        }
+
+        self.update(id, |workflow| workflow.cascade = Some(Cascade::Retry));
+        true
+    }
+
+    pub(super) fn retry_failed_entries(&mut self, cx: &mut Ctx<'_>, id: TaskId) {
+        let entries = self.entries(id, 0);
+        let failed = entries.filter(|entry| entry.content.error.is_some() && !entry.handled);
+        let failed: Vec<_> =
+            failed.filter_map(|entry| Some((entry.content.task?, entry.clone()))).collect();
+
+        for (linked, mut entry) in failed {
+            let task = cx.task(linked).cloned();
+            let is_over = |task: &Task| task.finished().is_some() && task.result().is_none();
+            let Some(task) = task.filter(|it| !is_over(it) || self.check_retry(cx, it).is_ok())
+            else {
+                let name = entry.content.name;
+                if entry.content.kind == EntryKind::Child {
+                    // The handler spawns it again.
+                    self.drop_entry(id, &name, cx.store.blobs_mut());
+                    continue;
+                }
+                let reason = format!("its dependency `{name}` failed, and cannot be retried");
+                return cx.end_if_open(id, Phase::DeadLetter { at: cx.at.now }, &reason);
+            };
+
+            entry.content.settled = None;
+            entry.content.error = None;
+            self.append_entry(entry, cx.store.blobs_mut());
+            if task.result().is_some() {
+                self.settle_watchers(cx, &task);
+            } else if task.finished().is_some() {
+                self.requeue(cx, Task::clone(&task));
+            }
+        }
+
+        let pending = self.dependencies(id).filter(|entry| entry.settled.is_none());
+        let pending: BTreeSet<_> = pending.map(|entry| entry.name.clone()).collect();
+        match u32::try_from(pending.len()).unwrap_or(u32::MAX) {
+            0 => self.wake(cx, id, "retried by its owner"),
+            missing => self.start_wait(id, pending, missing),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Stores and settles entries, and wakes the task whose wait that meets.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_types::workflow::{EntryKind, JournalEntry};
+use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
+
+use super::table::{Entry, Journals, Record, Wait};
+use crate::limits::clip;
+use crate::shard::blobs::Blobs;
+use crate::shard::context::Ctx;
+use crate::shard::task::{Phase, Task};
+use crate::shard::tasks::Tasks;
+
+impl Journals {
+    /// Stores a new or changed entry under its journal's next `seq`.
+    pub(super) fn append_entry(&mut self, mut entry: Entry, blobs: &mut Blobs) {
+        entry.content.seq = self.update(entry.owner, |workflow| {
+            workflow.seq += 1;
+            workflow.seq
+        });
+        self.store_entry(Arc::new(entry), blobs);
+    }
+
+    pub(super) fn store_entry(&mut self, entry: Arc<Entry>, blobs: &mut Blobs) {
+        self.drop_entry(entry.owner, &entry.content.name, blobs);
+        entry.content.value.iter().for_each(|value| blobs.add_ref(value));
+        self.insert_entry(entry);
+    }
+
+    pub(super) fn drop_entry(&mut self, task: TaskId, name: &str, blobs: &mut Blobs) {
+        if let Some(entry) = self.remove_entry(task, name) {
+            entry.content.value.iter().for_each(|value| blobs.drop_ref(value));
+        }
+    }
+
+    pub(in crate::shard) fn restore(&mut self, record: Record, tasks: &Tasks, blobs: &mut Blobs) {
+        match record {
+            Record::Workflow(mut workflow) => {
+                let ended = tasks.get(workflow.task).filter(|_task| workflow.finished.is_some());
+                Arc::make_mut(&mut workflow).namespace =
+                    ended.map(|task| task.spec.namespace.as_str().into());
+                self.insert_workflow(workflow);
+            }
+            Record::Entry(entry) => self.store_entry(entry, blobs),
+            Record::Wait(wait) => self.insert_wait(wait),
+        }
+    }
+
+    /// Stores an entry that has got its outcome, and counts it towards its task's wait.
+    pub(super) fn settle(&mut self, cx: &mut Ctx<'_>, mut entry: Entry) {
+        let owner = entry.owner;
+        let name = &entry.content.name;
+        let is_awaited = self.wait(owner).is_some_and(|wait| wait.on.contains(name));
+        let is_dependency = entry.content.kind == EntryKind::Dependency;
+        let failure = entry.content.error.as_ref().filter(|_error| is_dependency);
+        let failure = failure.map(|error| clip(format!("its dependency `{name}` failed: {error}")));
+        let is_lost = entry.content.kind == EntryKind::Child && cx.faults.injected().wake_lost;
+
+        entry.content.settled = Some(cx.at.now);
+        self.append_entry(entry, cx.store.blobs_mut());
+
+        if let Some(reason) = failure {
+            cx.end_if_open(owner, Phase::DeadLetter { at: cx.at.now }, &reason);
+        } else if is_awaited && !is_lost {
+            let missing = self.update(owner, |workflow| {
+                workflow.missing = workflow.missing.saturating_sub(1);
+                workflow.missing
+            });
+            if missing == 0 {
+                self.wake(cx, owner, "its wait is over");
+            }
+        }
+    }
+
+    /// Settles the entries that refer to a finished task. They get a copy of its result, because its
+    /// record may be purged before theirs.
+    pub(super) fn settle_watchers(&mut self, cx: &mut Ctx<'_>, task: &Task) {
+        while let Some(mut entry) = self.first_watcher(task.id).cloned() {
+            entry.content.value = task.result().cloned();
+            entry.content.error = match task.state() {
+                TaskState::Cancelled => Some("it was cancelled".to_owned()),
+                TaskState::DeadLetter => Some(task.progress().error.clone().unwrap_or_default()),
+                TaskState::Completed
+                | TaskState::Queued
+                | TaskState::Leased
+                | TaskState::Retrying => None,
+            };
+            self.settle(cx, entry);
+        }
+    }
+
+    /// Settles one due sleep or timeout, or ends one grace period. Returns whether there was any.
+    pub(in crate::shard) fn fire_timer(&mut self, cx: &mut Ctx<'_>) -> bool {
+        let now = cx.at.now;
+        let due_by =
+            if cx.faults.injected().timer_early { now + Duration::from_secs(1) } else { now };
+
+        if let Some(mut entry) = self.due_timer(due_by).cloned() {
+            entry.content.timed_out = entry.content.kind == EntryKind::Signal;
+            self.settle(cx, entry);
+        } else if let Some(id) = self.ended_grace(now) {
+            let reason = "cancelled at the end of its grace period";
+            cx.end_if_open(id, Phase::Cancelled { at: now }, reason);
+            self.on_finished(cx, id);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Records the wait of a task that is suspended, or is about to be.
+    pub(super) fn start_wait(&mut self, task: TaskId, on: BTreeSet<String>, missing: u32) {
+        self.update(task, |workflow| workflow.missing = missing);
+        self.insert_wait(Arc::new(Wait { task, on }));
+    }
+
+    /// Queues a task if it is suspended.
+    pub(super) fn wake(&mut self, cx: &mut Ctx<'_>, id: TaskId, reason: &str) {
+        let Some(task) = cx.task(id).filter(|task| task.is_suspended()) else { return };
+        let mut task = Task::clone(task);
+        self.remove_wait(id);
+        self.update(id, |workflow| workflow.missing = 0);
+
+        if let Some(input) = self.piped_input(&task) {
+            task.respecify(TaskSpec { input, ..task.spec.expand() }, cx.specs);
+        }
+        task.progress_mut().stage = Phase::Queued;
+        task.recovery_mut().retried = Some(cx.at.now);
+
+        cx.events.push(task.event(None, Some(reason.to_owned())));
+        cx.store.replace(task);
+    }
+
+    /// The result of a task's only dependency, if the task has no input and has not run yet.
+    fn piped_input(&self, task: &Task) -> Option<Payload> {
+        if task.progress().attempts > 0 || task.spec.input != Payload::default() {
+            return None;
+        }
+        let mut dependencies = self.dependencies(task.id);
+        let only = dependencies.next().filter(|_first| dependencies.next().is_none())?;
+        only.value.clone()
+    }
+
+    pub(super) fn dependencies(&self, task: TaskId) -> impl Iterator<Item = &JournalEntry> {
+        let entries = self.entries(task, 0).map(|entry| &entry.content);
+        entries.filter(|entry| entry.kind == EntryKind::Dependency)
+    }
+}

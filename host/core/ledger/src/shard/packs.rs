@@ -1,0 +1,50 @@
+//! The content of packs: the records of completed tasks together with their journals. The archive
+//! keeps only the references to packs.
+
+mod draft;
+mod file;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_types::TaskId;
+
+pub use self::draft::{Drafts, PackDraft};
+pub(super) use self::draft::{completed_memory, draft_packs};
+pub use self::file::PackError;
+pub(super) use self::file::read;
+use super::archive::Leaving;
+use super::journals::Journals;
+use super::task::Task;
+use super::tasks::Tasks;
+use crate::set_hash::SetHash;
+
+/// A number that changes with a task's record or its journal.
+fn checksum(task: &Task, journals: &Journals) -> u64 {
+    let mut sum = SetHash::default();
+    sum.add(task.stored_hash());
+    journals.records_of(task.id).for_each(|record| sum.add(record.hash()));
+    sum.digest().0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// The listed tasks that have neither changed nor gone since their pack was written, by id.
+pub(super) fn unchanged(
+    listed: Vec<(TaskId, u64)>,
+    tasks: &Tasks,
+    journals: &Journals,
+) -> Vec<Arc<Task>> {
+    let unchanged = BTreeMap::from_iter(listed).into_iter().filter_map(|(id, written)| {
+        tasks.get(id).filter(|task| task.result().is_some() && checksum(task, journals) == written)
+    });
+    unchanged.cloned().collect()
+}
+
+pub(super) fn leaving<'a>(task: &'a Task, journals: &'a Journals) -> Leaving<'a> {
+    let workflow = journals.get(task.id);
+    Leaving {
+        task,
+        has_workflow: workflow.is_some(),
+        graph: workflow.and_then(|workflow| workflow.graph),
+        values: journals.entries(task.id, 0).flat_map(|entry| &entry.content.value).collect(),
+    }
+}

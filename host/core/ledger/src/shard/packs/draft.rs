@@ -1,0 +1,144 @@
+//! Chooses the tasks to archive, and writes their packs. This is the leader's policy, and not a
+//! replicated rule. It scans all completed tasks in memory, so it runs off the event loop.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use quorate_types::{Digest, Faults, TaskId, TaskState, Time, cbor};
+
+use super::{checksum, file};
+use crate::command::ShardCommand;
+use crate::limits::SWEEP_MAX;
+use crate::shard::journals::Journals;
+use crate::shard::task::{RECORD_BYTES, Task};
+use crate::shard::tasks::Tasks;
+
+/// A pack ends once its records have this size. Reading one record decompresses all of them.
+const PACK_BYTES: u64 = 2 << 20;
+/// A task with a larger journal stays in memory.
+const TASK_BYTES_MAX: u64 = 4 << 20;
+/// The packs that one scan writes.
+const PACKS_MAX: usize = 64;
+
+/// A pack that is not stored yet.
+#[derive(Clone, Debug)]
+pub struct PackDraft {
+    /// The blob to store.
+    pub content: Bytes,
+    tasks: Vec<(TaskId, u64)>,
+}
+
+impl PackDraft {
+    /// The command to propose once the content is durable under this digest.
+    pub fn into_command(self, digest: Digest) -> ShardCommand {
+        ShardCommand::Archive(digest, self.tasks)
+    }
+}
+
+/// The result of one scan.
+#[derive(Clone, Debug, Default)]
+pub struct Drafts {
+    /// The packs, oldest first.
+    pub packs: Vec<PackDraft>,
+    /// The part of [`crate::Ledger::completed_memory`] that another scan would leave too.
+    pub remainder: u64,
+}
+
+struct Candidate<'a> {
+    task: &'a Task,
+    expires: Time,
+    bytes: u64,
+}
+
+impl Candidate<'_> {
+    /// The latest expiry of a pack that has this task.
+    fn expires_by(&self) -> Time {
+        self.expires + Duration::from_millis(self.task.spec.retention_ms / 8)
+    }
+}
+
+fn memory(tasks: &[Candidate<'_>]) -> u64 {
+    tasks.iter().map(|it| it.bytes).sum()
+}
+
+/// Divides tasks of one namespace into packs.
+fn cut(mut tasks: Vec<Candidate<'_>>) -> Vec<Vec<Candidate<'_>>> {
+    tasks.sort_by_key(|it| it.expires);
+    let (mut packs, mut bytes, mut until) = (Vec::<Vec<_>>::new(), 0, Time::ZERO);
+    for task in tasks {
+        // The estimate of a task's memory leaves out its labels and errors.
+        let size =
+            task.bytes - RECORD_BYTES + cbor::length(task.task) as u64 - task.task.inline_bytes();
+        let fits = bytes < PACK_BYTES && task.expires <= until;
+        match packs.last_mut().filter(|pack| fits && pack.len() < SWEEP_MAX) {
+            Some(pack) => {
+                (bytes, until) = (bytes + size, until.min(task.expires_by()));
+                pack.push(task);
+            }
+            None => {
+                (bytes, until) = (size, task.expires_by());
+                packs.push(vec![task]);
+            }
+        }
+    }
+    packs
+}
+
+fn candidate<'a>(task: &'a Task, journals: &Journals) -> Option<Candidate<'a>> {
+    let bytes = task.archivable_bytes()? + journals.size(task.id).bytes;
+    let may_leave = bytes <= TASK_BYTES_MAX && !journals.pins_in_memory(task.id);
+    may_leave.then_some(Candidate { task, expires: task.expires()?, bytes })
+}
+
+fn draft(pack: &[Candidate<'_>], journals: &Journals, faults: &Faults) -> PackDraft {
+    let records = pack.iter().map(|it| {
+        let mut task = it.task.clone();
+        if faults.injected().pack_incomplete {
+            task.progress_mut().decisions.clear();
+        }
+        (task, journals.records_of(it.task.id).collect())
+    });
+    let tasks = pack.iter().map(|it| (it.task.id, checksum(it.task, journals))).collect();
+    PackDraft { content: file::write(records), tasks }
+}
+
+/// An estimate of the memory that archiving could free at most, bytes.
+pub(in crate::shard) const fn completed_memory(tasks: &Tasks, journals: &Journals) -> u64 {
+    tasks.completed_bytes() + journals.finished().weight()
+}
+
+/// Writes packs of the tasks that completed first, so that three quarters of `memory_max` remain.
+pub(in crate::shard) fn draft_packs(
+    tasks: &Tasks,
+    journals: &Journals,
+    faults: &Faults,
+    memory_max: u64,
+) -> Drafts {
+    let ids = tasks.by_namespace().values().flat_map(|it| it.of(TaskState::Completed).iter());
+    let mut candidates: Vec<_> =
+        ids.filter_map(|((), id)| candidate(tasks.get(id)?, journals)).collect();
+    candidates.sort_by_key(|it| it.task.finished());
+    let mut kept = 0;
+    while let Some(latest) = candidates.pop_if(|latest| kept + latest.bytes <= memory_max / 4 * 3) {
+        kept += latest.bytes;
+    }
+
+    let mut classes = BTreeMap::<_, Vec<_>>::new();
+    for one in candidates {
+        let spec = &one.task.spec;
+        classes.entry((spec.namespace.as_str(), spec.retention_ms.ilog2())).or_default().push(one);
+    }
+    // Tasks that would make a tiny pack wait for more of their namespace.
+    let bytes_min = (memory_max / 512).min(PACK_BYTES / 16);
+    let packs = classes.into_values().flat_map(cut).filter(|pack| memory(pack) >= bytes_min);
+    let mut packs: Vec<_> = packs.collect();
+    packs.sort_by_key(|pack| pack.first().map(|first| first.task.finished()));
+
+    let freed = packs.iter().map(|pack| memory(pack)).sum();
+    Drafts {
+        packs: packs.iter().take(PACKS_MAX).map(|pack| draft(pack, journals, faults)).collect(),
+        remainder: completed_memory(tasks, journals).saturating_sub(freed),
+    }
+}

@@ -1,0 +1,138 @@
+//! Changes that no command makes: restoring a snapshot, updating the copy of a reader or a worker
+//! node, and starting a new generation.
+
+use std::sync::Arc;
+
+use quorate_types::queue::ScopedName;
+use quorate_types::{Digest, TaskId, TaskSpec};
+
+use super::archive::Pack;
+use super::counters::ShardCounters;
+use super::epochs::{AdoptedAgent, AdoptedPolicy, EpochCount};
+use super::fairness::QuotaRecord;
+use super::journals::Record;
+use super::packs::{self, PackError};
+use super::schedules::Schedule;
+use super::stored::StoredTask;
+use super::task::Task;
+use super::tasks::TaskCounters;
+use super::{Lent, Shard, attempts};
+use crate::clock::ApplyAt;
+use crate::command::Revocation;
+
+/// The records of a snapshot.
+impl Shard {
+    pub(crate) fn restore_counters(&mut self, counters: ShardCounters) {
+        let ShardCounters { tasks, token, completions, adopted_from, limits, evictions } = counters;
+        self.tasks.restore_counters(TaskCounters {
+            submitted: tasks,
+            completions,
+            limits,
+            evictions,
+        });
+        self.leases.restore_token(token);
+        self.epochs.restore_adopted_from(adopted_from);
+    }
+
+    pub(crate) fn restore_pause(&mut self, queue: ScopedName) {
+        self.queues.store_pause(queue, true);
+    }
+
+    pub(crate) fn restore_schedule(&mut self, schedule: Schedule) {
+        self.schedules.store(schedule, &mut self.blobs);
+    }
+
+    pub(crate) fn restore_quota_record(&mut self, record: QuotaRecord) {
+        self.fairness.restore(record, &mut self.kv.caps);
+    }
+
+    /// Like [`Self::restore_task`], and shares the task's strings with others of its kind.
+    pub(crate) fn restore_stored_task(&mut self, stored: StoredTask<'_, TaskSpec>) -> bool {
+        let task = stored.into_task(&mut self.specs);
+        self.restore_task(task)
+    }
+
+    /// Restores a task. Returns false if its id is already present.
+    pub(crate) fn restore_task(&mut self, task: Task) -> bool {
+        if self.task(task.id).is_some() {
+            return false;
+        }
+
+        self.store().put(task);
+        if self.faults.injected().keys_not_restored {
+            self.tasks.clear_keys();
+        }
+        true
+    }
+
+    pub(crate) fn restore_agent(&mut self, adopted: AdoptedAgent) {
+        self.epochs.store_agent(adopted);
+    }
+
+    pub(crate) fn restore_policy(&mut self, adopted: AdoptedPolicy) {
+        self.epochs.store_policy(adopted);
+    }
+
+    pub(crate) fn restore_epoch_count(&mut self, decided: EpochCount) {
+        self.epochs.store_count(decided);
+    }
+
+    pub(crate) fn restore_workflow_record(&mut self, record: Record) {
+        self.journals.restore(record, &self.tasks, &mut self.blobs);
+    }
+
+    pub(crate) fn restore_pack(&mut self, pack: Arc<Pack>) {
+        self.archive.store_pack(pack, &mut self.blobs, &mut self.queues);
+    }
+}
+
+/// Changes to a copy of the state.
+impl Shard {
+    /// Drops a task's record. Only a worker node's copy of the state may do this.
+    pub(crate) fn forget_task(&mut self, id: TaskId) {
+        self.store().purge(id);
+    }
+
+    /// Brings archived tasks back from the content of their pack, and returns the size of their
+    /// records. Only a reader's copy of the state may do this.
+    pub(crate) fn unarchive(
+        &mut self,
+        content: &[u8],
+        tasks: &[TaskId],
+    ) -> Result<usize, PackError> {
+        let (records, bytes) = packs::read(content, tasks, &mut self.specs)?;
+
+        self.archive.remove_tasks(tasks, &mut self.blobs, &mut self.queues);
+        for (task, workflow) in records {
+            self.store().put(task);
+            workflow.into_iter().for_each(|record| self.restore_workflow_record(record));
+        }
+        Ok(bytes)
+    }
+
+    /// Notes that a pack is lost. Only a reader's copy of the state may do this.
+    pub(crate) fn mark_lost(&mut self, pack: Digest) {
+        self.archive.mark_lost(pack);
+    }
+}
+
+/// A new generation.
+impl Shard {
+    pub(crate) fn reset_generation(&mut self, at: ApplyAt, reason: &str) {
+        self.tasks.reset_generation();
+        self.leases.reset_generation();
+
+        // Task watchers must list again, so these events are discarded.
+        let mut discarded = Vec::new();
+        let Lent { cx, journals, .. } = &mut self.lend(at, &mut discarded);
+        for (id, token) in cx.store.leases().all(cx.tasks()) {
+            let revocation = Revocation::without_cause(id, token, reason.to_owned());
+            let revoked = attempts::revoke(cx, journals, revocation);
+            assert!(revoked.is_some(), "the indexed lease of {id} is missing");
+        }
+        journals.follow_up(cx, 0);
+
+        self.epochs.reset_generation();
+        self.kv.reset_generation(at);
+    }
+}

@@ -1,0 +1,175 @@
+//! Orders the ways in which tasks leave memory: a sweep, an operator's removal, and the archive.
+//!
+//! A sweep dead-letters tasks past their deadline or queue timeout, and purges finished tasks after
+//! their retention, or sooner if there are too many. It also fires the timers of workflows. The
+//! leader proposes the sweep, and ledger time decides what is due.
+
+use std::sync::Arc;
+
+use quorate_types::doctor::Evictions;
+use quorate_types::recovery::TasksChanged;
+use quorate_types::{Digest, TaskId, TaskState, Time};
+
+use super::eviction::{Eviction, excess};
+use super::packs::{self, Drafts};
+use super::task::Phase;
+use super::{Lent, Shard};
+use crate::clock::ApplyAt;
+use crate::limits::SWEEP_MAX;
+use crate::outcome::{Events, Outcome};
+
+/// The packs that one entry drops. Each takes about a millisecond.
+const DROPPED_MAX: usize = 4;
+
+/// Sweeps and removals.
+impl Shard {
+    pub(super) fn sweep(&mut self, at: ApplyAt, rule: Eviction, events: &mut Events) -> Outcome {
+        let now = at.now;
+        self.fairness.advance(now);
+
+        let mut dead = 0;
+        let mut purged = 0;
+        let mut records = 0;
+        while records < SWEEP_MAX {
+            if let Some(id) = self.tasks.overdue(now) {
+                self.time_out(at, id, events);
+                dead += 1;
+                records += 1;
+            } else if self.fire_timer(at, events) {
+                records += 1;
+            } else if let Some(id) = self.next_purged(now, rule) {
+                if rule == Eviction::FromLargest {
+                    self.count_if_early(now, id);
+                }
+                records += self.discard(at, id, events);
+                purged += 1;
+            } else if self.archive.expire_pack(now, &mut self.blobs, &mut self.queues) {
+                records += SWEEP_MAX / DROPPED_MAX;
+            } else if self.fairness.drop_paid_debt(now) {
+                records += 1;
+            } else {
+                break;
+            }
+        }
+
+        let more = self.tasks.overdue(now).is_some()
+            || self.next_purged(now, rule).is_some()
+            || self.journals.next_due(now).is_some_and(|due| due <= now)
+            || self.archive.next_due().is_some_and(|due| due <= now);
+        Outcome::Swept { dead, purged, more }
+    }
+
+    /// The earliest time at which a sweep has work to do.
+    pub(crate) fn next_due(&self, now: Time, rule: Eviction) -> Option<Time> {
+        let times = [
+            self.tasks.next_due(),
+            excess(&self.tasks, &self.journals, rule).map(|_task| now),
+            self.archive.next_due(),
+            self.journals.next_due(now),
+            self.fairness.next_due(),
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    fn next_purged(&self, now: Time, rule: Eviction) -> Option<TaskId> {
+        self.tasks.expired(now).or_else(|| excess(&self.tasks, &self.journals, rule))
+    }
+
+    /// Counts an eviction, if the task is about to be purged before its retention ends.
+    fn count_if_early(&mut self, now: Time, id: TaskId) {
+        let Some(task) = self.task(id).filter(|task| task.expires() > Some(now)) else { return };
+        let namespace = task.spec.namespace.clone();
+        self.tasks.count_evictions(Evictions {
+            tasks: 1,
+            last: now,
+            namespace,
+            from_archive: false,
+        });
+    }
+
+    fn time_out(&mut self, at: ApplyAt, id: TaskId, events: &mut Events) {
+        let task = self.task(id).cloned();
+        let Some(task) = task else { unreachable!("{id} is indexed but has no record") };
+        let passed = task.spec.deadline().is_some_and(|deadline| deadline <= at.civil);
+        let reason = if passed {
+            "its deadline passed"
+        } else {
+            "no agent took it within its queue timeout"
+        };
+        self.lend(at, events).cx.end(&task, Phase::DeadLetter { at: at.now }, reason);
+    }
+
+    fn fire_timer(&mut self, at: ApplyAt, events: &mut Events) -> bool {
+        let Lent { cx, journals, .. } = &mut self.lend(at, events);
+        journals.fire_timer(cx)
+    }
+
+    fn discard(&mut self, at: ApplyAt, id: TaskId, events: &mut Events) -> usize {
+        let Lent { cx, journals, .. } = &mut self.lend(at, events);
+        journals.discard(cx, id)
+    }
+
+    /// Removes those of the tasks that are finished, and in `state` if one is given.
+    pub(super) fn remove_listed(
+        &mut self,
+        at: ApplyAt,
+        mut tasks: Vec<TaskId>,
+        state: Option<TaskState>,
+        next: Option<TaskId>,
+        events: &mut Events,
+    ) -> Outcome {
+        let is_accepted = |now: TaskState| now.is_final() && state.is_none_or(|it| it == now);
+        tasks.retain(|id| self.listing().state_of(*id).is_ok_and(is_accepted));
+
+        self.archive.remove_tasks(&tasks, &mut self.blobs, &mut self.queues);
+        tasks.iter().for_each(|id| _ = self.discard(at, *id, events));
+        Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next })
+    }
+}
+
+/// The archive.
+impl Shard {
+    /// An estimate of the memory that archiving could free at most, bytes.
+    pub(crate) const fn completed_memory(&self) -> u64 {
+        packs::completed_memory(&self.tasks, &self.journals)
+    }
+
+    pub(crate) fn draft_packs(&self, memory_max: u64) -> Drafts {
+        packs::draft_packs(&self.tasks, &self.journals, &self.faults, memory_max)
+    }
+
+    /// Replaces tasks by a reference to their pack. Skips those that have changed or gone since the
+    /// pack was written.
+    pub(super) fn archive_tasks(
+        &mut self,
+        at: ApplyAt,
+        digest: Digest,
+        listed: Vec<(TaskId, u64)>,
+        events: &mut Events,
+    ) -> Outcome {
+        let mut tasks = packs::unchanged(listed, &self.tasks, &self.journals);
+        let Some(namespace) = tasks.first().map(|task| task.spec.namespace.clone()) else {
+            return Outcome::Done;
+        };
+        tasks.retain(|task| task.spec.namespace == namespace);
+
+        let leaving: Vec<_> =
+            tasks.iter().map(|task| packs::leaving(task, &self.journals)).collect();
+        let pack = self.archive.describe(at.now, digest, namespace, &leaving, &self.faults);
+
+        tasks.iter().for_each(|task| _ = self.discard(at, task.id, events));
+        self.archive.store_pack(Arc::new(pack), &mut self.blobs, &mut self.queues);
+        Outcome::Done
+    }
+
+    /// Drops the first packs of the largest namespace while the archive has too many tasks.
+    pub(super) fn trim_archive(&mut self, now: Time, tasks_max: u64) -> Outcome {
+        for _pack in 0..DROPPED_MAX {
+            let evicted =
+                self.archive.evict_pack(now, tasks_max, &mut self.blobs, &mut self.queues);
+            let Some(evicted) = evicted else { break };
+            self.tasks.count_evictions(evicted);
+        }
+        Outcome::Done
+    }
+}
