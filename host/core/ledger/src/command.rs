@@ -34,6 +34,7 @@ pub use self::schedule::{ScheduleCommand, ScheduleStep};
 pub(crate) use self::shard::Revocation;
 pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
 pub use self::table::{CommandKind, ShardCommand, SystemCommand};
+pub(crate) use self::table::{ShardOperation, SystemOperation};
 pub use self::task_batch::TaskBatch;
 pub(crate) use self::task_batch::{BatchedTask, SubmitNonce};
 

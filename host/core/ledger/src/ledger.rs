@@ -92,6 +92,7 @@ impl Ledger {
         if let Err(full) = self.check_swarm_cap(&command) {
             return Ok(Applied { outcome: Outcome::Rejected(full), events: Vec::new() });
         }
+        // This precedes the conversion to an operation, which has no encoding.
         self.retain_for_workers(&command);
         let at = self.position();
         let mut events = Vec::new();
@@ -124,8 +125,8 @@ impl Ledger {
 
     fn execute(&mut self, at: ApplyAt, command: Command, events: &mut Events) -> StepResult {
         match command {
-            Command::System(command) => Ok(self.system.apply(at, command, events)),
-            Command::Shard(command) => Ok(self.shard.apply(at, command, events)),
+            Command::System(command) => Ok(self.system.apply(at, command.into(), events)),
+            Command::Shard(command) => Ok(self.shard.apply(at, command.into(), events)),
             Command::Keyed(key, inner) => self.execute_once(at, &key, *inner, events),
             Command::Batch(commands) => {
                 let execute = |one| self.execute(at, one, events).unwrap_or_else(Outcome::Rejected);

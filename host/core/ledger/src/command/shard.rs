@@ -55,13 +55,13 @@ impl Revocation {
         Self { task, token, cause: None, reason, shared: false, spares_suspect: false, plan: None }
     }
 
-    pub(crate) fn of_expired(leases: Vec<(TaskId, Token)>, reason: String) -> Vec<Self> {
+    pub(super) fn of_expired(leases: Vec<(TaskId, Token)>, reason: String) -> Vec<Self> {
         let reason = clip(reason);
         let revoke = |(task, token)| Self::without_cause(task, token, reason.clone());
         leases.into_iter().map(revoke).collect()
     }
 
-    pub(crate) fn of_lost(attempts: Vec<LostAttempt>) -> Vec<Self> {
+    pub(super) fn of_lost(attempts: Vec<LostAttempt>) -> Vec<Self> {
         let revoke = |attempt| {
             let LostAttempt { task, token, loss, reason, shared, spares_suspect, plan } = attempt;
             Self {

@@ -4,9 +4,13 @@
 //! The fields, in their order, are the body of the log entry. A kind number is never reused: system
 //! commands have 1 to 100, and shard commands 101 to 200. Worker nodes apply every system command
 //! and no shard command. Only system commands are audited, by `system/audit_rules.rs`.
+//!
+//! The state machines apply *operations*. Most commands are their own operation. A command that
+//! another has superseded stays in old logs, so its row ends with `=>` and the operation that it
+//! becomes. Its level, and the copy that worker nodes get, are those of the command as encoded.
 
 use quorate_types::agent::{LivenessChange, Promote, Registration};
-use quorate_types::attestation::AttemptResult;
+use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::feature_level::*;
 use quorate_types::kv::{KvRequest, LeaseId};
 use quorate_types::plugin::RegistryChange;
@@ -26,6 +30,13 @@ use super::*;
 use crate::limits::TaskLimits;
 use crate::outcome::ApplyError;
 
+/// Expands to the first of its expressions.
+macro_rules! first {
+    ($first:expr $(, $_others:expr)*) => {
+        $first
+    };
+}
+
 macro_rules! commands {
     (
         $($(#[$enum_doc:meta])* pub enum $enum:ident {$(
@@ -33,8 +44,8 @@ macro_rules! commands {
             $name:ident
             $(($($item:ident: $item_type:ty),+))?
             $({$($(#[$field_doc:meta])* $field:ident: $field_type:ty,)+})?
-            = $kind:literal $(in $batching:ident)?, $level:expr;
-        )+})+
+            = $kind:literal $(in $batching:ident)?, $level:expr $(=> $converted:expr)?;
+        )+} applied as $operation:ident {$($further:tt)*})+
         impl Command {$($own:ident = $own_kind:literal, $decode:expr;)+}
     ) => {
         $(
@@ -54,6 +65,24 @@ macro_rules! commands {
                 pub(crate) fn encode(&self, at: Time) -> Bytes {
                     match self {$(Self::$name $(($($item),+))? $({$($field),+})? => {
                         write(CommandKind::$name, at, &($($($item),+)? $($($field),+)?))
+                    })+}
+                }
+            }
+
+            /// A decoded command, in the form in which it is applied.
+            pub(crate) enum $operation {
+                $(
+                    // Leaves out the variant of a row that has a conversion.
+                    $(#[cfg(false)] #[doc = stringify!($converted)])?
+                    $name $(($($item_type),+))? $({$($field: $field_type),+})?,
+                )+
+                $($further)*
+            }
+
+            impl From<$enum> for $operation {
+                fn from(command: $enum) -> Self {
+                    match command {$($enum::$name $(($($item),+))? $({$($field),+})? => {
+                        first!($($converted,)? Self::$name $(($($item),+))? $({$($field),+})?)
                     })+}
                 }
             }
@@ -107,7 +136,8 @@ commands! {
         /// `NodeUp` only detach the external workers that are not marked as down.
         NodeDown(down: NodeDown) = 2, FEATURE_LEVEL_FIRST;
         /// Registers an agent, or its next incarnation. Returns `Outcome::Registered`.
-        RegisterAgent(spec: AgentSpec) = 3, FEATURE_LEVEL_FIRST;
+        RegisterAgent(spec: AgentSpec) = 3, FEATURE_LEVEL_FIRST
+            => Self::Register(spec.into());
         /// Retires an agent that left or crashed.
         RetireAgent(retire: RetireAgent) = 4, FEATURE_LEVEL_FIRST;
         /// Activates a policy, unless it is already active. Returns `Outcome::Activated`.
@@ -163,7 +193,7 @@ commands! {
         RotateSecret(step: RotationStep) = 33, FEATURE_LEVEL_ROTATION;
         /// Replaces the ciphertexts of secrets, skipping those that have changed meanwhile.
         ReencryptSecrets(values: Vec<Reencrypted>) = 34, FEATURE_LEVEL_ROTATION;
-    }
+    } applied as SystemOperation {}
 
     /// A change to the tasks, leases or keys of one shard.
     pub enum ShardCommand {
@@ -179,7 +209,8 @@ commands! {
             token: Token,
             /// The task's result.
             result: Payload,
-        } = 103 in Shared, FEATURE_LEVEL_FIRST;
+        } = 103 in Shared, FEATURE_LEVEL_FIRST
+            => Self::unsigned(task, token, Ok(result), None);
         /// Reports a failed attempt.
         Fail {
             /// The task.
@@ -190,7 +221,8 @@ commands! {
             error: String,
             /// Whether the failure is retryable.
             retry: bool,
-        } = 104 in Shared, FEATURE_LEVEL_FIRST;
+        } = 104 in Shared, FEATURE_LEVEL_FIRST
+            => Self::unsigned(task, token, Err(AttemptFailure { error, retry }), None);
         /// Expires task leases that had no heartbeat for their term, skipping any that already
         /// ended. Returns `Outcome::Requeued`.
         Expire {
@@ -198,7 +230,8 @@ commands! {
             leases: Vec<(TaskId, Token)>,
             /// The reason to record.
             reason: String,
-        } = 105 in Shared, FEATURE_LEVEL_FIRST;
+        } = 105 in Shared, FEATURE_LEVEL_FIRST
+            => Self::Revoke(Revocation::of_expired(leases, reason));
         /// Cancels a task.
         Cancel(task: TaskId) = 106 in Shared, FEATURE_LEVEL_FIRST;
         /// Copies agent incarnations from the system state machine. Returns `Outcome::Requeued`.
@@ -227,7 +260,8 @@ commands! {
             found: AttemptResult,
             /// The signature of the agent's node over the attestation.
             signature: [Digest; 2],
-        } = 112 in Shared, FEATURE_LEVEL_ATTESTATION;
+        } = 112 in Shared, FEATURE_LEVEL_ATTESTATION
+            => Self::signed(task, token, found, signature);
         /// Like `Fail`, with the failure policy's plan.
         FailPlanned {
             /// The task.
@@ -240,9 +274,11 @@ commands! {
             retry: bool,
             /// The failure policy's plan.
             plan: RecoveryPlan,
-        } = 113 in Shared, FEATURE_LEVEL_FAILURE_HANDLING;
+        } = 113 in Shared, FEATURE_LEVEL_FAILURE_HANDLING
+            => Self::unsigned(task, token, Err(AttemptFailure { error, retry }), Some(plan));
         /// Like `Expire`, with the cause of each loss. Returns `Outcome::Requeued`.
-        Lose(attempts: Vec<LostAttempt>) = 114 in Shared, loss_level(attempts);
+        Lose(attempts: Vec<LostAttempt>) = 114 in Shared, loss_level(attempts)
+            => Self::Revoke(Revocation::of_lost(attempts));
         /// Queues tasks again with all their attempts. Returns `Outcome::TasksChanged`.
         RetryTasks(selector: TaskSelector) = 115 in Alone, selector.level();
         /// Purges finished tasks. Returns `Outcome::TasksChanged`.
@@ -305,6 +341,11 @@ commands! {
         RecordBlobs(blobs: Vec<Digest>) = 140 in Bypass, FEATURE_LEVEL_BLOBS;
         /// Like `SubmitBatches`, but a task conflicts with a graph that has its idempotency key.
         SubmitTasks(batches: Vec<TaskBatch>) = 134 in Shared, FEATURE_LEVEL_GRAPH_KEYS;
+    } applied as ShardOperation {
+        /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
+        FinishOne(AttemptEnd, Option<RecoveryPlan>),
+        /// Revokes leases, skipping any that already ended. Returns `Outcome::Requeued`.
+        Revoke(Vec<Revocation>),
     }
 
     // The other variants of `Command`, with their decoders.
@@ -318,6 +359,26 @@ commands! {
         SetClock = 206, |kind, body| read(kind, body).map(Command::SetClock);
         ChangeCaps = 207,
             |kind, body| read(kind, body).map(|(change, shards)| Command::ChangeCaps(change, shards));
+    }
+}
+
+impl ShardOperation {
+    const fn unsigned(
+        task: TaskId,
+        token: Token,
+        result: AttemptResult,
+        plan: Option<RecoveryPlan>,
+    ) -> Self {
+        Self::FinishOne(AttemptEnd { task, token, result, signature: None }, plan)
+    }
+
+    const fn signed(
+        task: TaskId,
+        token: Token,
+        result: AttemptResult,
+        signature: [Digest; 2],
+    ) -> Self {
+        Self::FinishOne(AttemptEnd { task, token, result, signature: Some(signature) }, None)
     }
 }
 

@@ -68,6 +68,6 @@ impl Ledger {
 
     /// The outcome that a command would have in this state, which does not change.
     pub fn dry_run(&self, command: ShardCommand) -> Outcome {
-        self.shard.clone().apply(self.position(), command, &mut Vec::new())
+        self.shard.clone().apply(self.position(), command.into(), &mut Vec::new())
     }
 }

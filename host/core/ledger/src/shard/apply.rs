@@ -3,9 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate_types::attestation::AttemptFailure;
 use quorate_types::quota::QuotaChange;
-use quorate_types::worker::AttemptEnd;
 use quorate_types::{RequestError, Time};
 
 use super::eviction::Eviction;
@@ -13,7 +11,7 @@ use super::submit::{self, GraphKeys};
 use super::task::Task;
 use super::{Lent, Shard, attempts, select};
 use crate::clock::{ApplyAt, CLOCK_STEP_MIN, CivilClock, ClockOffset};
-use crate::command::{Revocation, ShardCommand};
+use crate::command::ShardOperation;
 use crate::outcome::{Events, Outcome, StepResult};
 
 impl Shard {
@@ -26,31 +24,36 @@ impl Shard {
     pub(crate) fn apply(
         &mut self,
         at: ApplyAt,
-        command: ShardCommand,
+        operation: ShardOperation,
         events: &mut Events,
     ) -> Outcome {
         let first_event = events.len();
-        let step = self.execute(at, command, events);
+        let step = self.execute(at, operation, events);
 
         let Lent { cx, journals, .. } = &mut self.lend(at, events);
         journals.follow_up(cx, first_event);
         step.unwrap_or_else(Outcome::Rejected)
     }
 
-    fn execute(&mut self, at: ApplyAt, command: ShardCommand, events: &mut Events) -> StepResult {
+    fn execute(
+        &mut self,
+        at: ApplyAt,
+        operation: ShardOperation,
+        events: &mut Events,
+    ) -> StepResult {
         let Lent { cx, epochs, journals, schedules, caps } = &mut self.lend(at, events);
-        match command {
-            ShardCommand::Submit(submissions) => Ok(submit::submit(cx, journals, submissions)),
-            ShardCommand::SubmitBatches(batches) => {
+        match operation {
+            ShardOperation::Submit(submissions) => Ok(submit::submit(cx, journals, submissions)),
+            ShardOperation::SubmitBatches(batches) => {
                 Ok(submit::submit_batches(cx, journals, batches, GraphKeys::Shared))
             }
-            ShardCommand::SubmitTasks(batches) => {
+            ShardOperation::SubmitTasks(batches) => {
                 Ok(submit::submit_batches(cx, journals, batches, GraphKeys::Exclusive))
             }
-            ShardCommand::SubmitGraph(tasks) => journals.submit_graph(cx, tasks),
+            ShardOperation::SubmitGraph(tasks) => journals.submit_graph(cx, tasks),
 
-            ShardCommand::Assign(assignments) => Ok(attempts::assign(cx, epochs, assignments)),
-            ShardCommand::AssignIf(predicted, assignments) => {
+            ShardOperation::Assign(assignments) => Ok(attempts::assign(cx, epochs, assignments)),
+            ShardOperation::AssignIf(predicted, assignments) => {
                 // The leader assigned on the state that it predicted after the commands that precede
                 // this one in its entry. Any other state could give the same ids to other tasks.
                 if predicted != self.task_digest() {
@@ -60,81 +63,63 @@ impl Shard {
                 let Lent { cx, epochs, .. } = &mut self.lend(at, events);
                 Ok(attempts::assign(cx, epochs, assignments))
             }
-            ShardCommand::Finish { namespace, attempts } => {
+            ShardOperation::Finish { namespace, attempts } => {
                 let finish =
                     |(end, plan)| attempts::finish(cx, journals, namespace.as_deref(), end, plan);
                 Ok(Outcome::Finished(attempts.into_iter().map(finish).collect()))
             }
-            ShardCommand::Complete { task, token, result } => {
-                let end = AttemptEnd { task, token, result: Ok(result), signature: None };
-                attempts::finish(cx, journals, None, end, None).map(|()| Outcome::Done)
+            ShardOperation::FinishOne(end, plan) => {
+                attempts::finish(cx, journals, None, end, plan).map(|()| Outcome::Done)
             }
-            ShardCommand::Attest { task, token, found, signature } => {
-                let end = AttemptEnd { task, token, result: found, signature: Some(signature) };
-                attempts::finish(cx, journals, None, end, None).map(|()| Outcome::Done)
+            ShardOperation::Revoke(revocations) => {
+                Ok(attempts::revoke_all(cx, journals, revocations))
             }
-            ShardCommand::Fail { task, token, error, retry } => {
-                let result = Err(AttemptFailure { error, retry });
-                let end = AttemptEnd { task, token, result, signature: None };
-                attempts::finish(cx, journals, None, end, None).map(|()| Outcome::Done)
-            }
-            ShardCommand::FailPlanned { task, token, error, retry, plan } => {
-                let result = Err(AttemptFailure { error, retry });
-                let end = AttemptEnd { task, token, result, signature: None };
-                attempts::finish(cx, journals, None, end, Some(plan)).map(|()| Outcome::Done)
-            }
-            ShardCommand::Expire { leases, reason } => {
-                Ok(attempts::revoke_all(cx, journals, Revocation::of_expired(leases, reason)))
-            }
-            ShardCommand::Lose(lost) => {
-                Ok(attempts::revoke_all(cx, journals, Revocation::of_lost(lost)))
-            }
-            ShardCommand::Defer(deferral) => attempts::defer(cx, deferral),
+            ShardOperation::Defer(deferral) => attempts::defer(cx, deferral),
 
-            ShardCommand::AdoptAgents { from, agents } => {
+            ShardOperation::AdoptAgents { from, agents } => {
                 Ok(attempts::adopt_agents(cx, epochs, journals, from, agents))
             }
-            ShardCommand::AdoptPolicy(adoption) => {
+            ShardOperation::AdoptPolicy(adoption) => {
                 events.extend(self.epochs.adopt_policy(at.index, self.group, adoption));
                 Ok(Outcome::Done)
             }
 
-            ShardCommand::WriteJournal(write) => journals.write(cx, write),
-            ShardCommand::Signal(signal) => journals.signal(cx, signal),
-            ShardCommand::Schedule(command) => schedules.change(cx, journals, caps, command),
+            ShardOperation::WriteJournal(write) => journals.write(cx, write),
+            ShardOperation::Signal(signal) => journals.signal(cx, signal),
+            ShardOperation::Schedule(command) => schedules.change(cx, journals, caps, command),
 
-            ShardCommand::Cancel(task) => select::cancel(cx, journals, task),
-            ShardCommand::CancelTasks(selector, grace_ms) => {
+            ShardOperation::Cancel(task) => select::cancel(cx, journals, task),
+            ShardOperation::CancelTasks(selector, grace_ms) => {
                 select::cancel_tasks(cx, journals, &selector, grace_ms)
             }
-            ShardCommand::RetryTasks(selector) => select::retry_tasks(cx, journals, &selector),
-            ShardCommand::RemoveTasks(selector) => {
+            ShardOperation::RetryTasks(selector) => select::retry_tasks(cx, journals, &selector),
+            ShardOperation::RemoveTasks(selector) => {
                 let (tasks, next) = select::select_removed(cx.listing(), &selector)?;
                 Ok(self.remove_listed(at, tasks, None, next, events))
             }
-            ShardCommand::RemoveListed { tasks, state, next } => {
+            ShardOperation::RemoveListed { tasks, state, next } => {
                 Ok(self.remove_listed(at, tasks, state, next, events))
             }
 
-            ShardCommand::Sweep => Ok(self.sweep(at, Eviction::Earliest, events)),
-            ShardCommand::SweepByNamespace => Ok(self.sweep(at, Eviction::FromLargest, events)),
-            ShardCommand::Archive(pack, tasks) => Ok(self.archive_tasks(at, pack, tasks, events)),
-            ShardCommand::TrimArchive(tasks_max) => Ok(self.trim_archive(at.now, tasks_max)),
+            ShardOperation::Sweep => Ok(self.sweep(at, Eviction::Earliest, events)),
+            ShardOperation::SweepByNamespace => Ok(self.sweep(at, Eviction::FromLargest, events)),
+            ShardOperation::Archive(pack, tasks) => Ok(self.archive_tasks(at, pack, tasks, events)),
+            ShardOperation::TrimArchive(tasks_max) => Ok(self.trim_archive(at.now, tasks_max)),
 
-            ShardCommand::PauseQueue(queue, paused) => self.queues.pause(queue, paused),
-            ShardCommand::ChangeQuota(change, shards) => self.change_quota(at, *change, shards),
-            ShardCommand::SetLimits(limits) => {
+            ShardOperation::PauseQueue(queue, paused) => self.queues.pause(queue, paused),
+            ShardOperation::ChangeQuota(change, shards) => self.change_quota(at, *change, shards),
+            ShardOperation::SetLimits(limits) => {
                 self.tasks.set_limits(limits);
                 Ok(Outcome::Done)
             }
 
-            ShardCommand::Kv(requests) => Ok(self.kv.apply(at, requests)),
-            ShardCommand::AgentKv { agent, incarnation, request } => {
+            ShardOperation::Kv(requests) => Ok(self.kv.apply(at, requests)),
+            ShardOperation::AgentKv { agent, incarnation, request } => {
                 self.epochs.check_primary(agent, incarnation)?;
                 Ok(self.kv.apply(at, vec![request]))
             }
-            ShardCommand::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
-            ShardCommand::RecordBlobs(blobs) => {
+            ShardOperation::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
+            ShardOperation::RecordBlobs(blobs) => {
                 for blob in blobs {
                     self.kv.blob_refs.record(blob);
                 }

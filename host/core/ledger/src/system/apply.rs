@@ -17,7 +17,7 @@ use super::nodes::Hosts;
 use super::swarms::SwarmReview;
 use super::tables::Tables;
 use crate::clock::ApplyAt;
-use crate::command::{Actor, AuditNote, DeploymentCommand, SystemCommand};
+use crate::command::{Actor, AuditNote, DeploymentCommand, SystemOperation};
 use crate::limits::{check_agent, check_name, check_options};
 use crate::outcome::{Events, Outcome, StepResult};
 
@@ -26,15 +26,15 @@ impl System {
     pub(crate) fn apply(
         &mut self,
         at: ApplyAt,
-        command: SystemCommand,
+        command: SystemOperation,
         events: &mut Events,
     ) -> Outcome {
         // From the council's level on, only a proposer bypassing rollouts uses `ActivatePolicy`.
-        let is_direct = matches!(command, SystemCommand::ActivatePolicy(_));
+        let is_direct = matches!(command, SystemOperation::ActivatePolicy(_));
         let audit_from = if is_direct { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_REGISTRY };
         let Tables { drains, rotations, .. } = &*self.tables;
         let entry = audit_note(&command, self.membership.list(), drains, rotations);
-        let review = SwarmReview::new(&self.agents, matches!(command, SystemCommand::Cluster(_)));
+        let review = SwarmReview::new(&self.agents, matches!(command, SystemOperation::Cluster(_)));
 
         let mut cx = Ctx { at, level: self.feature_level, events };
         let result = self.execute(&mut cx, command);
@@ -64,7 +64,7 @@ impl System {
         self.tables_mut().audit.name_actor(at.index, actor);
     }
 
-    fn execute(&mut self, cx: &mut Ctx<'_>, command: SystemCommand) -> StepResult {
+    fn execute(&mut self, cx: &mut Ctx<'_>, command: SystemOperation) -> StepResult {
         let at = cx.at;
         let hosts = Hosts { nodes: &self.nodes, members: self.membership.list() };
         let Tables {
@@ -81,62 +81,61 @@ impl System {
         } = Arc::make_mut(&mut self.tables);
 
         match command {
-            SystemCommand::RaiseFeatureLevel(level) => self.raise(level),
-            SystemCommand::Audit(note) => {
+            SystemOperation::RaiseFeatureLevel(level) => self.raise(level),
+            SystemOperation::Audit(note) => {
                 audit.append(at, note);
                 Ok(Outcome::Done)
             }
 
-            SystemCommand::NodeUp(up) => self.node_up(cx, up),
-            SystemCommand::NodeDown(down) => self.node_down(cx, down),
-            SystemCommand::SeedMembers(members) => self.membership.seed(members),
-            SystemCommand::AdmitMember(member) => self.membership.admit(member),
-            SystemCommand::RemoveMember(id) => self.remove_member(cx, id),
-            SystemCommand::ReserveVoters(reservation) => {
+            SystemOperation::NodeUp(up) => self.node_up(cx, up),
+            SystemOperation::NodeDown(down) => self.node_down(cx, down),
+            SystemOperation::SeedMembers(members) => self.membership.seed(members),
+            SystemOperation::AdmitMember(member) => self.membership.admit(member),
+            SystemOperation::RemoveMember(id) => self.remove_member(cx, id),
+            SystemOperation::ReserveVoters(reservation) => {
                 self.membership.reserve_voters(reservation)
             }
-            SystemCommand::Cluster(command) => self.change_cluster(cx, command),
+            SystemOperation::Cluster(command) => self.change_cluster(cx, command),
 
-            SystemCommand::RegisterAgent(spec) => self.register(cx, spec.into()),
-            SystemCommand::Register(registration) => self.register(cx, registration),
-            SystemCommand::RetireAgent(retire) => self.agents.retire(cx, retire),
-            SystemCommand::SetCapabilities(change) => self.agents.set_capabilities(cx, change),
-            SystemCommand::SetLiveness(changes) => Ok(self.agents.set_liveness(at.now, &changes)),
-            SystemCommand::MoveAgents(moves) => Ok(self.agents.move_detached(cx, &moves, hosts)),
-            SystemCommand::RemoveAgents { absent_ms } => {
+            SystemOperation::Register(registration) => self.register(cx, registration),
+            SystemOperation::RetireAgent(retire) => self.agents.retire(cx, retire),
+            SystemOperation::SetCapabilities(change) => self.agents.set_capabilities(cx, change),
+            SystemOperation::SetLiveness(changes) => Ok(self.agents.set_liveness(at.now, &changes)),
+            SystemOperation::MoveAgents(moves) => Ok(self.agents.move_detached(cx, &moves, hosts)),
+            SystemOperation::RemoveAgents { absent_ms } => {
                 Ok(self.agents.remove_absent(cx, absent_ms))
             }
-            SystemCommand::Promote(promote, reason) => {
+            SystemOperation::Promote(promote, reason) => {
                 self.agents.promote(cx, promote, reason, drains)
             }
-            SystemCommand::Swarm(change) => swarms.change(at, change, &mut self.agents, drains),
+            SystemOperation::Swarm(change) => swarms.change(at, change, &mut self.agents, drains),
 
-            SystemCommand::ActivatePolicy(activate) => {
+            SystemOperation::ActivatePolicy(activate) => {
                 self.slots.activate(cx, activate, council, registry, deployments, hosts)
             }
-            SystemCommand::OfferPolicy(offer) => {
+            SystemOperation::OfferPolicy(offer) => {
                 self.slots.offer(cx, offer, council, registry, deployments, hosts)
             }
-            SystemCommand::AdvancePolicy(advance) => {
+            SystemOperation::AdvancePolicy(advance) => {
                 self.slots.advance(cx, advance, council, registry, audit)
             }
-            SystemCommand::RevertPolicy(revert) => {
+            SystemOperation::RevertPolicy(revert) => {
                 self.slots.revert(cx, revert, council, deployments, hosts)
             }
-            SystemCommand::ChangeRegistry(change) => self.change_registry(cx, change),
-            SystemCommand::Deployment(command) => self.change_deployments(cx, command),
+            SystemOperation::ChangeRegistry(change) => self.change_registry(cx, change),
+            SystemOperation::Deployment(command) => self.change_deployments(cx, command),
 
-            SystemCommand::SetSecret(id, value) => {
+            SystemOperation::SetSecret(id, value) => {
                 secrets.set(&id, value, at.civil)?;
                 deployments.reload_secret(at.index, &id, hosts);
                 Ok(Outcome::Done)
             }
-            SystemCommand::RemoveSecret(id) => {
+            SystemOperation::RemoveSecret(id) => {
                 deployments.check_unused(&id)?;
                 secrets.remove(&id)
             }
-            SystemCommand::ReencryptSecrets(values) => Ok(secrets.reencrypt(values)),
-            SystemCommand::RotateSecret(step) => {
+            SystemOperation::ReencryptSecrets(values) => Ok(secrets.reencrypt(values)),
+            SystemOperation::RotateSecret(step) => {
                 rotations.take_step(at.civil, step, secrets, access)
             }
         }

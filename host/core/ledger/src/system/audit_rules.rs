@@ -11,86 +11,85 @@ use super::drains::Drains;
 use super::members::MemberList;
 use super::rotation::Rotations;
 use crate::command::{
-    AuditNote, ClusterCommand, ClusterMember, DeploymentCommand, NewDeployment, SystemCommand,
+    AuditNote, ClusterCommand, ClusterMember, DeploymentCommand, NewDeployment, SystemOperation,
 };
 
 /// Returns the audit entry for a command that changes the cluster's configuration or plugins.
 /// Commands that nodes issue on their own produce events instead.
 pub(super) fn audit_note(
-    command: &SystemCommand,
+    command: &SystemOperation,
     members: &MemberList,
     drains: &Drains,
     rotations: &Rotations,
 ) -> Option<AuditNote> {
     let (operation, subject) = match command {
-        SystemCommand::OfferPolicy(offer) => {
+        SystemOperation::OfferPolicy(offer) => {
             let policy = &offer.activate;
             let digest = policy.digest.short();
             ("apply policy", format!("{} ({digest}) to slot {}", policy.name, policy.slot))
         }
-        SystemCommand::ActivatePolicy(policy) => {
+        SystemOperation::ActivatePolicy(policy) => {
             let digest = policy.digest.short();
             ("activate policy", format!("{} ({digest}) in slot {}", policy.name, policy.slot))
         }
-        SystemCommand::RevertPolicy(revert) => {
+        SystemOperation::RevertPolicy(revert) => {
             let subject =
                 format!("epoch {} of slot {}: {}", revert.epoch, revert.slot, revert.reason);
             ("take policy back", subject)
         }
-        SystemCommand::ChangeRegistry(RegistryChange::Trust(publisher)) => {
+        SystemOperation::ChangeRegistry(RegistryChange::Trust(publisher)) => {
             ("trust publisher", format!("{} ({})", publisher.name, publisher.key))
         }
-        SystemCommand::ChangeRegistry(RegistryChange::Distrust(key)) => {
+        SystemOperation::ChangeRegistry(RegistryChange::Distrust(key)) => {
             ("distrust publisher", key.to_string())
         }
-        SystemCommand::ChangeRegistry(RegistryChange::Add(release)) => {
+        SystemOperation::ChangeRegistry(RegistryChange::Add(release)) => {
             ("add plugin", format!("{}@{}", release.name, release.version))
         }
-        SystemCommand::ChangeRegistry(RegistryChange::Remove(name, version)) => {
+        SystemOperation::ChangeRegistry(RegistryChange::Remove(name, version)) => {
             ("remove plugin", format!("{name}@{version}"))
         }
-        SystemCommand::ChangeRegistry(RegistryChange::Heed(decision)) => {
+        SystemOperation::ChangeRegistry(RegistryChange::Heed(decision)) => {
             ("follow decision", council::describe(decision))
         }
-        SystemCommand::AdmitMember(member) => {
+        SystemOperation::AdmitMember(member) => {
             ("admit member", format!("{} ({}) at {}", member.id, member.name, member.address))
         }
-        SystemCommand::Cluster(command) => describe_cluster(command, members, drains)?,
-        SystemCommand::Deployment(command) => describe_deployment(command)?,
-        SystemCommand::SetSecret(id, _value) => {
+        SystemOperation::Cluster(command) => describe_cluster(command, members, drains)?,
+        SystemOperation::Deployment(command) => describe_deployment(command)?,
+        SystemOperation::SetSecret(id, _value) => {
             ("set secret", format!("{}/{}", id.namespace, id.name))
         }
-        SystemCommand::RemoveSecret(id) => {
+        SystemOperation::RemoveSecret(id) => {
             ("remove secret", format!("{}/{}", id.namespace, id.name))
         }
-        SystemCommand::RotateSecret(step) if rotations.has_taken(*step) => return None,
-        SystemCommand::RotateSecret(RotationStep::Start { old, new }) => {
+        SystemOperation::RotateSecret(step) if rotations.has_taken(*step) => return None,
+        SystemOperation::RotateSecret(RotationStep::Start { old, new }) => {
             ("rotate cluster secret", format!("{old} to {new}: {}", Phase::Trust))
         }
-        SystemCommand::RotateSecret(RotationStep::Enter(new, phase)) => {
+        SystemOperation::RotateSecret(RotationStep::Enter(new, phase)) => {
             ("rotate cluster secret", format!("{} to {new}: {phase}", rotations.latest()?.old))
         }
-        SystemCommand::RemoveMember(node) => ("remove member", node.to_string()),
-        SystemCommand::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
-        SystemCommand::Promote(Promote::Standby(agent), _) => {
+        SystemOperation::RemoveMember(node) => ("remove member", node.to_string()),
+        SystemOperation::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
+        SystemOperation::Promote(Promote::Standby(agent), _) => {
             ("promote standby", agent.to_string())
         }
-        SystemCommand::Promote(Promote::Replace(..), _)
-        | SystemCommand::Register(_)
-        | SystemCommand::SetLiveness(_)
-        | SystemCommand::MoveAgents(_)
-        | SystemCommand::Swarm(_)
-        | SystemCommand::ReencryptSecrets(_)
-        | SystemCommand::RemoveAgents { .. }
-        | SystemCommand::NodeUp(_)
-        | SystemCommand::NodeDown(_)
-        | SystemCommand::RegisterAgent(_)
-        | SystemCommand::RetireAgent(_)
-        | SystemCommand::SetCapabilities(_)
-        | SystemCommand::SeedMembers(_)
-        | SystemCommand::ReserveVoters(_)
-        | SystemCommand::AdvancePolicy(_)
-        | SystemCommand::Audit(_) => return None,
+        SystemOperation::Promote(Promote::Replace(..), _)
+        | SystemOperation::Register(_)
+        | SystemOperation::SetLiveness(_)
+        | SystemOperation::MoveAgents(_)
+        | SystemOperation::Swarm(_)
+        | SystemOperation::ReencryptSecrets(_)
+        | SystemOperation::RemoveAgents { .. }
+        | SystemOperation::NodeUp(_)
+        | SystemOperation::NodeDown(_)
+        | SystemOperation::RetireAgent(_)
+        | SystemOperation::SetCapabilities(_)
+        | SystemOperation::SeedMembers(_)
+        | SystemOperation::ReserveVoters(_)
+        | SystemOperation::AdvancePolicy(_)
+        | SystemOperation::Audit(_) => return None,
     };
     Some(AuditNote { operation: operation.to_owned(), subject, denied: None })
 }
