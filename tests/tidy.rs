@@ -121,6 +121,102 @@ const KERNEL_MODULES: &[&str] = &[
     "kernel",
 ];
 
+/// The ledger's modules, lowest first. Each may import only those before it.
+const LEDGER_MODULES: &[&str] = &[
+    "set_hash",
+    "maps",
+    "agent_set",
+    "clock",
+    "limits",
+    "outcome",
+    "caps",
+    "command",
+    "recent",
+    // The state machines.
+    "kv",
+    "shard",
+    "system",
+    "ledger",
+    // The modules that read or replace a whole ledger.
+    "feeds",
+    "adoptions",
+    "snapshot",
+    "mirror",
+    "generation_reset",
+    "query",
+    "views",
+];
+
+/// The modules of the ledger's `shard`, under the same rule. `mod` defines `Shard`.
+const SHARD_MODULES: &[&str] = &[
+    "hint",
+    "task_set",
+    "shares",
+    "counters",
+    "spec",
+    "task",
+    "stored",
+    "transition",
+    // The parts that are told of each transition.
+    "tasks",
+    "queues",
+    "leases",
+    "blobs",
+    "fairness",
+    // The other parts and the operations, with what they borrow.
+    "epochs",
+    "archive",
+    "listing",
+    "store",
+    "context",
+    "journals",
+    "attempts",
+    "submit",
+    "select",
+    "schedules",
+    "packs",
+    "eviction",
+    // The files that order the parts.
+    "mod",
+    "retention",
+    "apply",
+    "restore",
+];
+
+/// The modules of the ledger's `system`, under the same rule. `mod` defines `System`.
+const SYSTEM_MODULES: &[&str] = &[
+    "records",
+    "table",
+    "context",
+    // The parts.
+    "members",
+    "nodes",
+    "drains",
+    "voters",
+    "audit",
+    "access",
+    "secrets",
+    "rotation",
+    "council",
+    "plugin_registry",
+    "agents",
+    "swarms",
+    "deployments",
+    "slots",
+    // The modules that see several parts.
+    "joining",
+    "audit_rules",
+    "tables",
+    // The files that order the parts.
+    "mod",
+    "cluster",
+    "apply",
+    "restore",
+];
+
+/// The files that may implement one of the ledger's state machines. Other code belongs to a part.
+const STATE_MACHINE_FILES_MAX: usize = 4;
+
 const LINES_MAX: usize = 500;
 const BANNED: &[&str] =
     &["manager", "handler", "helper", "util", "utils", "common", "misc", "tracker", "processor"];
@@ -246,6 +342,113 @@ fn kernel_modules_import_only_lower_modules() {
         }
     }
     assert_none("kernel imports that could form a cycle", &violations);
+}
+
+/// The ledger's files without its tests, each with its path below `src/`.
+fn ledger_sources() -> Vec<(String, String)> {
+    let without_tests = |(name, text): (String, String)| {
+        let path = name.strip_prefix("host/core/ledger/src/")?;
+        let is_test = path.split(['/', '.']).any(|segment| segment == "tests");
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        (!is_test).then(|| (path.to_owned(), code.to_owned()))
+    };
+    all_sources().into_iter().filter_map(without_tests).collect()
+}
+
+/// The paths in a line of `module` that start with `crate::`, `super::` or `self::`, as paths from
+/// the crate's root. A group in braces or a glob ends its path with an empty segment.
+fn absolute_paths<'a>(line: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
+    let is_in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+    let mut paths = Vec::new();
+    for word in line.split(|c| !is_in_path(c)) {
+        let is_visibility = line.contains(&format!("pub(in {word})"));
+        let is_anchored = ["crate::", "super::", "self::"].iter().any(|it| word.starts_with(it));
+        if is_visibility || !is_anchored {
+            continue;
+        }
+
+        let mut path = module.to_vec();
+        for segment in word.split("::") {
+            match segment {
+                "crate" => path.clear(),
+                "super" => _ = path.pop(),
+                "self" => {}
+                name => path.push(name),
+            }
+        }
+        paths.push(path);
+    }
+    paths
+}
+
+/// The imports among the children of the ledger's module `parent` that do not follow `order`.
+///
+/// A path that names no child right after `parent` counts as an import of `parent` itself, because
+/// a re-export or a group in braces could hide a cycle. That is `mod` if `order` lists it, and
+/// otherwise a violation.
+fn upward_ledger_imports(parent: &[&str], order: &[&str]) -> Vec<String> {
+    let rank = |child: &str| order.iter().position(|known| *known == child);
+    let mut violations = Vec::new();
+    for (file, code) in ledger_sources() {
+        let segments: Vec<&str> = file.trim_end_matches(".rs").split('/').collect();
+        let Some([child, ..]) = segments.strip_prefix(parent) else { continue };
+        if file == "lib.rs" {
+            continue;
+        }
+        let Some(own) = rank(child) else {
+            violations.push(format!("{file}: not in the order of its modules"));
+            continue;
+        };
+
+        let module = segments.strip_suffix(&["mod"]).unwrap_or(&segments);
+        let is_upward = |path: &Vec<&str>| {
+            let Some(inside) = path.strip_prefix(parent) else { return false };
+            let other = inside.first().and_then(|child| rank(child)).or_else(|| rank("mod"));
+            other.is_none_or(|other| other > own)
+        };
+        for (number, line) in (1..).zip(code.lines().map(str::trim)) {
+            if !line.starts_with("//") && absolute_paths(line, module).iter().any(is_upward) {
+                violations.push(format!("{file}:{number}: {line}"));
+            }
+        }
+    }
+    violations
+}
+
+#[test]
+fn ledger_modules_import_only_lower_modules() {
+    let violations = upward_ledger_imports(&[], LEDGER_MODULES);
+    assert_none("ledger imports that could form a cycle", &violations);
+}
+
+#[test]
+fn shard_parts_import_only_lower_parts() {
+    let violations = upward_ledger_imports(&["shard"], SHARD_MODULES);
+    assert_none("imports in the ledger's shard that could form a cycle", &violations);
+}
+
+#[test]
+fn system_parts_import_only_lower_parts() {
+    let violations = upward_ledger_imports(&["system"], SYSTEM_MODULES);
+    assert_none("imports in the ledger's system that could form a cycle", &violations);
+}
+
+#[test]
+fn state_machines_are_implemented_in_few_files() {
+    let sources = ledger_sources();
+    for machine in ["Shard", "System"] {
+        let implements = |line: &str| {
+            let head = line.trim_start().strip_prefix("impl").and_then(|it| it.split('{').next());
+            head.is_some_and(|head| head.trim_end().rsplit([' ', ':']).next() == Some(machine))
+        };
+        let files = sources.iter().filter(|(_file, code)| code.lines().any(implements));
+        let files: Vec<_> = files.map(|(file, _code)| file).collect();
+
+        assert!(
+            (1..=STATE_MACHINE_FILES_MAX).contains(&files.len()),
+            "`impl {machine}` must be in 1 to {STATE_MACHINE_FILES_MAX} files, but is in {files:?}"
+        );
+    }
 }
 
 #[test]

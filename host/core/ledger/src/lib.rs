@@ -14,6 +14,10 @@
 //! Reasons, audit entries and errors recorded under a request id or idempotency key are part of the
 //! state. Their text must not change within a feature level, or nodes of different releases would
 //! compute different digests.
+//!
+//! Each state machine consists of parts with private state, which the headers of `shard` and `system`
+//! list. Imports run one way, in the order that `tests/tidy.rs` lists: `command` and the other shared
+//! modules are below the state machines, and `query` and `views` are above the `ledger`.
 
 #![forbid(unsafe_code)]
 
