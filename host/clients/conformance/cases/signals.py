@@ -105,6 +105,15 @@ def later_signal_hands_tasks_over(t: Trial) -> None:
     assert_handed_over(t, worker, jobs)
 
 
+@case(rust="the Rust worker takes any signal within a second for a repeat")
+def other_signal_is_not_a_repeat(t: Trial) -> None:
+    worker = t.worker()
+    jobs = start_endless(t)
+    worker.signal(SIGINT)
+    worker.signal(SIGTERM)
+    assert_handed_over(t, worker, jobs)
+
+
 @case(rust="`run_until` takes one future, so there is no second stop")
 def second_stop_hands_tasks_over(t: Trial) -> None:
     worker = t.worker()

@@ -25,24 +25,22 @@ _forking = threading.local()
 async def handled_by(callback: Callable[[], None]) -> AsyncIterator[None]:
     """Calls `callback` on the running event loop for each SIGTERM and SIGINT, except a repeat."""
     loop = asyncio.get_running_loop()
-    first: float | None = None
+    first: dict[signal.Signals, float] = {}
 
-    def received() -> None:
-        nonlocal first
-        if first is None:
-            first = time.monotonic()
+    def received(number: signal.Signals) -> None:
+        now = time.monotonic()
+        if number not in first or now - first[number] >= _SAME_SIGNAL:
             callback()
-        elif time.monotonic() - first >= _SAME_SIGNAL:
-            callback()
+        first.setdefault(number, now)
 
     previous = {one: signal.getsignal(one) for one in _SIGNALS}
     for one in _SIGNALS:
-        loop.add_signal_handler(one, received)
+        loop.add_signal_handler(one, received, one)
     _handled.update(_SIGNALS)
     try:
         yield
-        if first is not None:
-            await asyncio.sleep(first + _LINGER - time.monotonic())
+        if first:
+            await asyncio.sleep(max(first.values()) + _LINGER - time.monotonic())
     finally:
         _handled.clear()
         for one, handler in previous.items():

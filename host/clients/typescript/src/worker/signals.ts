@@ -6,6 +6,7 @@ const REPEAT_MS = 1_000;
 
 /** Calls `stop` for each signal that is not a repeat of the one before. */
 export class StopSignals {
+  #received?: string;
   #receivedAt = -Infinity;
   #closed = false;
 
@@ -26,8 +27,11 @@ export class StopSignals {
     else remove();
   }
 
-  readonly #receive = (): void => {
-    if (this.#closed || performance.now() - this.#receivedAt < REPEAT_MS) return;
+  readonly #receive = (signal: string): void => {
+    const isRepeat = signal === this.#received && performance.now() - this.#receivedAt < REPEAT_MS;
+    if (this.#closed || isRepeat) return;
+
+    this.#received = signal;
     this.#receivedAt = performance.now();
     this.stop();
   };
