@@ -234,7 +234,7 @@ export class Client {
 
   /** Reads a quota. */
   async quota(name: string): Promise<records.Quota> {
-    return this.#get(`/v1/quotas/${segment(name)}`, quotas.QUOTA, this.http.scope());
+    return quotas.get(this.http, name);
   }
 
   /** Removes a quota, if it exists. */

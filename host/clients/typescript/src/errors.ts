@@ -1,5 +1,7 @@
 /** A failed request. `kind` is the API's problem kind, such as `invalid` or `forbidden`. */
 export class QuorateError extends Error {
+  /** The API's stable code, which refines `kind`. It is `kind` if the node has sent none. */
+  code: string;
   /** @internal */
   retryAfterMs = 0;
   /** @internal Whether TLS failed although no certificate was rejected. */
@@ -13,6 +15,7 @@ export class QuorateError extends Error {
   ) {
     super(message);
     this.name = new.target.name;
+    this.code = kind;
   }
 
   /** Whether the same request may succeed later or at another node. */
@@ -52,6 +55,7 @@ export class SubmitManyError extends QuorateError {
     const advice = `see \`ids\`, and ${repeat} to add the rest`;
     super(`${cause.message} (${accepted}; ${advice})`, cause.kind, cause.status, cause.trace);
     this.cause = cause;
+    this.code = cause.code;
   }
 }
 

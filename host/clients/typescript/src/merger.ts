@@ -129,5 +129,7 @@ export class Merger<I extends Item, T> {
 
 function copyOf(error: QuorateError): QuorateError {
   const Class = error.constructor as typeof QuorateError;
-  return new Class(error.message, error.kind, error.status, error.trace);
+  const copy = new Class(error.message, error.kind, error.status, error.trace);
+  copy.code = error.code;
+  return copy;
 }

@@ -140,6 +140,11 @@ export interface TaskFilters {
 export interface TaskListOptions extends TaskFilters {
   /** Leaves out the children of other tasks. */
   roots?: boolean;
+  /**
+   * `true` selects the tasks that wait for a signal, child, sleep or dependency, whose state is
+   * `queued`. `false` leaves them out.
+   */
+  waiting?: boolean;
   /** Starts with the latest submission. The default order is by id. */
   newest?: boolean;
   /** The number of tasks in all. The default is no limit. */

@@ -11,6 +11,7 @@ import { hasShape } from "./shape.js";
 
 export interface Problem {
   type: string;
+  code?: string;
   status: number;
   detail: string;
   next?: string;
@@ -33,6 +34,7 @@ export function fromProblem(problem: Problem): QuorateError {
   const Class = CLASSES.get(kind) ?? QuorateError;
   const error = new Class(message, kind, problem.status, problem.trace);
   error.retryAfterMs = Number(problem.retry_after_ms) || 0;
+  if (typeof problem.code === "string") error.code = problem.code;
   return error;
 }
 

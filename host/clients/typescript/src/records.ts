@@ -100,6 +100,8 @@ export interface Schedule {
   cron: string;
   time_zone: string;
   paused: boolean;
+  /** An older node leaves this out, so read it with `overlapOf`. */
+  overlap?: Overlap;
   /** The fields of the tasks that the schedule submits. */
   task: Record<string, unknown>;
   created: number;

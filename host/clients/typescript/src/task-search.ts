@@ -27,13 +27,15 @@ function queryOf(method: string, filters: TaskFilters): Query {
 }
 
 export async function* list(http: Transport, options: TaskListOptions): AsyncGenerator<Task, void> {
-  const { newest, roots, limit = Infinity, ...filters } = options;
+  const { newest, roots, waiting, limit = Infinity, ...filters } = options;
   if (!(limit === Infinity || (Number.isInteger(limit) && limit >= 0))) {
     throw invalid("limit", "a whole number", limit);
   }
+  if (typeof (waiting ?? false) !== "boolean") throw invalid("waiting", "a boolean", waiting);
+
   const order = newest ? "newest" : undefined;
   const paging = { order, limit: Math.min(limit, PAGE_TASKS) };
-  const query = { ...queryOf("tasks", filters), ...paging, roots: roots || undefined };
+  const query = { ...queryOf("tasks", filters), ...paging, roots: roots || undefined, waiting };
   let left = limit;
   if (left === 0) return;
   for await (const task of http.pages<Task>("/v1/tasks", query, "tasks", TASK)) {

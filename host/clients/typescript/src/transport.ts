@@ -26,6 +26,8 @@ export const EVENT_STREAM = "text/event-stream";
 const OCTET_STREAM = "application/octet-stream";
 // Every response of a node has this header.
 const NODE_HEADER = "quorate-trace";
+// Selects the shape of responses. A node that is too old to know the header ignores it.
+const API_VERSION = "2";
 
 export type Query = Record<string, string | number | boolean | readonly string[] | undefined>;
 
@@ -295,6 +297,7 @@ export class Transport {
   #headers(): Record<string, string> {
     const [token, traceparent] = [this.#config.token, currentTraceparent()];
     return {
+      "quorate-api-version": API_VERSION,
       ...(token && { authorization: `Bearer ${token}` }),
       ...(traceparent && { traceparent }),
     };

@@ -5,6 +5,7 @@ import "./local/tasks.js";
 import "./local/merging.js";
 import "./local/leader.js";
 import "./local/quotas.js";
+import "./local/api-versions.js";
 import "./local/coordination.js";
 import "./local/handlers.js";
 import "./local/workflows.js";

@@ -20,7 +20,7 @@ from ._reports import Reports
 from ._retry import persist, within_size_limit
 from ._slots import NoSlot, Slots
 from ._stalls import Stalls
-from ._values import shaped, to_inline
+from ._values import fairness_key_of, shaped, to_inline
 from ._workflow.journal import Journal
 from ._workflow.link import Link
 from ._workflow.run import Run
@@ -86,6 +86,7 @@ class Attempts:
                     traceparent=_trace.of_task(spec.get("trace", ""), id, token),
                     token=token,
                     labels=spec.get("labels", {}),
+                    _fairness_key=fairness_key_of(spec),
                     _report=progress.report,
                     _run=run,
                 )

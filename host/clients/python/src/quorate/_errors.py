@@ -1,6 +1,7 @@
 """The library's exceptions."""
 
 import json
+from functools import cached_property
 from typing import Any, Self
 
 
@@ -15,6 +16,11 @@ class QuorateError(Exception):
         self.status = status
         self.trace = trace
         self.retry_after = 0.0
+
+    @cached_property
+    def code(self) -> str:
+        """The API's stable code, which refines `kind`. It is `kind` if the node has sent none."""
+        return self.kind
 
     @property
     def transient(self) -> bool:
@@ -64,6 +70,7 @@ class SubmitManyError(QuorateError):
         detail = f"{accepted}; {advice}: {cause}"
         error = cls(detail, cause.kind, cause.status, cause.trace)
         error.ids, error.key, error.retry_after = ids, key, cause.retry_after
+        error.code = cause.code
         return error
 
 
@@ -149,4 +156,6 @@ def from_problem(problem: dict[str, Any]) -> QuorateError:
     detail = "; ".join(filter(None, [problem["detail"], problem.get("next")]))
     error = _CLASSES.get(kind, QuorateError)(detail, kind, problem["status"], problem.get("trace"))
     error.retry_after = (problem.get("retry_after_ms") or 0) / 1000
+    if isinstance(code := problem.get("code"), str):
+        error.code = code
     return error

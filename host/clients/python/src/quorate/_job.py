@@ -42,11 +42,12 @@ class Job(Payload):
     # Takes parts per million and a note.
     _report: Callable[[int, str], None] | None = field(default=None, repr=False, compare=False)
     _run: "Run | None" = field(default=None, repr=False, compare=False)
+    _fairness_key: str | None = field(default=None, repr=False)
 
     @property
     def fairness_key(self) -> str | None:
         """The task's fairness key, which its children inherit. A call has none."""
-        return self.labels.get(LABEL_FAIRNESS_KEY) or None
+        return self._fairness_key or self.labels.get(LABEL_FAIRNESS_KEY) or None
 
     @property
     def cancelled(self) -> bool:

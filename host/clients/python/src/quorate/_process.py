@@ -58,9 +58,8 @@ class InChild:
     def _relay(self, channel: Connection) -> Outcome:
         job = self._job
         self._pid = channel.recv()
-        channel.send(
-            {one.name: getattr(job, one.name) for one in fields(job) if one.name[0] != "_"}
-        )
+        facts = {one.name: getattr(job, one.name) for one in fields(job) if one.name[0] != "_"}
+        channel.send(facts | {"_fairness_key": job.fairness_key})
         # A process that has left the child's group may keep the channel open after a crash.
         while channel in wait([channel, self._lifeline]) or channel.poll():
             match channel.recv():

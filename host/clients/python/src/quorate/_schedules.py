@@ -37,8 +37,12 @@ class Schedule:
     @property
     def overlap(self) -> Overlap:
         """The treatment of a firing while the previous task is unfinished."""
+        rule: Overlap | None = self.record.get("overlap")
+        if rule:
+            return rule
+
+        # An older node has only the label, and reads any other value of it as the default.
         rule = self.record["task"].get("labels", {}).get(_LABEL_OVERLAP)
-        # Like a node, this reads any other value of the label as the default.
         return rule if rule in ("skip", "queue", "cancel") else "allow"
 
     @classmethod

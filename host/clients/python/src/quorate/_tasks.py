@@ -145,6 +145,7 @@ class Tasks(Connection):
         labels: Mapping[str, str | None] | None = None,
         capability: str | Sequence[str] | None = None,
         roots: bool = False,
+        waiting: bool | None = None,
         newest: bool = False,
         limit: int | None = None,
     ) -> AsyncGenerator[Task, None]:
@@ -152,11 +153,18 @@ class Tasks(Connection):
 
         A label whose value is `None` matches any value. `roots` leaves out child tasks. `limit`
         bounds the total; pages are fetched as they are needed.
+
+        `waiting=True` selects the tasks that wait for a signal, child, sleep or dependency, whose
+        `state` is `queued`. `waiting=False` leaves them out.
         """
         if limit is not None and (not isinstance(limit, int) or limit < 0):
             raise invalid("limit", "an integer of at least 0", limit)
+        if not isinstance(waiting, bool | None):
+            raise invalid("waiting", "True, False or None", waiting)
+
         query = _filters(state, queue, labels, capability) | {"order": "newest" if newest else None}
         query["roots"] = True if roots else None
+        query["waiting"] = waiting
         return self._pages("/v1/tasks", "tasks", Task.parse, limit, **query)
 
     async def cancel(self, id: str, *, grace: Duration | None = None) -> None:

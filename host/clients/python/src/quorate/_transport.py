@@ -37,6 +37,8 @@ CONNECTED = "connected"
 # The answers of a node that cannot reach the servers that a request needs.
 OUTAGE_STATUSES = (503, 504)
 
+# Selects the shape of responses. A node that is too old to know the header ignores it.
+_API_VERSION = "2"
 _CONNECT_TIMEOUT = 2.0
 # A node sends a comment on an idle stream every ten seconds.
 _STREAM_SILENCE = 25.0
@@ -309,7 +311,7 @@ class Transport:
             await asyncio.sleep(self._fail_over(node, failures, error))
 
     def _headers(self) -> dict[str, str]:
-        headers = {}
+        headers = {"quorate-api-version": _API_VERSION}
         if self._config.token:
             headers["Authorization"] = f"Bearer {self._config.token}"
         if traceparent := _trace.current():

@@ -98,6 +98,11 @@ def without_none(**fields: Any) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
+def fairness_key_of(spec: dict[str, Any]) -> str | None:
+    """An older node has only the label."""
+    return spec.get("fairness_key") or spec.get("labels", {}).get(LABEL_FAIRNESS_KEY) or None
+
+
 @dataclass(frozen=True)
 class Waiting:
     """A suspended task's wait: `need` more entries must settle. `on` has the first few names."""
@@ -145,7 +150,7 @@ class Task:
     @property
     def fairness_key(self) -> str | None:
         """The key by which the task shares slots with the others of its priority."""
-        return self.record["spec"].get("labels", {}).get(LABEL_FAIRNESS_KEY) or None
+        return fairness_key_of(self.record["spec"])
 
     @property
     def finished(self) -> bool:

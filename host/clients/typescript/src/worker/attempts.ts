@@ -1,6 +1,7 @@
 /** One attempt of a task or call, from its wait for a slot to the report of its outcome. */
 
 import { TimedOutError } from "../errors.js";
+import { fairnessKeyIn } from "../labels.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import { sleep } from "../time.js";
 import { ofTask, ofUnrecordedCall } from "../trace.js";
@@ -85,7 +86,8 @@ export class Attempts {
       const progress = progressReporter((report) => tell("progress", report), ended);
       const traceparent = ofTask(grant.spec.trace, id, token);
       const labels = grant.spec.labels ?? {};
-      const facts = { id, token, attempt, traceparent, signal, labels, progress };
+      const fairnessKey = fairnessKeyIn(grant.spec);
+      const facts = { id, token, attempt, traceparent, signal, labels, fairnessKey, progress };
       const lose = (reason: unknown) => job.abort(reason);
       const lease = { task: id, token, attempt, trace: grant.spec.trace, lose };
       return await this.handlers.run(grant.spec, facts, output, lease);

@@ -18,7 +18,7 @@ export interface Input {
 
 export interface Grant {
   lease: { task: string; token: number; attempt: number; term_ms: number };
-  spec: Input & { labels?: Record<string, string> };
+  spec: Input & { labels?: Record<string, string>; fairness_key?: string };
 }
 
 export interface Call extends Input {

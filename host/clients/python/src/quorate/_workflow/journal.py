@@ -74,7 +74,9 @@ class Journal:
             message = f"cannot use the journal: {error}"
             # The next attempt may get past a fault of the cluster, such as a full shard.
             if isinstance(error, QuorateError) and (error.status or 0) >= 500:
-                raise QuorateError(message, error.kind, error.status) from error
+                fault = QuorateError(message, error.kind, error.status)
+                fault.code = error.code
+                raise fault from error
             raise PermanentError(message) from error
         if self.stopped.done():
             raise AttemptEnded

@@ -1,0 +1,89 @@
+// The responses of current, older and later nodes, which a proxy stands in for.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { fairnessKeyOf, overlapOf } from "quorate";
+
+import { all, problem, scenario, until } from "./support.js";
+
+const LABELS = { "quorate.fairness-key": "label", "quorate.overlap": "skip" };
+// Once a node has sent this header, a response without it counts as that of a proxy.
+const NODE_HEADERS = { "quorate-trace": "0" };
+
+scenario("an error's code is the problem's, or else its kind", async ({ proxy }) => {
+  const versions = new Set();
+  let sent;
+  const { client } = await proxy(({ url, headers }, response) => {
+    versions.add(headers["quorate-api-version"]);
+    if (url.endsWith("/watch")) return response.end(`event: problem\ndata: ${sent}\n\n`);
+    if (url.startsWith("/v1/tasks?")) return response.end(`{"tasks": [{"problem": ${sent}}]}`);
+    return response.writeHead(409).end(sent);
+  });
+
+  for (const code of ["needs-upgrade", undefined]) {
+    sent = JSON.stringify({ ...problem("conflict", 409), code });
+    const expected = { kind: "conflict", code: code ?? "conflict" };
+    await assert.rejects(client.task("t1"), expected);
+    await assert.rejects(client.wait("t1"), expected);
+    await assert.rejects(client.submitMany("a", [1]), expected);
+  }
+  assert.deepEqual([...versions], ["2"]);
+});
+
+scenario("`waiting` is sent only if it is given", async ({ proxy }) => {
+  const sent = [];
+  const { client } = await proxy(({ url }, response) => {
+    sent.push(new URLSearchParams(url.split("?")[1]).get("waiting"));
+    return response.end('{"tasks": []}');
+  });
+
+  for (const waiting of [true, false, undefined]) await all(client.tasks({ waiting }));
+  assert.deepEqual(sent, ["true", "false", null]);
+  await assert.rejects(all(client.tasks({ waiting: "no" })), /`waiting` must be/);
+});
+
+test("a field precedes its label", () => {
+  const specs = [{ labels: LABELS, fairness_key: "field" }, { labels: LABELS }, {}];
+  assert.deepEqual(
+    specs.map((spec) => fairnessKeyOf({ spec })),
+    ["field", "label", undefined],
+  );
+  const task = { labels: LABELS };
+  assert.deepEqual([{ task, overlap: "queue" }, { task }].map(overlapOf), ["queue", "skip"]);
+});
+
+scenario("a job has the fairness key of its lease's field", async ({ proxy, serve }) => {
+  const leases = [
+    {
+      lease: { task: "t1", token: 1, attempt: 1, term_ms: 600_000 },
+      spec: { input: { text: "" }, trace: "0", labels: LABELS, fairness_key: "field" },
+    },
+  ];
+  const { url } = await proxy((request, response) => {
+    if (request.url.endsWith("/complete")) return response.writeHead(204, NODE_HEADERS).end();
+    if (!request.url.endsWith("/exchange") || leases.length === 0) return false;
+    const work = { leases: leases.splice(0), calls: [], cancelled: [] };
+    return response.writeHead(200, NODE_HEADERS).end(JSON.stringify(work));
+  });
+
+  let key;
+  const worker = serve({ work: (job) => void (key = job.fairnessKey) }, { url });
+  assert.equal(await until(() => key), "field");
+  await worker.stop();
+});
+
+scenario("a quota with a field of a later release can be set again", async ({ proxy }) => {
+  const quota = { running: 1, later: 2 };
+  const written = [];
+  const { client } = await proxy(({ method }, response, body) => {
+    if (method === "GET") {
+      return response.end(JSON.stringify({ name: "a", quota, usage: { running: 0 } }));
+    }
+    written.push(JSON.parse(body));
+    return response.writeHead(204).end();
+  });
+
+  await assert.rejects(client.setQuota("a", quota), /no option `later`/);
+  await client.setQuota("a", { ...(await client.quota("a")).quota, running: 3 });
+  assert.deepEqual(written, [{ running: 3, later: 2 }]);
+});
