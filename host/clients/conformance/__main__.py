@@ -16,12 +16,22 @@ from pathlib import Path
 
 from with_cluster import Cluster
 
-from .cases import blocking, endings, network, nodes, output, reading, retry_later, signals
+from .cases import (
+    blocking,
+    endings,
+    later_release,
+    network,
+    nodes,
+    output,
+    reading,
+    retry_later,
+    signals,
+)
 from .table import CASES, CLUSTER_CASES, STYLES, Case
 from .trial import Subject, Trial
 
 # Importing a module adds its cases. The slowest modules start first.
-MODULES = (network, blocking, signals, retry_later, endings, output, reading, nodes)
+MODULES = (network, blocking, signals, retry_later, endings, output, reading, later_release, nodes)
 
 
 def parse_arguments() -> argparse.Namespace:

@@ -1,4 +1,7 @@
-"""A loopback proxy in front of the nodes that records requests and misbehaves on demand."""
+"""A loopback proxy in front of the nodes that records requests and misbehaves on demand.
+
+It also makes the nodes' responses look like those of a later release: see `newer.py`.
+"""
 
 import json
 import math
@@ -15,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from .api import Api
+from .newer import Response
 
 KINDS = {
     "register": r"POST /v1/agents",
@@ -80,8 +84,9 @@ Rule = Callable[[Request], Fault | None]
 class Proxy:
     """Serves plain HTTP at one URL for each of two nodes."""
 
-    def __init__(self, api: Api) -> None:
+    def __init__(self, api: Api, rewrites: bool) -> None:
         self._api = api
+        self.rewrites = rewrites
         self._lock = threading.Lock()
         self._queued: dict[str, deque[Fault]] = {kind: deque() for kind in KINDS}
         self._connections: set[socket.socket] = set()
@@ -92,6 +97,8 @@ class Proxy:
         self.saw_slow_node = False
         # Decides about the requests for which no fault is queued.
         self.rule: Rule = lambda _: None
+        # A case that looks for words of the node in a client's error turns this off.
+        self.rewords = True
         for node in range(len(self._listeners)):
             threading.Thread(target=self._accept, args=(node,), daemon=True).start()
 
@@ -139,6 +146,7 @@ class Proxy:
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             upstream: ssl.SSLSocket | None = None
             fault: Fault | None = None
+            response = Response(self.rewords)
             due = math.inf
 
             def stop_waiting() -> None:
@@ -153,7 +161,7 @@ class Proxy:
                     stop_waiting()
                     if fault:
                         break
-                    client.sendall(data)
+                    client.sendall(response.feed(data) if self.rewrites else data)
                     continue
                 head, request = _read_request(client, node)
                 fault = self._decide(request)
@@ -161,6 +169,7 @@ class Proxy:
                     break
                 wait_ms = request.json().get("wait_ms", 0) if request.kind == "exchange" else 0
                 due = time.monotonic() + wait_ms / 1000 + 1
+                response = Response(self.rewords)
                 upstream = upstream or stack.enter_context(self._connect(address))
                 head = re.sub(r"(?im)^host:[^\r]*", f"Host: {address}", head)
                 upstream.sendall(head.encode("latin-1") + request.body)

@@ -148,14 +148,20 @@ class Trial:
         self.cleanup = ExitStack()
         self.api = Api(cluster, timeout)
         self.cleanup.callback(self.api.close)
-        self.proxy = Proxy(self.api)
+        # The Rust client rejects unknown fields.
+        self.proxy = Proxy(self.api, rewrites=subject.language != "rust")
         self.cleanup.callback(self.proxy.close)
         self._control = self.cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
         self._control.settimeout(0.2)
         self._workers: list[Worker] = []
 
-    def worker(self, concurrency: int = 4, drain_ms: int = 600_000, **env: str) -> Worker:
-        """Starts a worker with the capabilities `plain` and `generator`, behind the proxy."""
+    def worker(
+        self, concurrency: int = 4, drain_ms: int = 600_000, tour: bool = False, **env: str
+    ) -> Worker:
+        """Starts a worker with the capabilities `plain` and `generator`, behind the proxy.
+
+        With `tour`, the program runs its library's tour instead, and exits.
+        """
         name = f"{self.namespace}-{len(self._workers)}"
         settings = {
             "name": name,
@@ -163,6 +169,7 @@ class Trial:
             "control": self._control.getsockname()[1],
             "concurrency": concurrency,
             "drain_ms": drain_ms,
+            "tour": tour,
         }
         line = [*self.subject.command, json.dumps(settings)]
         is_direct = "QUORATE_URL" in env

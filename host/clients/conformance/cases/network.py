@@ -257,6 +257,7 @@ def ended_registration_is_renewed(t: Trial) -> None:
 
 @case()
 def rejected_token_ends_the_worker(t: Trial) -> None:
+    t.proxy.rewords = False
     stranger = t.worker(QUORATE_TOKEN="wrong")
     expect(t.exit_status(stranger), 1)
     assert "token" in stranger.log()

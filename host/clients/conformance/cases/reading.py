@@ -10,7 +10,7 @@ END = {"end": None}
 
 def start_reader(t: Trial) -> tuple[Job, Proxy]:
     """Returns a handler, and a proxy for its client that the worker does not use."""
-    proxy = Proxy(t.api)
+    proxy = Proxy(t.api, t.proxy.rewrites)
     t.cleanup.callback(proxy.close)
     t.worker()
     return t.start(), proxy
@@ -62,6 +62,7 @@ def invalid_utf8_is_replaced(t: Trial) -> None:
 @case(each_style=True)
 def cut_stream_never_looks_complete(t: Trial) -> None:
     reader, proxy = start_reader(t)
+    proxy.rewords = False
     for cause, words in (("handler", ["boom"]), ("network", [])):
         reader.send("stream", [proxy.urls[0], "generator", 100])
         job = t.job()

@@ -11,10 +11,16 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import quorate
 from quorate import AsyncClient, Client, Job, Worker
+
+# This file runs as a script, but mypy checks it as a module of the suite's package.
+if TYPE_CHECKING:
+    from . import tour
+else:
+    import tour
 
 SETTINGS = json.loads(sys.argv[1])
 TIMEOUT = 300
@@ -260,7 +266,7 @@ async def generator_async(job: Job) -> AsyncIterator[object]:
         yield value(job, *line[1])  # An async generator cannot return a value.
 
 
-if __name__ == "__main__":
+def serve() -> None:
     if SETTINGS["style"] == "async":
         worker.task("plain")(plain_async)
         worker.task("generator")(generator_async)
@@ -269,3 +275,10 @@ if __name__ == "__main__":
         worker.task("plain", **options)(plain)
         worker.task("generator", **options)(generator)
     worker.run()
+
+
+if __name__ == "__main__":
+    if SETTINGS["tour"]:
+        asyncio.run(tour.main(SETTINGS["name"]))
+    else:
+        serve()

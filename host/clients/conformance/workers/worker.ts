@@ -7,6 +7,8 @@ import { createInterface } from "node:readline";
 
 import * as quorate from "quorate";
 
+import { tour } from "./tour.js";
+
 type Say = (answer?: unknown) => void;
 type Value = [kind: string, content: never];
 
@@ -155,4 +157,4 @@ async function* generator(job: quorate.Job): AsyncGenerator<unknown, unknown> {
 
 worker.task("plain", async (job) => (await generator(job).next()).value);
 worker.task("generator", generator);
-await worker.run();
+await (settings.tour ? tour(settings.name) : worker.run());
