@@ -1,0 +1,124 @@
+"""Runs the client tests of each release, taken from git, against today's clients and server.
+
+A test may fail only as exceptions.toml says. The steps, by default all of them:
+
+  python        the release's Python tests, and the programs of its manual
+  typescript    the same for TypeScript, and its programs that must compile
+  conformance   its conformance suite, with its Python and TypeScript test workers
+  rust          its Rust client: its conformance suite and worker, and tour.rs
+
+Variables: QUORATE (default target/debug/quorate), OUT (default target/releases), CARGO_TARGET_DIR.
+"""
+
+import argparse
+import os
+import sys
+import tomllib
+from dataclasses import dataclass
+from pathlib import Path
+
+from steps import HERE, STEPS, Outcomes, Setup
+
+# The steps that each release has tests for. The first one had no Python or TypeScript client.
+RELEASES = {
+    "7185d64": [],
+    "184f9774": ["python", "typescript"],
+    "17d08f67": ["python", "typescript", "conformance", "rust"],
+}
+
+
+@dataclass(frozen=True)
+class ExpectedFailure:
+    """An entry of exceptions.toml, which describes the fields."""
+
+    release: str
+    step: str
+    test: str
+    fails_with: str
+    corrects: str
+
+
+def judge(outcomes: Outcomes, listed: list[ExpectedFailure], is_complete: bool) -> list[str]:
+    """Returns the differences between one step's outcomes and its exceptions."""
+    expected = {entry.test: entry for entry in listed}
+    errors = []
+    for test, failure in outcomes.items():
+        entry = expected.pop(test, None)
+        if entry is None and failure is not None:
+            errors.append(f"{test} fails:\n{failure}")
+        elif entry and failure is None:
+            errors.append(f"{test} passes again; remove it from exceptions.toml")
+        elif entry and failure and entry.fails_with not in failure:
+            errors.append(f"{test} fails, but not with {entry.fails_with!r}:\n{failure}")
+
+    if is_complete:
+        errors += [f"{test} is in exceptions.toml, but did not run" for test in expected]
+    return errors
+
+
+def read_exceptions() -> list[ExpectedFailure]:
+    entries = tomllib.loads((HERE / "exceptions.toml").read_text()).get("exception", [])
+    listed = [ExpectedFailure(**entry) for entry in entries]
+    for entry in listed:
+        if entry.step not in RELEASES.get(entry.release, []):
+            sys.exit(f"exceptions.toml: release {entry.release} has no step {entry.step}")
+        if not (entry.fails_with and entry.corrects):
+            sys.exit(f"exceptions.toml: {entry.test} needs `fails_with` and `corrects`")
+    return listed
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="tests/releases/check",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("steps", nargs="*", metavar="STEP")
+    parser.add_argument("--release", choices=RELEASES, help="run only this release's tests")
+    parser.add_argument("-k", default="", dest="pattern", help="run only tests with this text")
+
+    arguments = parser.parse_args()
+    if unknown := set(arguments.steps) - STEPS.keys():
+        parser.error(f"unknown step {min(unknown)}; expected one of: {', '.join(STEPS)}")
+    return arguments
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    exceptions = read_exceptions()
+    target = Path(os.environ.get("CARGO_TARGET_DIR") or HERE.parents[1] / "target").resolve()
+    setup = Setup(
+        quorate=Path(os.environ.get("QUORATE") or target / "debug/quorate").resolve(strict=True),
+        out=Path(os.environ.get("OUT") or target / "releases").resolve(),
+        target=target,
+        pattern=arguments.pattern,
+    )
+    plan = [
+        (release, step)
+        for release, steps in RELEASES.items()
+        for step in steps
+        if arguments.release in (None, release) and step in (arguments.steps or STEPS)
+    ]
+
+    totals: list[str] = []
+    errors: list[str] = []
+    tests = 0
+    for release, step in plan:
+        print(f"== {release} {step}", flush=True)
+        outcomes = STEPS[step](setup, release)
+        listed = [one for one in exceptions if (one.release, one.step) == (release, step)]
+        found = judge(outcomes, listed, is_complete=not setup.pattern)
+
+        passed = list(outcomes.values()).count(None)
+        tests += len(outcomes)
+        totals.append(f"{release} {step}: {passed} of {len(outcomes)} passed; {len(found)} errors")
+        errors += [f"ERROR: {release} {step}: {error}" for error in found]
+
+    if not tests:
+        errors.append("ERROR: no test is selected")
+    print(*errors, *totals, sep="\n")
+    return 1 if errors else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

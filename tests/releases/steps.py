@@ -1,0 +1,254 @@
+"""Prepares and runs each kind of a release's tests, and collects the outcome of every test."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+CLIENTS = ROOT / "host/clients"
+
+# For each test, the text of its failure, or `None` if it passed.
+Outcomes = dict[str, str | None]
+Command = list[str | Path]
+
+PIP_INSTALL = ["install", "--quiet", "--disable-pip-version-check"]
+NPM_INSTALL = ["npm", "install", "--silent", "--no-audit", "--no-fund"]
+TSC_OPTIONS = ["--strict", "--module", "nodenext", "--target", "es2022"]
+
+
+@dataclass(frozen=True)
+class Setup:
+    quorate: Path
+    out: Path
+    target: Path
+    # Selects the tests whose name contains it.
+    pattern: str
+
+    def in_cluster(self, *command: str | Path) -> Command:
+        return [sys.executable, CLIENTS / "with_cluster.py", self.quorate, *command]
+
+
+def prepare(*command: str | Path, cwd: Path | None = None) -> None:
+    subprocess.run(command, cwd=cwd, check=True)
+
+
+def run(command: Command, cwd: Path, **env: str) -> tuple[int, str]:
+    """Shows a command's output as it arrives, and returns it with the exit status."""
+    lines = []
+    with subprocess.Popen(
+        command,
+        cwd=cwd,
+        env=os.environ | env,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        errors="replace",
+    ) as process:
+        assert process.stdout
+        for line in process.stdout:
+            print(line, end="", flush=True)
+            lines.append(line)
+    return process.returncode, "".join(lines)
+
+
+def as_one_test(setup: Setup, name: str, command: Command, cwd: Path) -> Outcomes:
+    if setup.pattern not in name:
+        return {}
+    status, output = run(command, cwd)
+    return {name: f"exit status {status}\n{output}" if status else None}
+
+
+def empty_folder(path: Path) -> Path:
+    shutil.rmtree(path, ignore_errors=True)
+    path.mkdir(parents=True)
+    return path
+
+
+@cache
+def checkout(setup: Setup, release: str) -> Path:
+    """The release's whole tree, because its tests read its README, its manual and its records."""
+    tree = empty_folder(setup.out / release / "source")
+    archive = subprocess.check_output(["git", "archive", release], cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
+    return tree
+
+
+@cache
+def python_environment(setup: Setup) -> Path:
+    """A folder with today's wheel in `venv`, and with OpenTelemetry in `otel`."""
+    folder = empty_folder(setup.out / "python")
+    prepare(CLIENTS / "build", folder, "python")
+    prepare(sys.executable, "-m", "venv", folder / "venv")
+
+    pip = folder / "venv/bin/pip"
+    prepare(pip, *PIP_INSTALL, *folder.glob("quorate-*.whl"))
+    prepare(pip, *PIP_INSTALL, "--target", folder / "otel", "opentelemetry-sdk==1.46.2")
+    return folder
+
+
+@cache
+def tarball(setup: Setup) -> Path:
+    folder = empty_folder(setup.out / "typescript")
+    prepare(CLIENTS / "build", folder, "typescript")
+    [path] = folder.glob("quorate-*.tgz")
+    return path
+
+
+@cache
+def node_environment(setup: Setup, release: str) -> Path:
+    """A folder with the release's tests and today's package in `plain`, and again in `otel`.
+
+    Only `otel` has OpenTelemetry and the compiler, in the version of the release.
+    """
+    folder = empty_folder(setup.out / release / "typescript")
+    released = checkout(setup, release) / "host/clients/typescript"
+    versions = json.loads((released / "package.json").read_text())["devDependencies"]
+    tools = [f"{name}@{version}" for name, version in versions.items()]
+
+    for name, packages in (
+        ("plain", []),
+        ("otel", [*tools, "@opentelemetry/sdk-trace-node@1.30.1"]),
+    ):
+        shutil.copytree(released / "test", folder / name)
+        (folder / name / "package.json").write_text('{"type": "module"}')
+        prepare(*NPM_INSTALL, tarball(setup), *packages, cwd=folder / name)
+    return folder
+
+
+def manual(setup: Setup, release: str, arguments: Command, cwd: Path) -> Outcomes:
+    script = checkout(setup, release) / "host/clients/manual.py"
+    if not script.exists():
+        return {}
+    return as_one_test(setup, "manual", setup.in_cluster(sys.executable, script, *arguments), cwd)
+
+
+def python(setup: Setup, release: str) -> Outcomes:
+    folder = python_environment(setup)
+    interpreter = folder / "venv/bin/python"
+    tests = checkout(setup, release) / "host/clients/python/tests"
+    report = folder / f"{release}.json"
+
+    command = setup.in_cluster(interpreter, HERE / "unittests.py", tests, setup.pattern, report)
+    prepare(*command, cwd=folder)
+    outcomes: Outcomes = json.loads(report.read_text())
+    return outcomes | manual(setup, release, ["python", interpreter, "-c"], folder)
+
+
+def typescript(setup: Setup, release: str) -> Outcomes:
+    folder = node_environment(setup, release)
+    programs = sorted((folder / "plain").glob("*.ts"))
+    tsc: Command = [folder / "otel/node_modules/.bin/tsc", "--noEmit", *TSC_OPTIONS, *programs]
+    outcomes = as_one_test(setup, "declarations", tsc, folder)
+
+    for file in sorted((folder / "plain").glob("*.test.js")):
+        outcomes |= node_tests(setup, file)
+
+    evaluate: Command = ["ts", "node", "--input-type", "module", "--eval"]
+    return outcomes | manual(setup, release, evaluate, folder / "plain")
+
+
+def node_tests(setup: Setup, file: Path) -> Outcomes:
+    command: Command = ["node", "--test-reporter=tap"]
+    if setup.pattern:
+        command.append(f"--test-name-pattern={re.escape(setup.pattern)}")
+    command.append(file)
+    # The other files start a cluster of their own.
+    if file.name == "cluster.test.js":
+        command = setup.in_cluster(*command)
+    status, output = run(command, file.parents[1], QUORATE_BIN=str(setup.quorate))
+
+    outcomes: Outcomes = {}
+    # A result is a line, and then the indented description of the failure.
+    for verdict, name, rest in re.findall(r"(?m)^(ok|not ok) \d+ - (.*)\n((?: .*\n)*)", output):
+        if "# SKIP" not in name:
+            outcomes[f"{file.name}: {name}"] = None if verdict == "ok" else rest
+
+    has_finished = re.search(r"(?m)^1\.\.\d+$", output)
+    if not has_finished or (status and not any(outcomes.values())):
+        outcomes[file.name] = f"exit status {status}\n{output[-4000:]}"
+    return outcomes
+
+
+def conformance_cases(setup: Setup, release: str, workers: dict[str, Command]) -> Outcomes:
+    clients = checkout(setup, release) / "host/clients"
+    command: Command = [sys.executable, "-m", "conformance", setup.quorate, "-k", setup.pattern]
+    for language, worker in workers.items():
+        command += [f"--{language}", shlex.join(map(str, worker))]
+    status, output = run(command, clients)
+
+    outcomes: Outcomes = {}
+    # A failure's evidence follows its line, up to the next verdict.
+    for block in re.split(r"(?m)^(?=(?:ok|FAILED|n/a) )", output):
+        if found := re.match(r"(ok|FAILED) +(\S+) +(\S*)", block):
+            outcomes[f"{found[2]} {found[3]}"] = None if found[1] == "ok" else block
+
+    is_empty = setup.pattern and "no case is selected" in output
+    has_finished = re.search(r"(?m)^conformance: \d+ passed", output)
+    if not (has_finished or is_empty):
+        outcomes["conformance"] = f"exit status {status}\n{output[-4000:]}"
+    return outcomes
+
+
+def conformance(setup: Setup, release: str) -> Outcomes:
+    sources = checkout(setup, release) / "host/clients/conformance/workers"
+    folder = node_environment(setup, release)
+    shutil.copy(sources / "worker.ts", folder / "otel/conformance.ts")
+    options = [*TSC_OPTIONS, "--skipLibCheck", "--types", "node", "--outDir", "../plain"]
+    prepare("node_modules/.bin/tsc", *options, "conformance.ts", cwd=folder / "otel")
+
+    workers: dict[str, Command] = {
+        "python": [python_environment(setup) / "venv/bin/python", sources / "worker.py"],
+        "typescript": ["node", folder / "plain/conformance.js"],
+    }
+    return conformance_cases(setup, release, workers)
+
+
+def build_rust(setup: Setup, release: str) -> Path:
+    """Builds two programs with the release's client, and returns the folder that has them.
+
+    They share the target folder, and so the dependencies, with today's build. Cargo tells a
+    workspace's crates apart by name, version and relative path, and examples only by name. So the
+    release's crates get another version and its programs other names, or they would replace today's.
+    """
+    tree = checkout(setup, release)
+    manifest = (tree / "Cargo.toml").read_text()
+    version = tomllib.loads(manifest)["workspace"]["package"]["version"]
+    line = f'\nversion = "{version}"\n'
+    assert manifest.count(line) == 1, "the workspace's version is on a line of its own"
+    (tree / "Cargo.toml").write_text(manifest.replace(line, f'\nversion = "0.0.0-r{release}"\n'))
+
+    examples = tree / "host/client/examples"
+    # These copies keep their times of modification, so a second run compiles nothing.
+    shutil.copy2(examples / "conformance_worker.rs", examples / "released_conformance_worker.rs")
+    shutil.copy2(HERE / "tour.rs", examples / "released_tour.rs")
+
+    # The new version changes the lock file, which rules out `--locked`. Its other entries stay.
+    command: Command = ["cargo", "build", "--target-dir", setup.target, "-p", "quorate-client"]
+    command += ["--example", "released_conformance_worker", "--example", "released_tour"]
+    prepare(*command, cwd=tree)
+    return setup.target / "debug/examples"
+
+
+def rust(setup: Setup, release: str) -> Outcomes:
+    programs = build_rust(setup, release)
+    tour = as_one_test(setup, "tour", setup.in_cluster(programs / "released_tour"), setup.out)
+    workers: dict[str, Command] = {"rust": [programs / "released_conformance_worker"]}
+    return tour | conformance_cases(setup, release, workers)
+
+
+STEPS: dict[str, Callable[[Setup, str], Outcomes]] = {
+    "python": python,
+    "typescript": typescript,
+    "conformance": conformance,
+    "rust": rust,
+}
