@@ -4,11 +4,21 @@
 //! on a fiber, which is suspended during async host calls and at the end of each time slice.
 //! Cancellation, a missed deadline or a trap drops the store, because its memory is then in an
 //! unknown state. The next work item gets a new instance.
+//!
+//! Imports run one way. Each module may use only those before it:
+//!
+//! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`.
+//! 2. The types that a guest sees: `resources`, `bindings`.
+//! 3. The parts of a store: `rate`, `redact`, `console`, `wasi`, `workflow_run`, and `state`, which
+//!    holds them.
+//! 4. The host interfaces: `host_calls`, `blobs`, `cluster_calls`, `action_calls`,
+//!    `workflow_calls`, `wasi_calls`.
+//! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
 
 mod action_calls;
 pub mod actions;
 mod bindings;
-pub(crate) mod blobs;
+mod blobs;
 mod cluster_calls;
 mod console;
 mod env;
@@ -16,19 +26,28 @@ mod grants;
 mod host;
 mod host_calls;
 mod instance;
+mod message;
 mod program;
 mod rate;
 mod redact;
+mod resources;
 mod shape;
+mod state;
 mod wasi;
+mod wasi_calls;
+mod work;
 pub mod workflow;
+mod workflow_calls;
+mod workflow_run;
 
 pub use console::LogLimit;
 pub(crate) use env::NoEnv;
-pub use env::{AgentCall, AgentEnv, AgentMessage, ClusterEnv, Level};
+pub use env::{AgentEnv, ClusterEnv, Level};
 pub use grants::{Grant, Grants, UnknownGrant};
 pub(crate) use host::PROGRAM_NAME;
 pub use host::{AgentComponent, AgentDescriptor, AgentHost};
-pub use instance::{AgentFault, AgentInstance, Work, WorkKind};
+pub use instance::AgentInstance;
+pub use message::{AgentCall, AgentMessage};
 pub use redact::Redactor;
 pub(crate) use shape::Shape;
+pub use work::{AgentFault, Work, WorkKind};

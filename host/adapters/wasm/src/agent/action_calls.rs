@@ -12,21 +12,19 @@ use quorate_types::view::TaskView;
 use quorate_types::{Payload, RequestError, Submission, TaskSpec, TaskState, TraceId};
 use wasmtime::component::Resource;
 
-use super::actions::{ActionsEnv, HeldLock};
+use super::actions::ActionsEnv;
 use super::cluster_calls::{or_fault, parse};
-use super::env::{AgentEnv, AgentMessage, ClusterEnv};
-use super::host::AgentState;
+use super::env::{AgentEnv, ClusterEnv};
 use super::host_calls::{self, CALL_MS_MAX, HostResult};
+use super::message::AgentMessage;
+use super::resources::Lock;
+use super::state::AgentState;
 use crate::agent::bindings::quorate::actions::{council, locks, membership, messages, tasks};
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::limits::LOCK_HANDLES_MAX;
 
 /// Decisions in a page, which then has about the size of the largest reply to a call.
 const DECISIONS_MAX: u32 = 100;
-
-/// A lock in an instance's resource table, so that dropping the instance releases it.
-#[expect(unreachable_pub, reason = "the generated bindings re-export it")]
-pub struct Lock(Box<dyn HeldLock>);
 
 /// The conflicts of actions, such as a reused key, are permanent.
 fn permanent(error: RequestError) -> RequestError {

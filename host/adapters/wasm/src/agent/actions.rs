@@ -5,7 +5,7 @@ use quorate_types::service::BorrowedFuture;
 use quorate_types::view::TaskView;
 use quorate_types::{CapabilitySet, RequestError, Submission, TaskId, Token};
 
-use super::env::AgentMessage;
+use super::message::AgentMessage;
 
 /// The capability that a node invokes when its agent becomes a swarm's leader.
 pub const STARTED_LEADING: &str = "started-leading";

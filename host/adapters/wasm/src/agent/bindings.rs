@@ -29,8 +29,8 @@ wasmtime::component::bindgen!({
     },
     exports: { default: async },
     with: {
-        "quorate:actions/locks.lock": crate::agent::action_calls::Lock,
-        "quorate:host/blobs.reader": crate::agent::blobs::Reader,
-        "quorate:host/blobs.writer": crate::agent::blobs::Writer,
+        "quorate:actions/locks.lock": crate::agent::resources::Lock,
+        "quorate:host/blobs.reader": crate::agent::resources::Reader,
+        "quorate:host/blobs.writer": crate::agent::resources::Writer,
     },
 });

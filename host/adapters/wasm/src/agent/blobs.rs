@@ -8,8 +8,9 @@ use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, RequestError};
 use wasmtime::component::Resource;
 
-use super::host::AgentState;
 use super::host_calls::fault;
+use super::resources::{Reader, Writer};
+use super::state::AgentState;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::host::blobs;
 use crate::limits::READ_BYTES_MAX;
@@ -26,40 +27,7 @@ pub(super) enum OnOutage {
     Report,
 }
 
-/// An open blob. The whole content is in memory, because its digest was verified.
-#[expect(unreachable_pub, reason = "the generated bindings re-export it")]
-#[derive(Debug)]
-pub struct Reader {
-    size: u64,
-    rest: Bytes,
-}
-
-/// A blob being written.
-#[expect(unreachable_pub, reason = "the generated bindings re-export it")]
-#[derive(Debug, Default)]
-pub struct Writer {
-    content: Vec<u8>,
-}
-
 impl AgentState {
-    /// Reserves `more` bytes for open readers and writers, or fails if a limit would be exceeded.
-    pub(super) fn hold_bytes(&mut self, more: u64) -> Result<(), Fault> {
-        let held = self.held_bytes.saturating_add(more);
-        let limit = self.limits.held_bytes_max;
-        if held > limit {
-            return Err(Fault::Invalid(format!(
-                "open blobs and journal values would hold {held} bytes and the limit is {limit}; \
-                 drop a reader first"
-            )));
-        }
-        let more = usize::try_from(more).unwrap_or(usize::MAX);
-        if self.limiter.reservation.as_mut().is_some_and(|reservation| !reservation.take(more)) {
-            return Err(Fault::Unavailable(1_000));
-        }
-        self.held_bytes = held;
-        Ok(())
-    }
-
     /// Reads a blob, reserving its memory before fetching it.
     pub(super) async fn read_held(
         &mut self,
@@ -108,13 +76,6 @@ impl AgentState {
         // The node drops this work once it sees that the lease has ended.
         self.console.lock().flush();
         std::future::pending().await
-    }
-
-    pub(super) fn release_bytes(&mut self, fewer: u64) {
-        if let Some(reservation) = &mut self.limiter.reservation {
-            reservation.release(usize::try_from(fewer).unwrap_or(usize::MAX));
-        }
-        self.held_bytes = self.held_bytes.saturating_sub(fewer);
     }
 }
 

@@ -13,11 +13,13 @@ use quorate_types::swarm::{
 };
 use quorate_types::{AgentId, Payload};
 
-use super::env::{AgentMessage, ClusterEnv};
-use super::host::{AgentState, CAPABILITIES_MAX, NAME_BYTES_MAX};
+use super::env::ClusterEnv;
 use super::host_calls::{CALL_MS_MAX, HostResult, KEYS_MAX, fault};
+use super::message::AgentMessage;
+use super::state::AgentState;
 use crate::agent::bindings::quorate::cluster::{gossip, registry, swarms};
 use crate::agent::bindings::quorate::common::types::Fault;
+use crate::limits::{CAPABILITIES_MAX, NAME_BYTES_MAX};
 
 /// Returns a fault to the guest, where `?` would make it trap.
 macro_rules! or_fault {

@@ -9,9 +9,9 @@ use quorate_types::limits::REASON_BYTES_MAX;
 use tracing::Span;
 
 use super::env::{AgentEnv, Level};
-use super::instance::Work;
 use super::rate::RateLimiter;
 use super::redact::Redactor;
+use super::work::Work;
 use crate::excerpt::Excerpt;
 use crate::limits::AgentLimits;
 

@@ -6,10 +6,11 @@ use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite, GossipWritten}
 use quorate_types::http_egress::{EgressRequest, EgressResponse};
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::service::ReplyFuture;
-use quorate_types::swarm::{Recipients, SwarmLeader, SwarmMember, SwarmReply};
-use quorate_types::{AgentId, Digest, Incarnation, RequestError, TraceId};
+use quorate_types::swarm::{SwarmLeader, SwarmMember, SwarmReply};
+use quorate_types::{AgentId, Digest, Incarnation, RequestError};
 
 use super::actions::ActionsEnv;
+use super::message::{AgentCall, AgentMessage};
 use super::workflow::JournalEnv;
 
 /// Severity of an agent's log line.
@@ -23,40 +24,6 @@ pub enum Level {
     Warn,
     /// A failure.
     Error,
-}
-
-/// A call from one agent to another.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AgentCall {
-    /// The capability that the callee must have.
-    pub capability: String,
-    /// Media type of the body.
-    pub content_type: String,
-    /// Request body.
-    pub body: Bytes,
-    /// Timeout in milliseconds.
-    pub deadline_ms: u64,
-    /// Whether the call may safely run twice.
-    pub idempotent: bool,
-    /// Trace ID of the calling work item.
-    pub trace: TraceId,
-}
-
-/// A message from an agent to recipients that it names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AgentMessage {
-    /// The recipients, in the sender's namespace.
-    pub to: Recipients,
-    /// The capability to invoke, or `None` for each recipient's first.
-    pub capability: Option<String>,
-    /// Media type of the body.
-    pub content_type: String,
-    /// Message body.
-    pub body: Bytes,
-    /// Timeout in milliseconds.
-    pub timeout_ms: u64,
-    /// Trace ID of the sending work item.
-    pub trace: TraceId,
 }
 
 /// The swarms, agents and gossip keys of an agent's namespace.

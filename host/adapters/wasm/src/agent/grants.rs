@@ -2,11 +2,7 @@
 
 use std::str::FromStr;
 
-use wasmtime::component::{HasSelf, Linker};
-
-use super::host::AgentState;
-use crate::agent::bindings::quorate::{actions, cluster, host, workflow};
-use crate::contract::{InterfaceName, same_contract};
+use crate::contract::{InterfaceName, PREVIEW_1, same_contract};
 use crate::error::AdmitError;
 
 pub(crate) const WORLD: &str = "quorate:agent/agent@0.1.0";
@@ -76,6 +72,18 @@ impl Grant {
     /// Returns the grant that allows an import such as `quorate:host/log@0.1.0`.
     pub fn of_import(import: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|grant| same_contract(import, grant.interface()))
+    }
+
+    /// Returns the grants that a WASI import can use. The import links without them.
+    pub fn of_wasi_import(import: &str) -> &'static [Self] {
+        match import.split('@').next().unwrap_or_default() {
+            PREVIEW_1 => &[Self::Log, Self::Clock, Self::Random],
+            "wasi:cli/stdout" | "wasi:cli/stderr" => &[Self::Log],
+            "wasi:http/outgoing-handler" => &[Self::Http],
+            name if name.starts_with("wasi:clocks/") => &[Self::Clock],
+            name if name.starts_with("wasi:random/") => &[Self::Random],
+            _ => &[],
+        }
     }
 
     /// Returns the name used in manifests and config files.
@@ -185,32 +193,6 @@ impl Grants {
                 Err(AdmitError::UnknownImport { import, world: WORLD, allowed })
             }
         }
-    }
-
-    /// Adds only the granted interfaces to the linker.
-    pub(crate) fn link(self, linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
-        type Own = HasSelf<AgentState>;
-        Grant::ALL.into_iter().filter(|grant| self.has(*grant)).try_for_each(|grant| match grant {
-            Grant::Log => host::log::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Clock => host::clock::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Random => host::random::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Blobs => host::blobs::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Keys => host::keys::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Calls => host::calls::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Output => host::output::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Http => host::http::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Swarms => cluster::swarms::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Registry => cluster::registry::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Gossip => cluster::gossip::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Tasks => actions::tasks::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Locks => actions::locks::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Membership => {
-                actions::membership::add_to_linker::<_, Own>(linker, |state| state)
-            }
-            Grant::Messages => actions::messages::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Council => actions::council::add_to_linker::<_, Own>(linker, |state| state),
-            Grant::Journal => workflow::journal::add_to_linker::<_, Own>(linker, |state| state),
-        })
     }
 }
 

@@ -1,24 +1,17 @@
-//! Agent admission, per-store state, and the `log`, `clock` and `random` host interfaces.
+//! Agent admission, and the engine and limits that the agents of one class share.
 
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use quorate_types::progress::Listener;
-use quorate_types::rng::Rng;
-use quorate_types::{CapabilitySet, Digest, Payload, TraceId};
-use wasmtime::component::ResourceTable;
+use quorate_types::{CapabilitySet, Digest};
 use wasmtime::{Engine, Store};
 
-use super::console::{Console, LogLimit, SharedConsole};
-use super::env::{AgentEnv, Level, NoEnv};
-use super::grants::{Grant, Grants};
-use super::instance::{AgentInstance, Work, WorkKind};
-use super::rate::RateLimiter;
+use super::console::LogLimit;
+use super::env::{AgentEnv, NoEnv};
+use super::grants::Grants;
 use super::shape::{Entry, Linked, Shape};
-use super::wasi::Wasi;
-use super::workflow::Run;
+use super::state::AgentState;
 use crate::agent::bindings::exports::quorate::agent::working;
-use crate::agent::bindings::quorate::host::{clock, log, random};
 use crate::compile::cache::CompileCache;
 use crate::compile::subprocess::CompilerCommand;
 use crate::compile::tiered_code::TieredCode;
@@ -27,25 +20,15 @@ use crate::engine;
 use crate::error::{AdmitError, HostError};
 use crate::inspect::ComponentInfo;
 use crate::limits::{
-    AgentLimits, LOCK_HANDLES_MAX, SLEEP_MS_MAX, ShapeLimits, Slice, WASI_HANDLES_MAX,
+    AgentLimits, CAPABILITIES_MAX, LOCK_HANDLES_MAX, NAME_BYTES_MAX, ShapeLimits, Slice,
+    WASI_HANDLES_MAX,
 };
-use crate::memory::budget::{MemoryBudget, Reservation};
-use crate::memory::buffer::Buffers;
-use crate::memory::limiter::MemoryLimiter;
+use crate::memory::budget::MemoryBudget;
 use crate::ticker::{TickGuard, Ticker};
-use crate::trap::{Abort, reason};
-
-pub(crate) const EXPORT: &str = "quorate:agent/working@0.1.0";
+use crate::trap::reason;
 
 /// The name of a WASI program that was given none.
 pub(crate) const PROGRAM_NAME: &str = "program";
-
-/// Limit on reply parts and progress reports per second. Each is an input to the event loop.
-const OUTPUTS_PER_SECOND_MAX: u32 = 1_000;
-
-pub(super) const NAME_BYTES_MAX: usize = 128;
-
-pub(super) const CAPABILITIES_MAX: usize = 64;
 
 /// Slices allowed for the trial instantiation: one second, or the equivalent in fuel.
 const TRIAL_SLICES: u64 = 1_000;
@@ -80,33 +63,6 @@ pub struct AgentDescriptor {
     pub name: String,
     /// The capabilities that the agent serves.
     pub capabilities: CapabilitySet,
-}
-
-pub(crate) struct AgentState {
-    pub(crate) env: Arc<dyn AgentEnv>,
-    pub(crate) limits: AgentLimits,
-    pub(crate) table: ResourceTable,
-    pub(super) locks: ResourceTable,
-    /// Bytes in open readers and writers, and in the copy of a journal.
-    pub(crate) held_bytes: u64,
-    pub(crate) limiter: MemoryLimiter,
-    rng: Rng,
-    pub(super) grants: Grants,
-    pub(super) console: SharedConsole,
-    pub(super) wasi: Option<Box<Wasi>>,
-    /// Holds HTTP bodies and the input and output of a program.
-    pub(super) buffers: Buffers,
-    /// Present while the instance handles a leased task.
-    pub(super) workflow: Option<Box<Run>>,
-    /// The input of the current work, if it is a blob.
-    pub(super) input_blob: Option<Digest>,
-    pub(crate) listener: Option<Listener>,
-    pub(crate) is_call: bool,
-    pub(crate) trace: TraceId,
-    /// False until the first work item starts.
-    pub(super) has_worked: bool,
-    pub(crate) streamed_bytes: u64,
-    output_rate: RateLimiter,
 }
 
 impl AgentHost {
@@ -223,11 +179,6 @@ impl AgentComponent {
     pub(crate) fn code_version(&self) -> u32 {
         self.code.version(|component| self.shape.link(component, self.grants))
     }
-
-    /// Creates an agent. Instantiation is deferred until its first work item.
-    pub fn start(self: &Arc<Self>, env: Arc<dyn AgentEnv>, seed: u64) -> AgentInstance {
-        AgentInstance::new(Arc::clone(self), env, seed)
-    }
 }
 
 impl AgentRuntime {
@@ -235,7 +186,16 @@ impl AgentRuntime {
         self.ticker.as_ref().map(Ticker::hold)
     }
 
-    pub(crate) fn store(&self, state: AgentState) -> Store<AgentState> {
+    /// Creates the store of a new instance.
+    pub(crate) fn store(
+        &self,
+        env: Arc<dyn AgentEnv>,
+        grants: Grants,
+        seed: u64,
+        log: LogLimit,
+    ) -> Store<AgentState> {
+        let state = AgentState::new(env, self.limits.clone(), &self.memory, grants, seed, log);
+
         let mut store = Store::new(&self.engine, state);
         store.limiter(|state| &mut state.limiter);
         store.set_hostcall_fuel(self.limits.call_bytes_max);
@@ -253,8 +213,9 @@ impl AgentRuntime {
         grants: Grants,
     ) -> Result<Option<working::Descriptor>, AdmitError> {
         let _hold = self.hold();
-        let state = AgentState::new(Arc::new(NoEnv), self, grants, 0, LogLimit::default());
-        let (mut store, mut step) = (self.store(state), "instantiate");
+        let mut store = self.store(Arc::new(NoEnv), grants, 0, LogLimit::default());
+
+        let mut step = "instantiate";
         let described = poll_once(async {
             match self.limits.slice {
                 Slice::Time(_) => store.set_epoch_deadline(TRIAL_SLICES),
@@ -280,109 +241,6 @@ fn poll_once<T>(call: impl Future<Output = wasmtime::Result<T>>) -> wasmtime::Re
     drop(entered);
     runtime.shutdown_background();
     ended.unwrap_or_else(|| wasmtime::bail!("the call blocked on a host function"))
-}
-
-impl AgentState {
-    pub(crate) fn new(
-        env: Arc<dyn AgentEnv>,
-        shared: &AgentRuntime,
-        grants: Grants,
-        seed: u64,
-        log: LogLimit,
-    ) -> Self {
-        let limits = shared.limits.clone();
-        let mut table = ResourceTable::new();
-        table.set_max_capacity(limits.resources_max);
-        let mut locks = ResourceTable::new();
-        locks.set_max_capacity(LOCK_HANDLES_MAX);
-        let reservation = Reservation::of(&shared.memory);
-        let limiter = MemoryLimiter::within(&limits.shape).sharing(reservation);
-        Self {
-            console: Console::new(Arc::clone(&env), &limits, log, grants.has(Grant::Log)),
-            buffers: Buffers::new(limits.held_bytes_max, &shared.memory),
-            env,
-            limits,
-            table,
-            locks,
-            held_bytes: 0,
-            limiter,
-            rng: Rng::new(seed),
-            grants,
-            wasi: None,
-            workflow: None,
-            input_blob: None,
-            listener: None,
-            is_call: false,
-            trace: TraceId::default(),
-            has_worked: false,
-            streamed_bytes: 0,
-            output_rate: RateLimiter::default(),
-        }
-    }
-
-    /// Applies the output rate limit. The error is the delay until the next window, in ms.
-    pub(crate) fn admit_output(&mut self) -> Result<(), u64> {
-        let now_ms = self.env.now_ms();
-        let (may, _untold) = self.output_rate.admit(now_ms, OUTPUTS_PER_SECOND_MAX);
-        if may { Ok(()) } else { Err(1_000 - now_ms % 1_000) }
-    }
-
-    /// Returns the message for a trap or an exit, with what the guest said about it.
-    pub(super) fn explain(&self, error: &wasmtime::Error) -> String {
-        let mut cause = Abort::of(error).to_string();
-        if self.limiter.reached_limit {
-            let mib = self.limits.shape.memory_bytes_max >> 20;
-            cause += &format!(", after the instance reached its memory limit of {mib} MiB");
-        }
-        self.console.lock().explain(&cause)
-    }
-
-    pub(crate) fn start_work(&mut self, agent: &str, work: &Work, listener: Option<Listener>) {
-        self.console.lock().start_work(agent, work);
-        (self.is_call, self.trace, self.listener, self.streamed_bytes) =
-            (work.kind == WorkKind::Call, work.trace, listener, 0);
-        self.workflow = work.lease.map(|(task, token)| Box::new(Run::new(task, token)));
-        self.input_blob = match work.input {
-            Payload::Blob { digest, .. } => Some(digest),
-            Payload::Inline(_) => None,
-        };
-        self.has_worked = true;
-        self.limiter.reached_limit = false;
-        if let Some(reservation) = &mut self.limiter.reservation {
-            // The instance survived the denied allocation, so a later trap is its own fault.
-            reservation.was_denied = false;
-        }
-    }
-}
-
-impl log::Host for AgentState {
-    fn write(&mut self, level: log::Level, text: String) -> wasmtime::Result<()> {
-        let level = match level {
-            log::Level::Debug => Level::Debug,
-            log::Level::Info => Level::Info,
-            log::Level::Warn => Level::Warn,
-            log::Level::Error => Level::Error,
-        };
-        self.console.lock().log(level, &text);
-        Ok(())
-    }
-}
-
-impl clock::Host for AgentState {
-    fn now_ms(&mut self) -> wasmtime::Result<u64> {
-        Ok(self.env.now_ms())
-    }
-
-    async fn sleep_ms(&mut self, ms: u64) -> wasmtime::Result<()> {
-        self.env.sleep(ms.min(SLEEP_MS_MAX)).await;
-        Ok(())
-    }
-}
-
-impl random::Host for AgentState {
-    fn draw(&mut self) -> wasmtime::Result<u64> {
-        Ok(self.rng.next_u64())
-    }
 }
 
 fn descriptor(reported: working::Descriptor) -> Result<AgentDescriptor, AdmitError> {

@@ -1,5 +1,5 @@
-//! The `keys`, `calls`, `output` and `http` host interfaces. Validates arguments and forwards them
-//! to the agent's environment or listener.
+//! The interfaces of `quorate:host` other than `blobs`. Validates arguments and forwards them to the
+//! agent's environment, console or listener.
 
 use std::sync::Arc;
 
@@ -12,16 +12,17 @@ use quorate_types::progress::{AgentUpdate, Progress};
 use quorate_types::service::ReplyFuture;
 use quorate_types::text::clipped;
 
-use super::env::AgentCall;
-use super::host::AgentState;
+use super::env::Level;
+use super::message::AgentCall;
+use super::state::AgentState;
 use crate::agent::bindings::quorate::common::types::Fault;
-use crate::agent::bindings::quorate::host::{calls, http, keys, output};
+use crate::agent::bindings::quorate::host::{calls, clock, http, keys, log, output, random};
+use crate::limits::{EGRESS_MS_MAX, SLEEP_MS_MAX};
 
 /// The store's key size limit, minus space for the agent's prefix.
 const KEY_BYTES_MAX: usize = 512;
 pub(super) const KEYS_MAX: u32 = 1_000;
 pub(super) const CALL_MS_MAX: u32 = 300_000;
-pub(super) const EGRESS_MS_MAX: u32 = 60_000;
 
 pub(super) type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
 
@@ -42,6 +43,36 @@ pub(super) fn fault(error: RequestError) -> Fault {
         | RequestError::Timeout(_)
         | RequestError::Agent(_)
         | RequestError::Compacted(_) => Fault::Internal(error.to_string()),
+    }
+}
+
+impl log::Host for AgentState {
+    fn write(&mut self, level: log::Level, text: String) -> wasmtime::Result<()> {
+        let level = match level {
+            log::Level::Debug => Level::Debug,
+            log::Level::Info => Level::Info,
+            log::Level::Warn => Level::Warn,
+            log::Level::Error => Level::Error,
+        };
+        self.console.lock().log(level, &text);
+        Ok(())
+    }
+}
+
+impl clock::Host for AgentState {
+    fn now_ms(&mut self) -> wasmtime::Result<u64> {
+        Ok(self.env.now_ms())
+    }
+
+    async fn sleep_ms(&mut self, ms: u64) -> wasmtime::Result<()> {
+        self.env.sleep(ms.min(SLEEP_MS_MAX)).await;
+        Ok(())
+    }
+}
+
+impl random::Host for AgentState {
+    fn draw(&mut self) -> wasmtime::Result<u64> {
+        Ok(self.rng.next_u64())
     }
 }
 

@@ -8,105 +8,18 @@ use futures::future::{Either, select};
 use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
-use quorate_types::{Digest, Payload, TaskId, Token, TraceId};
+use quorate_types::{Digest, Payload};
 use wasmtime::{PoolConcurrencyLimitError, Store};
 
 use super::console::{Console, LogLimit, WorkLabel};
 use super::env::AgentEnv;
-use super::host::{AgentComponent, AgentState};
+use super::host::AgentComponent;
 use super::shape::Entry;
+use super::state::AgentState;
+use super::work::{AgentFault, Work, WorkKind};
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::limits::Slice;
 use crate::trap::reason;
-
-/// The kind of a work item, which determines its result size limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WorkKind {
-    /// A durable task.
-    Task,
-    /// A routed call.
-    Call,
-}
-
-/// One task attempt or call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Work {
-    /// Task or call.
-    pub kind: WorkKind,
-    /// Work ID, unchanged when the same attempt is redelivered.
-    pub id: String,
-    /// Attempt number, starting at 1.
-    pub attempt: u32,
-    /// The lease under which a task runs on a cluster.
-    pub lease: Option<(TaskId, Token)>,
-    /// The requested capability.
-    pub capability: String,
-    /// Media type of the input.
-    pub content_type: String,
-    /// The input.
-    pub input: Payload,
-    /// Trace ID.
-    pub trace: TraceId,
-    /// Timeout in milliseconds, or `u64::MAX` for none.
-    pub deadline_ms: u64,
-}
-
-/// The failure of a work item.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AgentFault {
-    /// The agent rejected the input. Not retried.
-    #[error("{}{}", quorate_types::problem::INPUT_REFUSED, .0)]
-    Invalid(String),
-    /// The agent is temporarily unavailable. Holds the retry delay in milliseconds.
-    #[error("the agent is unavailable; try again in {0} ms")]
-    Unavailable(u64),
-    /// The agent reported an error.
-    #[error("the agent failed: {0}")]
-    Failed(String),
-    /// The agent trapped, and its instance was dropped.
-    #[error("the agent trapped and was stopped: {0}")]
-    Trapped(String),
-    /// The deadline passed, and the instance was dropped.
-    #[error("the agent timed out after {0} ms and was stopped")]
-    Deadline(u64),
-    /// The result is malformed or too large.
-    #[error("the agent returned an invalid result: {0}")]
-    BadAnswer(String),
-    /// Instantiation failed.
-    #[error("the agent could not be started: {0}")]
-    Start(String),
-    /// The instance pool or the memory budget is exhausted. The work did not start.
-    #[error("this node has no capacity for another agent instance; try again in a moment")]
-    Full,
-    /// The shared memory budget ran out during the work, and the instance was dropped.
-    #[error(
-        "out of memory: the node's agents have used up their shared budget; try again, or raise \
-         `memory_mib` under [plugins] in the config file"
-    )]
-    OutOfMemory,
-}
-
-impl AgentFault {
-    /// Whether another attempt may succeed.
-    pub const fn is_retryable(&self) -> bool {
-        match self {
-            Self::Invalid(_) => false,
-            Self::Unavailable(_)
-            | Self::Failed(_)
-            | Self::Trapped(_)
-            | Self::Deadline(_)
-            | Self::BadAnswer(_)
-            | Self::Start(_)
-            | Self::Full
-            | Self::OutOfMemory => true,
-        }
-    }
-
-    /// Whether the agent crashed, as opposed to failing this one work item.
-    pub const fn is_crash(&self) -> bool {
-        matches!(self, Self::Trapped(_) | Self::Start(_))
-    }
-}
 
 /// An agent whose instance is created on demand and replaced after a crash.
 pub struct AgentInstance {
@@ -125,12 +38,21 @@ struct LiveInstance {
     code: u32,
 }
 
-impl AgentInstance {
-    pub(crate) fn new(component: Arc<AgentComponent>, env: Arc<dyn AgentEnv>, seed: u64) -> Self {
-        let (seeds, log) = (Rng::new(seed), LogLimit::default());
-        Self { component, env, seeds, log, instance: None, instantiations: 0 }
+impl AgentComponent {
+    /// Creates an agent. Instantiation is deferred until its first work item.
+    pub fn start(self: &Arc<Self>, env: Arc<dyn AgentEnv>, seed: u64) -> AgentInstance {
+        AgentInstance {
+            component: Arc::clone(self),
+            env,
+            seeds: Rng::new(seed),
+            log: LogLimit::default(),
+            instance: None,
+            instantiations: 0,
+        }
     }
+}
 
+impl AgentInstance {
     /// Shares a log rate limit with all other instances that use `log`.
     #[must_use]
     pub fn with_log_limit(self, log: LogLimit) -> Self {
@@ -265,9 +187,10 @@ impl AgentInstance {
     async fn start_instance(&mut self) -> Result<LiveInstance, AgentFault> {
         let failed = |error: wasmtime::Error| AgentFault::Start(reason(&error));
         let shared = &self.component.shared;
-        let (grants, seed) = (self.component.grants, self.seeds.next_u64());
-        let state = AgentState::new(Arc::clone(&self.env), shared, grants, seed, self.log.clone());
-        let mut store = shared.store(state);
+        let grants = self.component.grants;
+        let seed = self.seeds.next_u64();
+
+        let mut store = shared.store(Arc::clone(&self.env), grants, seed, self.log.clone());
         match shared.limits.slice {
             Slice::Time(_) => {
                 store.set_epoch_deadline(1);
@@ -278,6 +201,7 @@ impl AgentInstance {
                 store.fuel_async_yield_interval(Some(units)).map_err(failed)?;
             }
         }
+
         self.instantiations += 1;
         let (linked, code) = self.component.newest();
         let started = async {

@@ -3,6 +3,7 @@
 //! A program gets a new instance for each work item. So a trap loses no state, and counts as a
 //! failure of that work item and not as a crash of the agent.
 
+mod exit;
 mod proxy;
 
 use std::sync::Arc;
@@ -18,17 +19,12 @@ use wasmtime_wasi::{I32Exit, WasiView as _};
 use wasmtime_wasi_http::p2::bindings::Proxy;
 
 use super::blobs::{OnOutage, is_outage};
-use super::host::AgentState;
-use super::instance::{AgentFault, Work, WorkKind};
+use super::state::AgentState;
+use super::wasi::context_builder;
 use super::wasi::stdio::Sink;
-use crate::memory::buffer::{Buffer, BufferError};
-
-/// `EX_DATAERR` and `EX_TEMPFAIL` of sysexits.h.
-const EXIT_INVALID: i32 = 65;
-const EXIT_LATER: i32 = 75;
-
-/// The delay when a program asks for a later attempt and does not say when.
-const RETRY_MS: u64 = 1_000;
+use super::work::{AgentFault, Work};
+use crate::memory::buffer::Buffer;
+use exit::{RETRY_MS, exited};
 
 pub(super) enum Program {
     Handler(Proxy),
@@ -50,9 +46,9 @@ impl Program {
             state.buffers.create(usize::try_from(BLOB_BYTES_MAX).unwrap_or(usize::MAX));
         let input = read_input(state, &work.input, &mut output).await?;
         let output = Arc::new(Mutex::new(output));
-        let mut wasi = state.wasi_builder();
+        let mut wasi = context_builder(&state.env, state.grants, &state.console);
         wasi.arg(name);
-        for (field, value) in fields(&work) {
+        for (field, value) in work.fields() {
             wasi.env(format!("QUORATE_{}", field.to_ascii_uppercase().replace('-', "_")), value);
         }
         if !matches!(self, Self::Handler(_)) {
@@ -73,18 +69,6 @@ impl Program {
         };
         ended.map(|()| Payload::Inline(output.lock().take()))
     }
-}
-
-/// Describes the work, for environment variables and request headers.
-fn fields(work: &Work) -> [(&'static str, String); 6] {
-    [
-        ("kind", if work.kind == WorkKind::Task { "task" } else { "call" }.to_owned()),
-        ("work-id", work.id.clone()),
-        ("attempt", work.attempt.to_string()),
-        ("capability", work.capability.clone()),
-        ("content-type", work.content_type.clone()),
-        ("trace", work.trace.to_string()),
-    ]
 }
 
 /// Returns the input's bytes. A blob's memory is reserved in `buffer` before it is fetched.
@@ -109,27 +93,4 @@ async fn read_input(
     let reserved = buffer.reserve(usize::try_from(size).unwrap_or(usize::MAX));
     reserved.map_err(|_full| AgentFault::OutOfMemory)?;
     state.read_or_defer(state.env.read_blob(digest), OnOutage::Defer).await.map_err(failed)
-}
-
-/// Interprets the way in which a program ended, and frees its instance.
-fn exited(store: Store<AgentState>, ended: wasmtime::Result<()>) -> Result<(), AgentFault> {
-    let Err(error) = ended else { return Ok(()) };
-    if let Some(error) = error.downcast_ref::<BufferError>() {
-        return Err(overflow(*error));
-    }
-    let state = store.data();
-    Err(match error.downcast_ref::<I32Exit>() {
-        Some(I32Exit(0)) => return Ok(()),
-        Some(I32Exit(EXIT_INVALID)) => AgentFault::Invalid(state.explain(&error)),
-        Some(I32Exit(EXIT_LATER)) => AgentFault::Unavailable(RETRY_MS),
-        _ if state.limiter.was_denied() => AgentFault::OutOfMemory,
-        _ => AgentFault::Failed(state.explain(&error)),
-    })
-}
-
-fn overflow(error: BufferError) -> AgentFault {
-    if error == BufferError::NodeFull {
-        return AgentFault::OutOfMemory;
-    }
-    AgentFault::BadAnswer(format!("cannot keep the program's output: {error}"))
 }

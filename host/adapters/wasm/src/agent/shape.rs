@@ -1,20 +1,22 @@
 //! The shapes of an agent, which its exports tell apart, and how each is linked and instantiated.
 
-use wasmtime::component::Linker;
+use wasmtime::component::{HasSelf, Linker};
 use wasmtime::{InstancePre, Store};
 use wasmtime_wasi::p2::bindings::CommandPre;
 use wasmtime_wasi_http::p2::bindings::ProxyPre;
 
+use super::bindings::quorate::{actions, cluster, host, workflow};
 use super::bindings::{Agent, AgentPre};
-use super::grants::{Grants, WORLD};
-use super::host::{AgentState, EXPORT};
+use super::grants::{Grant, Grants, WORLD};
 use super::program::Program;
-use super::wasi;
+use super::state::AgentState;
+use super::wasi_calls;
 use crate::compile::code::Code;
 use crate::contract::{PREVIEW_1, START, is_wasi};
 use crate::error::AdmitError;
 use crate::inspect::ComponentInfo;
 
+const WORKING: &str = "quorate:agent/working@0.1.0";
 const HANDLER: &str = "wasi:http/incoming-handler@0.2.0";
 const COMMAND: &str = "wasi:cli/run@0.2.0";
 
@@ -37,7 +39,7 @@ impl Shape {
             return Ok(Self::Module);
         }
         // Some toolchains add `run` to every component, so it comes last.
-        match outline.check_world(WORLD, &[EXPORT, HANDLER, COMMAND], |_import| Ok(())) {
+        match outline.check_world(WORLD, &[WORKING, HANDLER, COMMAND], |_import| Ok(())) {
             Ok(index) => Ok([Self::Working, Self::Handler, Self::Command][index]),
             Err(AdmitError::LacksWorld { found, .. }) => Err(AdmitError::NoShape { found }),
             Err(error) => Err(error),
@@ -75,15 +77,15 @@ impl Shape {
         let entry = match code {
             Code::Module(module) => {
                 let mut linker = wasmtime::Linker::new(module.engine());
-                wasi::link_preview_1(&mut linker, grants)?;
+                wasi_calls::link_preview_1(&mut linker, grants)?;
                 EntryPre::Module(linker.instantiate_pre(module)?)
             }
             Code::Component(component) => {
                 let engine = component.engine();
                 let mut linker = Linker::new(engine);
-                grants.link(&mut linker)?;
+                link_granted(&mut linker, grants)?;
                 if component.component_type().imports(engine).any(|(name, _item)| is_wasi(name)) {
-                    wasi::link(&mut linker, grants)?;
+                    wasi_calls::link(&mut linker, grants)?;
                 }
                 let pre = linker.instantiate_pre(component)?;
                 match self {
@@ -95,6 +97,31 @@ impl Shape {
         };
         Ok(Linked { code: code.clone(), entry })
     }
+}
+
+/// Adds only the granted interfaces to the linker.
+fn link_granted(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime::Result<()> {
+    type Own = HasSelf<AgentState>;
+
+    Grant::ALL.into_iter().filter(|grant| grants.has(*grant)).try_for_each(|grant| match grant {
+        Grant::Log => host::log::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Clock => host::clock::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Random => host::random::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Blobs => host::blobs::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Keys => host::keys::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Calls => host::calls::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Output => host::output::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Http => host::http::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Swarms => cluster::swarms::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Registry => cluster::registry::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Gossip => cluster::gossip::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Tasks => actions::tasks::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Locks => actions::locks::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Membership => actions::membership::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Messages => actions::messages::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Council => actions::council::add_to_linker::<_, Own>(linker, |state| state),
+        Grant::Journal => workflow::journal::add_to_linker::<_, Own>(linker, |state| state),
+    })
 }
 
 /// Compiled code whose imports are resolved.

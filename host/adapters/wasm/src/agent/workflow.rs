@@ -1,14 +1,10 @@
 //! Workflows in agents: the services behind `quorate:workflow`.
 
-mod calls;
-mod run;
-
 use quorate_types::worker::Deferral;
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
 use quorate_types::{RequestError, TaskId, TaskSpec};
 
 use super::actions::Action;
-pub(super) use run::Run;
 
 /// The journals of an agent's tasks. Requests are repeated for as long as the cluster is
 /// unavailable, until the work is dropped.

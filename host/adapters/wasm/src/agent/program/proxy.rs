@@ -14,9 +14,9 @@ use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::p2::bindings::Proxy;
 use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
 
-use super::{RETRY_MS, exited, fields, overflow};
-use crate::agent::host::AgentState;
-use crate::agent::instance::{AgentFault, Work};
+use super::exit::{RETRY_MS, exited, overflow};
+use crate::agent::state::AgentState;
+use crate::agent::work::{AgentFault, Work};
 use crate::memory::buffer::Buffer;
 
 /// Runs the handler to its end, and leaves the body of a successful response in `output`.
@@ -86,7 +86,7 @@ fn request(work: &Work, input: Bytes) -> http::Result<Request<Full<Bytes>>> {
     });
     let mut request = Request::post(format!("http://localhost/{}", path.collect::<String>()))
         .header(header::CONTENT_LENGTH, input.len());
-    for (field, value) in fields(work) {
+    for (field, value) in work.fields() {
         let prefix = if field == header::CONTENT_TYPE { "" } else { "quorate-" };
         // The environment also has the values that a header cannot hold.
         if let Ok(value) = HeaderValue::try_from(value) {

@@ -9,19 +9,12 @@ use http_body_util::{BodyExt as _, Full};
 use quorate_types::RequestError;
 use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest};
 use tokio::sync::Semaphore;
-use wasmtime::component::{Lift, LinkerInstance, Resource};
-use wasmtime_wasi_http::p2::bindings::http::types::{
-    HostOutgoingRequest as _, Method, OutgoingRequest, Scheme,
-};
-use wasmtime_wasi_http::{
-    Error, RequestOptions, WasiBody, WasiHttpCtxView, WasiHttpHooks, WasiHttpView as _,
-};
+use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
 use crate::agent::console::SharedConsole;
 use crate::agent::env::{AgentEnv, Level};
-use crate::agent::grants::Grant;
-use crate::agent::host::AgentState;
-use crate::agent::host_calls::EGRESS_MS_MAX;
+use crate::agent::grants::{Grant, Grants};
+use crate::limits::EGRESS_MS_MAX;
 use crate::memory::buffer::{BufferError, Buffers};
 
 /// Requests in flight per instance; further ones wait. Each reserves the largest response, and
@@ -30,9 +23,6 @@ const REQUESTS_MAX: usize = 6;
 
 /// A body that nobody reads holds two chunks, which no budget counts.
 const CHUNK_BYTES: usize = 64 << 10;
-
-/// Length of a request's method, scheme, authority or path. Servers commonly accept half as much.
-const TARGET_BYTES_MAX: usize = 16 << 10;
 
 type Completion = Box<dyn Future<Output = Result<(), Error>> + Send>;
 
@@ -85,12 +75,17 @@ impl From<RequestError> for Failure {
 }
 
 impl Outgoing {
-    pub(super) fn new(state: &AgentState) -> Self {
+    pub(super) fn new(
+        env: &Arc<dyn AgentEnv>,
+        grants: Grants,
+        console: &SharedConsole,
+        buffers: &Buffers,
+    ) -> Self {
         Self {
-            env: Arc::clone(&state.env),
-            is_granted: state.grants.has(Grant::Http),
-            console: Arc::clone(&state.console),
-            buffers: state.buffers.clone(),
+            env: Arc::clone(env),
+            is_granted: grants.has(Grant::Http),
+            console: Arc::clone(console),
+            buffers: buffers.clone(),
             in_flight: Arc::new(Semaphore::new(REQUESTS_MAX)),
         }
     }
@@ -172,34 +167,4 @@ impl WasiHttpHooks for Outgoing {
     fn p2_outgoing_body_chunk_size(&mut self) -> usize {
         CHUNK_BYTES
     }
-}
-
-/// Replaces the setters of a request. The library stores text of any length, outside every budget.
-pub(super) fn bound_setters(types: &mut LinkerInstance<'_, AgentState>) -> wasmtime::Result<()> {
-    let method = |it: &Method| if let Method::Other(text) = it { text.len() } else { 0 };
-    let scheme =
-        |it: &Option<Scheme>| if let Some(Scheme::Other(text)) = it { text.len() } else { 0 };
-    let text = |it: &Option<String>| it.as_ref().map_or(0, String::len);
-    bound(types, "method", method, |http, request, it| http.set_method(request, it))?;
-    bound(types, "scheme", scheme, |http, request, it| http.set_scheme(request, it))?;
-    bound(types, "authority", text, |http, request, it| http.set_authority(request, it))?;
-    bound(types, "path-with-query", text, |http, request, it| http.set_path_with_query(request, it))
-}
-
-type Setter<T> =
-    fn(&mut WasiHttpCtxView<'_>, Resource<OutgoingRequest>, T) -> wasmtime::Result<Result<(), ()>>;
-
-fn bound<T: Lift + 'static>(
-    types: &mut LinkerInstance<'_, AgentState>,
-    field: &str,
-    length: fn(&T) -> usize,
-    set: Setter<T>,
-) -> wasmtime::Result<()> {
-    let name = format!("[method]outgoing-request.set-{field}");
-    types.func_wrap(&name, move |mut store, (request, value): (Resource<OutgoingRequest>, T)| {
-        if length(&value) > TARGET_BYTES_MAX {
-            return Ok((Err(()),));
-        }
-        Ok((set(&mut store.data_mut().http(), request, value)?,))
-    })
 }

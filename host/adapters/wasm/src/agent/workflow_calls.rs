@@ -10,17 +10,17 @@ use quorate_types::workflow::{
 };
 use quorate_types::{Payload, Submission};
 
-use super::JournalEnv;
-use super::run::{Need, Run};
-use crate::agent::action_calls::{fault, submission};
+use super::action_calls::{fault, submission};
+use super::blobs::OnOutage;
+use super::cluster_calls::{or_fault, parse};
+use super::env::AgentEnv;
+use super::host_calls::{self, HostResult};
+use super::state::AgentState;
+use super::workflow::JournalEnv;
+use super::workflow_run::{Need, Run};
 use crate::agent::bindings::quorate::actions::tasks;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::workflow::journal::{self, ChildOptions, Ended, Outcome};
-use crate::agent::blobs::OnOutage;
-use crate::agent::cluster_calls::{or_fault, parse};
-use crate::agent::env::AgentEnv;
-use crate::agent::host::AgentState;
-use crate::agent::host_calls::{self, HostResult};
 
 fn journals(env: &dyn AgentEnv) -> Result<&dyn JournalEnv, Fault> {
     let reason = "a workflow needs a cluster; deploy the agent, for example to `quorate dev`";
@@ -83,10 +83,7 @@ impl AgentState {
     }
 
     /// Ends the run after `handle` has returned, and commits the changes that are left.
-    pub(in crate::agent) async fn finish_workflow(
-        &mut self,
-        has_succeeded: bool,
-    ) -> Result<(), Fault> {
+    pub(super) async fn finish_workflow(&mut self, has_succeeded: bool) -> Result<(), Fault> {
         let Some(run) = &mut self.workflow else { return Ok(()) };
         if has_succeeded {
             run.go_on();

@@ -1,0 +1,41 @@
+//! Turns the end of a program into the outcome of its work item.
+
+use wasmtime::Store;
+use wasmtime_wasi::I32Exit;
+
+use crate::agent::state::AgentState;
+use crate::agent::work::AgentFault;
+use crate::memory::buffer::BufferError;
+
+/// `EX_DATAERR` and `EX_TEMPFAIL` of sysexits.h.
+const EXIT_INVALID: i32 = 65;
+const EXIT_LATER: i32 = 75;
+
+/// The delay when a program asks for a later attempt and does not say when.
+pub(super) const RETRY_MS: u64 = 1_000;
+
+/// Interprets the way in which a program ended, and frees its instance.
+pub(super) fn exited(
+    store: Store<AgentState>,
+    ended: wasmtime::Result<()>,
+) -> Result<(), AgentFault> {
+    let Err(error) = ended else { return Ok(()) };
+    if let Some(error) = error.downcast_ref::<BufferError>() {
+        return Err(overflow(*error));
+    }
+    let state = store.data();
+    Err(match error.downcast_ref::<I32Exit>() {
+        Some(I32Exit(0)) => return Ok(()),
+        Some(I32Exit(EXIT_INVALID)) => AgentFault::Invalid(state.explain(&error)),
+        Some(I32Exit(EXIT_LATER)) => AgentFault::Unavailable(RETRY_MS),
+        _ if state.limiter.was_denied() => AgentFault::OutOfMemory,
+        _ => AgentFault::Failed(state.explain(&error)),
+    })
+}
+
+pub(super) fn overflow(error: BufferError) -> AgentFault {
+    if error == BufferError::NodeFull {
+        return AgentFault::OutOfMemory;
+    }
+    AgentFault::BadAnswer(format!("cannot keep the program's output: {error}"))
+}

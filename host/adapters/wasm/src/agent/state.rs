@@ -1,0 +1,185 @@
+//! The data in an instance's store, for which the other modules implement the host interfaces.
+
+use std::sync::Arc;
+
+use quorate_types::progress::Listener;
+use quorate_types::rng::Rng;
+use quorate_types::{Digest, Payload, TraceId};
+use wasmtime::component::ResourceTable;
+use wasmtime_wasi::{WasiCtxView, WasiView};
+use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
+
+use super::console::{Console, LogLimit, SharedConsole};
+use super::env::AgentEnv;
+use super::grants::{Grant, Grants};
+use super::rate::RateLimiter;
+use super::wasi::Wasi;
+use super::work::{Work, WorkKind};
+use super::workflow_run::Run;
+use crate::agent::bindings::quorate::common::types::Fault;
+use crate::limits::{AgentLimits, LOCK_HANDLES_MAX, WASI_HANDLES_MAX};
+use crate::memory::budget::{MemoryBudget, Reservation};
+use crate::memory::buffer::Buffers;
+use crate::memory::limiter::MemoryLimiter;
+use crate::trap::Abort;
+
+/// Limit on reply parts and progress reports per second. Each is an input to the event loop.
+const OUTPUTS_PER_SECOND_MAX: u32 = 1_000;
+
+pub(crate) struct AgentState {
+    pub(crate) env: Arc<dyn AgentEnv>,
+    pub(crate) limits: AgentLimits,
+    pub(crate) table: ResourceTable,
+    pub(super) locks: ResourceTable,
+    /// Bytes in open readers and writers, and in the copy of a journal.
+    pub(crate) held_bytes: u64,
+    pub(crate) limiter: MemoryLimiter,
+    pub(super) rng: Rng,
+    pub(super) grants: Grants,
+    pub(super) console: SharedConsole,
+    wasi: Option<Box<Wasi>>,
+    /// Holds HTTP bodies and the input and output of a program.
+    pub(super) buffers: Buffers,
+    /// Present while the instance handles a leased task.
+    pub(super) workflow: Option<Box<Run>>,
+    /// The input of the current work, if it is a blob.
+    pub(super) input_blob: Option<Digest>,
+    pub(crate) listener: Option<Listener>,
+    pub(crate) is_call: bool,
+    pub(crate) trace: TraceId,
+    /// False until the first work item starts.
+    pub(super) has_worked: bool,
+    pub(crate) streamed_bytes: u64,
+    output_rate: RateLimiter,
+}
+
+impl AgentState {
+    pub(crate) fn new(
+        env: Arc<dyn AgentEnv>,
+        limits: AgentLimits,
+        memory: &Arc<MemoryBudget>,
+        grants: Grants,
+        seed: u64,
+        log: LogLimit,
+    ) -> Self {
+        let mut table = ResourceTable::new();
+        table.set_max_capacity(limits.resources_max);
+        let mut locks = ResourceTable::new();
+        locks.set_max_capacity(LOCK_HANDLES_MAX);
+
+        let reservation = Reservation::of(memory);
+        let limiter = MemoryLimiter::within(&limits.shape).sharing(reservation);
+
+        Self {
+            console: Console::new(Arc::clone(&env), &limits, log, grants.has(Grant::Log)),
+            buffers: Buffers::new(limits.held_bytes_max, memory),
+            env,
+            limits,
+            table,
+            locks,
+            held_bytes: 0,
+            limiter,
+            rng: Rng::new(seed),
+            grants,
+            wasi: None,
+            workflow: None,
+            input_blob: None,
+            listener: None,
+            is_call: false,
+            trace: TraceId::default(),
+            has_worked: false,
+            streamed_bytes: 0,
+            output_rate: RateLimiter::default(),
+        }
+    }
+
+    /// Applies the output rate limit. The error is the delay until the next window, in ms.
+    pub(crate) fn admit_output(&mut self) -> Result<(), u64> {
+        let now_ms = self.env.now_ms();
+        let (may, _untold) = self.output_rate.admit(now_ms, OUTPUTS_PER_SECOND_MAX);
+        if may { Ok(()) } else { Err(1_000 - now_ms % 1_000) }
+    }
+
+    /// Returns the message for a trap or an exit, with what the guest said about it.
+    pub(super) fn explain(&self, error: &wasmtime::Error) -> String {
+        let mut cause = Abort::of(error).to_string();
+        if self.limiter.reached_limit {
+            let mib = self.limits.shape.memory_bytes_max >> 20;
+            cause += &format!(", after the instance reached its memory limit of {mib} MiB");
+        }
+        self.console.lock().explain(&cause)
+    }
+
+    pub(crate) fn start_work(&mut self, agent: &str, work: &Work, listener: Option<Listener>) {
+        self.console.lock().start_work(agent, work);
+
+        self.is_call = work.kind == WorkKind::Call;
+        self.trace = work.trace;
+        self.listener = listener;
+        self.streamed_bytes = 0;
+        self.workflow = work.lease.map(|(task, token)| Box::new(Run::new(task, token)));
+        self.input_blob = match work.input {
+            Payload::Blob { digest, .. } => Some(digest),
+            Payload::Inline(_) => None,
+        };
+        self.has_worked = true;
+
+        self.limiter.reached_limit = false;
+        if let Some(reservation) = &mut self.limiter.reservation {
+            // The instance survived the denied allocation, so a later trap is its own fault.
+            reservation.was_denied = false;
+        }
+    }
+
+    /// Reserves `more` bytes for open readers and writers, or fails if a limit would be exceeded.
+    pub(super) fn hold_bytes(&mut self, more: u64) -> Result<(), Fault> {
+        let held = self.held_bytes.saturating_add(more);
+        let limit = self.limits.held_bytes_max;
+        if held > limit {
+            return Err(Fault::Invalid(format!(
+                "open blobs and journal values would hold {held} bytes and the limit is {limit}; \
+                 drop a reader first"
+            )));
+        }
+        let more = usize::try_from(more).unwrap_or(usize::MAX);
+        if self.limiter.reservation.as_mut().is_some_and(|reservation| !reservation.take(more)) {
+            return Err(Fault::Unavailable(1_000));
+        }
+        self.held_bytes = held;
+        Ok(())
+    }
+
+    pub(super) fn release_bytes(&mut self, fewer: u64) {
+        if let Some(reservation) = &mut self.limiter.reservation {
+            reservation.release(usize::try_from(fewer).unwrap_or(usize::MAX));
+        }
+        self.held_bytes = self.held_bytes.saturating_sub(fewer);
+    }
+
+    /// Returns the WASI state, which is created at the first use.
+    pub(super) fn wasi(&mut self) -> &mut Wasi {
+        self.wasi.get_or_insert_with(|| {
+            Box::new(Wasi::new(&self.env, self.grants, &self.console, &self.buffers))
+        })
+    }
+
+    /// Whether an idle instance holds so many WASI resources that its next work might run out.
+    /// Garbage-collected languages release an unread response late or never.
+    pub(super) fn is_leaking(&mut self) -> bool {
+        self.wasi.as_mut().is_some_and(|wasi| {
+            wasi.handle_count() > WASI_HANDLES_MAX / 4 || !self.buffers.is_half_free()
+        })
+    }
+}
+
+impl WasiView for AgentState {
+    fn ctx(&mut self) -> WasiCtxView<'_> {
+        self.wasi().view()
+    }
+}
+
+impl WasiHttpView for AgentState {
+    fn http(&mut self) -> WasiHttpCtxView<'_> {
+        self.wasi().http_view()
+    }
+}
