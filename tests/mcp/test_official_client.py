@@ -101,6 +101,8 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
         # Over HTTP, the library sends this name in base64.
         self.assertIn("no registered agent", await self.error(client, "call_größe"))
         long = await self.data(client, "call_echo", input="grüß\n" * 10_000)
+        self.assertEqual(long["reply"], {"text": "grüß\n" * 10_000})
+        long = await self.data(client, "call_echo", input="grüß\n" * 10_000, bytes_max=24_000)
         self.assertEqual(await self.whole_text(client, long, "reply"), "grüß\n" * 10_000)
         with self.assertRaisesRegex(MCPError, "unknown tool"):
             await client.call_tool("absent", {})

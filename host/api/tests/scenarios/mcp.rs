@@ -140,7 +140,7 @@ async fn tools_have_the_role_and_namespaces_of_the_token() {
     assert!(server.toy.inside().calls.is_empty());
 }
 
-/// Runs a tool that succeeds, and checks that both forms of its answer fit the default limit.
+/// Runs a tool that succeeds, and checks that both forms of its answer fit 24,000 bytes.
 async fn bounded(server: &Server, name: &str, arguments: Value) -> Value {
     let mut result = tool(server, TOKEN, name, arguments).await;
     let text = result["content"][0]["text"].as_str().expect("text");
@@ -209,7 +209,7 @@ async fn long_reply_and_input_are_truncated_and_read_more_gives_the_rest() {
     let server = Server::open().await;
     register(&server, "w", &["echo".to_owned()]).await;
     let long: String = (0..10_000).map(|n| format!("{n} \"é\"\n")).collect();
-    let reply = bounded(&server, "call_echo", json!({ "input": long })).await;
+    let reply = bounded(&server, "call_echo", json!({ "input": long, "bytes_max": 24_000 })).await;
     let start = reply["reply"]["text"].as_str().expect("text").to_owned();
     assert_eq!(start + &rest(&server, &reply, "/reply").await, long);
     assert_eq!(server.toy.inside().calls.len(), 1, "the call is not repeated");
@@ -223,10 +223,34 @@ async fn long_reply_and_input_are_truncated_and_read_more_gives_the_rest() {
         let task = json!({ "capabilities": ["x"], "input": input });
         let id = bounded(&server, "submit_task", task).await["id"].take();
         for name in ["get_task", "cancel_task"] {
-            let task = bounded(&server, name, json!({ "id": id })).await;
+            let task = bounded(&server, name, json!({ "id": id, "bytes_max": 24_000 })).await;
             let start = task["spec"]["input"]["text"].as_str().unwrap_or_default().to_owned();
             assert_eq!(start + &rest(&server, &task, "/spec/input").await, input);
         }
+    }
+}
+
+#[tokio::test]
+async fn structured_content_of_one_call_or_task_is_whole_without_a_limit() {
+    let server = Server::open().await;
+    register(&server, "w", &["echo".to_owned()]).await;
+    let long = "x".repeat(30_000);
+    let task = json!({ "capabilities": ["x"], "input": long });
+    let id = bounded(&server, "submit_task", task).await["id"].take();
+
+    for (name, arguments, field) in [
+        ("call_echo", json!({ "input": long }), "/reply/text"),
+        ("get_task", json!({ "id": id }), "/spec/input/text"),
+        ("watch_task", json!({ "id": id, "timeout_ms": 1 }), "/spec/input/text"),
+        ("cancel_task", json!({ "id": id, "bytes_max": null }), "/spec/input/text"),
+    ] {
+        let result = tool(&server, TOKEN, name, arguments).await;
+        let data = &result["structuredContent"];
+        assert_eq!(data.pointer(field), Some(&json!(long)), "{name}");
+        assert_eq!(data.get("truncated"), None, "{name}");
+
+        let text = result["content"][0]["text"].as_str().expect("text");
+        assert!(text.len() <= 24_000 && text.contains("read_more"), "{name}");
     }
 }
 

@@ -159,7 +159,7 @@ pub(super) fn schema<T: JsonSchema>() -> Value {
     schema.remove("title");
     let mut schema = schema.to_value();
     schema["properties"][BYTES_MAX] = json!({
-        "description": format!("The answer's size limit, {BYTES_DEFAULT} by default."),
+        "description": format!("The answer's size limit. Text and listings have {BYTES_DEFAULT} by default."),
         "type": ["integer", "null"],
         "minimum": BYTES_MIN,
     });

@@ -1,4 +1,5 @@
 //! The MCP tools' requests to `/v1`, and their answers of at most `bytes_max` bytes.
+//! An answer about one call or task also has a whole form, for programs that set no limit.
 
 use std::time::Duration;
 
@@ -30,11 +31,24 @@ const LIMIT_DEFAULT: u32 = 20;
 pub(super) struct Outcome {
     pub(super) data: Value,
     pub(super) text: String,
+    /// The data before it was shortened. A listing has none, because its cursor leads to the rest.
+    pub(super) whole: Option<Value>,
+}
+
+impl Outcome {
+    /// The answer about one record, which `read_more` finds under `source` and `id`.
+    fn of_record(mut record: Value, source: Source, id: &str, bytes_max: usize) -> Self {
+        let mut whole = record.clone();
+        // Without a limit, this only lists the blob references under `truncated`.
+        fit(&mut whole, source, id, usize::MAX);
+        fit(&mut record, source, id, bytes_max);
+        Self { text: record.to_string(), data: record, whole: Some(whole) }
+    }
 }
 
 impl From<Value> for Outcome {
     fn from(data: Value) -> Self {
-        Self { text: data.to_string(), data }
+        Self { text: data.to_string(), data, whole: None }
     }
 }
 
@@ -114,16 +128,20 @@ pub(super) async fn call(gateway: &Gateway, call: Call, bytes_max: usize) -> Api
         "attempts": header(HEADER_ATTEMPTS).and_then(|text| text.parse::<u32>().ok()),
         "trace": header(HEADER_TRACE),
     });
+
+    let mut whole = None;
     if size(&data) > bytes_max {
+        whole = Some(data.clone());
         shorten_reply(gateway, &mut data, reply, bytes_max).await;
     }
+
     let Some(mut text) = data["reply"]["text"].as_str().map(str::to_owned) else {
-        return Ok(Outcome::from(data));
+        return Ok(Outcome { text: data.to_string(), data, whole });
     };
     if let Some(note) = data.pointer("/truncated/0") {
         text += &format!("\n\n[truncated: {note}]");
     }
-    Ok(Outcome { data, text })
+    Ok(Outcome { data, text, whole })
 }
 
 /// Stores a reply as a blob for `read_more`, because repeating the call may not be safe. The call
@@ -194,29 +212,41 @@ async fn read_task(gateway: &Gateway, id: &str) -> ApiResult<Value> {
     Ok(task)
 }
 
-/// Reads a task. A result that is a blob is included if it is no larger than a call's reply.
 pub(super) async fn get_task(
     gateway: &Gateway,
     OneTask { id }: OneTask,
     bytes_max: usize,
-) -> ApiResult<Value> {
-    let mut task = read_task(gateway, &id).await?;
+) -> ApiResult<Outcome> {
+    task_with_warnings(gateway, &id, Vec::new(), bytes_max).await
+}
+
+/// Reads a task. A result that is a blob is included if it is no larger than a call's reply.
+pub(super) async fn task_with_warnings(
+    gateway: &Gateway,
+    id: &str,
+    warnings: Vec<String>,
+    bytes_max: usize,
+) -> ApiResult<Outcome> {
+    let mut task = read_task(gateway, id).await?;
     let is_small =
         task["result"]["size"].as_u64().is_some_and(|size| size <= CALL_BYTES_MAX as u64);
     if let Some(digest) = task["result"]["blob"].as_str().filter(|_digest| is_small) {
         let result = gateway.get_blob(digest).await?;
         task["result"] = json!(Payload::Inline(result));
     }
+    if !warnings.is_empty() {
+        task["warnings"] = json!(warnings);
+    }
+
     let id = task["id"].as_str().unwrap_or_default().to_owned();
-    fit(&mut task, Source::Task, &id, bytes_max);
-    Ok(task)
+    Ok(Outcome::of_record(task, Source::Task, &id, bytes_max))
 }
 
 pub(super) async fn watch_task(
     gateway: &Gateway,
     watch: WatchTask,
     bytes_max: usize,
-) -> ApiResult<Value> {
+) -> ApiResult<Outcome> {
     let timeout = Duration::from_millis(timeout_ms(watch.timeout_ms)?);
     let response = gateway.send(Method::GET, of_task(&watch.id, "/watch")?, None).await?;
     let mut events = response.into_body();
@@ -248,18 +278,17 @@ pub(super) async fn why(
     gateway: &Gateway,
     OneTask { id }: OneTask,
     bytes_max: usize,
-) -> ApiResult<Value> {
-    let mut why = gateway.get(of_task(&id, "/why")?).await?;
+) -> ApiResult<Outcome> {
+    let why = gateway.get(of_task(&id, "/why")?).await?;
     let id = why["task"].as_str().unwrap_or_default().to_owned();
-    fit(&mut why, Source::Why, &id, bytes_max);
-    Ok(why)
+    Ok(Outcome::of_record(why, Source::Why, &id, bytes_max))
 }
 
 pub(super) async fn cancel_task(
     gateway: &Gateway,
     task: OneTask,
     bytes_max: usize,
-) -> ApiResult<Value> {
+) -> ApiResult<Outcome> {
     gateway.send(Method::POST, of_task(&task.id, "/cancel")?, None).await?;
     get_task(gateway, task, bytes_max).await
 }

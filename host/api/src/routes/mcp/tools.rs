@@ -203,6 +203,7 @@ pub(super) async fn run(
         let next = unknown(&name, &TOOLS.each_ref().map(|tool| tool.name));
         return Err(RpcError::new(INVALID_PARAMS, format!("unknown tool `{name}`; {next}")));
     };
+    let has_limit = arguments.get(BYTES_MAX).is_some_and(|given| !given.is_null());
     let bytes_max = arguments::bytes_max(arguments.remove(BYTES_MAX));
     let error_bytes_max = bytes_max.as_ref().map_or(BYTES_DEFAULT, |bytes| *bytes);
     let outcome: ApiResult<Outcome> = async {
@@ -214,8 +215,12 @@ pub(super) async fn run(
         (tool.run)(gateway, arguments, bytes_max).await
     }
     .await;
+
     let is_error = outcome.is_err();
-    let Outcome { data, text } = outcome.unwrap_or_else(|error| failure(&error, error_bytes_max));
+    let Outcome { data, text, whole } =
+        outcome.unwrap_or_else(|error| failure(&error, error_bytes_max));
+    // The default limit protects a model's context. A program reads the data, and needs all of it.
+    let data = whole.filter(|_whole| !has_limit).unwrap_or(data);
     Ok(json!({
         "content": [{ "type": "text", "text": text }],
         "structuredContent": data,
@@ -228,5 +233,6 @@ fn failure(error: &ApiError, bytes_max: usize) -> Outcome {
     problem.detail = truncate::message(problem.detail, bytes_max / 2);
     problem.next = truncate::message(problem.next, bytes_max / 4);
     let next = if problem.next.is_empty() { "" } else { "\nnext: " };
-    Outcome { data: json!(problem), text: format!("{}{next}{}", problem.detail, problem.next) }
+    let text = format!("{}{next}{}", problem.detail, problem.next);
+    Outcome { data: json!(problem), text, whole: None }
 }

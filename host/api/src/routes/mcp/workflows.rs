@@ -2,14 +2,14 @@
 
 use axum::http::Method;
 use bytes::Bytes;
-use quorate_types::http::SendSignal;
+use quorate_types::http::{HEADER_WARNING, SendSignal};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::arguments::{OneTask, content};
 use super::gateway::{Gateway, Target};
-use super::operations::{get_task, of_task, store_if_large};
+use super::operations::{Outcome, of_task, store_if_large, task_with_warnings};
 use super::truncate::size;
 use crate::server::ApiResult;
 
@@ -28,13 +28,21 @@ pub(super) async fn signal_task(
     gateway: &Gateway,
     SignalTask { id, name, value }: SignalTask,
     bytes_max: usize,
-) -> ApiResult<Value> {
+) -> ApiResult<Outcome> {
     let target = Target::named(of_task(&id, "/signals")?.path(), "name", &name, "")?;
     let (_content_type, bytes) = content(value, None, None)?;
     let value = store_if_large(gateway, bytes).await?;
     let body = Bytes::from(json!(SendSignal { value }).to_string());
-    gateway.send(Method::PUT, target, Some(("application/json".to_owned(), body))).await?;
-    get_task(gateway, OneTask { id }, bytes_max).await
+    let sent =
+        gateway.send(Method::PUT, target, Some(("application/json".to_owned(), body))).await?;
+
+    let warnings: Vec<String> = sent
+        .headers()
+        .get_all(HEADER_WARNING)
+        .iter()
+        .filter_map(|warning| warning.to_str().ok().map(str::to_owned))
+        .collect();
+    task_with_warnings(gateway, &id, warnings, bytes_max).await
 }
 
 /// Leaves out the last tasks if the answer would be too large.
