@@ -146,7 +146,11 @@ impl<'a> Staging<'a> {
     /// Discards an earlier attempt, and returns the path at which to create the new files.
     pub(super) fn begin(&self) -> Result<PathBuf, CreateDirError> {
         let mut paths = state_files(self.dir).into_iter().map(|name| self.dir.join(name));
-        let can_replace = |path: &Path| self.operation == Operation::Recover && path.is_dir();
+        let can_replace = |path: &Path| {
+            let holds_mount =
+                |names: Vec<OsString>| names.iter().any(|it| is_mounted(&path.join(it)));
+            self.operation == Operation::Recover && content(path).is_ok_and(|it| !holds_mount(it))
+        };
         if let Some(dir) = paths.find(|path| is_mounted(path) && !can_replace(path)) {
             return Err(CreateDirError::Mounted { dir });
         }
@@ -284,7 +288,12 @@ fn move_content(from: &Path, to: &Path) -> io::Result<()> {
     for name in content(from)? {
         let source = from.join(&name);
         let target = to.join(&name);
-        if source.is_dir() {
+        if source.is_symlink() {
+            remove(&target)?;
+            std::os::unix::fs::symlink(fs::read_link(&source)?, &target)?;
+            sync_name(&target)?;
+            fs::remove_file(&source)?;
+        } else if source.is_dir() {
             move_content(&source, &target)?;
         } else {
             fs::copy(&source, &target)?;
