@@ -430,8 +430,13 @@ fn returning_nodes_refuse_a_retired_token_once_they_reach_a_peer_without_a_quoru
             log.lines().any(|line| line.contains("peer up") && line.contains("n2")).then_some(())
         });
     };
-    await_peer(&c);
-    await_peer(&w);
+    // A node saves the member list in the background, and without it would not know `b`.
+    for node in [&c, &w] {
+        until("the node has saved the address of `b`", || {
+            let list = fs::read(machine.path(&format!("{}/data/members", node.name))).ok()?;
+            String::from_utf8_lossy(&list).contains(&b.listen).then_some(())
+        });
+    }
 
     drop((server, worker));
     machine.rotate("--all");
