@@ -156,13 +156,18 @@ impl Worker {
         let mut terminate = listen(SignalKind::terminate())?;
         let mut interrupt = listen(SignalKind::interrupt())?;
         let signals = stream::poll_fn(move |context| {
-            let terminated = terminate.poll_recv(context);
-            if terminated.is_ready() { terminated } else { interrupt.poll_recv(context) }
+            if terminate.poll_recv(context).is_ready() {
+                return std::task::Poll::Ready(Some(SignalKind::terminate()));
+            }
+            interrupt.poll_recv(context).map(|_signal| Some(SignalKind::interrupt()))
         });
-        let mut first = None;
-        let is_new =
-            move |_signal: &()| std::future::ready(is_new_signal(&mut first, Instant::now()));
-        self.serve(signals.filter(is_new)).await
+
+        // A parent that passes a signal on repeats the same one, so each kind has its own time.
+        let mut first = std::collections::HashMap::new();
+        let is_new = move |kind: &SignalKind| {
+            std::future::ready(is_new_signal(first.entry(*kind).or_default(), Instant::now()))
+        };
+        self.serve(signals.filter(is_new).map(drop)).await
     }
 
     /// Serves until `shutdown` completes, and then drains. Installs no signal handler.

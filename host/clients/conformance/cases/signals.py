@@ -105,7 +105,7 @@ def later_signal_hands_tasks_over(t: Trial) -> None:
     assert_handed_over(t, worker, jobs)
 
 
-@case(rust="the Rust worker takes any signal within a second for a repeat")
+@case()
 def other_signal_is_not_a_repeat(t: Trial) -> None:
     worker = t.worker()
     jobs = start_endless(t)
