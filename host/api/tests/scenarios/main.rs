@@ -24,6 +24,7 @@ mod recovery;
 mod roles;
 mod secrets;
 mod server;
+mod signals;
 mod streams;
 mod tasks;
 mod toy;

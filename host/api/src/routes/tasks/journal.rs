@@ -1,8 +1,11 @@
 //! A task's journal: the lease holder's writes, signals from outside, and reads.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use quorate_types::http::{
-    EntryInput, JournalOutcome, JournalOutcomes, SendSignal, TaskInput, WriteJournal, WriteJournals,
+    EntryInput, JournalOutcome, JournalOutcomes, SendSignal, TaskInput, WriteJournal,
+    WriteJournals, signal_warning,
 };
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::service::{Consistency, WorkflowRequest, op};
@@ -25,6 +28,11 @@ use crate::server::{ApiError, ApiResult, Input};
 
 /// The entries in the answer to a batch: eight full pages.
 const BATCH_ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The longest that the check of a signal's name delays the signal. It reads a node's local state,
+/// so it takes this long only if a worker node reaches no server, or the node is overloaded.
+const NAME_CHECK_MS_MAX: u64 = 250;
+/// The longest journal that the check reads, which keeps its cost far below that of the commit.
+const NAME_CHECK_ENTRIES_MAX: u32 = 256;
 
 pub(crate) async fn read(input: &Input) -> ApiResult<Json<JournalPage>> {
     let after = input.params.one("after")?.unwrap_or(0);
@@ -56,7 +64,30 @@ pub(crate) async fn tree(input: &Input) -> ApiResult<Json<Tree>> {
 pub(crate) async fn signal(input: &Input, body: SendSignal) -> ApiResult<NoContent> {
     let signal = Signal { task: input.id()?, name: input.subresource.clone(), value: body.value };
     check_payload(input, "the signal's value", &signal.value).await?;
-    input.commit(Request::Workflow(WorkflowRequest::Signal(signal))).await
+
+    // The check comes first, because the signal changes the wait. It must never fail the signal.
+    let limit = Duration::from_millis(NAME_CHECK_MS_MAX.min(input.deadline() / 4));
+    let warning = tokio::time::timeout(limit, name_mismatch(input, &signal)).await.ok().flatten();
+
+    let done = input.commit(Request::Workflow(WorkflowRequest::Signal(signal))).await?;
+    if let Some(warning) = warning {
+        input.warn(warning);
+    }
+    Ok(done)
+}
+
+/// The warning for a signal that its task does not wait for. The usual signal costs one stale read.
+async fn name_mismatch(input: &Input, signal: &Signal) -> Option<String> {
+    let fields = input.request(op::workflow_fields(vec![signal.task])).await.ok()?.pop()?;
+    let waiting = fields.waiting.filter(|waiting| !waiting.on.contains(&signal.name))?;
+
+    let is_short = fields.workflow.is_some_and(|it| it.entries <= NAME_CHECK_ENTRIES_MAX);
+    let journal = if is_short {
+        input.request(op::journal(signal.task, 0, Consistency::Stale)).await.ok()
+    } else {
+        None
+    };
+    signal_warning(&signal.name, &waiting, journal.as_ref())
 }
 
 pub(crate) async fn write(input: &Input, body: WriteJournal) -> ApiResult<Json<JournalWritten>> {

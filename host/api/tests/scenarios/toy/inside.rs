@@ -10,12 +10,14 @@ use quorate_types::agent::{AgentDetail, AgentStatus};
 use quorate_types::progress::Progress;
 use quorate_types::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use quorate_types::secret::SecretRequest;
-use quorate_types::service::{AgentFilter, Consistency, TaskFilter};
+use quorate_types::service::{AgentFilter, Consistency, TaskFilter, WorkflowRequest};
 use quorate_types::view::{
-    AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
-    PolicyView, RoutingHistory, Submitted, TaskPage, TaskView,
+    AgentView, CallSpec, Decision, GroupView, LeaseView, MemberView, NodeView, PolicyView,
+    RoutingHistory, Submitted,
 };
+use quorate_types::view::{LeaseGrant, TaskPage, TaskView};
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
+use quorate_types::workflow::{JournalPage, WorkflowFields};
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, Event, EventKind, EventRevision, Faults, GroupId,
     Incarnation, Index, LoadSample, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
@@ -46,6 +48,8 @@ pub(crate) struct FakeState {
     pub(crate) blobs: BTreeMap<Digest, Bytes>,
     pub(crate) ledger: Ledger,
     pub(crate) api_tokens: BTreeMap<Digest, TokenInfo>,
+    /// The workflow of every task. Without one, the node is too old for workflows.
+    pub(crate) workflow: Option<(WorkflowFields, JournalPage)>,
     policies: BTreeMap<String, PolicyView>,
     keys: BTreeMap<(String, String), TaskId>,
     tokens: u64,
@@ -205,11 +209,22 @@ impl FakeState {
                 Ok(Reply::EncryptedSecret(SecretCipher::from_seed(&[1; 32]).encrypt(&id, &value)))
             }
             Request::FailureDecisions { .. } => Ok(Reply::FailureDecisions(Vec::new())),
+            Request::Workflow(request) if self.workflow.is_some() => Ok(self.workflow(request)),
             Request::Workflow(_) => Err(RequestError::Conflict(format!(
                 "a workflow {}",
                 quorate_types::feature_level::NEEDS_UPGRADE
             ))),
             _ => Err(RequestError::Conflict("this request is not supported here".to_owned())),
+        }
+    }
+
+    /// Answers reads from the fixed workflow, and accepts writes without storing them.
+    fn workflow(&self, request: WorkflowRequest) -> Reply {
+        let (fields, journal) = self.workflow.clone().unwrap_or_default();
+        match request {
+            WorkflowRequest::Fields(tasks) => Reply::WorkflowFields(vec![fields; tasks.len()]),
+            WorkflowRequest::Journal { .. } => Reply::Journal(journal),
+            _ => Reply::Done,
         }
     }
 

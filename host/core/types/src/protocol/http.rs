@@ -26,7 +26,7 @@ pub use self::blobs::{BlobStatus, ServerBlobs};
 pub use self::exchange::{CallAnswer, CallReport, Exchange, Exchanged, Receipt, TaskReport};
 pub use self::gossip::{GossipBatch, GossipOutcome, GossipOutcomes};
 pub use self::names::{
-    capability_warning, key_warning, label_warning, name_of_segment, path_segment,
+    capability_warning, key_warning, label_warning, name_of_segment, path_segment, signal_warning,
 };
 pub use self::recovery::{
     AgentDetails, AgentResponse, ExplanationResponse, Registration, TaskCounts,

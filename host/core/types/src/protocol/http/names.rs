@@ -2,6 +2,11 @@
 
 use std::borrow::Cow;
 
+use crate::workflow::{EntryKind, JournalPage, Waiting};
+
+/// The awaited signals that a warning names.
+const SIGNALS_NAMED_MAX: usize = 3;
+
 /// Explains why a capability will probably match nothing. Capabilities are compared exactly.
 pub fn capability_warning(capability: &str) -> Option<String> {
     let is_invisible = |c: char| {
@@ -47,6 +52,43 @@ pub fn key_warning(key: &str) -> Option<String> {
     Some(format!(
         "{key:?} has a `{segment}` segment, which HTTP clients remove from a URL; in a URL, \
          write it as {escaped:?}"
+    ))
+}
+
+/// Warns of a signal to a suspended task that waits for other signals. `journal` is the first page
+/// of the task's journal before the signal, if the caller has read it.
+///
+/// Only a whole journal tells signals from children and sleeps, during which an early signal is
+/// ordinary. Without one, the warning is for a name that differs only in case or padding.
+pub fn signal_warning(
+    name: &str,
+    waiting: &Waiting,
+    journal: Option<&JournalPage>,
+) -> Option<String> {
+    let awaited: Vec<&String> = match journal.filter(|page| !page.more) {
+        Some(page) => {
+            // The task has asked for this signal, or the signal is a repeat.
+            if page.entries.iter().any(|entry| entry.name == name) {
+                return None;
+            }
+            let signals = page.entries.iter().filter(|entry| entry.kind == EntryKind::Signal);
+            signals.filter(|entry| entry.settled.is_none()).map(|entry| &entry.name).collect()
+        }
+        None => {
+            let is_similar = |other: &&String| other.trim().eq_ignore_ascii_case(name.trim());
+            waiting.on.iter().filter(is_similar).collect()
+        }
+    };
+    if awaited.is_empty() || awaited.iter().any(|other| other.as_str() == name) {
+        return None;
+    }
+
+    let named = awaited.iter().take(SIGNALS_NAMED_MAX).map(|other| format!("{other:?}"));
+    let named = named.collect::<Vec<_>>().join(", ");
+    let rest = if awaited.len() > SIGNALS_NAMED_MAX { " and others" } else { "" };
+    Some(format!(
+        "the task waits for {named}{rest}, not for {name:?}; the signal is stored, but stays unread \
+         until the task asks for that exact name"
     ))
 }
 
