@@ -7,7 +7,6 @@ use std::process::ExitCode;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
 
-use crate::args::access::TokenCommand;
 use crate::args::cluster::ClusterCommand;
 use crate::args::run::NodeCommand;
 use crate::args::{Cli, Command, Scope};
@@ -74,16 +73,7 @@ fn run(cli: &Cli, launch: &Launch) -> anyhow::Result<()> {
     let output = Output::new(cli.global.output);
     logging::init(cli, output)?;
     cli.unused_flags().iter().for_each(warn);
-    if let Some(name) = cli.global.given_namespace().filter(|name| name.trim() != *name) {
-        warn(format!(
-            "namespace {name:?} has leading or trailing whitespace, which is part of the name"
-        ));
-    }
-    // Only `token create` takes a list of namespaces.
-    let takes_list = matches!(cli.command, Command::Token(TokenCommand::Create(_)));
-    if let Some(name) = cli.global.given_namespace().filter(|it| it.contains(',') && !takes_list) {
-        warn(format!("namespace {name:?} contains a comma, so it is one name and not a list"));
-    }
+    cli.warnings.iter().for_each(warn);
     if let Some(limit) = cli.time_limit() {
         deadline::start(limit, &cli.command)?;
     }

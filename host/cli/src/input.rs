@@ -19,18 +19,38 @@ pub(crate) fn bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         source.take(BLOB_BYTES_MAX + 1).read_to_end(&mut bytes).map(|_count| bytes)
     };
+    let check_size = |size: u64| {
+        if size <= BLOB_BYTES_MAX {
+            return Ok(());
+        }
+        let message = format!("{} is larger than the limit of {BLOB_BYTES_MAX} bytes", name(path));
+        Err(fatal(Exit::Usage, message, ""))
+    };
+
     let bytes = if path == Path::new("-") {
         read(&mut std::io::stdin()).context("cannot read standard input")?
     } else {
+        check_size(path.metadata().map_or(0, |metadata| metadata.len()))?;
         File::open(path).and_then(|mut file| read(&mut file)).map_err(|error| {
             fatal(Exit::NotFound, format!("cannot read {}: {error}", path.display()), "")
         })?
     };
-    if bytes.len() as u64 > BLOB_BYTES_MAX {
-        let message = format!("{} is larger than the limit of {BLOB_BYTES_MAX} bytes", name(path));
-        return Err(fatal(Exit::Usage, message, ""));
-    }
+    // The size of a pipe or a device is known only now.
+    check_size(bytes.len() as u64)?;
     Ok(bytes)
+}
+
+/// Like [`bytes`], for the file of a secret. A path that does not exist is not printed, because it
+/// may be the secret itself.
+pub(crate) fn secret_bytes(path: &Path, flag: &str) -> anyhow::Result<Vec<u8>> {
+    if path != Path::new("-")
+        && let Err(error) = path.metadata()
+    {
+        let message = format!("cannot read the file that {flag} names: {error}");
+        let next = format!("pass the path of a file to {flag}, and not its content");
+        return Err(fatal(Exit::NotFound, message, next));
+    }
+    bytes(path)
 }
 
 /// Whether standard input is a pipe, or a file or socket with unread data. Nothing is read or

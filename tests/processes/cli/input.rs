@@ -57,12 +57,35 @@ fn suspicious_names_get_a_warning() {
     shell.run(&format!("quorate task why {task}")).is(0).prints(" a ");
     shell.run(r"QUORATE_NAMESPACE=$'warnings\r' quorate kv get a/k").is(3).says("whitespace");
     shell.run("quorate agent ls -c x,y").is(0).says("comma");
+    shell.run("quorate quota set q --queue embed,mail --running 1").is(0).says("contains a comma");
+    shell.run("quorate cluster invite ls -n x").is(0).says("--namespace has no effect");
     shell.run("quorate task submit -c a -l k=1 -l k=2").is(0).says("given twice");
     shell
         .run("quorate kv put b/k plain && quorate kv put a/../b/k dots")
         .is(0)
         .says("`..` segment");
     assert_eq!(shell.run("quorate kv get a/../b/k; quorate kv get b/k").is(0).out, "dotsplain");
+}
+
+#[test]
+fn mistakes_with_secrets_and_components_name_their_cause() {
+    let shell = Shell::open("files");
+
+    shell.write("key", "hunter2\n\n");
+    for (command, code, cause) in [
+        ("secret set KEY --file key", 0, "ends in a blank line"),
+        ("secret set KEY --file hunter2", 3, "not its content"),
+        ("secret set KEY two hunter2", 2, "unexpected argument '[hidden]'"),
+    ] {
+        let ran = shell.run(&format!("quorate {command}")).is(code).says(cause);
+        assert!(!ran.err.contains("hunter2"), "{ran:?}");
+    }
+
+    let sparse = std::fs::File::create(shell.path("huge.wasm")).expect("a file");
+    sparse.set_len(5 << 30).expect("resized");
+    for command in ["agent deploy", "agent apply", "policy apply", "plugin push"] {
+        shell.run(&format!("quorate {command} huge.wasm")).is(2).says("limit of 67108864 bytes");
+    }
 }
 
 #[test]

@@ -63,7 +63,16 @@ fn run_is_inspected_and_signalled() {
         run(&format!("{command} -n other")).is(3).says("not `other`");
     }
 
-    run("signal ID approval/1 --input yes").is(0).prints("sent");
+    run("signal ID Approval/1 -i yes")
+        .is(0)
+        .says(r#"waits for "approval/1", not for "Approval/1""#);
+    let piped = shell.run(&format!("quorate task signal {task} verdict < <(echo no)"));
+    piped.is(0).says("cannot be changed").says(&format!("quorate task cancel {task}"));
+    run("why ID").is(0).prints("unread signals: `Approval/1`, `verdict`");
+    let why = run("why ID -o json").is(0).json();
+    assert_eq!(why["unread_signals"], json!(["Approval/1", "verdict"]));
+
+    assert_eq!(run("signal ID approval/1 --input yes").is(0).prints("sent").err, "");
     run("watch ID").is(0).prints("completed yes");
     run("signal ID approval/1 -f - < <(printf yes)").is(0);
     run("signal ID approval/1 --input no").is(4).says("another value");

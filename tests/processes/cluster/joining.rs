@@ -84,9 +84,17 @@ impl Machine {
     }
 
     fn output(&self, line: &str) -> std::process::Output {
+        self.output_with(line, &[])
+    }
+
+    fn output_with(&self, line: &str, variables: &[(&str, &str)]) -> std::process::Output {
         let mut command = Command::new(QUORATE);
         command.env_clear().env("XDG_STATE_HOME", self.0.path()).args(line.split(' '));
-        command.args(["-o", "json", "--timeout", "60"]).output().expect("spawned")
+        command
+            .args(["-o", "json", "--timeout", "60"])
+            .envs(variables.iter().copied())
+            .output()
+            .expect("spawned")
     }
 
     /// Runs a command with the saved context, and returns its JSON if it succeeds.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use quorate_types::access::Role;
 
+use super::strings::{self, Name};
 use super::value::{self, SECOND};
 use crate::context::store;
 
@@ -30,29 +31,33 @@ Each role includes the ones before it:
     #[command(visible_alias = "rm", after_help = "Example:\n  quorate token revoke ci")]
     Revoke {
         /// Token name.
-        name: String,
+        name: Name,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateTokenArgs {
     /// Token name, which the audit log records.
-    pub(crate) name: String,
+    pub(crate) name: Name,
     /// Role, which decides the requests that the token may make.
     #[arg(short, long, value_parser = role())]
     pub(crate) role: Role,
     /// Limit the token to this namespace. Repeatable. By default, it can use all.
     // This replaces the global flag of the same name, which takes only one value.
     #[arg(short, long, value_delimiter = ',')]
-    pub(crate) namespace: Vec<String>,
+    pub(crate) namespace: Vec<Name>,
     /// Expire the token after this long. By default, it never expires. A bare number is seconds.
     #[arg(long, value_parser = value::duration(SECOND, value::MILLISECOND..), value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
 }
 
 fn role() -> impl TypedValueParser<Value = Role> {
-    PossibleValuesParser::new(["viewer", "worker", "operator", "admin"])
-        .try_map(|name| name.parse::<Role>().map_err(|error| error.to_string()))
+    value::one_of(vec![
+        ("viewer", Role::Viewer),
+        ("worker", Role::Worker),
+        ("operator", Role::Operator),
+        ("admin", Role::Admin),
+    ])
 }
 
 #[derive(Debug, Subcommand)]
@@ -64,8 +69,8 @@ Examples:
   quorate context add ci --url https://node-1:7400,https://node-2:7400 --token TOKEN --use")]
     Add {
         /// Context name.
-        #[arg(value_parser = store::name)]
-        name: String,
+        #[arg(value_parser = strings::checked(store::name))]
+        name: Name,
         /// Also make it the current context.
         #[arg(long = "use")]
         select: bool,
@@ -77,8 +82,8 @@ Examples:
     #[command(after_help = "Example:\n  quorate context use prod")]
     Use {
         /// Context name.
-        #[arg(value_parser = store::name)]
-        name: String,
+        #[arg(value_parser = strings::checked(store::name))]
+        name: Name,
     },
     /// List contexts, without their tokens.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate context ls")]
@@ -87,7 +92,7 @@ Examples:
     #[command(visible_alias = "delete", after_help = "Example:\n  quorate context rm prod")]
     Rm {
         /// Context name.
-        #[arg(value_parser = store::name)]
-        name: String,
+        #[arg(value_parser = strings::checked(store::name))]
+        name: Name,
     },
 }

@@ -6,6 +6,7 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand};
 use quorate_types::limits::INLINE_BYTES_MAX;
 
+use super::strings::Name;
 use super::value::{self, MILLISECOND, SECOND};
 use crate::load::STAMP_BYTES;
 
@@ -27,7 +28,7 @@ Examples:
         /// Call the agents with this capability. The default is `echo` if an agent answers such
         /// calls, and otherwise a temporary worker inside this command.
         #[arg(short, long)]
-        capability: Option<String>,
+        capability: Option<Name>,
         /// Pipeline the calls on one native stream per node, instead of using HTTP.
         #[arg(long)]
         stream: bool,

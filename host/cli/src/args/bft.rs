@@ -5,6 +5,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quorate_signing::council::VoteKey;
 
+use super::policy::Slot;
+use super::strings::{Key, Name, PathOrName, Text};
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -13,12 +16,12 @@ Examples:
   quorate decide budget 1200 --genesis council/genesis.toml")]
 pub(crate) struct DecideArgs {
     /// Topic of the decision.
-    pub(crate) topic: String,
+    pub(crate) topic: Name,
     /// Value to propose.
-    pub(crate) value: String,
+    pub(crate) value: Text,
     /// Idempotency key. A repeat is decided only once; another value on the topic exits 4.
     #[arg(short, long)]
-    pub(crate) key: Option<String>,
+    pub(crate) key: Option<Key>,
     /// Verify the decision's certificate locally against this genesis file.
     #[arg(long, value_name = "FILE")]
     pub(crate) genesis: Option<PathBuf>,
@@ -42,7 +45,7 @@ Example:
         file: PathBuf,
         /// Cluster id.
         #[arg(long)]
-        cluster: String,
+        cluster: Name,
         /// Member keys, as printed by `quorate bft key`.
         #[arg(long = "member", value_delimiter = ',', required = true, value_name = "KEY,…")]
         members: Vec<VoteKey>,
@@ -64,7 +67,7 @@ Example:
         after: u64,
         /// List only decisions on this topic.
         #[arg(long)]
-        topic: Option<String>,
+        topic: Option<Name>,
         /// Maximum number of decisions to list. A height is never split, so there may be more.
         #[arg(short, long, default_value_t = 50)]
         limit: u32,
@@ -77,7 +80,7 @@ Example:
         after: Option<u64>,
         /// Show only decisions on this topic.
         #[arg(long)]
-        topic: Option<String>,
+        topic: Option<Name>,
     },
     /// Download the decisions and certificate of a height, for `quorate bft verify`.
     #[command(after_help = "Example:\n  quorate bft get 12 --out 12.cert --chain chain.cbor")]
@@ -167,21 +170,22 @@ pub(crate) struct AuthArgs {
     /// Signatures of other operators, as printed by their run of this command.
     #[arg(long = "signature", alias = "word", value_name = "SIG,…")]
     #[arg(value_delimiter = ',', requires = "genesis")]
-    pub(crate) signatures: Vec<String>,
+    pub(crate) signatures: Vec<Text>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PinArgs {
     /// Policy slot, such as `balancer` or `failure`.
-    pub(crate) slot: String,
+    #[arg(value_parser = Slot::parser(), hide_possible_values = true)]
+    pub(crate) slot: Slot,
     /// Allow only this policy: a component file, a built-in policy, or a plugin stored in the
     /// cluster.
     #[arg(long, alias = "takes", required_unless_present = "unpin")]
     #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = super::value::path_or_name)]
-    pub(crate) pin: Option<String>,
+    pub(crate) pin: Option<PathOrName>,
     /// Configuration that the pinned policy must be applied with.
     #[arg(long, value_name = "JSON", default_value = "", requires = "pin")]
-    pub(crate) config: String,
+    pub(crate) config: Text,
     /// Remove the pin, so that any policy can be applied.
     #[arg(long, alias = "free", conflicts_with = "pin")]
     pub(crate) unpin: bool,

@@ -4,15 +4,16 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use quorate_types::address::Address;
-use quorate_types::member::{NodeRole, parse_label};
+use quorate_types::member::NodeRole;
 use quorate_types::parse::{self, ParseError};
 use quorate_types::restriction::Restriction;
 use quorate_types::rotation::Phase;
 use quorate_types::{Generation, GroupId, NodeId};
 
+use super::strings::{Label, Name, Pattern, Text};
 use super::value::{self, HOUR, MILLISECOND, SECOND};
 
 #[derive(Debug, Subcommand)]
@@ -120,11 +121,7 @@ pub(crate) struct RotateArgs {
 }
 
 fn phase() -> impl TypedValueParser<Value = Phase> {
-    PossibleValuesParser::new(["trust", "issue", "retire"]).map(|name| match name.as_str() {
-        "trust" => Phase::Trust,
-        "issue" => Phase::Issue,
-        _retire => Phase::Retire,
-    })
+    value::one_of(vec![("trust", Phase::Trust), ("issue", Phase::Issue), ("retire", Phase::Retire)])
 }
 
 #[derive(Debug, Args)]
@@ -164,27 +161,28 @@ pub(crate) struct RestrictionArgs {
     /// Namespace that a restricted worker may use. Repeatable. By default, it can use all.
     // This replaces the global flag of the same name, which takes only one value.
     #[arg(short, long, value_delimiter = ',')]
-    namespace: Vec<String>,
+    namespace: Vec<Name>,
     /// Label of a restricted worker, which cannot choose its own. Repeatable.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
-    label: Vec<(String, String)>,
+    #[arg(long, value_name = "KEY=VALUE", value_parser = Label::of_node)]
+    label: Vec<Label>,
     /// Name for a restricted worker's certificate that does not resolve to the worker's address, or
     /// `*.suffix`. Repeatable.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    host: Vec<String>,
+    host: Vec<Pattern>,
 }
 
 impl RestrictionArgs {
     pub(crate) fn restriction(&self) -> Restriction {
         let mut restriction = Restriction::new(&self.namespace);
-        restriction.labels.extend(self.label.iter().cloned());
-        restriction.hosts.extend(self.host.iter().cloned());
+        let labels = self.label.iter().cloned();
+        restriction.labels.extend(labels.map(|Label { name, value }| (name, value)));
+        restriction.hosts.extend(self.host.iter().map(String::from));
         restriction
     }
 }
 
 fn node_role() -> impl TypedValueParser<Value = NodeRole> {
-    PossibleValuesParser::new(["server", "worker"]).try_map(|name| name.parse::<NodeRole>())
+    value::one_of(vec![("server", NodeRole::Server), ("worker", NodeRole::Worker)])
 }
 
 #[derive(Debug, Subcommand)]
@@ -199,7 +197,7 @@ pub(crate) enum InviteCommand {
     )]
     Revoke {
         /// Invitation id, as `quorate cluster invite ls` shows it.
-        id: String,
+        id: Name,
     },
 }
 
@@ -215,7 +213,7 @@ drained, also after a restart, until --undo.")]
 pub(crate) struct DrainArgs {
     /// The node's id or name. Defaults to the node at --url, or the one started on this machine.
     #[arg(value_name = "NODE")]
-    pub(crate) node: Option<String>,
+    pub(crate) node: Option<Name>,
     /// Let the node lead and take work again.
     #[arg(long)]
     pub(crate) undo: bool,
@@ -322,10 +320,10 @@ pub(crate) struct NewMemberArgs {
     pub(crate) endpoint: NodeAddress,
     /// Peer id, as printed by `quorate node key FILE` on the new node.
     #[arg(long, value_name = "PEER_ID")]
-    pub(crate) peer: String,
+    pub(crate) peer: Text,
     /// Display name. Defaults to `node-ID`.
     #[arg(long)]
-    pub(crate) name: Option<String>,
+    pub(crate) name: Option<Name>,
 }
 
 /// A node id and its peer address, written `ID@HOST:PORT`.

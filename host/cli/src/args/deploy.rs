@@ -1,10 +1,12 @@
 //! The subcommands of `quorate agent` that manage deployments and read logs.
 
 use clap::{ArgGroup, Args, Subcommand, value_parser};
+use quorate_node::Grant;
 use quorate_types::deployment::REPLICAS_MAX;
-use quorate_types::member::parse_label;
 
-use super::value;
+use super::plugin::grants;
+use super::strings::{Label, Name, PathOrName, Pattern, Sensitive, Setting};
+use super::value::{self, Choice};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeploymentCommand {
@@ -27,7 +29,7 @@ Examples:
     #[command(after_help = "Example:\n  quorate agent undeploy crier")]
     Undeploy {
         /// Deployment name.
-        name: String,
+        name: Name,
         /// Return once the change is committed, without waiting for the replicas.
         #[arg(long)]
         no_wait: bool,
@@ -39,7 +41,7 @@ Examples:
   quorate agent deployments crier")]
     Deployments {
         /// Deployment to show.
-        name: Option<String>,
+        name: Option<Name>,
         /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
@@ -66,10 +68,10 @@ fn replicas() -> clap::builder::RangedI64ValueParser<u32> {
 pub(crate) struct DeployArgs {
     /// Component file, WASI program, a plugin stored in the cluster, or a built-in agent.
     #[arg(value_name = "FILE|NAME@VERSION", value_parser = value::path_or_name)]
-    pub(crate) component: String,
+    pub(crate) component: PathOrName,
     /// Deployment name. Defaults to the name that the component declares, or a program's file name.
     #[arg(long)]
-    pub(crate) name: Option<String>,
+    pub(crate) name: Option<Name>,
     /// Number of replicas, spread over the matching nodes.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = replicas())]
     pub(crate) replicas: u32,
@@ -78,8 +80,8 @@ pub(crate) struct DeployArgs {
     pub(crate) every_node: bool,
     /// Use only nodes with this label. Every node also has `name` and `role`. Repeat to require
     /// several.
-    #[arg(long, value_name = "LABEL=VALUE", value_parser = parse_label)]
-    pub(crate) on: Vec<(String, String)>,
+    #[arg(long, value_name = "LABEL=VALUE", value_parser = Label::of_node)]
+    pub(crate) on: Vec<Label>,
     /// Calls and tasks that each replica runs at once.
     #[arg(long, alias = "slots", value_name = "N", default_value_t = 1)]
     #[arg(value_parser = value_parser!(u32).range(1..))]
@@ -89,34 +91,35 @@ pub(crate) struct DeployArgs {
     pub(crate) weight: u32,
     /// Serve this capability instead of those that the component declares. Repeatable.
     #[arg(short, long = "capability", value_name = "NAME")]
-    pub(crate) capabilities: Vec<String>,
+    pub(crate) capabilities: Vec<Name>,
     /// Host interface that the component may import. Repeatable. Defaults to all that its
     /// signature allows, but calls to `council` fail unless it is named.
     #[arg(long = "grant", alias = "grants", value_name = "NAME", value_delimiter = ',')]
-    pub(crate) grants: Vec<String>,
+    #[arg(value_parser = value::choice(grants()))]
+    pub(crate) grants: Vec<Choice<Grant>>,
     /// Let the component import no host interface.
     #[arg(long, conflicts_with = "grants")]
     pub(crate) no_grants: bool,
     /// Host to which the replicas may send HTTP requests. A node's config must allow it too.
     /// Repeatable.
     #[arg(long, value_name = "HOST")]
-    pub(crate) http: Vec<String>,
+    pub(crate) http: Vec<Pattern>,
     /// Environment variable of the replicas, which every reader of the deployment sees. Repeatable.
     #[arg(short, long, value_name = "NAME=VALUE")]
-    pub(crate) env: Vec<String>,
+    pub(crate) env: Vec<Setting>,
     /// Secret from `quorate secret set` that the replicas get as an environment variable.
     /// Repeatable.
     #[arg(long = "secret", value_name = "NAME")]
-    pub(crate) secrets: Vec<String>,
+    pub(crate) secrets: Vec<Sensitive>,
     /// Swarm that each replica joins. Repeatable.
     #[arg(long = "swarm", alias = "swarms", value_name = "NAME")]
-    pub(crate) swarms: Vec<String>,
+    pub(crate) swarms: Vec<Name>,
     /// Give every call and task a new instance, so that no memory carries over.
     #[arg(long)]
     pub(crate) fresh: bool,
     /// Make each replica a standby for the agent with this name.
     #[arg(long, value_name = "NAME")]
-    pub(crate) standby_for: Option<String>,
+    pub(crate) standby_for: Option<Name>,
     /// Return once the change is committed, without waiting for the replicas.
     #[arg(long)]
     pub(crate) no_wait: bool,
@@ -126,7 +129,7 @@ pub(crate) struct DeployArgs {
 #[command(group(ArgGroup::new("size").required(true).args(["count", "replicas", "every_node"])))]
 pub(crate) struct ScaleArgs {
     /// Deployment name.
-    pub(crate) name: String,
+    pub(crate) name: Name,
     /// The same as --replicas.
     #[arg(value_name = "N", value_parser = replicas())]
     pub(crate) count: Option<u32>,
@@ -145,7 +148,7 @@ pub(crate) struct ScaleArgs {
 pub(crate) struct LogsArgs {
     /// Name of a deployment or of a hosted agent in the namespace, or an agent id.
     #[arg(value_name = "NAME|ID")]
-    pub(crate) name: String,
+    pub(crate) name: Name,
     /// Show this many of the latest lines, at most 1000.
     #[arg(long, alias = "tail", value_name = "N", default_value_t = 100)]
     #[arg(value_parser = value_parser!(u32).range(1..=1000))]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use quorate_types::gossip::{Clock, TTL_MS_MAX};
 
+use super::strings::{Key, Text};
 use super::value::{self, SECOND};
 
 const TTLS: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(TTL_MS_MAX);
@@ -23,10 +24,10 @@ Examples:
   quorate gossip put cart/ada milk,eggs --clock n1.64f1c2a07b3e51d2:17")]
     Put {
         /// Key to write.
-        key: String,
+        key: Key,
         /// Value, as text.
         #[arg(group = "content", required_unless_present = "file")]
-        value: Option<String>,
+        value: Option<Text>,
         /// Read the value from a file (`-` for stdin). At most 64 KiB.
         #[arg(short, long, group = "content", value_name = "FILE")]
         file: Option<PathBuf>,
@@ -47,7 +48,7 @@ Examples:
   quorate gossip get cart/ada -o json")]
     Get {
         /// Key to read.
-        key: String,
+        key: Key,
     },
     /// Delete a key. A concurrent write survives.
     #[command(visible_alias = "delete")]
@@ -56,7 +57,7 @@ Example:
   quorate gossip del status/indexer")]
     Del {
         /// Key to delete.
-        key: String,
+        key: Key,
         /// Delete only the values that `quorate gossip get` printed with this clock.
         #[arg(long)]
         clock: Option<Clock>,
@@ -70,13 +71,13 @@ Examples:
     Ls {
         /// Key prefix. By default, all keys are listed.
         #[arg(default_value = "", hide_default_value = true)]
-        prefix: String,
+        prefix: Key,
         /// Maximum number of keys to list.
         #[arg(short, long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
         /// Continue from the cursor printed after the previous page.
         #[arg(long)]
-        cursor: Option<String>,
+        cursor: Option<Text>,
     },
     /// Watch the keys under a prefix until interrupted.
     #[command(after_help = "\
@@ -86,7 +87,7 @@ Examples:
     Watch {
         /// Key prefix. By default, all keys are watched.
         #[arg(default_value = "", hide_default_value = true)]
-        prefix: String,
+        prefix: Key,
         /// Print the existing keys first. By default, only new changes are shown.
         #[arg(long)]
         initial: bool,

@@ -9,6 +9,7 @@ use quorate_client::LeaseOptions;
 use quorate_types::kv::{Expect, LeaseId, Revision};
 use quorate_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN};
 
+use super::strings::{Key, Text};
 use super::value::{self, SECOND};
 
 const TTLS: RangeInclusive<Duration> =
@@ -23,7 +24,7 @@ Examples:
   quorate kv get app/config -o json")]
     Get {
         /// Key to read.
-        key: String,
+        key: Key,
         /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
@@ -36,10 +37,10 @@ Examples:
   quorate kv put app/once x --if-absent")]
     Put {
         /// Key to write.
-        key: String,
+        key: Key,
         /// Value, as text.
         #[arg(group = "content", required_unless_present = "file")]
-        value: Option<String>,
+        value: Option<Text>,
         /// Read the value from a file (`-` for stdin). At most 64 KiB.
         #[arg(short, long, group = "content", value_name = "FILE")]
         file: Option<PathBuf>,
@@ -57,7 +58,7 @@ Examples:
   quorate kv del app/ --prefix")]
     Del {
         /// Key or prefix to delete.
-        key: String,
+        key: Key,
         /// Delete all keys with this prefix. It must include the whole partition key, as in `app/`.
         #[arg(long, conflicts_with_all = ["if_absent", "if_version", "if_modified"])]
         prefix: bool,
@@ -77,13 +78,13 @@ Examples:
     Ls {
         /// Key prefix. By default, all keys are listed.
         #[arg(default_value = "", hide_default_value = true)]
-        prefix: String,
+        prefix: Key,
         /// Maximum number of keys to list.
         #[arg(short, long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
         /// Continue from the cursor printed after the previous page.
         #[arg(long)]
-        cursor: Option<String>,
+        cursor: Option<Text>,
         /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
@@ -95,7 +96,7 @@ Examples:
   quorate kv watch app/ --prefix -o jsonl")]
     Watch {
         /// Key or prefix to watch.
-        key: String,
+        key: Key,
         /// Watch all keys with this prefix.
         #[arg(long)]
         prefix: bool,
@@ -136,7 +137,7 @@ Examples:
   quorate kv put app/host-1 up --lease \"$(quorate kv lease grant app)\"")]
     Grant {
         /// Partition key: the first segment of the lease's keys, such as `app` for `app/host-1`.
-        partition_key: String,
+        partition_key: Key,
         /// Lease TTL. The lease expires this long after the last keepalive. A bare number is seconds.
         #[arg(long, default_value = "60s", value_parser = value::duration(SECOND, TTLS), value_name = "DURATION")]
         ttl: Duration,
@@ -209,12 +210,12 @@ pub(crate) struct LockArgs {
     pub(crate) subcommand: Option<LockCommand>,
     /// Lock name: a key such as `app/deploy`.
     #[arg(required = true)]
-    pub(crate) name: Option<String>,
+    pub(crate) name: Option<Key>,
     #[command(flatten)]
     pub(crate) lease: HoldArgs,
     /// Command to run while holding the lock.
     #[arg(last = true, required = true)]
-    pub(crate) command: Vec<String>,
+    pub(crate) command: Vec<Text>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -223,7 +224,7 @@ pub(crate) enum LockCommand {
     #[command(after_help = "Example:\n  quorate lock observe app/deploy")]
     Observe {
         /// Lock name.
-        name: String,
+        name: Key,
     },
     /// List held locks and their number of waiters.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate lock ls")]
@@ -271,15 +272,15 @@ pub(crate) struct ElectArgs {
     pub(crate) subcommand: Option<ElectCommand>,
     /// Election name: a key such as `app/leader`.
     #[arg(required = true)]
-    pub(crate) name: Option<String>,
+    pub(crate) name: Option<Key>,
     /// Value to publish to observers while leader, such as an address.
     #[arg(long, default_value = "")]
-    pub(crate) value: String,
+    pub(crate) value: Text,
     #[command(flatten)]
     pub(crate) lease: HoldArgs,
     /// Command to run while leader.
     #[arg(last = true)]
-    pub(crate) command: Vec<String>,
+    pub(crate) command: Vec<Text>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -288,7 +289,7 @@ pub(crate) enum ElectCommand {
     #[command(after_help = "Example:\n  quorate elect observe app/leader")]
     Observe {
         /// Election name.
-        name: String,
+        name: Key,
     },
     /// List elections that have a leader, and their number of waiting candidates.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate elect ls")]

@@ -15,11 +15,13 @@ pub(crate) mod plugin;
 pub(crate) mod policy;
 pub(crate) mod queue;
 pub(crate) mod quota;
+mod redaction;
 pub(crate) mod run;
 pub(crate) mod schedule;
 mod scope;
 pub(crate) mod secret;
 pub(crate) mod sim;
+pub(crate) mod strings;
 pub(crate) mod swarm;
 pub(crate) mod task;
 pub(crate) mod value;
@@ -30,7 +32,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::parser::ValueSource;
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{Arg, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::task::NAMESPACE_DEFAULT;
 
@@ -43,8 +45,10 @@ use self::policy::PolicyCommand;
 use self::run::{DemoArgs, DevArgs, NodeCommand, StorageCommand};
 pub(crate) use self::scope::Scope;
 use self::sim::SimCommand;
+use self::strings::{Key, Name, PathOrName, Sensitive, Text};
 use self::task::TaskCommand;
 use self::value::{MILLISECOND, SECOND};
+use crate::context::store;
 use crate::output::Format;
 
 static VERSION: LazyLock<String> =
@@ -76,6 +80,9 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// Warnings about values that are valid, but probably not what the user meant.
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Cli {
@@ -86,13 +93,23 @@ impl Cli {
             let value = arg.get_env().and_then(std::env::var_os);
             if value.is_some_and(|value| value.is_empty()) { arg.env(None) } else { arg }
         });
-        value::normalize(command)
+        let command = value::normalize(command);
+
+        let globals: Vec<Arg> =
+            command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
+        restore_globals(command, &globals)
     }
 
     /// Parses a command line, which starts with the binary's name.
     pub(crate) fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let matches = Self::definition().try_get_matches_from(arguments)?;
+        let arguments: Vec<OsString> = arguments.into_iter().collect();
+        let mut definition = Self::definition();
+        let parsed = definition.try_get_matches_from_mut(arguments.iter().cloned());
+        let matches =
+            parsed.map_err(|error| redaction::hide_secrets(error, &definition, &arguments))?;
+
         let mut cli = Self::from_arg_matches(&matches)?;
+        cli.warnings = strings::warnings(&definition, &matches);
         let is_flag = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
         cli.global.flags = ["url", "token", "ca_cert", "context", "namespace", "timeout"]
             .into_iter()
@@ -102,29 +119,40 @@ impl Cli {
     }
 }
 
+/// clap does not pass a global flag down through a command that has its own flag of that name, as
+/// `cluster invite` has `--namespace`. This gives the flag back to that command's subcommands.
+fn restore_globals(command: clap::Command, globals: &[Arg]) -> clap::Command {
+    let is_replaced = |global: &&Arg| {
+        command.get_arguments().any(|own| own.get_id() == global.get_id() && !own.is_global_set())
+    };
+    let replaced: Vec<Arg> = globals.iter().filter(is_replaced).cloned().collect();
+
+    command.mut_subcommands(|child| restore_globals(child.args(replaced.clone()), globals))
+}
+
 /// Flags that every command accepts.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
     /// Node API URLs, comma-separated. The CLI fails over between them.
     #[arg(long, global = true, env = "QUORATE_URL", value_delimiter = ',', value_name = "URL")]
-    pub(crate) url: Vec<String>,
+    pub(crate) url: Vec<Text>,
     /// API token of the cluster.
     #[arg(long, global = true, env = "QUORATE_TOKEN", hide_env_values = true)]
-    pub(crate) token: Option<String>,
+    pub(crate) token: Option<Sensitive>,
     /// Trust only the certificates in this PEM file, such as a node's `ca.pem`. With it, a URL
     /// without a scheme is HTTPS.
     #[arg(
         long, global = true, env = "QUORATE_CA_CERT", value_name = "FILE",
         value_parser = value::path_or_name
     )]
-    pub(crate) ca_cert: Option<String>,
+    pub(crate) ca_cert: Option<PathOrName>,
     /// Use this saved context instead of the current one.
-    #[arg(long, global = true, value_name = "NAME", value_parser = crate::context::store::name)]
-    pub(crate) context: Option<String>,
+    #[arg(long, global = true, value_name = "NAME", value_parser = strings::checked(store::name))]
+    pub(crate) context: Option<Name>,
     /// Namespace of tasks, agents, keys and locks. Defaults to `default`.
     #[arg(short, long, global = true, env = "QUORATE_NAMESPACE")]
-    namespace: Option<String>,
+    namespace: Option<Name>,
     /// Output format.
     #[arg(short, long, global = true, env = "QUORATE_OUTPUT", value_enum, default_value = "table")]
     pub(crate) output: Format,
@@ -268,22 +296,22 @@ Examples:
 pub(crate) struct CallArgs {
     /// Capabilities that the agent must have.
     #[arg(required_unless_present_any = ["agent", "leader"])]
-    pub(crate) capabilities: Vec<String>,
+    pub(crate) capabilities: Vec<Name>,
     /// Call this agent, by id or name, instead of one that the balancer picks.
     #[arg(long, conflicts_with_all = ["leader", "idempotent", "key", "stream"])]
-    pub(crate) agent: Option<String>,
+    pub(crate) agent: Option<Name>,
     /// Call the leader of this swarm.
     #[arg(long, value_name = "SWARM", conflicts_with_all = ["idempotent", "key", "stream"])]
-    pub(crate) leader: Option<String>,
+    pub(crate) leader: Option<Name>,
     /// Request body, as text.
     #[arg(short, long, group = "content")]
-    pub(crate) input: Option<String>,
+    pub(crate) input: Option<Text>,
     /// Read the request body from a file (`-` for stdin).
     #[arg(short, long, group = "content", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     /// Media type of the body.
     #[arg(long, default_value = "application/octet-stream")]
-    pub(crate) content_type: String,
+    pub(crate) content_type: Text,
     /// Deadline for the reply. Defaults to --timeout. A bare number is milliseconds.
     #[arg(
         long, visible_alias = "deadline", value_name = "DURATION",
@@ -295,7 +323,7 @@ pub(crate) struct CallArgs {
     pub(crate) idempotent: bool,
     /// Affinity key. A policy such as `bounded-hash` routes calls with equal keys to one agent.
     #[arg(long)]
-    pub(crate) key: Option<String>,
+    pub(crate) key: Option<Key>,
     /// Fail at once if no registered agent could serve the call, instead of waiting for one.
     #[arg(long)]
     pub(crate) no_wait: bool,
@@ -322,7 +350,7 @@ Examples:
         cursor: Option<quorate_types::AgentId>,
         /// List only agents with this capability. Repeat to require several.
         #[arg(short, long = "capability")]
-        capabilities: Vec<String>,
+        capabilities: Vec<Name>,
         /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
@@ -334,7 +362,7 @@ Examples:
     Get {
         /// Agent id, or the name of an agent in the namespace.
         #[arg(value_name = "ID|NAME")]
-        agent: String,
+        agent: Name,
         /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
@@ -348,7 +376,7 @@ Examples:
     Promote {
         /// The standby's id, or its name in the namespace.
         #[arg(value_name = "ID|NAME")]
-        agent: String,
+        agent: Name,
     },
     /// Upgrade a plugin's agents on all nodes. Work in flight finishes on the old version.
     #[command(after_help = "\
@@ -358,10 +386,10 @@ Examples:
     Apply {
         /// Component file, or a plugin stored in the cluster.
         #[arg(value_name = "FILE|NAME@VERSION", value_parser = value::path_or_name)]
-        component: String,
+        component: PathOrName,
         /// Plugin name. Defaults to the name that the component declares, or a program's file name.
         #[arg(long)]
-        plugin: Option<String>,
+        plugin: Option<Name>,
         /// Apply even if a live member cannot run it. That member keeps the previous version.
         #[arg(long)]
         force: bool,
@@ -370,14 +398,14 @@ Examples:
     #[command(after_help = "Example:\n  quorate agent rollback crier")]
     Rollback {
         /// Plugin name, as the component declares it.
-        plugin: String,
+        plugin: Name,
     },
     /// Deregister an agent and requeue its leased tasks.
     #[command(visible_alias = "delete", after_help = "Example:\n  quorate agent rm a3")]
     Rm {
         /// Agent id, or the name of an agent in the namespace.
         #[arg(value_name = "ID|NAME")]
-        agent: String,
+        agent: Name,
     },
 }
 
@@ -403,7 +431,7 @@ Examples:
 pub(crate) struct EventsArgs {
     /// Resume after this revision. By default, only new events are shown.
     #[arg(long, value_name = "REVISION")]
-    pub(crate) after: Option<String>,
+    pub(crate) after: Option<Text>,
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 
+use super::strings::{self, Name, Sensitive, Text};
 use super::value::{self, SECOND};
 
 #[derive(Debug, Args)]
@@ -24,29 +25,29 @@ pub(crate) struct NodeStartArgs {
     /// Join a cluster with a token from `quorate cluster invite`. The token decides whether the
     /// node is a server or a worker.
     #[arg(long, env = "QUORATE_JOIN", hide_env_values = true, value_name = "TOKEN")]
-    pub(crate) join: Option<String>,
+    pub(crate) join: Option<Sensitive>,
     /// Read the join token from this file.
     #[arg(long, env = "QUORATE_JOIN_FILE", value_name = "FILE")]
     pub(crate) join_file: Option<PathBuf>,
     /// The address on which to accept peers. Defaults to 0.0.0.0:7401.
     #[arg(long, value_name = "ADDRESS")]
-    pub(crate) listen: Option<String>,
+    pub(crate) listen: Option<Text>,
     /// The host name or address at which other machines reach this one. Defaults to its IP address.
     #[arg(long, value_name = "HOST[:PORT]")]
-    pub(crate) advertise: Option<String>,
+    pub(crate) advertise: Option<Text>,
     /// The address of the API, which serves TLS. Defaults to 0.0.0.0:7400.
     #[arg(long, value_name = "ADDRESS")]
-    pub(crate) api_listen: Option<String>,
+    pub(crate) api_listen: Option<Text>,
     /// The node's display name. Defaults to its host name.
     #[arg(long)]
-    pub(crate) name: Option<String>,
+    pub(crate) name: Option<Name>,
     /// A label by which deployments can select this node. Repeatable. At a restart, the labels
     /// given replace all others.
     #[arg(long = "label", value_name = "KEY=VALUE")]
-    pub(crate) labels: Vec<String>,
+    pub(crate) labels: Vec<Text>,
     /// The id of a new cluster. Defaults to a generated one.
     #[arg(long, value_name = "ID")]
-    pub(crate) cluster: Option<String>,
+    pub(crate) cluster: Option<Name>,
     /// Number of shards of a new cluster. Defaults to 1, and cannot change later.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) shards: Option<u16>,
@@ -59,7 +60,7 @@ pub(crate) struct NodeStartArgs {
     pub(crate) remove_worker_after: Option<Duration>,
     /// An address at which members can be found. Every record of a name is tried. Repeatable.
     #[arg(long = "seed", value_name = "HOST[:PORT]", value_delimiter = ',')]
-    pub(crate) seeds: Vec<String>,
+    pub(crate) seeds: Vec<Text>,
     /// Find the members' addresses on the local network by mDNS.
     #[arg(long)]
     pub(crate) mdns: bool,
@@ -68,11 +69,12 @@ pub(crate) struct NodeStartArgs {
     pub(crate) secret_file: Option<PathBuf>,
     /// The name of the node that creates the cluster if no seed answers.
     #[arg(long, env = "QUORATE_FIRST", value_name = "NAME")]
-    pub(crate) first: Option<String>,
+    pub(crate) first: Option<Name>,
     /// The names of a new cluster's nodes, the same on each. With them, --first creates the cluster
     /// only if all of these, and every address of the seeds, answer that they have none.
     #[arg(long, env = "QUORATE_INITIAL_NODES", value_name = "NAME,...", value_delimiter = ',')]
-    pub(crate) initial_nodes: Vec<String>,
+    #[arg(value_parser = strings::checked(|name| Ok(name.trim().to_owned())))]
+    pub(crate) initial_nodes: Vec<Name>,
 }
 
 #[derive(Debug, Args)]

@@ -8,16 +8,16 @@ use quorate_node::Grant;
 use quorate_registry::Registry;
 use quorate_types::plugin::{PublisherKey, Version};
 
-use super::value::{self, MILLISECOND};
+use super::strings::{self, Key, Name, Pattern, Setting, Text};
+use super::value::{self, MILLISECOND, Members};
 use crate::plugin::PluginRef;
 use crate::plugin::project::{self, Lang, World};
 
 pub(crate) const INPUT_DEFAULT: &str = "hello";
 pub(crate) const ENDPOINTS_DEFAULT: u16 = 100;
 
-/// Parses a grant's name in any case.
-fn grant(text: &str) -> Result<Grant, <Grant as std::str::FromStr>::Err> {
-    text.to_ascii_lowercase().parse()
+pub(super) fn grants() -> Members<Grant> {
+    Grant::ALL.map(|grant| (grant.name(), grant)).to_vec()
 }
 
 #[derive(Debug, Subcommand)]
@@ -99,16 +99,16 @@ Example:
         key: PublisherKey,
         /// Display name of the publisher.
         #[arg(long)]
-        name: String,
+        name: Key,
         /// Host interface that the publisher's plugins may use. Repeatable.
-        #[arg(long = "grant", value_name = "NAME", value_parser = grant)]
+        #[arg(long = "grant", value_name = "NAME", value_parser = value::one_of(grants()))]
         grants: Vec<Grant>,
     },
     /// Stop trusting a publisher. Active plugins and their rollback targets are not affected.
     #[command(after_help = "Example:\n  quorate plugin distrust acme")]
     Distrust {
         /// Publisher name or key.
-        publisher: String,
+        publisher: Key,
     },
     /// List the publishers that the cluster trusts.
     #[command(after_help = "Example:\n  quorate plugin publishers")]
@@ -122,27 +122,28 @@ pub(crate) struct RunArgs {
     pub(crate) component: PathBuf,
     /// Input, as text.
     #[arg(short, long, group = "content")]
-    pub(crate) input: Option<String>,
+    pub(crate) input: Option<Text>,
     /// Read the input from a file (`-` for stdin).
     #[arg(short, long, group = "content", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     /// Media type of the input.
     #[arg(long, default_value = "application/octet-stream")]
-    pub(crate) content_type: String,
+    pub(crate) content_type: Text,
     /// Capability to invoke. Defaults to the agent's first.
     #[arg(short, long, value_name = "NAME")]
-    pub(crate) capability: Option<String>,
+    pub(crate) capability: Option<Name>,
     /// Give the agent a task instead of a call.
     #[arg(long)]
     pub(crate) task: bool,
     /// Environment variable of the agent. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
-    pub(crate) env: Vec<String>,
+    pub(crate) env: Vec<Setting>,
     /// Host to which the agent may send HTTP requests. Repeatable.
     #[arg(long, value_name = "HOST")]
-    pub(crate) http: Vec<String>,
+    pub(crate) http: Vec<Pattern>,
     /// Host interface that the agent may use. Repeatable. Defaults to all.
-    #[arg(long = "grant", value_name = "NAME", value_parser = grant, value_delimiter = ',')]
+    #[arg(long = "grant", value_name = "NAME", value_delimiter = ',')]
+    #[arg(value_parser = value::one_of(grants()))]
     pub(crate) grants: Vec<Grant>,
     /// Deadline for the result. A bare number is milliseconds.
     #[arg(long = "deadline", value_name = "DURATION", default_value = "1m")]
@@ -163,9 +164,9 @@ pub(crate) struct SignArgs {
     pub(crate) version: Version,
     /// Plugin name. Defaults to an agent's declared name, or the file name without its extension.
     #[arg(long)]
-    pub(crate) name: Option<String>,
+    pub(crate) name: Option<Name>,
     /// Host interface to request. Repeatable. Defaults to all that the component imports.
-    #[arg(long = "grant", value_name = "NAME", value_parser = grant)]
+    #[arg(long = "grant", value_name = "NAME", value_parser = value::one_of(grants()))]
     pub(crate) grants: Vec<Grant>,
 }
 
@@ -192,8 +193,8 @@ pub(crate) struct PullArgs {
 #[derive(Debug, Args)]
 pub(crate) struct NewArgs {
     /// Name of the plugin and its directory: lowercase letters, digits and hyphens.
-    #[arg(value_parser = project::name)]
-    pub(crate) name: String,
+    #[arg(value_parser = strings::checked(project::name))]
+    pub(crate) name: Name,
     /// Kind of plugin.
     #[arg(short, long, value_enum, default_value = "balancer")]
     pub(crate) world: World,
@@ -216,10 +217,10 @@ pub(crate) struct CheckArgs {
     pub(crate) file: PathBuf,
     /// Configuration to pass to a policy.
     #[arg(long, value_name = "JSON", default_value = "")]
-    pub(crate) config: String,
+    pub(crate) config: Text,
     /// Text input to pass to an agent.
     #[arg(short, long, default_value = INPUT_DEFAULT)]
-    pub(crate) input: String,
+    pub(crate) input: Text,
 }
 
 #[derive(Debug, Args)]
@@ -232,5 +233,5 @@ pub(crate) struct BenchArgs {
     pub(crate) endpoints: u16,
     /// Text input to pass to an agent.
     #[arg(short, long, default_value = INPUT_DEFAULT)]
-    pub(crate) input: String,
+    pub(crate) input: Text,
 }

@@ -1,17 +1,47 @@
 //! Arguments of `quorate policy`, and the rollout plan that they describe.
 
+use std::ops::Deref;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_types::Digest;
 use quorate_types::rollout::{Limits, Plan, Stage, WHOLE_PPM, parse_share};
 
-use super::value::{self, SECOND, millis};
+use super::strings::{Name, PathOrName, Text};
+use super::value::{self, OpenSet, SECOND, millis};
 use crate::exit::{Exit, fatal};
 use crate::output::warn;
 
 pub(crate) const SLOT_BALANCER: &str = "balancer";
 pub(crate) const SLOT_FAILURE: &str = "failure";
+
+/// A policy slot.
+#[derive(Clone, Debug)]
+pub(crate) enum Slot {
+    Balancer,
+    Failure,
+    /// An agent's slot, or an unknown name, which the node refuses.
+    Other(String),
+}
+
+impl Slot {
+    pub(super) fn parser() -> OpenSet<Self> {
+        let members = vec![(SLOT_BALANCER, Self::Balancer), (SLOT_FAILURE, Self::Failure)];
+        OpenSet { members, other: Self::Other }
+    }
+}
+
+impl Deref for Slot {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        match self {
+            Self::Balancer => SLOT_BALANCER,
+            Self::Failure => SLOT_FAILURE,
+            Self::Other(name) => name,
+        }
+    }
+}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
@@ -46,9 +76,9 @@ Examples:
         /// Number of decisions to show per node.
         #[arg(short, long, default_value_t = 3)]
         last: u32,
-        /// Show only the decisions of this slot: `balancer` or `failure`.
-        #[arg(short, long, value_parser = parse_slot)]
-        slot: Option<String>,
+        /// Show only the decisions of this slot.
+        #[arg(short, long, value_parser = Slot::parser())]
+        slot: Option<Slot>,
     },
     /// Replay recent routing decisions against another policy and compare the choices.
     #[command(after_help = "\
@@ -58,10 +88,10 @@ Examples:
     Replay {
         /// Component file, built-in policy, or plugin stored in the cluster.
         #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = value::path_or_name, required_unless_present = "candidate")]
-        policy: Option<String>,
+        policy: Option<PathOrName>,
         /// The policy to replay, as a flag instead of an argument.
         #[arg(long, value_name = "FILE|NAME", value_parser = value::path_or_name, conflicts_with = "policy")]
-        candidate: Option<String>,
+        candidate: Option<PathOrName>,
         /// How far back to replay. Nodes keep ten minutes of decisions.
         #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "10m", value_name = "DURATION")]
         since: Duration,
@@ -79,28 +109,28 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(crate) struct SlotArgs {
-    /// Policy slot: `balancer` or `failure`.
-    #[arg(short, long, default_value = "balancer", value_parser = parse_slot)]
-    pub(crate) slot: String,
+    /// Policy slot.
+    #[arg(short, long, default_value = "balancer", value_parser = Slot::parser())]
+    pub(crate) slot: Slot,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     /// Component file, built-in policy, or plugin stored in the cluster.
     #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = value::path_or_name, required_unless_present = "digest")]
-    pub(crate) policy: Option<String>,
+    pub(crate) policy: Option<PathOrName>,
     /// Digest of a component that is already stored as a blob.
     #[arg(long, conflicts_with = "policy", requires = "name")]
     pub(crate) digest: Option<Digest>,
-    /// Policy slot: `balancer` or `failure`.
-    #[arg(short, long, default_value = "balancer", value_parser = parse_slot)]
-    pub(crate) slot: String,
+    /// Policy slot.
+    #[arg(short, long, default_value = "balancer", value_parser = Slot::parser())]
+    pub(crate) slot: Slot,
     /// Policy name. Defaults to the file name without its extension.
     #[arg(long)]
-    pub(crate) name: Option<String>,
+    pub(crate) name: Option<Name>,
     /// Policy configuration. The policy's documentation lists its settings.
     #[arg(long, value_name = "JSON", default_value = "")]
-    pub(crate) config: String,
+    pub(crate) config: Text,
     /// Apply even if a live member is not ready (it then uses the native fallback and reports
     /// that), or if the component has been rolled back too often.
     #[arg(long)]
@@ -156,13 +186,6 @@ impl RolloutArgs {
         let stages = shadow.into_iter().chain(canary).collect();
         Ok(Plan { stages, soak_ms: millis(self.soak), limits: self.rollback_if })
     }
-}
-
-/// Accepts a policy slot in any case. Other names, such as an agent's slot, are the node's to check.
-#[expect(clippy::unnecessary_wraps, reason = "clap requires a result")]
-fn parse_slot(text: &str) -> Result<String, std::convert::Infallible> {
-    let mut slots = [SLOT_BALANCER, SLOT_FAILURE].into_iter();
-    Ok(slots.find(|slot| slot.eq_ignore_ascii_case(text.trim())).unwrap_or(text).to_owned())
 }
 
 #[cfg(test)]

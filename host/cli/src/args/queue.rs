@@ -2,6 +2,8 @@
 
 use clap::{Args, Subcommand};
 
+use super::strings::{Name, Text};
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueCommand {
     /// List the queues that have tasks or are paused, with their depth and oldest waiting task.
@@ -12,13 +14,13 @@ pub(crate) enum QueueCommand {
     #[command(after_help = "Example:\n  quorate queue pause mail")]
     Pause {
         /// Queue name.
-        name: String,
+        name: Name,
     },
     /// Lease a paused queue's tasks again.
     #[command(after_help = "Example:\n  quorate queue resume mail")]
     Resume {
         /// Queue name.
-        name: String,
+        name: Name,
     },
 }
 
@@ -29,7 +31,7 @@ pub(crate) struct PageArgs {
     pub(crate) limit: u32,
     /// Continue from the cursor printed after the previous page.
     #[arg(long)]
-    pub(crate) cursor: Option<String>,
+    pub(crate) cursor: Option<Text>,
     /// Read the node's local state without contacting the leader. May be out of date.
     #[arg(long)]
     pub(crate) stale: bool,

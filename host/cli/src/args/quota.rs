@@ -3,6 +3,8 @@
 use clap::{Args, Subcommand, value_parser};
 use quorate_types::quota::{QUOTA_LIMIT_MAX, Rate, WEIGHT_MAX};
 
+use super::strings::{Name, Pattern};
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
     /// Create or replace a quota on a queue, on each matching fairness key, or else on the namespace.
@@ -27,7 +29,7 @@ Examples:
     #[command(visible_alias = "delete", after_help = "Example:\n  quorate quota rm openai")]
     Rm {
         /// Quota name.
-        name: String,
+        name: Name,
     },
 }
 
@@ -35,13 +37,13 @@ Examples:
 #[command(allow_negative_numbers = true)]
 pub(crate) struct QuotaSetArgs {
     /// Quota name: letters, digits, `.`, `_` and `-`.
-    pub(crate) name: String,
+    pub(crate) name: Name,
     /// Cover this queue.
     #[arg(short, long, conflicts_with = "key")]
-    pub(crate) queue: Option<String>,
+    pub(crate) queue: Option<Name>,
     /// Cover this fairness key, or with a trailing `*` each key that starts like it, separately.
     #[arg(short, long, value_name = "PATTERN")]
-    pub(crate) key: Option<String>,
+    pub(crate) key: Option<Pattern>,
     /// Maximum number of leased tasks.
     #[arg(long, value_name = "N", value_parser = limit)]
     pub(crate) running: Option<u64>,

@@ -41,7 +41,8 @@ fn row(arg: &Arg) -> String {
     let mut text = arg.get_long_help().or(arg.get_help()).map(prose).unwrap_or_default();
     if arg.get_action().takes_values() {
         let values = arg.get_possible_values();
-        let values = values.iter().filter(|value| !value.is_hide_set());
+        let is_listed = !arg.is_hide_possible_values_set();
+        let values = values.iter().filter(|value| is_listed && !value.is_hide_set());
         let defaults = arg.get_default_values().iter().map(|value| value.to_string_lossy());
         for (label, list) in [
             ("Values", code_list(values.map(|value| value.get_name()))),

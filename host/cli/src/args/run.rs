@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_types::quorum::check_voters;
 
+use super::strings::{Pattern, Text};
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// Create a cluster, join one, or restart the node in a directory. Runs until SIGTERM or SIGINT.
@@ -26,14 +28,14 @@ pub(crate) enum NodeCommand {
     #[command(hide = true, after_help = "Example: none; nodes run this internally")]
     Compile {
         /// Compilation request, encoded by the node.
-        order: String,
+        order: Text,
     },
     /// Print a digest of the choices of a policy from stdin, for the determinism check.
     #[command(hide = true, after_help = "Example: none; `plugin check` runs this internally")]
     Answer {
         /// Policy configuration.
         #[arg(value_name = "JSON")]
-        config: String,
+        config: Text,
     },
 }
 
@@ -94,7 +96,7 @@ pub(crate) struct DevArgs {
     pub(crate) plugins: Vec<PathBuf>,
     /// Host to which deployed agents and those from --plugin may send HTTP requests. Repeatable.
     #[arg(long = "http", value_name = "HOST")]
-    pub(crate) http: Vec<String>,
+    pub(crate) http: Vec<Pattern>,
 }
 
 #[derive(Debug, Args)]

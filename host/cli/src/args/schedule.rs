@@ -1,11 +1,13 @@
 //! Arguments of `quorate schedule`.
 
-use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use quorate_types::schedule::{Overlap, TIME_ZONE_DEFAULT};
 
 use super::queue::PageArgs;
+use super::strings::{Name, Text};
 use super::task::TaskArgs;
+use super::value;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScheduleCommand {
@@ -28,7 +30,7 @@ Examples:
     #[command(after_help = "Example:\n  quorate schedule get report -o json")]
     Get {
         /// Schedule name.
-        name: String,
+        name: Name,
         /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
@@ -37,43 +39,46 @@ Examples:
     #[command(after_help = "Example:\n  quorate schedule pause report")]
     Pause {
         /// Schedule name.
-        name: String,
+        name: Name,
     },
     /// Resume a paused schedule with its next firing.
     #[command(after_help = "Example:\n  quorate schedule resume report")]
     Resume {
         /// Schedule name.
-        name: String,
+        name: Name,
     },
     /// Remove a schedule. The tasks that it has submitted stay.
     #[command(visible_alias = "delete", after_help = "Example:\n  quorate schedule rm report")]
     Rm {
         /// Schedule name.
-        name: String,
+        name: Name,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ScheduleAddArgs {
     /// Schedule name: letters, digits, `.`, `_` and `-`.
-    pub(crate) name: String,
+    pub(crate) name: Name,
     /// Cron expression: minute, hour, day, month and weekday, optionally after a field for seconds.
     /// Or an interval, such as `@every 90m`.
     #[arg(long, value_name = "EXPRESSION")]
-    pub(crate) cron: String,
+    pub(crate) cron: Text,
     /// IANA time zone in which the expression is read, such as Europe/Berlin.
     #[arg(
         long, visible_alias = "tz", alias = "timezone", value_name = "ZONE",
         default_value = TIME_ZONE_DEFAULT
     )]
-    pub(crate) time_zone: String,
+    pub(crate) time_zone: Text,
     /// Treatment of a firing while the previous task is unfinished. The default is `allow`.
-    #[arg(long, value_name = "RULE", value_parser = PossibleValuesParser::new(Overlap::ALL.map(Overlap::name))
-        .map(|name| Overlap::from_name(&name).unwrap_or_default()))]
+    #[arg(long, value_name = "RULE", value_parser = overlap())]
     pub(crate) overlap: Option<Overlap>,
     /// Add the schedule in the paused state.
     #[arg(long)]
     pub(crate) paused: bool,
     #[command(flatten)]
     pub(crate) task: TaskArgs,
+}
+
+fn overlap() -> impl TypedValueParser<Value = Overlap> {
+    value::one_of(Overlap::ALL.map(|rule| (rule.name(), rule)).to_vec())
 }

@@ -1,9 +1,10 @@
 //! Arguments of `quorate secret`.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+
+use super::strings::Sensitive;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretCommand {
@@ -27,17 +28,17 @@ Examples:
     #[command(visible_alias = "delete", after_help = "Example:\n  quorate secret rm API_KEY")]
     Rm {
         /// Secret name.
-        name: String,
+        name: Sensitive,
     },
 }
 
-#[derive(Args)]
+#[derive(Debug, Args)]
 pub(crate) struct SecretSetArgs {
     /// Secret name: letters, digits and `_`.
-    pub(crate) name: String,
+    pub(crate) name: Sensitive,
     /// The value, which the shell's history and the process list then show. Defaults to standard
     /// input, as does `-`.
-    pub(crate) value: Option<String>,
+    pub(crate) value: Option<Sensitive>,
     /// Read the value from a file, or with `-` from standard input. A single line loses its line
     /// ending.
     #[arg(short, long, value_name = "FILE", conflicts_with = "value")]
@@ -45,10 +46,4 @@ pub(crate) struct SecretSetArgs {
     /// Return once the change is committed, without waiting for the replicas.
     #[arg(long)]
     pub(crate) no_wait: bool,
-}
-
-impl fmt::Debug for SecretSetArgs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SecretSetArgs").finish_non_exhaustive()
-    }
 }

@@ -2,9 +2,14 @@
 
 use std::time::Duration;
 
+use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand, ValueEnum};
+use quorate_balancer_sim::Scenario;
+use quorate_balancer_sim::failure::FailureScenario;
+use quorate_sim::{BUGS, Bug, PROFILES};
 
-use super::value::{self, HOUR, MINUTE, SECOND};
+use super::strings::{Name, Text};
+use super::value::{self, Choice, HOUR, MINUTE, SECOND};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SimCommand {
@@ -40,6 +45,13 @@ pub(crate) enum SimSlot {
     Failure,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ScenarioArg {
+    All,
+    Balancer(Scenario),
+    Failure(FailureScenario),
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct SimPolicyArgs {
     /// Component file, plugin directory or built-in policy. If omitted, only the built-in policies
@@ -48,7 +60,7 @@ pub(crate) struct SimPolicyArgs {
     pub(crate) component: Option<std::path::PathBuf>,
     /// Configuration of that policy, as JSON.
     #[arg(long, value_name = "JSON", requires = "component")]
-    pub(crate) config: Option<String>,
+    pub(crate) config: Option<Text>,
     /// Kind of policies to compare. By default, the component or the scenario decides, and
     /// otherwise balancers are compared.
     #[arg(long)]
@@ -56,8 +68,8 @@ pub(crate) struct SimPolicyArgs {
     /// Scenario, or `all` to run each in turn. For balancers: homogeneous, heterogeneous, slow-node
     /// (the default), failing-node, bursty, heavy-tail, stale-readings. For failure policies:
     /// fail-fast, hang, flap, overload (by default, all).
-    #[arg(short, long)]
-    pub(crate) scenario: Option<String>,
+    #[arg(short, long, value_parser = scenario(), hide_possible_values = true)]
+    pub(crate) scenario: Option<Choice<ScenarioArg>>,
     /// Number of endpoints in the pool, from 10 to 1000.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(10..=1_000))]
     pub(crate) endpoints: u32,
@@ -75,7 +87,8 @@ pub(crate) struct SimPolicyArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SimBugsArgs {
     /// Bugs to inject. Defaults to all.
-    pub(crate) names: Vec<String>,
+    #[arg(value_parser = bug(), hide_possible_values = true)]
+    pub(crate) names: Vec<Choice<Bug>>,
     /// Maximum number of seeds to try per bug.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) seeds: u64,
@@ -113,8 +126,8 @@ pub(crate) struct SimPlanArgs {
     /// Number of shards. By default, each seed picks 1 to 3.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=8))]
     pub(crate) shards: Option<u16>,
-    /// Raft timing profile: `default`, `lan` or `wan`. By default, each seed picks one.
-    #[arg(long, value_parser = profile)]
+    /// Raft timing profile. By default, each seed picks one.
+    #[arg(long, value_parser = value::one_of(PROFILES.to_vec()))]
     pub(crate) profile: Option<quorate_sim::Profile>,
     /// Run only the key-value workload, mostly with slow timers. Seeds run at least four times
     /// faster and focus on the log.
@@ -134,7 +147,7 @@ pub(crate) struct SimPlanArgs {
     pub(crate) only: Option<FaultNumbers>,
     /// Inject a bug into the simulated nodes, by a name from `sim injected-bugs`. Repeatable.
     #[arg(long = "fault", value_name = "NAME")]
-    pub(crate) faults: Vec<String>,
+    pub(crate) faults: Vec<Name>,
 }
 
 #[derive(Debug, Args)]
@@ -153,10 +166,15 @@ pub(crate) struct SimRunArgs {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seeds(pub(crate) std::ops::Range<u64>);
 
-fn profile(text: &str) -> Result<quorate_sim::Profile, String> {
-    let named = quorate_sim::PROFILES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
-    let known = || quorate_sim::PROFILES.map(|(name, _)| name).join(", ");
-    named.map(|(_, profile)| profile).ok_or_else(|| format!("valid profiles: {}", known()))
+fn scenario() -> impl TypedValueParser<Value = Choice<ScenarioArg>> {
+    let mut members = vec![("all", ScenarioArg::All)];
+    members.extend(Scenario::ALL.map(|it| (it.name(), ScenarioArg::Balancer(it))));
+    members.extend(FailureScenario::ALL.map(|it| (it.name(), ScenarioArg::Failure(it))));
+    value::choice(members)
+}
+
+fn bug() -> impl TypedValueParser<Value = Choice<Bug>> {
+    value::choice(BUGS.map(|bug| (bug.name, bug)).to_vec())
 }
 
 fn seeds(text: &str) -> Result<Seeds, String> {

@@ -7,11 +7,13 @@ use clap::{Args, Subcommand};
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::swarm::check_swarm_name;
 
+use super::strings::{Name, Text};
 use super::value::{self, MILLISECOND};
 
 /// Parses the name of a swarm.
-pub(crate) fn swarm_name(text: &str) -> Result<String, String> {
-    check_swarm_name(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+pub(crate) fn swarm_name(text: &str) -> Result<Name, String> {
+    check_swarm_name(text).map_err(|error| error.to_string())?;
+    Ok(Name::from(text.to_owned()))
 }
 
 #[derive(Debug, Subcommand)]
@@ -33,7 +35,7 @@ Examples:
     Members {
         /// The swarm.
         #[arg(value_parser = swarm_name)]
-        swarm: String,
+        swarm: Name,
         /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
@@ -65,7 +67,7 @@ Examples:
     Leader {
         /// The swarm.
         #[arg(value_parser = swarm_name)]
-        swarm: String,
+        swarm: Name,
         /// Print the leader again after each change, until interrupted.
         #[arg(short, long)]
         watch: bool,
@@ -79,32 +81,32 @@ Examples:
 pub(crate) struct MembersArgs {
     /// The swarm.
     #[arg(value_parser = swarm_name)]
-    pub(crate) swarm: String,
+    pub(crate) swarm: Name,
     /// The agents, by id or name.
     #[arg(required = true)]
-    pub(crate) agents: Vec<String>,
+    pub(crate) agents: Vec<Name>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct BroadcastArgs {
     /// The swarm.
     #[arg(value_parser = swarm_name)]
-    pub(crate) swarm: String,
+    pub(crate) swarm: Name,
     /// Message body, as text. The same as --input.
     #[arg(group = "content")]
-    pub(crate) message: Option<String>,
+    pub(crate) message: Option<Text>,
     /// Message body, as text.
     #[arg(short, long, group = "content")]
-    pub(crate) input: Option<String>,
+    pub(crate) input: Option<Text>,
     /// Read the message body from a file (`-` for stdin).
     #[arg(short, long, group = "content", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     /// Media type of the body.
     #[arg(long, default_value = "application/octet-stream")]
-    pub(crate) content_type: String,
+    pub(crate) content_type: Text,
     /// Capability to invoke. Defaults to each member's first in alphabetical order.
     #[arg(short, long)]
-    pub(crate) capability: Option<String>,
+    pub(crate) capability: Option<Name>,
     /// Wait for the members' replies, and print them.
     #[arg(long)]
     pub(crate) replies: bool,

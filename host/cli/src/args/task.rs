@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use clap::builder::{NonEmptyStringValueParser, TypedValueParser as _};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use quorate_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN};
 use quorate_types::parse::{self, ParseError, Unit};
 use quorate_types::queue::LabelFilter;
 use quorate_types::{TaskId, TaskState, Time};
 
+use super::strings::{Key, Label, Name, Text};
 use super::value::{self, MILLISECOND, SECOND};
 
 #[derive(Debug, Subcommand)]
@@ -55,6 +57,8 @@ Examples:
         id: TaskId,
     },
     /// Explain each attempt: the agent that the balancer chose, and what the failure policy decided.
+    ///
+    /// The command also lists the signals that the task has not read.
     #[command(after_help = "Example:\n  quorate task why t0000000000000001")]
     Why {
         /// Task id.
@@ -78,10 +82,10 @@ Examples:
         /// Task id.
         id: TaskId,
         /// Signal name.
-        name: String,
+        name: Name,
         /// Signal value, as text.
         #[arg(short, long, group = "content")]
-        input: Option<String>,
+        input: Option<Text>,
         /// Read the value from a file (`-` for stdin). A value over 64 KiB is stored as a blob.
         #[arg(short, long, group = "content", value_name = "FILE")]
         file: Option<PathBuf>,
@@ -160,13 +164,13 @@ pub(crate) struct TaskSelection {
     pub(crate) state: Option<TaskStateArg>,
     /// Select only tasks in this queue.
     #[arg(short, long, group = "selection")]
-    pub(crate) queue: Option<String>,
+    pub(crate) queue: Option<Name>,
     /// Select only tasks with this label, or without a value, with any value of it. Repeatable.
     #[arg(long = "label", group = "selection", value_name = "NAME[=VALUE]")]
     pub(crate) labels: Vec<LabelFilter>,
     /// Select only tasks that require this capability. Repeatable.
     #[arg(short, long = "capability", group = "selection", value_name = "CAPABILITY")]
-    pub(crate) capabilities: Vec<String>,
+    pub(crate) capabilities: Vec<Name>,
     /// Select from the whole namespace, without a filter.
     #[arg(long, group = "selection", conflicts_with = "ids", conflicts_with_all = FILTERS)]
     all: bool,
@@ -210,7 +214,7 @@ pub(crate) struct SubmitArgs {
     pub(crate) graph: Option<PathBuf>,
     /// Idempotency key. Resubmitting the same task with the same key returns the existing task.
     #[arg(short, long, conflicts_with = "spec")]
-    pub(crate) key: Option<String>,
+    pub(crate) key: Option<Key>,
     /// Start no earlier than this long after the cluster accepts the task.
     #[arg(
         long, value_name = "DURATION", conflicts_with_all = ["spec", "at"],
@@ -236,10 +240,10 @@ pub(crate) struct SubmitArgs {
 pub(crate) struct TaskArgs {
     /// Capability that the agent must have. Repeat to require several.
     #[arg(short, long = "capability", required_unless_present = "spec")]
-    pub(crate) capabilities: Vec<String>,
+    pub(crate) capabilities: Vec<Name>,
     /// Task input, as text.
     #[arg(short, long, group = "content")]
-    pub(crate) input: Option<String>,
+    pub(crate) input: Option<Text>,
     /// Read the input from a file (`-` for stdin). Input over 64 KiB is stored as a blob.
     #[arg(short, long, group = "content", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
@@ -248,19 +252,20 @@ pub(crate) struct TaskArgs {
     pub(crate) spec: Option<PathBuf>,
     /// Queue name.
     #[arg(short, long, default_value = "default")]
-    pub(crate) queue: String,
+    pub(crate) queue: Name,
     /// Priority from 0 to 9. Higher runs first.
     #[arg(short, long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(0..=9))]
     pub(crate) priority: u8,
     /// Label to attach. Repeatable.
-    #[arg(short, long = "label", value_parser = parse_label, value_name = "NAME=VALUE")]
-    pub(crate) labels: Vec<(String, String)>,
+    #[arg(short, long = "label", value_parser = Label::of_task, value_name = "NAME=VALUE")]
+    pub(crate) labels: Vec<Label>,
     /// Share the slots with other keys of the same priority, such as other tenants.
-    #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub(crate) fairness_key: Option<String>,
+    #[arg(long, value_name = "KEY")]
+    #[arg(value_parser = NonEmptyStringValueParser::new().map(Name::from))]
+    pub(crate) fairness_key: Option<Name>,
     /// Media type of the input.
     #[arg(long, default_value = "application/octet-stream")]
-    pub(crate) content_type: String,
+    pub(crate) content_type: Text,
     /// Declare that every honest agent returns a byte-identical result.
     #[arg(long)]
     pub(crate) deterministic: bool,
@@ -317,13 +322,6 @@ fn parse_when(text: &str) -> Result<Time, ParseError> {
     })
 }
 
-fn parse_label(text: &str) -> Result<(String, String), String> {
-    text.split_once('=')
-        .filter(|(name, _)| !name.is_empty())
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .ok_or_else(|| "expected NAME=VALUE".to_owned())
-}
-
 #[derive(Debug, Args)]
 pub(crate) struct TaskLsArgs {
     /// List only tasks in this state.
@@ -331,13 +329,13 @@ pub(crate) struct TaskLsArgs {
     pub(crate) state: Option<TaskStateArg>,
     /// List only tasks in this queue.
     #[arg(short, long)]
-    pub(crate) queue: Option<String>,
+    pub(crate) queue: Option<Name>,
     /// List only tasks with this label, or without a value, with any value of it. Repeatable.
     #[arg(long = "label", value_name = "NAME[=VALUE]")]
     pub(crate) labels: Vec<LabelFilter>,
     /// List only tasks that require this capability. Repeatable.
     #[arg(short, long = "capability")]
-    pub(crate) capabilities: Vec<String>,
+    pub(crate) capabilities: Vec<Name>,
     /// List only tasks without a parent.
     #[arg(long)]
     pub(crate) roots: bool,
@@ -349,7 +347,7 @@ pub(crate) struct TaskLsArgs {
     pub(crate) limit: u32,
     /// Continue from the cursor printed after the previous page.
     #[arg(long)]
-    pub(crate) cursor: Option<String>,
+    pub(crate) cursor: Option<Text>,
     /// Read the node's local state without contacting the leader. May be out of date.
     #[arg(long)]
     pub(crate) stale: bool,

@@ -1,5 +1,7 @@
 //! Rules that hold for every command and flag, checked by walking the whole command tree.
 
+mod values;
+
 use std::any::TypeId;
 
 use super::*;
@@ -105,17 +107,19 @@ fn every_duration_flag_has_the_one_grammar() {
 #[test]
 fn every_path_expands_the_home_directory() {
     let home = etcetera::home_dir().expect("a home directory");
-    let is_path_or_name = |arg: &clap::Arg| {
-        has_type::<String>(arg) && format!("{:?}", arg.get_value_names()).contains("FILE")
-    };
     let mut count = 0;
     for (path, arg) in arguments() {
         let parsed = |text| {
             let matches = value_of(&arg, text).ok()?;
-            let name = matches.try_get_one::<String>("value").ok().flatten().map(PathBuf::from);
-            name.or_else(|| matches.get_one::<PathBuf>("value").cloned())
+            let name = matches.try_get_one::<PathOrName>("value").ok().flatten();
+            name.map(|name| PathBuf::from(name.to_string()))
+                .or_else(|| matches.get_one::<PathBuf>("value").cloned())
         };
-        if has_type::<PathBuf>(&arg) || is_path_or_name(&arg) {
+        let is_path = has_type::<PathBuf>(&arg) || has_type::<PathOrName>(&arg);
+        let value_names = format!("{:?}", arg.get_value_names());
+        let names_file = value_names.split(|c: char| !c.is_alphabetic()).any(|word| word == "FILE");
+        assert!(is_path || !names_file, "{path:?} {} needs the type of a path", arg.get_id());
+        if is_path {
             assert_eq!(parsed("~/a b/x"), Some(home.join("a b/x")), "{path:?} {}", arg.get_id());
             assert_eq!(parsed("./~/x"), Some("./~/x".into()), "{path:?} {}", arg.get_id());
             assert_eq!(parsed("~someone/x"), None, "{path:?} {}", arg.get_id());
@@ -124,19 +128,6 @@ fn every_path_expands_the_home_directory() {
         }
     }
     assert!(count > 35, "only {count} paths were found");
-}
-
-#[test]
-fn every_enumerated_value_matches_in_any_case() {
-    let mut count = 0;
-    for (path, arg) in arguments() {
-        for value in arg.get_possible_values() {
-            let upper = value.get_name().to_uppercase();
-            assert!(value_of(&arg, &upper).is_ok(), "{path:?} {upper}");
-            count += 1;
-        }
-    }
-    assert!(count > 15, "only {count} values were found");
 }
 
 fn read(line: &str) -> Result<Cli, clap::Error> {
@@ -176,6 +167,28 @@ fn global_flag_without_effect_is_reported() {
     assert_eq!(unused("-n team cluster status --url x"), 1);
     assert_eq!(unused("plugin pull a:b@1.0.0 --url x --token y"), 2);
     assert_eq!(unused("storage verify x -n team --url x --token y"), 3);
+}
+
+#[test]
+fn every_command_accepts_every_global_flag() {
+    let mut root = Cli::definition().disable_help_subcommand(true);
+    root.build();
+    let globals = root.get_arguments().filter(|arg| arg.is_global_set());
+    let globals: Vec<_> = globals.map(|arg| (arg.get_short(), arg.get_long())).collect();
+
+    let mut commands = vec![&root];
+    while let Some(command) = commands.pop() {
+        for global in &globals {
+            let mut own = command.get_arguments().map(|arg| (arg.get_short(), arg.get_long()));
+            assert!(own.any(|flag| flag == *global), "{:?} {global:?}", command.get_bin_name());
+        }
+        commands.extend(command.get_subcommands());
+    }
+
+    for line in ["cluster invite ls -n x", "cluster invite revoke 3f9a --namespace x"] {
+        let unused = read(line).expect(line).unused_flags();
+        assert_eq!(unused, ["--namespace has no effect: this command has no namespace"]);
+    }
 }
 
 #[test]

@@ -1,14 +1,18 @@
 //! Value parsers that every flag shares, so that one spelling works everywhere.
 
 use std::any::TypeId;
+use std::ffi::OsStr;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::builder::{
+    PathBufValueParser, PossibleValue, PossibleValuesParser, StringValueParser, TypedValueParser,
+};
 use clap::{Arg, Command, ValueHint};
 use quorate_types::parse::{self, Unit};
 
+use super::strings::PathOrName;
 use crate::plugin::project::try_component_of;
 
 pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
@@ -78,11 +82,11 @@ pub(crate) fn expand_home(path: PathBuf) -> Result<PathBuf, String> {
 }
 
 /// Parses an argument that is either a path or a name.
-pub(crate) fn path_or_name(text: &str) -> Result<String, String> {
+pub(crate) fn path_or_name(text: &str) -> Result<PathOrName, String> {
     if !text.starts_with(['~', '$']) {
-        return Ok(text.to_owned());
+        return Ok(PathOrName::from(text.to_owned()));
     }
-    expand_home(text.into()).map(|path| path.display().to_string())
+    expand_home(text.into()).map(|path| PathOrName::from(path.display().to_string()))
 }
 
 /// Parses a component file or a plugin directory. Its argument needs [`ValueHint::FilePath`], or
@@ -91,6 +95,63 @@ pub(crate) fn component() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new()
         .try_map(expand_home)
         .try_map(|path| try_component_of(path).map_err(|error| format!("{error:#}")))
+}
+
+/// The members of a closed set, each with its name on the command line.
+pub(crate) type Members<T> = Vec<(&'static str, T)>;
+
+/// A member of a closed set, or else the unknown name, which the command reports.
+pub(crate) type Choice<T> = Result<T, String>;
+
+fn find_member<T: Clone>(members: &[(&'static str, T)], text: &str) -> Option<T> {
+    let found = members.iter().find(|(name, _member)| name.eq_ignore_ascii_case(text.trim()));
+    found.map(|(_name, member)| member.clone())
+}
+
+/// Parses a member of a closed set whose enum belongs to another crate, and so cannot derive
+/// `ValueEnum`. Any other name is a usage error.
+pub(crate) fn one_of<T>(members: Members<T>) -> impl TypedValueParser<Value = T>
+where
+    T: Clone + Send + Sync + 'static,
+{
+    let names: Vec<&'static str> = members.iter().map(|(name, _member)| *name).collect();
+    PossibleValuesParser::new(names)
+        .try_map(move |text: String| find_member(&members, &text).ok_or("unknown value"))
+}
+
+/// Like [`one_of`], for a released flag that parses with any name. Its command reports an unknown one.
+pub(crate) fn choice<T>(members: Members<T>) -> impl TypedValueParser<Value = Choice<T>>
+where
+    T: Clone + Send + Sync + 'static,
+{
+    let members: Members<Choice<T>> =
+        members.into_iter().map(|(name, member)| (name, Ok(member))).collect();
+    OpenSet { members, other: Err }
+}
+
+/// Parses one of the members in any case, and passes any other text to `other`.
+#[derive(Clone)]
+pub(crate) struct OpenSet<T> {
+    pub(crate) members: Members<T>,
+    pub(crate) other: fn(String) -> T,
+}
+
+impl<T: Clone + Send + Sync + 'static> TypedValueParser for OpenSet<T> {
+    type Value = T;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<T, clap::Error> {
+        let text = StringValueParser::new().parse_ref(command, arg, value)?;
+        Ok(find_member(&self.members, &text).unwrap_or_else(|| (self.other)(text)))
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(self.members.iter().map(|(name, _member)| PossibleValue::new(*name))))
+    }
 }
 
 /// Makes every path argument expand `~`, and every enumerated value match in any case.

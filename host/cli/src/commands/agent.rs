@@ -10,8 +10,9 @@ use quorate_types::view::AgentView;
 use quorate_types::{AgentId, Time};
 use serde::Serialize;
 
-use super::{Session, consistency, or_dash, time_text, warn_of_capabilities};
+use super::{Session, consistency, or_dash, time_text};
 use crate::args::AgentCommand;
+use crate::args::strings::to_strings;
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
 use crate::output::{Table, comma_list, notice, quote};
@@ -32,10 +33,9 @@ impl Session<'_> {
             AgentCommand::Ls { capabilities, stale, limit, cursor }
                 if limit.is_some() || cursor.is_some() =>
             {
-                warn_of_capabilities(capabilities);
                 let query = quorate_types::agent::AgentQuery {
                     namespace: self.global.given_namespace().map(str::to_owned),
-                    capabilities: capabilities.clone().into(),
+                    capabilities: to_strings(capabilities).into(),
                     callable: false,
                     after: *cursor,
                     limit: *limit,
@@ -48,9 +48,9 @@ impl Session<'_> {
                 Ok(())
             }
             AgentCommand::Ls { capabilities, stale, .. } => {
-                warn_of_capabilities(capabilities);
+                let capabilities = to_strings(capabilities);
                 let mut agents =
-                    self.client.agent_details(capabilities, consistency(*stale)).await?;
+                    self.client.agent_details(&capabilities, consistency(*stale)).await?;
                 if let Some(namespace) = self.global.given_namespace() {
                     agents.retain(|detail| detail.agent.spec.namespace == namespace);
                 }

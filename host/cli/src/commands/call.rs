@@ -8,8 +8,9 @@ use quorate_types::{AgentId, PolicyEpoch, TraceId};
 use serde::Serialize;
 
 use super::wait_hint::with_hint;
-use super::{Session, content, timeout, warn_of_capabilities};
+use super::{Session, content, timeout};
 use crate::args::CallArgs;
+use crate::args::strings::to_strings;
 use crate::output::{self, Table, notice, raw};
 
 /// A shell's exit code for a process that wrote to a closed pipe.
@@ -26,16 +27,15 @@ struct Reply {
 
 impl Session<'_> {
     pub(super) async fn call(&self, args: &CallArgs) -> anyhow::Result<()> {
-        warn_of_capabilities(&args.capabilities);
         let deadline = args.deadline_ms.unwrap_or(timeout(self.global));
         let request = CallRequest {
             namespace: self.global.namespace().to_owned(),
-            capabilities: args.capabilities.clone(),
-            content_type: args.content_type.clone(),
+            capabilities: to_strings(&args.capabilities),
+            content_type: args.content_type.to_string(),
             body: content(args.input.as_deref(), args.file.as_deref())?,
             deadline,
             idempotent: args.idempotent,
-            key: args.key.clone(),
+            key: args.key.as_deref().map(str::to_owned),
         };
         let calling = async {
             // Only one JSON document needs the whole reply.

@@ -43,7 +43,8 @@ pub(crate) fn run(cmd: &ContextCommand, global: &Global, output: Output) -> anyh
             }
             store::save(name, &context)?;
             let is_current = *select
-                || store::selected()?.is_none_or(|current| current.name.as_ref() == Some(name));
+                || store::selected()?
+                    .is_none_or(|current| current.name.as_deref() == Some(&**name));
             if is_current {
                 store::select(name)?;
             }

@@ -16,9 +16,10 @@ struct EventLine {
 
 impl Session<'_> {
     pub(super) async fn events(&self, args: &EventsArgs) -> anyhow::Result<()> {
+        let after = args.after.as_deref().map(str::to_owned);
         let mut events = match self.global.given_namespace() {
-            Some(namespace) => self.client.events_in(namespace, args.after.clone()).await?,
-            None => self.client.events(args.after.clone()).await?,
+            Some(namespace) => self.client.events_in(namespace, after).await?,
+            None => self.client.events(after).await?,
         };
         while let Some(seen) = events.next().await {
             let StreamEvent { revision, kind } = seen?;

@@ -6,7 +6,7 @@ use quorate_types::gossip::{GossipEntry, GossipWrite, GossipWritten};
 use quorate_types::http::key_warning;
 use quorate_types::problem::Problem;
 
-use super::kv::{is_pattern, value_text, warn_of_wildcard};
+use super::kv::{is_pattern, value_text};
 use super::{Session, content, or_dash, prior_state};
 use crate::args::gossip::GossipCommand;
 use crate::args::value::millis;
@@ -29,11 +29,9 @@ impl Session<'_> {
             }
             GossipCommand::Get { key } => self.gossip_get(key).await,
             GossipCommand::Ls { prefix, limit, cursor } => {
-                warn_of_wildcard(prefix);
                 self.gossip_ls(prefix, cursor.as_deref(), *limit).await
             }
             GossipCommand::Watch { prefix, initial } => {
-                warn_of_wildcard(prefix);
                 let namespace = self.global.namespace();
                 let mut changes = self.client.gossip_watch(namespace, prefix, *initial).await?;
                 while let Some(entry) = changes.next().await {

@@ -38,7 +38,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use quorate_client::{Client, ClientError};
 use quorate_types::Time;
-use quorate_types::http::{DEADLINE_MS_MAX, capability_warning, label_warning};
+use quorate_types::http::{DEADLINE_MS_MAX, capability_warning};
 use quorate_types::service::Consistency;
 
 pub(crate) use self::upload::upload;
@@ -173,12 +173,9 @@ fn prior_state<T>(read: Result<T, ClientError>) -> anyhow::Result<Result<T, Exit
     if exit == Exit::NoQuorum { Err(error) } else { Ok(Err(exit)) }
 }
 
+/// Warns of the capabilities in a file. Those in flags get the warnings of their type.
 fn warn_of_capabilities(capabilities: &[String]) {
     capabilities.iter().filter_map(|name| capability_warning(name)).for_each(warn);
-}
-
-fn warn_of_label(name: &str, value: &str) {
-    label_warning(&format!("{name}={value}")).into_iter().for_each(warn);
 }
 
 /// This machine's wall-clock time.

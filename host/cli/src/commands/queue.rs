@@ -44,7 +44,7 @@ impl Session<'_> {
 
     pub(super) fn listing(&self, args: &PageArgs) -> Listing {
         let namespace = self.global.namespace().to_owned();
-        Listing { namespace, cursor: args.cursor.clone(), limit: args.limit }
+        Listing { namespace, cursor: args.cursor.as_deref().map(str::to_owned), limit: args.limit }
     }
 }
 

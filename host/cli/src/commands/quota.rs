@@ -37,7 +37,8 @@ impl Session<'_> {
 
 fn definition(args: &QuotaSetArgs) -> Quota {
     let mut quota = Quota::default();
-    (quota.queue, quota.key) = (args.queue.clone(), args.key.clone());
+    quota.queue = args.queue.as_deref().map(str::to_owned);
+    quota.key = args.key.as_deref().map(str::to_owned);
     (quota.running, quota.waiting) = (args.running, args.waiting);
     (quota.rate, quota.burst) = (args.rate, args.burst);
     (quota.ordered, quota.weight) = (args.ordered, args.weight);

@@ -56,7 +56,7 @@ impl Session<'_> {
             return Err(fatal(Exit::Usage, message, "remove it from the file"));
         }
         let mut spec = ScheduleSpec::new(&args.name, &args.cron, task.spec);
-        spec.time_zone.clone_from(&args.time_zone);
+        spec.time_zone = args.time_zone.to_string();
         (spec.paused, spec.counts_lost) = (args.paused, task.counts_lost);
         let overlap = args.overlap.unwrap_or_else(|| spec.overlap());
         let spec = spec.with_overlap(overlap);

@@ -10,8 +10,9 @@ use quorate_types::{AgentId, Payload, Token};
 use serde::Serialize;
 use serde_json::json;
 
-use super::{Session, consistency, content, or_dash, prior_state, timeout, warn_of_capabilities};
+use super::{Session, consistency, content, or_dash, prior_state, timeout};
 use crate::args::CallArgs;
+use crate::args::strings::Name;
 use crate::args::swarm::{BroadcastArgs, MembersArgs, SwarmCommand};
 use crate::exit::{Exit, fatal};
 use crate::output::{self, Table, comma_list, notice, raw, warn};
@@ -42,7 +43,7 @@ impl Session<'_> {
             SwarmCommand::Broadcast(args) => self.broadcast(args).await,
             SwarmCommand::Leader { swarm, watch: false, stale } => {
                 let leader = client.swarm_leader(namespace, swarm, consistency(*stale)).await?;
-                self.output.emit(&SwarmLeadership { swarm: swarm.clone(), leader }, leader_line)
+                self.output.emit(&SwarmLeadership { swarm: swarm.to_string(), leader }, leader_line)
             }
             SwarmCommand::Leader { swarm, watch: true, .. } => {
                 let mut leaders = client.watch_swarm_leader(namespace, swarm).await?;
@@ -69,7 +70,7 @@ impl Session<'_> {
             self.client.leave_swarm(namespace, swarm, agents).await?;
             ("left", "was not")
         };
-        let (unchanged, changed): (Vec<&String>, Vec<&String>) = agents.iter().partition(|agent| {
+        let (unchanged, changed): (Vec<&Name>, Vec<&Name>) = agents.iter().partition(|agent| {
             members.as_ref().is_some_and(|all| all.iter().any(|one| is_named(one, agent)) == joins)
         });
         unchanged.iter().for_each(|agent| warn(format!("{agent} {state} a member of {swarm}")));
@@ -83,12 +84,11 @@ impl Session<'_> {
     }
 
     async fn broadcast(&self, args: &BroadcastArgs) -> anyhow::Result<()> {
-        warn_of_capabilities(args.capability.as_slice());
         let text = args.message.as_deref().or(args.input.as_deref());
         let mut message = Message::new(content(text, args.file.as_deref())?);
         message.namespace = self.global.namespace().to_owned();
-        message.capability.clone_from(&args.capability);
-        message.content_type.clone_from(&args.content_type);
+        message.capability = args.capability.as_deref().map(str::to_owned);
+        message.content_type = args.content_type.to_string();
         message.consistency = consistency(args.stale);
         // The report comes at the deadline, so --timeout must not end the command before it.
         let within_timeout = self.global.timeout.map(|_limit| timeout(self.global) * 4 / 5);
@@ -104,15 +104,14 @@ impl Session<'_> {
 
     /// Serves `quorate call` with --agent or --leader.
     pub(super) async fn call_one(&self, args: &CallArgs) -> anyhow::Result<()> {
-        warn_of_capabilities(&args.capabilities);
         if args.capabilities.len() > 1 {
             let message = "a call with --agent or --leader invokes one capability";
             return Err(fatal(Exit::Usage, message, "name one capability, or none for the first"));
         }
         let mut message = Message::new(content(args.input.as_deref(), args.file.as_deref())?);
         message.namespace = self.global.namespace().to_owned();
-        message.capability = args.capabilities.first().cloned();
-        message.content_type.clone_from(&args.content_type);
+        message.capability = args.capabilities.first().map(String::from);
+        message.content_type = args.content_type.to_string();
         message.deadline = args.deadline_ms.unwrap_or(timeout(self.global));
         let AgentAnswer { agent, token, body } = match (&args.agent, &args.leader) {
             (Some(agent), _) => self.client.call_agent(agent, &message).await?,

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::{Session, now, time_text};
 use crate::args::access::{CreateTokenArgs, TokenCommand};
+use crate::args::strings::to_strings;
 use crate::output::{Table, comma_list, notice, warn};
 
 impl Session<'_> {
@@ -34,8 +35,8 @@ impl Session<'_> {
         if !is_limited && self.global.given_namespace().is_some() {
             warn("QUORATE_NAMESPACE does not limit a new token; only --namespace does");
         }
-        let namespaces = if is_limited { &namespace[..] } else { &[] };
-        let issued = self.client.create_token(name, *role, namespaces, *ttl).await?;
+        let namespaces = if is_limited { to_strings(namespace) } else { Vec::new() };
+        let issued = self.client.create_token(name, *role, &namespaces, *ttl).await?;
         // Print only the secret, for use in shell substitutions.
         self.output.emit(&issued, |issued| issued.token.clone())?;
         let (namespaces, expires) = (namespaces_text(&issued.info), expiry_text(&issued.info));

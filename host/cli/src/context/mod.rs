@@ -92,7 +92,7 @@ impl Context {
     fn unchecked(global: &Global) -> anyhow::Result<Self> {
         // The flag `--context` takes precedence over the variables.
         let applies = |option| global.context.is_none() || global.is_flag(option);
-        let read_ca = |file: &String| {
+        let read_ca = |file: &str| {
             let file = expand_home(file.into()).map_err(|cause| fatal(Exit::Usage, cause, ""))?;
             let bytes = crate::input::bytes(&file).context("cannot read the CA certificate")?;
             let invalid = |cause: String| {
@@ -107,17 +107,18 @@ impl Context {
             config.map_err(|_invalid| invalid("it holds no valid certificate".to_owned()))?;
             Ok(pem.into_owned())
         };
+        let token = global.token.as_ref().map(|token| token.expose().to_owned());
         Ok(Self {
             urls: global
                 .url
                 .iter()
                 .filter(|url| !is_blank(url) && applies("url"))
-                .cloned()
+                .map(String::from)
                 .collect(),
-            token: global.token.clone().filter(|token| !is_blank(token) && applies("token")),
+            token: token.filter(|token| !is_blank(token) && applies("token")),
             ca: global
                 .ca_cert
-                .as_ref()
+                .as_deref()
                 .filter(|file| !is_blank(file) && applies("ca_cert"))
                 .map(read_ca)
                 .transpose()?,

@@ -49,3 +49,26 @@ pub(crate) fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
     );
     crate::exit::read(file, &format!("quorate plugin build {dir}"))
 }
+
+/// Like [`read`], for a component that the cluster must store as a blob. A larger one is refused
+/// before it fills the memory.
+pub(crate) fn read_for_upload(file: &Path) -> anyhow::Result<Vec<u8>> {
+    if file.exists() && !file.is_dir() { crate::input::bytes(file) } else { read(file) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::read_for_upload;
+    use crate::exit::{Exit, classify};
+
+    #[test]
+    fn component_above_the_limit_of_a_blob_is_refused() {
+        let sparse = tempfile::NamedTempFile::new().expect("temp file");
+        sparse.as_file().set_len(5 << 30).expect("resized");
+
+        let error = read_for_upload(sparse.path()).map(drop).expect_err("too large");
+
+        assert_eq!(classify(&error).0, Exit::Usage);
+        assert!(error.to_string().ends_with("is larger than the limit of 67108864 bytes"));
+    }
+}

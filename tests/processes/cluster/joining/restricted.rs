@@ -111,6 +111,8 @@ fn existing_worker_is_audited_and_can_be_restricted() {
     let restricted = machine.run("member restrict 2 --namespace a,b");
     assert_eq!(restricted["restriction"]["labels"], json!({ "zone": "b" }));
     assert!(!is_advised());
+    let unchanged = machine.output_with("member restrict 2", &[("QUORATE_NAMESPACE", "a")]);
+    assert_mentions(&String::from_utf8_lossy(&unchanged.stderr), &["does not restrict a node"]);
     machine.at(&w, "kv put app/key value -n b").expect("allowed");
     machine.at(&w, "gossip put key value -n b").expect("allowed");
     let (url, ca) = (format!("https://{}", w.api), machine.path("a/ca.pem"));

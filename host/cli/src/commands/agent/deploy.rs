@@ -18,10 +18,10 @@ use serde_json::json;
 
 use super::{check_is_agent, declared_name, not_a_component};
 use crate::args::deploy::{DeployArgs, DeploymentCommand, ScaleArgs};
+use crate::args::strings::{Label, Setting, to_strings};
+use crate::args::value::Choice;
 use crate::commands::wait_hint::with_hint;
-use crate::commands::{
-    Session, consistency, or_dash, prior_state, warn_of_capabilities, warn_of_label,
-};
+use crate::commands::{Session, consistency, or_dash, prior_state};
 use crate::deadline;
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, comma_list, notice, quote, warn};
@@ -70,9 +70,9 @@ impl Session<'_> {
         let id = |name: &str| DeploymentName::new(self.global.namespace(), name);
         let hint = async { notice("note: waiting for the leader to check the component") };
         // The node looks a release up, because a token for one namespace cannot list the plugins.
-        let release = args.component.parse().ok().filter(|_| !Path::new(&args.component).exists());
+        let release = args.component.parse().ok().filter(|_| !Path::new(&*args.component).exists());
         let (before, view) = if let Some(PluginRef { name, version }) = release {
-            let id = id(args.name.as_ref().unwrap_or(&name));
+            let id = id(args.name.as_deref().unwrap_or(&name));
             let before = prior_state(self.client.deployment(&id, Consistency::Linearizable).await)?;
             (before, with_hint(self.client.deploy_release(&id, &name, version, &spec), hint).await?)
         } else {
@@ -192,7 +192,7 @@ pub(super) fn is_not_found(error: &ClientError) -> bool {
 }
 
 /// Parses the values of `--env`.
-pub(crate) fn parse_env(settings: &[String]) -> Result<BTreeMap<String, String>, String> {
+pub(crate) fn parse_env(settings: &[Setting]) -> Result<BTreeMap<String, String>, String> {
     let mut env = BTreeMap::new();
     for setting in settings {
         let (name, value) = setting.split_once('=').ok_or("--env needs NAME=VALUE")?;
@@ -206,30 +206,32 @@ pub(crate) fn parse_env(settings: &[String]) -> Result<BTreeMap<String, String>,
 fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
     let usage = |message: String| fatal(Exit::Usage, message, "quorate agent deploy --help");
     let mut on = BTreeMap::new();
-    for (key, value) in &args.on {
-        warn_of_label(key, value);
+    for Label { name: key, value } in &args.on {
         if on.insert(key.clone(), value.clone()).is_some_and(|other| other != *value) {
             return Err(usage(format!("--on gives the label `{key}` two values")));
         }
     }
-    let grant = |name: &String| match name.trim().to_lowercase().parse::<Grant>() {
+    let grant = |choice: &Choice<Grant>| match choice {
         Ok(grant) => Ok(grant.name().to_owned()),
-        Err(error) => Err(usage(error.to_string())),
+        Err(name) => {
+            let known = Grant::ALL.map(Grant::name).join(", ");
+            Err(usage(format!("unknown grant `{name}`; the grants are: {known}")))
+        }
     };
     let grants = args.grants.iter().map(grant).collect::<anyhow::Result<_>>()?;
-    warn_of_capabilities(&args.capabilities);
     let replicas =
         if args.every_node { Replicas::EveryNode } else { Replicas::Count(args.replicas) };
     let mut spec = DeploymentSpec::new(replicas);
     (spec.on, spec.slots, spec.weight, spec.fresh) =
         (on, args.concurrency, args.weight, args.fresh);
-    spec.capabilities = (!args.capabilities.is_empty()).then(|| args.capabilities.clone().into());
+    spec.capabilities =
+        (!args.capabilities.is_empty()).then(|| to_strings(&args.capabilities).into());
     spec.grants = (args.no_grants || !args.grants.is_empty()).then_some(grants);
-    spec.http.clone_from(&args.http);
-    spec.standby_for.clone_from(&args.standby_for);
-    spec.swarms = args.swarms.iter().cloned().collect();
+    spec.http = to_strings(&args.http);
+    spec.standby_for = args.standby_for.as_deref().map(str::to_owned);
+    spec.swarms = args.swarms.iter().map(String::from).collect();
     spec.env = parse_env(&args.env).map_err(usage)?;
-    spec.secrets = args.secrets.iter().cloned().collect();
+    spec.secrets = args.secrets.iter().map(|name| name.expose().to_owned()).collect();
     check_variables(&spec.env, &spec.secrets).map_err(|error| usage(error.to_string()))?;
     Ok(spec)
 }

@@ -28,8 +28,11 @@ impl BftCommand {
         match self {
             Self::Key { file } => Some(key(file, output)),
             Self::Init { file, cluster, members, operators } => {
-                let (cluster, members) = (cluster.clone(), members.clone());
-                let genesis = Genesis { cluster, members, operators: operators.clone() };
+                let genesis = Genesis {
+                    cluster: cluster.to_string(),
+                    members: members.clone(),
+                    operators: operators.clone(),
+                };
                 Some(init(file, &genesis, output))
             }
             Self::Verify { certificate, genesis, chain } => {
@@ -200,10 +203,10 @@ impl Session<'_> {
         if args.key.as_deref() == Some("") {
             warn("--key is empty, so repeating this command decides again");
         }
-        let key =
-            args.key.clone().filter(|key| !key.is_empty()).unwrap_or_else(quorate_node::new_key);
-        let value = Value::from(args.value.as_str());
-        let motion = Proposal { topic: args.topic.clone(), value, key };
+        let given = args.key.as_deref().filter(|key| !key.is_empty());
+        let key = given.map_or_else(quorate_node::new_key, str::to_owned);
+        let value = Value::from(&*args.value);
+        let motion = Proposal { topic: args.topic.to_string(), value, key };
         let decided = self.client.decide(&motion).await?;
         let by = match anchor {
             Some(anchor) => {

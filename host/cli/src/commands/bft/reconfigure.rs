@@ -19,6 +19,7 @@ use quorate_types::{Digest, cbor};
 
 use super::{members_of, read_genesis};
 use crate::args::bft::{AuthArgs, BftMemberCommand, PinArgs};
+use crate::args::policy::Slot;
 use crate::commands::{Session, timeout};
 use crate::exit::{Exit, fatal};
 use crate::output::{notice, quote, warn};
@@ -56,12 +57,13 @@ impl Session<'_> {
         if *unpin && !config.is_empty() {
             warn("--config has no effect with --unpin");
         }
-        let config = &if *unpin { String::new() } else { config.clone() };
-        let is_agent = slot.starts_with(AGENT_SLOT_PREFIX);
-        let slot = &if is_agent { slot.clone() } else { slot.to_ascii_lowercase() };
-        if !matches!(slot.as_str(), "balancer" | "failure") && !is_agent
-            || is_agent && !config.is_empty()
-        {
+        let config = &if *unpin { String::new() } else { config.to_string() };
+        let is_valid = match slot {
+            Slot::Balancer | Slot::Failure => true,
+            Slot::Other(name) => name.starts_with(AGENT_SLOT_PREFIX) && config.is_empty(),
+        };
+        let slot: &str = slot;
+        if !is_valid {
             let message = format!(
                 "invalid slot or --config: the slots are balancer, failure and {AGENT_SLOT_PREFIX}NAME, and \
                  agent slots take no configuration"
@@ -77,7 +79,7 @@ impl Session<'_> {
             }
             None => (None, format!("slot {} --unpin", quote(slot))),
         };
-        let mandate = PolicyPin { slot: slot.clone(), component, config: config.clone() };
+        let mandate = PolicyPin { slot: slot.to_owned(), component, config: config.clone() };
         self.reconfigure(ChangeRequest { change: Change::Pin(mandate), auth, argv }).await?;
         let state = pin.as_ref().map_or("unpinned".to_owned(), |policy| {
             let (policy, slot) = (quote(policy), quote(slot));
@@ -207,7 +209,7 @@ fn collect_signatures(
     let ChangeRequest { change, auth, argv } = request;
     let mut all: Vec<Signed> = Vec::new();
     for signature in &auth.signatures {
-        let bytes = URL_SAFE_NO_PAD.decode(signature).ok();
+        let bytes = URL_SAFE_NO_PAD.decode(signature.as_bytes()).ok();
         let read = bytes.and_then(|bytes| cbor::decode(&bytes, FRAME_BYTES_MAX).ok());
         let invalid =
             || fatal(Exit::Usage, "invalid or truncated --signature", "copy it again in full");

@@ -16,6 +16,12 @@ impl Session<'_> {
     pub(super) async fn invite(&self, args: &InviteArgs) -> anyhow::Result<()> {
         match &args.subcommand {
             None => {
+                let is_from_variable =
+                    !self.global.is_flag("namespace") && self.global.given_namespace().is_some();
+                if args.restricted && is_from_variable {
+                    warn("QUORATE_NAMESPACE restricts the invited nodes to that namespace");
+                }
+
                 let issued = match (args.role, restriction_of(args)?) {
                     (_, Some(it)) => {
                         self.client.invite_restricted(args.uses, args.ttl, &it).await?

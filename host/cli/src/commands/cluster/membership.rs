@@ -49,7 +49,7 @@ struct PeerIdReport {
 impl Session<'_> {
     async fn admit(&self, new: &NewMemberArgs, role: NodeRole) -> anyhow::Result<NodeId> {
         let id = new.endpoint.id;
-        let name = new.name.clone().unwrap_or_else(|| format!("node-{}", id.0));
+        let name = new.name.as_ref().map_or_else(|| format!("node-{}", id.0), String::from);
         let (peer, address) = (&new.peer, &new.endpoint.address);
         match role {
             NodeRole::Server => self.client.add_member_at(id, &name, peer, address).await?,

@@ -142,7 +142,9 @@ impl Run {
         };
         let external = comma_list(self.servers().filter(is_external).map(|it| it.node));
         let secret = match file {
-            Some(file) => parse::text(&crate::input::bytes(file)?)?.into_owned(),
+            Some(file) => {
+                parse::text(&crate::input::secret_bytes(file, "--from-file")?)?.into_owned()
+            }
             None if external.is_empty() => quorate_node::new_key(),
             None => {
                 return Err(fatal(

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use self::hot_reload::LivePlugin;
 use crate::args::run::DevArgs;
+use crate::args::strings::to_strings;
 use crate::context::{self, Context};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
@@ -55,8 +56,9 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
     args.data.as_deref().map_or(Ok(()), check_data)?;
     let plugins = args.plugins.iter().map(|dir| LivePlugin::build(dir));
     let plugins: Vec<LivePlugin> = plugins.collect::<anyhow::Result<_>>()?;
+    let http = &to_strings(&args.http);
     let hosted = |node| {
-        let own = plugins.iter().filter_map(move |plugin| plugin.agent(node, &args.http));
+        let own = plugins.iter().filter_map(move |plugin| plugin.agent(node, http));
         agents(node).into_iter().chain(own).collect()
     };
     let spec = LocalClusterSpec {
@@ -69,7 +71,7 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
     };
     let mut cluster = LocalCluster::create(&spec, launch.clone())?;
     cluster.add_workers(&vec![LocalWorker::default(); args.workers.into()])?;
-    cluster.allow_http(&args.http)?;
+    cluster.allow_http(http)?;
     cluster.share_compile_cache()?;
     cluster.start()?;
     let ready = tokio::select! {

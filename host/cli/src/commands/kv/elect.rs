@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::hold::{Held, release_and_exit};
 use super::value_text;
 use crate::args::kv::{ElectArgs, ElectCommand};
+use crate::args::strings::to_strings;
 use crate::commands::Session;
 use crate::deadline;
 
@@ -34,18 +35,18 @@ impl Session<'_> {
             (None, None) => unreachable!("clap requires a name or a subcommand"),
         };
         let link = self.client.connect_stream().await?;
-        let value = Value::from(args.value.as_str());
+        let value = Value::from(&*args.value);
         let (kind, namespace) = (LockKind::Election, self.global.namespace());
         let campaign = async |options| link.campaign(namespace, name, options, value).await;
         let lead = self.acquire((kind, name), &args.lease, campaign).await?;
         let held = Held { link: &link, kind, name, token: lead.token(), lease: lead.lease() };
         if !args.command.is_empty() {
-            let result = self.run_while_held(&held, &args.lease, &args.command).await;
+            let result = self.run_while_held(&held, &args.lease, &to_strings(&args.command)).await;
             return release_and_exit(result, lead.resign()).await;
         }
         let mut signals = crate::signals::Signals::listen()?;
         let elected =
-            Elected { election: name.clone(), token: lead.token(), lease: lead.lease().id() };
+            Elected { election: name.to_string(), token: lead.token(), lease: lead.lease().id() };
         self.output.emit(&elected, |elected| {
             format!(
                 "elected leader of {} with fencing token {}; interrupt to resign",

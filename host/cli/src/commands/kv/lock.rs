@@ -6,6 +6,7 @@ use quorate_types::kv::{LockInfo, LockKind};
 use super::hold::{Held, release_and_exit};
 use super::value_text;
 use crate::args::kv::{LockArgs, LockCommand};
+use crate::args::strings::to_strings;
 use crate::commands::Session;
 use crate::output::Table;
 
@@ -26,7 +27,7 @@ impl Session<'_> {
         let lock = async |options| link.lock(namespace, name, options).await;
         let guard = self.acquire((kind, name), &args.lease, lock).await?;
         let held = Held { link: &link, kind, name, token: guard.token(), lease: guard.lease() };
-        let result = self.run_while_held(&held, &args.lease, &args.command).await;
+        let result = self.run_while_held(&held, &args.lease, &to_strings(&args.command)).await;
         release_and_exit(result, guard.release()).await
     }
 

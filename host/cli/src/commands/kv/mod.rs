@@ -30,25 +30,25 @@ impl Session<'_> {
                 let value = content(value.as_deref(), file.as_deref())?;
                 check_value(value.len())?;
                 warn_of_dots(key);
-                let (key, value, lease) = (key.clone(), Value(value), *lease);
-                self.kv_op(Op::Put { key, value, lease, expect: precondition.expect() }).await
+                let expect = precondition.expect();
+                let put =
+                    Op::Put { key: key.to_string(), value: Value(value), lease: *lease, expect };
+                self.kv_op(put).await
             }
             KvCommand::Del { key, prefix: true, .. } => {
-                self.kv_op(Op::DeleteRange { prefix: key.clone() }).await
+                self.kv_op(Op::DeleteRange { prefix: key.to_string() }).await
             }
             KvCommand::Del { key, prefix: false, precondition } => {
-                self.kv_op(Op::Delete { key: key.clone(), expect: precondition.expect() }).await
+                self.kv_op(Op::Delete { key: key.to_string(), expect: precondition.expect() }).await
             }
             KvCommand::Ls { prefix, limit, cursor, stale } => {
-                warn_of_wildcard(prefix);
-                self.kv_ls(prefix, *limit, cursor.clone(), *stale).await
+                self.kv_ls(prefix, *limit, cursor.as_deref().map(str::to_owned), *stale).await
             }
             KvCommand::Watch { key, prefix, after } => {
-                warn_of_wildcard(key);
                 let subject = if *prefix {
-                    WatchTarget::Prefix(key.clone())
+                    WatchTarget::Prefix(key.to_string())
                 } else {
-                    WatchTarget::Key(key.clone())
+                    WatchTarget::Key(key.to_string())
                 };
                 let namespace = self.global.namespace().to_owned();
                 self.kv_watch(KvWatch { namespace, subject, after: *after }).await
@@ -171,13 +171,6 @@ impl Session<'_> {
         let Some(first) = failed.into_iter().next() else { return Ok(()) };
         let message = format!("{count} of {total} operations failed");
         Err(anyhow::Error::from(ClientError::from(first)).context(message))
-    }
-}
-
-/// Warns of a key or prefix that looks like a shell pattern.
-pub(super) fn warn_of_wildcard(key: &str) {
-    if key.contains('*') {
-        warn(format!("the `*` in `{key}` is an ordinary character; keys match whole or by prefix"));
     }
 }
 

@@ -15,6 +15,7 @@ use quorate_types::parse;
 use super::api::{self, ApiServer};
 use super::{Prepared, Shutdown, confirm_worker, notify_status, or_stored_credentials};
 use crate::args::node::NodeStartArgs;
+use crate::args::strings::to_strings;
 use crate::context::{Context, store};
 use crate::exit::{Exit, fatal};
 
@@ -29,17 +30,19 @@ const QUIET_JOIN: Duration = Duration::from_millis(500);
 fn overrides(args: &NodeStartArgs) -> anyhow::Result<Vec<Override>> {
     let secret_file = args.secret_file.as_deref().map(absolute).transpose()?;
     let remove_after = args.remove_worker_after.map(|it| format!("{}ms", it.as_millis()));
+    let labels = (!args.labels.is_empty()).then(|| to_strings(&args.labels).join(","));
+    let seeds = Some(to_strings(&args.seeds).join(",")).filter(|it| !it.is_empty());
     let flags = [
-        ("--listen", "node", "listen", args.listen.clone()),
-        ("--advertise", "node", "advertise", args.advertise.clone()),
-        ("--label", "node", "labels", (!args.labels.is_empty()).then(|| args.labels.join(","))),
+        ("--listen", "node", "listen", args.listen.as_ref().map(String::from)),
+        ("--advertise", "node", "advertise", args.advertise.as_ref().map(String::from)),
+        ("--label", "node", "labels", labels),
         ("--remove-worker-after", "cluster", "remove_worker_after_s", remove_after),
-        ("--api-listen", "api", "listen", args.api_listen.clone()),
-        ("--cluster", "cluster", "id", args.cluster.clone()),
+        ("--api-listen", "api", "listen", args.api_listen.as_ref().map(String::from)),
+        ("--cluster", "cluster", "id", args.cluster.as_ref().map(String::from)),
         ("--shards", "cluster", "shards", args.shards.map(|shards| shards.to_string())),
         ("--voters", "cluster", "voters", args.voters.map(|voters| voters.to_string())),
         ("--secret-file", "cluster", "secret_file", secret_file.map(|it| it.display().to_string())),
-        ("--seed", "discovery", "seeds", Some(args.seeds.join(",")).filter(|it| !it.is_empty())),
+        ("--seed", "discovery", "seeds", seeds),
         ("--mdns", "discovery", "mdns", args.mdns.then(|| "true".to_owned())),
     ];
     let mut overrides = quorate_node::environment_overrides();
@@ -53,7 +56,7 @@ fn join_token(args: &NodeStartArgs) -> anyhow::Result<Option<JoinToken>> {
     let usage = |message: String| fatal(Exit::Usage, message, "quorate cluster invite");
     let text = match (&args.join, &args.join_file) {
         (None, None) => return Ok(None),
-        (Some(text), None) => text.clone(),
+        (Some(text), None) => text.expose().to_owned(),
         (None, Some(file)) => parse::text(&crate::exit::read(file, "")?)?.into_owned(),
         (Some(_), Some(_)) => return Err(usage("pass --join or --join-file, not both".to_owned())),
     };
@@ -172,7 +175,7 @@ fn check_restart(args: &NodeStartArgs, config: &NodeConfig) -> anyhow::Result<()
         return Err(fatal(Exit::Conflict, message, "use an empty --dir, or leave the token out"));
     }
     let name = &config.own_member().name;
-    if args.name.as_ref().is_some_and(|given| given != name) {
+    if args.name.as_deref().is_some_and(|given| given != name.as_str()) {
         tracing::warn!(name, "--name has no effect after the first start");
     }
     Ok(())
@@ -199,8 +202,7 @@ fn check_first_start(
 
 /// The names in `--initial-nodes`. An empty variable counts as unset.
 fn initial_nodes(args: &NodeStartArgs) -> Vec<String> {
-    let names = args.initial_nodes.iter().map(|name| name.trim().to_owned());
-    names.filter(|name| !name.is_empty()).collect()
+    args.initial_nodes.iter().filter(|name| !name.is_empty()).map(String::from).collect()
 }
 
 /// Joins a cluster or creates one, and returns the node's config.
@@ -218,7 +220,7 @@ async fn enter(
         return dir.create(draft);
     }
 
-    let is_first = args.first.as_ref() == Some(&draft.own_member().name);
+    let is_first = args.first.as_deref() == Some(draft.own_member().name.as_str());
     let initial = initial_nodes(args);
     if initial.is_empty() {
         return join_or_create(dir, draft, is_first, startup).await;

@@ -15,7 +15,7 @@ use super::sign::default_plugin_name;
 use crate::args::plugin::PullArgs;
 use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table, quote};
-use crate::plugin::{PluginRef, read};
+use crate::plugin::{PluginRef, read_for_upload};
 
 pub(crate) async fn find(client: &Client, plugin: &PluginRef) -> anyhow::Result<Release> {
     let releases = client.registry().await?.releases;
@@ -28,7 +28,7 @@ pub(crate) async fn find(client: &Client, plugin: &PluginRef) -> anyhow::Result<
 }
 
 pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow::Result<()> {
-    let component = read(file)?;
+    let component = read_for_upload(file)?;
     let path = file.display();
     let releases = client.registry().await?.releases;
     // Versions are immutable, so suggest the next unused one.

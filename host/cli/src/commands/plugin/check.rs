@@ -47,7 +47,7 @@ pub(super) fn run(args: &CheckArgs, launch: &Launch, output: Output) -> anyhow::
         progress.describe("comparing the choices of separate processes");
         checks.push(check_nodes(&component, || {
             let mut node = launch.command()?;
-            node.args(["node", "answer", &args.config]);
+            node.args(["node", "answer", &*args.config]);
             Ok(node)
         }));
     }

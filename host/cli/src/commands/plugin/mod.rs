@@ -113,7 +113,7 @@ async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> any
         }
         PluginCommand::Trust { key, name, grants } => {
             let grants = grants.iter().map(|grant| grant.name().to_owned()).collect();
-            let publisher = Publisher { key: *key, name: name.clone(), grants };
+            let publisher = Publisher { key: *key, name: name.to_string(), grants };
             return catalog::trust(client, publisher, output).await;
         }
         PluginCommand::Distrust { publisher } => {
@@ -143,8 +143,8 @@ fn warn_of_unused(file: &Path, (is_given, policy_flag): (bool, &str), input: &st
 
 fn create(args: &NewArgs, output: Output) -> anyhow::Result<()> {
     let NewArgs { name, world, lang } = args;
-    let project = Project { name: name.clone(), world: *world, lang: *lang };
-    let files = project.create(Path::new(name))?;
+    let project = Project { name: name.to_string(), world: *world, lang: *lang };
+    let files = project.create(Path::new(&project.name))?;
     output.list(&files, &files, |files| {
         let mut table = Table::default();
         files.iter().for_each(|file| table.row([file.display().to_string()]));

@@ -8,6 +8,7 @@ use quorate_types::{Payload, TraceId};
 use serde_json::json;
 
 use crate::args::plugin::RunArgs;
+use crate::args::strings::to_strings;
 use crate::commands::agent::check_is_agent;
 use crate::commands::agent::deploy::parse_env;
 use crate::commands::content;
@@ -23,8 +24,8 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
         id: "local".to_owned(),
         attempt: 1,
         lease: None,
-        capability: args.capability.clone().unwrap_or_default(),
-        content_type: args.content_type.clone(),
+        capability: args.capability.as_deref().unwrap_or_default().to_owned(),
+        content_type: args.content_type.to_string(),
         input: Payload::Inline(content(args.input.as_deref(), args.file.as_deref())?),
         trace: TraceId(1),
         deadline_ms: u64::try_from(args.deadline_ms.as_millis())?,
@@ -34,7 +35,7 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
     check_variables(&env, &Default::default()).map_err(|error| usage(error.to_string()))?;
     let machine = LocalMachine {
         variables: env.into_iter().collect(),
-        hosts: args.http.clone().into(),
+        hosts: to_strings(&args.http).into(),
         log: |level, text| notice(&format!("{level}: {text}")),
     };
     let grants =

@@ -83,9 +83,9 @@ pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {
         let next = "omit --grant to request everything that it imports";
         return Err(fatal(Exit::Usage, message, next));
     }
-    let own = || default_plugin_name(&component, file);
+    let name = name.as_ref().map(String::from).or_else(|| default_plugin_name(&component, file));
     let manifest = Manifest {
-        name: name.clone().or_else(own).context("cannot infer the plugin name; pass --name")?,
+        name: name.context("cannot infer the plugin name; pass --name")?,
         version: *version,
         world: world.to_owned(),
         grants: if grants.is_empty() {

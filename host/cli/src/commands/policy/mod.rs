@@ -54,8 +54,8 @@ impl Session<'_> {
             }
             PolicyCommand::Explain { last, slot } => self.explain(*last, slot.as_deref()).await,
             PolicyCommand::Replay { policy, candidate, since } => {
-                let candidate = policy.as_ref().or(candidate.as_ref());
-                self.replay(candidate.map_or("", String::as_str), millis(*since)).await
+                let candidate = policy.as_deref().or(candidate.as_deref());
+                self.replay(candidate.unwrap_or_default(), millis(*since)).await
             }
             PolicyCommand::Promote(args) => {
                 let policy = self.slot(&args.slot).await?;
@@ -130,7 +130,7 @@ impl Session<'_> {
 
     async fn apply(&self, args: &ApplyArgs) -> anyhow::Result<()> {
         let ApplyArgs { force, allow_slow, .. } = *args;
-        let config = args.config.clone();
+        let config = args.config.to_string();
         let terms = PolicyOptions { force, allow_slow, plan: args.rollout.plan()?, config };
         let source = self.source(args).await?;
         let builtin =
@@ -185,7 +185,7 @@ impl Session<'_> {
 
     async fn source(&self, args: &ApplyArgs) -> anyhow::Result<PolicySource> {
         if let (Some(digest), Some(name)) = (args.digest, &args.name) {
-            return Ok(PolicySource::Blob(digest, name.clone()));
+            return Ok(PolicySource::Blob(digest, name.to_string()));
         }
         self.source_of(args.policy.as_deref().unwrap_or_default(), args.name.as_deref()).await
     }
@@ -433,7 +433,7 @@ fn source(policy: &str, name: Option<&str>) -> anyhow::Result<PolicySource> {
     }
     let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
     let name = name.map(str::to_owned).or(stem).unwrap_or_else(|| policy.to_owned());
-    Ok(PolicySource::Component(plugin::read(path)?.into(), name))
+    Ok(PolicySource::Component(plugin::read_for_upload(path)?.into(), name))
 }
 
 fn rows(policies: &[PolicyView], versions: &Versions) -> Table {

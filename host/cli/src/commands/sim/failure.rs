@@ -4,8 +4,8 @@ use quorate_balancer_sim::ComparedPolicy;
 use quorate_balancer_sim::failure::{FailureComparison, FailureScenario, FailureSetup};
 use quorate_balancer_sim::stats::{latency, share};
 
-use super::policy::{Candidate, admit, run_all, scenarios};
-use crate::args::sim::SimPolicyArgs;
+use super::policy::{Candidate, admit, run_all, unknown_scenario};
+use crate::args::sim::{ScenarioArg, SimPolicyArgs};
 use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table};
 
@@ -18,8 +18,14 @@ pub(super) fn run(
         let message = "--chart draws only balancers, and these scenarios compare failure policies";
         return Err(fatal(Exit::Usage, message, "use -o json to get the figures"));
     }
-    let name = args.scenario.as_deref().unwrap_or("all");
-    let scenarios = scenarios(name, &FailureScenario::ALL, FailureScenario::name, "failure")?;
+    let scenarios = match &args.scenario {
+        None | Some(Ok(ScenarioArg::All)) => FailureScenario::ALL.to_vec(),
+        Some(Ok(ScenarioArg::Failure(scenario))) => vec![*scenario],
+        Some(Ok(ScenarioArg::Balancer(other))) => {
+            return Err(unknown_scenario(other.name(), "failure"));
+        }
+        Some(Err(name)) => return Err(unknown_scenario(name, "failure")),
+    };
     let mut policies: Vec<_> = ComparedPolicy::built_in_failure().collect();
     if let Some(Candidate { name, bytes, config }) = candidate {
         let component = admit(&bytes, &name, "failure", |host| host.admit_failure(&bytes))?;

@@ -187,15 +187,17 @@ struct BugReport {
 }
 
 fn find_bugs(args: &SimBugsArgs, output: Output) -> anyhow::Result<()> {
-    let is_known = |name: &&String| BUGS.iter().any(|bug| bug.name.eq_ignore_ascii_case(name));
-    if let Some(unknown) = args.names.iter().find(|name| !is_known(name)) {
-        let known: Vec<_> = BUGS.iter().map(|bug| bug.name).collect();
-        let message = format!("unknown bug `{unknown}`; valid names: {}", known.join(", "));
-        return Err(fatal(Exit::Usage, message, "quorate sim injected-bugs --help"));
+    let mut wanted = Vec::new();
+    for choice in &args.names {
+        let bug = choice.as_ref().map_err(|unknown| {
+            let known: Vec<_> = BUGS.iter().map(|bug| bug.name).collect();
+            let message = format!("unknown bug `{unknown}`; valid names: {}", known.join(", "));
+            fatal(Exit::Usage, message, "quorate sim injected-bugs --help")
+        })?;
+        wanted.push(bug.name);
     }
-    let is_selected = |bug: &&Bug| {
-        args.names.is_empty() || args.names.iter().any(|name| name.eq_ignore_ascii_case(bug.name))
-    };
+
+    let is_selected = |bug: &&Bug| wanted.is_empty() || wanted.contains(&bug.name);
     let (mut missed, mut recorded) = (Vec::new(), String::new());
     let total = BUGS.iter().filter(is_selected).count() as u64;
     let progress = Progress::steps("searching", Some(total));

@@ -14,14 +14,13 @@ use quorate_node::conformance::world_of;
 use quorate_node::{Class, PolicyHost, PolicyLimits, World, builtin};
 use quorate_types::text::error_chain;
 
-use crate::args::sim::{SimPolicyArgs, SimSlot};
+use crate::args::sim::{ScenarioArg, SimPolicyArgs, SimSlot};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
 use crate::output::{Output, Table};
 use crate::plugin::project::try_component_of;
 
 const THREADS: usize = 2;
-const ALL: &str = "all";
 
 /// Long enough for the largest components on a busy machine.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -57,29 +56,23 @@ impl Candidate {
 }
 
 pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
-    let is_failure_scenario = |name: &str| {
-        FailureScenario::ALL.iter().any(|known| known.name().eq_ignore_ascii_case(name))
-    };
+    let is_failure_scenario = matches!(args.scenario, Some(Ok(ScenarioArg::Failure(_))));
     // A misspelt scenario is reported before the component is read.
-    if let Some(name) = args.scenario.as_deref().filter(|name| !is_failure_scenario(name))
-        && args.slot != Some(SimSlot::Failure)
-    {
-        scenarios(name, &Scenario::ALL, Scenario::name, "balancer")?;
+    if !is_failure_scenario && args.slot != Some(SimSlot::Failure) {
+        balancer_scenarios(args)?;
     }
     let config = args.config.as_deref().unwrap_or_default();
     let candidate =
         args.component.as_ref().map(|path| Candidate::load(path, config)).transpose()?;
-    let is_failure = match (args.slot, &candidate, &args.scenario) {
-        (Some(slot), _, _) => slot == SimSlot::Failure,
-        (None, Some(candidate), _) => matches!(world_of(&candidate.bytes), Ok(World::Failure)),
-        (None, None, Some(name)) => is_failure_scenario(name),
-        (None, None, None) => false,
+    let is_failure = match (args.slot, &candidate) {
+        (Some(slot), _) => slot == SimSlot::Failure,
+        (None, Some(candidate)) => matches!(world_of(&candidate.bytes), Ok(World::Failure)),
+        (None, None) => is_failure_scenario,
     };
     if is_failure {
         return super::failure::run(args, candidate, output);
     }
-    let name = args.scenario.as_deref().unwrap_or(Scenario::SlowNode.name());
-    let scenarios = scenarios(name, &Scenario::ALL, Scenario::name, "balancer")?;
+    let scenarios = balancer_scenarios(args)?;
     let mut policies: Vec<ComparedPolicy> = ComparedPolicy::built_in().collect();
     if let Some(candidate) = candidate {
         policies.insert(0, candidate.into_balancer()?);
@@ -98,25 +91,23 @@ pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
     }
 }
 
-/// Selects the scenarios of `slot` that `wanted` names.
-pub(super) fn scenarios<S: Copy>(
-    wanted: &str,
-    all: &[S],
-    name: fn(S) -> &'static str,
-    slot: &str,
-) -> anyhow::Result<Vec<S>> {
-    let is_wanted =
-        |scenario: &S| [ALL, name(*scenario)].iter().any(|one| one.eq_ignore_ascii_case(wanted));
-    let selected: Vec<S> = all.iter().copied().filter(is_wanted).collect();
-    if !selected.is_empty() {
-        return Ok(selected);
+fn balancer_scenarios(args: &SimPolicyArgs) -> anyhow::Result<Vec<Scenario>> {
+    match &args.scenario {
+        None => Ok(vec![Scenario::SlowNode]),
+        Some(Ok(ScenarioArg::All)) => Ok(Scenario::ALL.to_vec()),
+        Some(Ok(ScenarioArg::Balancer(scenario))) => Ok(vec![*scenario]),
+        Some(Ok(ScenarioArg::Failure(other))) => Err(unknown_scenario(other.name(), "balancer")),
+        Some(Err(name)) => Err(unknown_scenario(name, "balancer")),
     }
+}
+
+pub(super) fn unknown_scenario(wanted: &str, slot: &str) -> anyhow::Error {
     let message = format!(
-        "unknown scenario `{wanted}` for the {slot} slot; valid names for balancers: {}, {ALL}; for failure policies: {}, {ALL}",
+        "unknown scenario `{wanted}` for the {slot} slot; valid names for balancers: {}, all; for failure policies: {}, all",
         Scenario::ALL.map(Scenario::name).join(", "),
         FailureScenario::ALL.map(FailureScenario::name).join(", "),
     );
-    Err(fatal(Exit::Usage, message, format!("quorate sim policy --scenario all --slot {slot}")))
+    fatal(Exit::Usage, message, format!("quorate sim policy --scenario all --slot {slot}"))
 }
 
 /// Loads a balancer from a component file.

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use quorate_types::http::label_warning;
 use quorate_types::queue::TaskQuery;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{TaskId, TaskState};
 use serde_json::json;
 
 use super::duration_text;
+use crate::args::strings::to_strings;
 use crate::args::task::TaskSelection;
-use crate::commands::{Session, prior_state, warn_of_capabilities};
+use crate::commands::{Session, prior_state};
 use crate::exit::{Exit, fatal};
 use crate::output::{notice, warn};
 
@@ -28,15 +28,6 @@ impl Change {
             Self::Retry => "retried",
             Self::Remove => "removed",
         }
-    }
-}
-
-/// Warns of filters that probably match nothing because of how they are written.
-pub(super) fn warn_of_query(query: &TaskQuery) {
-    query.labels.iter().filter_map(|label| label_warning(&label.to_string())).for_each(warn);
-    warn_of_capabilities(&query.capabilities);
-    if let Some(queue) = query.filter.queue.as_ref().filter(|queue| queue.contains(',')) {
-        warn(format!("queue {queue:?} contains a comma, so it is one name and not a list"));
     }
 }
 
@@ -68,12 +59,12 @@ impl Session<'_> {
         let filter = TaskFilter {
             namespace: self.global.namespace().to_owned(),
             state: selection.state.map(TaskState::from),
-            queue: selection.queue.clone(),
+            queue: selection.queue.as_deref().map(str::to_owned),
             ..TaskFilter::default()
         };
-        let (labels, capabilities) = (selection.labels.clone(), selection.capabilities.clone());
+        let labels = selection.labels.clone();
+        let capabilities = to_strings(&selection.capabilities);
         let query = TaskQuery { labels, capabilities, ..filter.into() };
-        warn_of_query(&query);
         let counts = match change {
             Change::Cancel { grace } => self.client.cancel_matching(&query, grace).await?,
             Change::Retry => self.client.retry_matching(&query).await?,

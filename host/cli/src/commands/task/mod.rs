@@ -17,13 +17,11 @@ use quorate_types::task::Payload;
 use quorate_types::view::TaskView;
 use quorate_types::{TaskId, TaskState};
 
-use self::change::{Change, warn_of_query};
+use self::change::Change;
 use super::{Session, consistency, now, or_dash, time_text};
+use crate::args::strings::to_strings;
 use crate::args::task::{TaskCommand, TaskLsArgs};
 use crate::output::{Table, notice, warn};
-
-/// The attempts that a task's record keeps.
-const DECISIONS_MAX: u32 = 16;
 
 impl Session<'_> {
     pub(super) async fn task(&self, cmd: &TaskCommand) -> anyhow::Result<()> {
@@ -38,16 +36,7 @@ impl Session<'_> {
                 }
                 self.output.item(&response, fields)
             }
-            TaskCommand::Why { id, stale } => {
-                self.check_task_namespace(*id, *stale).await?;
-                let response = self.client.explain(*id, consistency(*stale)).await?;
-                let mut first = 1;
-                if u32::try_from(response.why.history.decisions.len()) == Ok(DECISIONS_MAX) {
-                    let task = self.client.task(*id, consistency(*stale)).await?.task;
-                    first += task.attempts.saturating_sub(DECISIONS_MAX);
-                }
-                self.output.item(&response, |response| why::table(&response.why, first))
-            }
+            TaskCommand::Why { id, stale } => self.why(*id, consistency(*stale)).await,
             TaskCommand::Progress { id } => {
                 // A task that is not leased has no progress, so its state is shown instead.
                 let task = self.client.task(*id, Consistency::Stale).await?.task;
@@ -93,13 +82,13 @@ impl Session<'_> {
         let filter = TaskFilter {
             namespace: self.global.namespace().to_owned(),
             state: args.state.map(TaskState::from),
-            queue: args.queue.clone(),
-            cursor: args.cursor.clone(),
+            queue: args.queue.as_deref().map(str::to_owned),
+            cursor: args.cursor.as_deref().map(str::to_owned),
             limit: args.limit,
         };
-        let (labels, capabilities) = (args.labels.clone(), args.capabilities.clone());
+        let labels = args.labels.clone();
+        let capabilities = to_strings(&args.capabilities);
         let query = TaskQuery { filter, labels, capabilities, newest_first: args.newest };
-        warn_of_query(&query);
         let page = if args.roots {
             self.client.find_roots(&query, consistency(args.stale)).await?
         } else {

@@ -12,11 +12,10 @@ use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::task::LABEL_FAIRNESS_KEY;
 use quorate_types::{Payload, Retry, TaskSpec, Timeouts};
 
+use crate::args::strings::{Label, to_strings};
 use crate::args::task::{SubmitArgs, TaskArgs};
 use crate::args::value::millis;
-use crate::commands::{
-    Session, content, now, time_text, upload, warn_of_capabilities, warn_of_label,
-};
+use crate::commands::{Session, content, now, time_text, upload, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
 use crate::input;
 use crate::output::{Table, notice, warn};
@@ -36,7 +35,7 @@ impl Session<'_> {
         }
         let DescribedTask { mut spec, counts_lost, delay } = self.describe_task(&args.task).await?;
         let delay = args.delay.unwrap_or(delay);
-        spec.idempotency_key = args.key.clone().or(spec.idempotency_key);
+        spec.idempotency_key = args.key.as_ref().map(String::from).or(spec.idempotency_key);
         spec.not_before = args.at.or(spec.not_before);
         spec.deadline = args.finish_by.or(spec.deadline);
         if let Some(at) = args.at.filter(|at| *at < now()) {
@@ -65,14 +64,14 @@ impl Session<'_> {
         let mut tasks = Vec::new();
         for GraphTaskInput { name, after, task } in graph.tasks {
             let DescribedTask { spec, counts_lost, delay } = self.written_task(path, task)?;
-            warn_of_capabilities(&spec.capabilities);
             let mut task = GraphTask::new(name, spec);
             (task.after, task.counts_lost, task.delay) = (after, counts_lost, delay);
             tasks.push(task);
         }
         let mut has_key = false;
         if let Some(GraphTask { spec, .. }) = tasks.first_mut() {
-            spec.idempotency_key = args.key.clone().or(spec.idempotency_key.take());
+            spec.idempotency_key =
+                args.key.as_ref().map(String::from).or(spec.idempotency_key.take());
             has_key = spec.idempotency_key.is_some();
         }
         let submitted = self.client.submit_graph(tasks).await?;
@@ -97,18 +96,16 @@ impl Session<'_> {
         &self,
         args: &TaskArgs,
     ) -> anyhow::Result<DescribedTask> {
-        let task = match &args.spec {
+        match &args.spec {
             Some(path) => {
-                self.written_task(path, input::json(path, "task spec")?.map_err(invalid)?)?
+                self.written_task(path, input::json(path, "task spec")?.map_err(invalid)?)
             }
-            None => DescribedTask {
+            None => Ok(DescribedTask {
                 spec: self.spec_from_flags(args).await?,
                 counts_lost: args.attempts.is_some(),
                 delay: Duration::ZERO,
-            },
-        };
-        warn_of_capabilities(&task.spec.capabilities);
-        Ok(task)
+            }),
+        }
     }
 
     fn written_task(&self, path: &Path, written: TaskInput) -> anyhow::Result<DescribedTask> {
@@ -124,25 +121,26 @@ impl Session<'_> {
         }
         let (counts_lost, delay_ms) = (written.sets_attempts_max(), written.delay_ms());
         let spec = written.into_spec(namespace).map_err(|error| invalid(error.to_string()))?;
+        warn_of_capabilities(&spec.capabilities);
         Ok(DescribedTask { spec, counts_lost, delay: Duration::from_millis(delay_ms) })
     }
 
     async fn spec_from_flags(&self, args: &TaskArgs) -> anyhow::Result<TaskSpec> {
         let mut labels = BTreeMap::new();
-        for (name, value) in &args.labels {
-            warn_of_label(name, value);
+        for Label { name, value } in &args.labels {
             if labels.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
                 warn(format!("label `{name}` is given twice; the last value is used"));
             }
         }
-        labels.extend(args.fairness_key.clone().map(|key| (LABEL_FAIRNESS_KEY.to_owned(), key)));
+        let fairness_key = args.fairness_key.as_ref().map(String::from);
+        labels.extend(fairness_key.map(|key| (LABEL_FAIRNESS_KEY.to_owned(), key)));
         let (default, retry) = (TaskSpec::default(), retry(args)?);
         let input = content(args.input.as_deref(), args.file.as_deref())?;
         Ok(TaskSpec {
             namespace: self.global.namespace().to_owned(),
-            queue: args.queue.clone(),
-            capabilities: args.capabilities.clone(),
-            content_type: args.content_type.clone(),
+            queue: args.queue.to_string(),
+            capabilities: to_strings(&args.capabilities),
+            content_type: args.content_type.to_string(),
             input: self.payload(input).await?,
             priority: args.priority,
             timeouts: Timeouts {

@@ -1,16 +1,117 @@
-//! The table of `quorate task why`: each attempt's routing, and what followed its failure.
+//! `quorate task why`: each attempt's routing, what followed its failure, and unread signals.
 
 use std::collections::BTreeSet;
 
+use quorate_types::http::ExplanationResponse;
 use quorate_types::recovery::{Recovery, TaskExplanation};
+use quorate_types::service::Consistency;
 use quorate_types::view::Decision;
+use quorate_types::workflow::{EntryKind, JournalEntry};
+use quorate_types::{TaskId, Time};
+use serde::Serialize;
 
 use super::{add_stack_trace, first_line};
-use crate::commands::{or_dash, time_text};
-use crate::output::Table;
+use crate::commands::{Session, or_dash, time_text};
+use crate::output::{Table, warn};
+
+/// The attempts that a task's record keeps.
+const DECISIONS_MAX: u32 = 16;
+/// The signals that one line names. The JSON has them all.
+const SIGNALS_SHOWN_MAX: usize = 10;
+
+#[derive(Serialize)]
+struct Explanation {
+    #[serde(flatten)]
+    response: ExplanationResponse,
+    #[serde(flatten)]
+    signals: UnaskedSignals,
+}
+
+/// The signals that arrived before the task asked for them. A journal does not record reads, so a
+/// signal is known to be unread only if the handler has not run since.
+#[derive(Debug, Default, Serialize)]
+struct UnaskedSignals {
+    #[serde(rename = "unread_signals", skip_serializing_if = "Vec::is_empty")]
+    unread: Vec<String>,
+    /// Those that the handler may have read.
+    #[serde(rename = "early_signals", skip_serializing_if = "Vec::is_empty")]
+    early: Vec<String>,
+}
+
+impl UnaskedSignals {
+    /// `is_idle` says that the task is suspended, or has never run.
+    fn find(journal: &[JournalEntry], last_lease: Option<Time>, is_idle: bool) -> Self {
+        // A wait creates its entry first, and the signal settles it later.
+        let is_unasked = |entry: &JournalEntry| {
+            entry.kind == EntryKind::Signal
+                && entry.value.is_some()
+                && entry.settled == Some(entry.created)
+        };
+        let others = journal.iter().filter(|entry| !is_unasked(entry));
+        let last_activity = others.map(|entry| entry.created).chain(last_lease).max();
+
+        let mut signals = Self::default();
+        for entry in journal.iter().filter(|entry| is_unasked(entry)) {
+            if is_idle && last_activity.is_none_or(|last| last < entry.created) {
+                signals.unread.push(entry.name.clone());
+            } else {
+                signals.early.push(entry.name.clone());
+            }
+        }
+        signals
+    }
+
+    fn add_notes(&self, table: &mut Table) {
+        for (title, names) in [
+            ("unread signals", &self.unread),
+            ("signals that arrived before any wait for them, and may be unread", &self.early),
+        ] {
+            if names.is_empty() {
+                continue;
+            }
+            let shown = names.iter().take(SIGNALS_SHOWN_MAX).map(|name| format!("`{name}`"));
+            let shown = shown.collect::<Vec<_>>().join(", ");
+            let rest = match names.len().saturating_sub(SIGNALS_SHOWN_MAX) {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            table.note(format!("{title}: {shown}{rest}"));
+        }
+    }
+}
+
+impl Session<'_> {
+    pub(super) async fn why(&self, id: TaskId, consistency: Consistency) -> anyhow::Result<()> {
+        let found = self.client.task_with_workflow(id, consistency).await?;
+        let task = &found.task.task;
+        self.check_namespace(id, &task.spec.namespace)?;
+        let response = self.client.explain(id, consistency).await?;
+
+        let mut journal = Vec::new();
+        if found.workflow.as_ref().is_some_and(|workflow| workflow.entries > 0) {
+            match self.client.journal(id, consistency).await {
+                Ok(entries) => journal = entries,
+                Err(error) => warn(format!("cannot list the unread signals: {error}")),
+            }
+        }
+        let last_lease = response.why.history.decisions.last().map(|decision| decision.at);
+        let is_idle = found.waiting.is_some() || task.attempts == 0;
+        let signals = UnaskedSignals::find(&journal, last_lease, is_idle);
+
+        let mut first = 1;
+        if u32::try_from(response.why.history.decisions.len()) == Ok(DECISIONS_MAX) {
+            first += task.attempts.saturating_sub(DECISIONS_MAX);
+        }
+        self.output.item(&Explanation { response, signals }, |explanation| {
+            let mut rows = table(&explanation.response.why, first);
+            explanation.signals.add_notes(&mut rows);
+            rows
+        })
+    }
+}
 
 /// `first` is the number of the oldest attempt that the explanation has.
-pub(super) fn table(why: &TaskExplanation, first: u32) -> Table {
+fn table(why: &TaskExplanation, first: u32) -> Table {
     let mut table = Table::new(&[
         "ATTEMPT",
         "AGENT",
@@ -77,4 +178,43 @@ fn cells(attempt: u32, decision: &Decision) -> [String; 10] {
         time_text(decision.at),
         or_dash(decision.ended.as_deref().map(first_line)),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn signal(name: &str, created: u64, settled: Option<u64>) -> JournalEntry {
+        JournalEntry {
+            name: name.to_owned(),
+            kind: EntryKind::Signal,
+            seq: 1,
+            created: Time(created),
+            settled: settled.map(Time),
+            value: settled.map(|_at| quorate_types::Payload::Inline(bytes::Bytes::new())),
+            error: None,
+            timed_out: false,
+            task: None,
+            due: None,
+        }
+    }
+
+    #[test]
+    fn signal_is_unread_if_the_handler_has_not_run_since() {
+        let journal = [
+            signal("before", 1, Some(1)),
+            signal("awaited", 3, Some(4)),
+            signal("approval", 6, None),
+            signal("Approval", 7, Some(7)),
+        ];
+
+        let suspended = UnaskedSignals::find(&journal, Some(Time(5)), true);
+        assert_eq!(suspended.unread, ["Approval"]);
+        assert_eq!(suspended.early, ["before"]);
+
+        for (lease, is_idle) in [(8, true), (5, false)] {
+            let woken = UnaskedSignals::find(&journal, Some(Time(lease)), is_idle);
+            assert_eq!(woken.early, ["before", "Approval"]);
+        }
+    }
 }

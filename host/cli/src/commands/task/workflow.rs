@@ -2,12 +2,16 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
+use quorate_types::http::signal_warning;
+use quorate_types::service::Consistency;
 use quorate_types::workflow::{JournalEntry, JournalPage, TreeTask, Waiting, WorkflowSummary};
 use quorate_types::{TaskId, TaskState};
 use serde_json::json;
 
 use super::{duration_text, first_line, payload_text};
-use crate::commands::{Session, consistency, content, now, or_dash, time_text};
+use crate::commands::{Session, consistency, content, now, or_dash, prior_state, time_text};
+use crate::input;
 use crate::output::{Table, notice, warn};
 
 impl Session<'_> {
@@ -18,11 +22,37 @@ impl Session<'_> {
         text: Option<&str>,
         file: Option<&Path>,
     ) -> anyhow::Result<()> {
-        let value = content(text, file)?;
+        let has_value = text.is_some() || file.is_some();
+        let value = if has_value { content(text, file)? } else { Bytes::new() };
         self.check_task_namespace(id, false).await?;
+        let mismatch = self.signal_mismatch(id, name).await?;
+
+        // Standard input may belong to a `while read` loop around this command, so it stays unread.
+        if !has_value && input::stdin_is_redirected() {
+            warn(format!(
+                "standard input is ignored, so the signal's value is empty, and it cannot be \
+                 changed once it is sent. If the task needs a value, run `quorate task cancel {id}`, \
+                 submit it again, and signal it with `-f -`. For no value, pass `-i ''`"
+            ));
+        }
         self.client.signal(id, name, value).await?;
+
+        mismatch.into_iter().for_each(warn);
         let sent = json!({ "id": id, "signal": name });
         self.output.emit(&sent, |_| format!("signal `{name}` sent to {id}"))
+    }
+
+    /// Makes the API's check of a signal's name, because the client does not return its warning.
+    async fn signal_mismatch(&self, id: TaskId, name: &str) -> anyhow::Result<Option<String>> {
+        let task =
+            prior_state(self.client.task_with_workflow(id, Consistency::Linearizable).await)?;
+        let waiting = task.ok().and_then(|task| task.waiting);
+        let Some(waiting) = waiting.filter(|it| it.on.iter().all(|awaited| awaited != name)) else {
+            return Ok(None);
+        };
+
+        let page = self.client.journal_page(id, 0, Consistency::Linearizable).await.ok();
+        Ok(signal_warning(name, &waiting, page.as_ref()))
     }
 
     pub(super) async fn tree(&self, id: TaskId, limit: u32, stale: bool) -> anyhow::Result<()> {
