@@ -19,6 +19,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::from_fn_with_state;
 use axum::routing::on;
+use quorate_types::ErrorCode;
 use quorate_types::problem::{Problem, ProblemKind};
 
 pub(crate) use self::cluster::node::Health;
@@ -28,7 +29,8 @@ use crate::server::middleware::middleware;
 use crate::server::{ApiError, Shared};
 
 async fn no_route() -> ApiError {
-    ApiError::from(Problem::new(ProblemKind::NotFound, "unknown route", "GET /v1 lists the routes"))
+    let problem = Problem::new(ProblemKind::NotFound, "unknown route", "GET /v1 lists the routes");
+    problem.with_code(ErrorCode::NoSuchRoute).into()
 }
 
 async fn no_method() -> ApiError {

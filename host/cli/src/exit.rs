@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use quorate_client::ClientError;
+use quorate_types::ErrorCode;
 use quorate_types::problem::{Problem, ProblemKind};
 
 use crate::output::{notice, notice_lines, progress};
@@ -178,29 +179,46 @@ const fn exit_for(kind: ProblemKind) -> Exit {
     }
 }
 
+const CHECK_RELEASE: &str =
+    "check that --url is a Quorate node, and that it is not older than this CLI";
+
+const HINTS: [(ErrorCode, &str); 5] = [
+    (ErrorCode::NoSuchRoute, CHECK_RELEASE),
+    (ErrorCode::MethodNotAllowed, CHECK_RELEASE),
+    (ErrorCode::AskAServer, "pass the address of a server with --url"),
+    (
+        ErrorCode::PermissionDenied,
+        "pass a namespace that the token may use with -n, or ask an admin for another token; \
+         `quorate token create --help` lists the roles",
+    ),
+    (
+        ErrorCode::UntrustedPublisher,
+        "list trusted publishers and their grants with `quorate plugin publishers`; add one with \
+         `quorate plugin trust KEY --name NAME`",
+    ),
+];
+
+/// Whether a message already has advice, after which a second hint would be redundant.
+fn names_a_command(text: &str) -> bool {
+    text.contains("quorate ") || text.contains("`--")
+}
+
 /// Chooses the next step for a server error. The server's own hints name HTTP routes, so a CLI
 /// command replaces them where one exists.
-fn hint(Problem { kind, detail, next, .. }: &Problem, list_hint: &str) -> String {
-    if detail.contains("no such route") || detail.contains("no such method") {
-        return "check that --url is a Quorate node, and that it is not older than this CLI".into();
-    }
-    if detail.contains(quorate_types::problem::ASK_A_SERVER) {
-        return "pass the address of a server with --url".into();
-    }
-    if detail.starts_with("permission denied") {
-        return "pass a namespace that the token may use with -n, or ask an admin for another token; \
-                `quorate token create --help` lists the roles".into();
+fn hint(problem: &Problem, list_hint: &str) -> String {
+    let Problem { kind, detail, next, .. } = problem;
+    let code = problem.code();
+    if let Some((_code, hint)) = HINTS.iter().find(|(known, _hint)| *known == code) {
+        return (*hint).to_owned();
     }
     // The server has listed the valid names.
-    if next.contains("known are: ") {
+    if code == ErrorCode::UnknownName {
         return next.clone();
     }
-    // The detail may already name a command or flag, which makes a second hint redundant.
-    let is_untrusted = detail.contains("does not trust");
-    let has_advice = detail.contains("quorate ") || detail.contains("`--");
-    if !is_untrusted && has_advice {
+    if names_a_command(detail) {
         return String::new();
     }
+
     match kind {
         ProblemKind::Unauthorized => {
             "pass the token with --token or QUORATE_TOKEN; `quorate dev` prints it, \
@@ -215,11 +233,7 @@ fn hint(Problem { kind, detail, next, .. }: &Problem, list_hint: &str) -> String
              agent, then retry"
         }
         ProblemKind::Agent => "list the agents and their capabilities with `quorate agent ls`",
-        ProblemKind::Denied if !is_untrusted => "",
-        ProblemKind::Denied => {
-            "list trusted publishers and their grants with `quorate plugin publishers`; add \
-             one with `quorate plugin trust KEY --name NAME`"
-        }
+        ProblemKind::Denied => "",
         ProblemKind::Invalid
         | ProblemKind::TooLarge
         | ProblemKind::Full

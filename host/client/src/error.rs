@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_types::ErrorCode;
 use quorate_types::problem::{Problem, ProblemKind};
 
 /// The start of a [`ClientError::Garbled`] for a 413 that is not a node's.
@@ -15,7 +16,8 @@ fn advice(what: &str) -> &'static str {
     }
 }
 
-/// The reason why a request failed. Branch on the variant and on [`ClientError::kind`].
+/// The reason why a request failed. Branch on the variant, [`ClientError::kind`] and
+/// [`ClientError::code`].
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// A node rejected the request.
@@ -79,6 +81,11 @@ impl ClientError {
     /// Whether a proxy in front of the node refused the request for its size.
     pub fn is_too_large_for_proxy(&self) -> bool {
         matches!(self, Self::Garbled { what, .. } if what.starts_with(TOO_LARGE))
+    }
+
+    /// The problem's stable code, which refines its kind, if a node rejected the request.
+    pub fn code(&self) -> Option<ErrorCode> {
+        if let Self::Refused(problem) = self { Some(problem.code()) } else { None }
     }
 
     /// The problem's kind, if a node rejected the request.

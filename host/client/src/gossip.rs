@@ -1,9 +1,10 @@
 //! Client methods for gossip keys, which every node serves from its own memory without a quorum.
 
+use quorate_types::ErrorCode;
 use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite, GossipWritten};
 use quorate_types::http::{GossipBatch, GossipOutcome, GossipOutcomes};
 use quorate_types::kv::check_key;
-use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::problem::Problem;
 use reqwest::Method;
 
 use crate::client::Client;
@@ -71,12 +72,7 @@ impl Client {
         let request = HttpRequest::get(&["v1", "gossip", key]).query("namespace", namespace);
         match self.send(request).await {
             // An older node answers that the route does not exist, which says nothing of the key.
-            Err(ClientError::Refused(problem))
-                if problem.kind == ProblemKind::NotFound
-                    && problem.detail.contains("gossip key") =>
-            {
-                Ok(None)
-            }
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
             found => found.map(Some),
         }
     }

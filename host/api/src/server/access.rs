@@ -11,6 +11,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, StreamBody};
+use quorate_types::ErrorCode;
 use quorate_types::access::{ADMIN_ACTOR, Role, TokenInfo, hash_secret};
 use quorate_types::problem::{PERMISSION_DENIED, Problem, ProblemKind};
 use quorate_types::{Digest, GroupId, Request, RequestError, Time, parse};
@@ -55,7 +56,7 @@ fn unauthorized(detail: impl Into<String>) -> ApiError {
 }
 
 fn denied(reason: &str) -> RequestError {
-    RequestError::Denied(format!("{PERMISSION_DENIED}{reason}"))
+    RequestError::Denied(ErrorCode::PermissionDenied.mark(&format!("{PERMISSION_DENIED}{reason}")))
 }
 
 fn check_unexpired(api: &Api, token: &TokenInfo) -> Result<(), ApiError> {

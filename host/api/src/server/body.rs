@@ -10,6 +10,7 @@ use axum::http::header::{CONTENT_LENGTH, EXPECT};
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use quorate_types::ErrorCode;
 use quorate_types::RequestError;
 use quorate_types::parse::{self, NESTING_MAX};
 use quorate_types::problem::{Problem, ProblemKind};
@@ -68,7 +69,7 @@ pub(crate) async fn read(
         let detail = format!("{what} did not arrive within {} s", timeout.as_secs());
         let next = "check the Content-Length, or retry over a faster connection";
         let problem = Problem::new(ProblemKind::Timeout, detail, next);
-        ApiError::from(problem.with_status(408, "Request body too slow"))
+        ApiError::from(problem).with_code_and_status(ErrorCode::BodyTooSlow, 408)
     };
     tokio::time::timeout(timeout, collect(body, what, limit)).await.map_err(late)?
 }
@@ -183,7 +184,8 @@ fn explain(what: &str, path: &str, error: &serde_json::Error) -> ApiError {
         // The path ends with the unknown field itself, so report its parent.
         let inside =
             path.rsplit_once('.').map_or(String::new(), |(head, _)| format!(" in `{head}`"));
-        return ApiError::invalid(format!("unknown field `{name}`{inside}"), unknown(name, &known));
+        let detail = format!("unknown field `{name}`{inside}");
+        return ApiError::invalid(detail, unknown(name, &known)).with_code(ErrorCode::UnknownName);
     }
     let location = if path == "." { String::new() } else { format!(" at `{path}`") };
     let detail = format!("invalid {what}{location}: {}", parse::plain_message(&text));

@@ -7,7 +7,7 @@ use axum::http::header::{
 };
 use axum::response::{IntoResponse, Response};
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::{RequestError, TraceId};
+use quorate_types::{ErrorCode, RequestError, TraceId};
 
 /// A problem that the middleware has yet to render.
 #[derive(Clone, Debug)]
@@ -18,6 +18,16 @@ pub(crate) type ApiResult<T = Response> = Result<T, ApiError>;
 impl ApiError {
     pub(crate) fn invalid(detail: impl Into<String>, next: impl Into<String>) -> Self {
         Self::from(Problem::new(ProblemKind::Invalid, detail, next))
+    }
+
+    /// Sets a code that refines the problem's kind.
+    pub(crate) fn with_code(self, code: ErrorCode) -> Self {
+        self.0.with_code(code).into()
+    }
+
+    /// Sets a code whose status differs from that of the problem's kind.
+    pub(crate) fn with_code_and_status(self, code: ErrorCode, status: u16) -> Self {
+        Problem { status, ..self.0.with_code(code) }.into()
     }
 
     /// A server-side limit was reached. The status is 503: the caller's rate is not at fault.

@@ -2,7 +2,7 @@
 
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_RANGE, TRANSFER_ENCODING};
-use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::ErrorCode;
 
 use crate::server::ApiError;
 
@@ -47,8 +47,8 @@ pub(crate) fn check_plain_body(headers: &HeaderMap) -> Result<(), ApiError> {
         if let Some(coding) = codings.find(|coding| !is_plain(coding)) {
             let detail = format!("unsupported {label} `{coding}`");
             let next = "send the body uncompressed, or omit the header to store it as it is";
-            let problem = Problem::new(ProblemKind::Invalid, detail, next);
-            return Err(problem.with_status(415, "Unsupported encoding").into());
+            let error = ApiError::invalid(detail, next);
+            return Err(error.with_code_and_status(ErrorCode::UnsupportedEncoding, 415));
         }
     }
     if headers.contains_key(CONTENT_RANGE) {

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::num::{IntErrorKind, ParseIntError};
 use std::str::FromStr;
 
+use quorate_types::ErrorCode;
 use quorate_types::service::Consistency;
 use quorate_types::suggest::closest_match;
 
@@ -38,7 +39,8 @@ impl Params {
                     "namespace" => "remove it; this route belongs to no namespace".to_owned(),
                     _other => unknown(&name, &known),
                 };
-                return Err(ApiError::invalid(format!("unknown query parameter `{name}`"), next));
+                let error = ApiError::invalid(format!("unknown query parameter `{name}`"), next);
+                return Err(error.with_code(ErrorCode::UnknownName));
             }
             // The decoder replaces what is not UTF-8, which would address another key.
             if value.contains('\u{fffd}') && !query.to_ascii_uppercase().contains("%EF%BF%BD") {

@@ -1,6 +1,7 @@
 //! Conditional requests, as in RFC 9110, section 13.
 
 use axum::http::HeaderMap;
+use quorate_types::ErrorCode;
 use quorate_types::problem::{Problem, ProblemKind};
 
 use crate::server::answer::{Either, NotModified, Tagged};
@@ -132,7 +133,7 @@ pub(crate) type Conditional<A> = Tagged<Either<A, NotModified>>;
 pub(crate) fn failed(what: &str) -> ApiError {
     let detail = format!("precondition failed: If-Match or If-None-Match is false for {what}");
     let problem = Problem::new(ProblemKind::Conflict, detail, "read the current ETag, then retry");
-    problem.with_status(412, "Precondition failed").into()
+    ApiError::from(problem).with_code_and_status(ErrorCode::PreconditionFailed, 412)
 }
 
 #[cfg(test)]

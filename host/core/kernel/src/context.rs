@@ -15,6 +15,7 @@ use quorate_ledger::{
     ClockOffset, Command, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_REGISTRY, Ledger, NEEDS_UPGRADE,
     Views,
 };
+use quorate_types::ErrorCode;
 use quorate_types::plugin::Trust;
 use quorate_types::restriction::{Restriction, Restrictions};
 use quorate_types::worker::{WorkPoll, WorkerRequest};
@@ -319,8 +320,9 @@ pub(crate) fn disk_blocked() -> RequestError {
 }
 
 pub(crate) fn needs_upgrade(feature: &str) -> RequestError {
+    let cause = ErrorCode::NeedsUpgrade.mark(&format!("{feature} {NEEDS_UPGRADE}"));
     RequestError::Conflict(format!(
-        "{feature} {NEEDS_UPGRADE}; upgrade all nodes, then run: quorate cluster feature-level raise"
+        "{cause}; upgrade all nodes, then run: quorate cluster feature-level raise"
     ))
 }
 

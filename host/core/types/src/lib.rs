@@ -41,7 +41,7 @@ pub use self::{
 
 pub use agent::{AgentSpec, CapabilitySet, LoadSample, Requirements};
 pub use disk::{Disk, DiskFile, OpenMode};
-pub use error::RequestError;
+pub use error::{ErrorCode, RequestError};
 pub use event::{Event, EventKind};
 pub use faults::{ByzantineBehaviour, Faults};
 pub use generation::Generation;

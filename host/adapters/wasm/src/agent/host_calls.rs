@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_types::ErrorCode;
 use quorate_types::RequestError;
 use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest};
 use quorate_types::kv::{Expect, Revision};
@@ -30,19 +31,21 @@ pub(super) fn fault(error: RequestError) -> Fault {
     let is_in_doubt = error.is_in_doubt();
     match error {
         // An agent that passes `unavailable` on runs again, and would repeat the effect.
-        RequestError::Unavailable(reason) if is_in_doubt => Fault::Internal(reason),
+        RequestError::Unavailable(reason) if is_in_doubt => {
+            Fault::Internal(ErrorCode::unmark(reason))
+        }
         RequestError::Busy { retry_after_ms, .. } => Fault::Unavailable(retry_after_ms),
         RequestError::Unavailable(_) => Fault::Unavailable(50),
         RequestError::Invalid(_)
         | RequestError::NotFound(_)
         | RequestError::TooLarge { .. }
         | RequestError::Across(_)
-        | RequestError::Denied(_) => Fault::Invalid(error.to_string()),
+        | RequestError::Denied(_) => Fault::Invalid(ErrorCode::unmark(error.to_string())),
         RequestError::Conflict(_)
         | RequestError::Full { .. }
         | RequestError::Timeout(_)
         | RequestError::Agent(_)
-        | RequestError::Compacted(_) => Fault::Internal(error.to_string()),
+        | RequestError::Compacted(_) => Fault::Internal(ErrorCode::unmark(error.to_string())),
     }
 }
 

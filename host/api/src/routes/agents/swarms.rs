@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use axum::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use axum::response::IntoResponse as _;
+use quorate_types::ErrorCode;
 use quorate_types::http::HEADER_AGENT;
 use quorate_types::limits::CALL_BYTES_MAX;
-use quorate_types::problem::{INPUT_REFUSED, ProblemKind};
+use quorate_types::problem::ProblemKind;
 use quorate_types::service::{Consistency, op};
 use quorate_types::swarm::{
     AgentAnswer, BroadcastReport, Envelope, Gather, HEADER_FENCING_TOKEN, Recipients, SwarmAgents,
@@ -194,11 +195,10 @@ raw_answer! {
 /// Turns the 502 for an input that the agent refused into a 400. A call by capability has been
 /// released with the 502, and keeps it.
 fn blame_input(error: ApiError) -> ApiError {
-    let refused = RequestError::Agent(INPUT_REFUSED.to_owned()).to_string();
-    if !error.problem().detail.starts_with(&refused) {
+    if error.problem().code() != ErrorCode::InputRefused {
         return error;
     }
-    error.problem().clone().with_status(400, "Input refused").into()
+    error.with_code_and_status(ErrorCode::InputRefused, 400)
 }
 
 /// Calls the recipient that `to` makes of the path's variable.
@@ -226,7 +226,7 @@ mod tests {
         let status = |reason: String| {
             blame_input(ApiError::from(RequestError::Agent(reason))).problem().status
         };
-        assert_eq!(status(format!("{INPUT_REFUSED}not JSON")), 400);
+        assert_eq!(status(ErrorCode::InputRefused.mark("not JSON")), 400);
         assert_eq!(status("the agent trapped".to_owned()), 502);
     }
 }

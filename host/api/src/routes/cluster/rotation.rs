@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use quorate_types::ErrorCode;
 use quorate_types::feature_level::FEATURE_LEVEL_ROTATION;
 use quorate_types::member::NodeRole;
 use quorate_types::problem::{ASK_A_SERVER, Problem, ProblemKind};
@@ -71,6 +72,7 @@ fn keyring(input: &Input) -> ApiResult<Arc<dyn Keyring>> {
     input.api.node.keyring().ok_or_else(|| {
         let detail = format!("this node has no cluster secret; {ASK_A_SERVER} that has one");
         conflict(detail, "a cluster without cluster.secret_file has no secret to rotate")
+            .with_code(ErrorCode::AskAServer)
     })
 }
 

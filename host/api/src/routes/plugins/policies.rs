@@ -1,6 +1,7 @@
 //! `/v1/policies`: the slots, their rollouts, and the decisions of their policies.
 
 use axum::http::header::CONTENT_TYPE;
+use quorate_types::ErrorCode;
 use quorate_types::agent_log::{AgentLogs, POLICY_LOG_NAMESPACE};
 use quorate_types::http::{
     ApplyPolicy, CanaryReport, DEADLINE_MS_MAX, Policies, PolicyDecisions, VersionStatsView,
@@ -88,8 +89,9 @@ fn slot(input: &Input) -> Result<Slot, ApiError> {
             Err(ApiError::invalid(format!("slot `{slot}` holds an agent, not a policy"), next()))
         }
         slot => {
-            Err(Problem::new(ProblemKind::NotFound, format!("unknown slot `{slot}`"), next())
-                .into())
+            let problem =
+                Problem::new(ProblemKind::NotFound, format!("unknown slot `{slot}`"), next());
+            Err(problem.with_code(ErrorCode::UnknownName).into())
         }
     }
 }
@@ -143,11 +145,10 @@ async fn resolve(input: &Input, body: ApplyPolicy) -> Result<Resolved, ApiError>
         (Some(builtin), None, name) => {
             let Some(component) = api.options.builtins.get(&builtin) else {
                 let known: Vec<&str> = api.options.builtins.keys().map(String::as_str).collect();
-                return Err(ApiError::from(Problem::new(
-                    ProblemKind::NotFound,
-                    format!("unknown built-in policy `{builtin}`"),
-                    unknown(&builtin, &known),
-                )));
+                let detail = format!("unknown built-in policy `{builtin}`");
+                let problem =
+                    Problem::new(ProblemKind::NotFound, detail, unknown(&builtin, &known));
+                return Err(problem.with_code(ErrorCode::UnknownName).into());
             };
             let stored = blobs::store(input, component.clone()).await?;
             Ok(((name.unwrap_or(builtin), stored.sha256), body))

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::feature_level::NEEDS_UPGRADE;
 use quorate_types::http::TaskResponse;
 use quorate_types::queue::TaskQuery;
 use quorate_types::service::{TaskFilter, op};
 use quorate_types::view::{SkippedTasks, TaskPage, TaskView};
 use quorate_types::workflow::WorkflowFields;
-use quorate_types::{RequestError, TaskState};
+use quorate_types::{ErrorCode, RequestError, TaskState};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -119,7 +118,7 @@ async fn workflow_fields(input: &Input, tasks: &[TaskView]) -> ApiResult<Vec<Wor
 /// Returns `None` at a feature level at which no task has a workflow.
 fn unless_too_old<T>(result: Result<T, RequestError>) -> Result<Option<T>, RequestError> {
     match result {
-        Err(RequestError::Conflict(reason)) if reason.contains(NEEDS_UPGRADE) => Ok(None),
+        Err(error) if error.code() == ErrorCode::NeedsUpgrade => Ok(None),
         result => result.map(Some),
     }
 }

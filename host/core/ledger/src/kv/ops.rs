@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use quorate_types::RequestError;
+use quorate_types::error::legacy::NOT_AS_EXPECTED;
 use quorate_types::kv::{
     Compare, Expect, KvRecord, LeaseId, Op, OpResult, OperationResult, Revision, Txn, Value,
     partition_key,
@@ -210,7 +211,7 @@ impl Kv {
                 format!("it has version {}, of revision {}", record.version, record.modified)
             }
         };
-        Err(RequestError::Conflict(format!("key `{key}` is not as expected: {now}")))
+        Err(RequestError::Conflict(format!("key `{key}` {NOT_AS_EXPECTED}{now}")))
     }
 
     fn check_attach(

@@ -1,5 +1,6 @@
 //! Queries on tokens, invitations, and nodes that join, are restricted or are drained.
 
+use quorate_types::ErrorCode;
 use quorate_types::access::{AccessList, AuditDetail, AuditRecord, Joiner, TokenInfo, ValidTokens};
 use quorate_types::member::NodeRole;
 use quorate_types::problem::{ASK_A_SERVER, PERMISSION_DENIED};
@@ -55,11 +56,11 @@ impl Ledger {
             let address = record.api.as_ref().map(|url| format!(" at {url}")).unwrap_or_default();
             format!(", such as {}{address}", record.id)
         });
-        RequestError::Denied(format!(
+        RequestError::Denied(ErrorCode::AskAServer.mark(&format!(
             "{PERMISSION_DENIED}node {node} is restricted to the role worker in {restriction}, but \
              {reason}; {ASK_A_SERVER}{}",
             example.unwrap_or_default()
-        ))
+        )))
     }
 
     /// Returns the command that admits a node. A leader checks this first, so that a peer without a

@@ -15,7 +15,7 @@ use quorate_types::{
     TaskSpec, TaskState, Time, Token,
 };
 
-pub(crate) use self::attempt::{DEFERRED, SUSPENDED};
+pub(crate) use self::attempt::SUSPENDED;
 pub(crate) use self::recovery::RecoveryState;
 use super::spec::{Spec, SpecCache, body_digest};
 use crate::clock::{CivilClock, ClockOffset};

@@ -12,6 +12,7 @@ use quorate_types::deployment::{
     DeploymentName, DeploymentSpec, LoadStatus, NodeReport, REPLICAS_MAX, Replicas,
     split_replica_name,
 };
+use quorate_types::error::legacy::NOT_PLACED;
 use quorate_types::member::check_labels;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, Version, agent_slot};
 use quorate_types::queue::ScopedName;
@@ -173,7 +174,7 @@ impl Deployments {
             (Some((name, _replica)), None) => {
                 format!("`{}` is a replica of deployment `{name}`; choose another name", spec.name)
             }
-            (_, Some(_)) => format!("replica `{}` is not placed on node {}", spec.name, spec.node),
+            (_, Some(_)) => format!("replica `{}` {NOT_PLACED} {}", spec.name, spec.node),
         };
         Err(RequestError::Conflict(reason))
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use quorate_types::error::legacy::NOT_TRUSTED;
 use quorate_types::feature_level::FEATURE_LEVEL_CAPABILITIES;
 use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, Release, Trust, Version};
 use quorate_types::{Digest, RequestError};
@@ -109,7 +110,7 @@ impl Registry {
             return Ok(());
         }
         Err(RequestError::Denied(format!(
-            "`{name}` {version} is signed by {publisher}, whom this cluster does not trust"
+            "`{name}` {version} is signed by {publisher}, whom {NOT_TRUSTED}"
         )))
     }
 

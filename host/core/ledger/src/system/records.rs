@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::agent::{AgentOptions, Promoted};
 use quorate_types::deployment::{DeploymentName, DeploymentSpec, NodeReport};
+use quorate_types::error::legacy;
 use quorate_types::feature_level::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::plugin::Version;
 use quorate_types::recovery::Loss;
@@ -17,9 +18,6 @@ use quorate_types::{
 
 use crate::command::{SLOT_BALANCER, SLOT_FAILURE};
 use crate::set_hash::{Canonical, HashWriter, canonical};
-
-/// The start of the reason with which a promotion retires the primary.
-pub(super) const FENCED: &str = "its standby `";
 
 /// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,7 +147,7 @@ impl Agent {
 
     /// Whether a promotion ended the agent's incarnation, and the agent has not returned or left.
     pub(crate) fn is_fenced(&self) -> bool {
-        self.retired.as_ref().is_some_and(|retired| retired.reason.starts_with(FENCED))
+        self.retired.as_ref().is_some_and(|retired| legacy::is_fenced(&retired.reason))
     }
 
     pub(crate) fn promotion(&self) -> Option<&Promoted> {

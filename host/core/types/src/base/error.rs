@@ -1,9 +1,16 @@
 //! The error type of every request to a node.
 //!
 //! The ledger stores the errors of key-value writes and hashes their text into the state digest.
-//! Only the messages of `Unavailable`, `Timeout`, `Agent` and `Compacted` may therefore change.
+//! Only the messages of `Unavailable`, `Timeout`, `Agent` and `Compacted` may therefore change, and
+//! an error that the ledger returns is never [marked](ErrorCode::mark) with a code.
+
+mod code;
+pub mod legacy;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::code::ErrorCode;
+use self::legacy::IN_DOUBT;
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -65,23 +72,56 @@ pub enum RequestError {
     Denied(String),
 }
 
-const IN_DOUBT: &str =
-    "the call is not idempotent and may have run, so check its effect before repeating it";
-
 fn advise(cause: &str, reason: &str) -> String {
-    let advice = if reason.ends_with(IN_DOUBT) { "" } else { "; it is safe to try again" };
+    let is_in_doubt = first_case(&[ErrorCode::InDoubt], reason).is_some();
+    let advice = if is_in_doubt { "" } else { "; it is safe to try again" };
     format!("{cause}: {reason}{advice}")
 }
 
+/// The first of `cases` that the reason is marked with or has the wording of.
+fn first_case(cases: &[ErrorCode], reason: &str) -> Option<ErrorCode> {
+    let applies =
+        |code: &ErrorCode| code.is_marked_in(reason) || legacy::has_wording_of(*code, reason);
+    cases.iter().copied().find(applies)
+}
+
 impl RequestError {
+    /// The error's stable cause.
+    pub fn code(&self) -> ErrorCode {
+        use ErrorCode as Code;
+
+        match self {
+            Self::Invalid(_) => Code::Invalid,
+            Self::NotFound(_) => Code::NotFound,
+            Self::Conflict(reason) => {
+                let cases = [Code::ConditionFailed, Code::NeedsUpgrade];
+                first_case(&cases, reason).unwrap_or(Code::Conflict)
+            }
+            Self::Busy { .. } => Code::Busy,
+            Self::Full { .. } => Code::Full,
+            Self::Unavailable(reason) => {
+                first_case(&[Code::InDoubt], reason).unwrap_or(Code::Unavailable)
+            }
+            Self::Timeout(reason) => first_case(&[Code::InDoubt], reason).unwrap_or(Code::Timeout),
+            Self::Agent(reason) => first_case(&[Code::InputRefused], reason).unwrap_or(Code::Agent),
+            Self::TooLarge { .. } => Code::TooLarge,
+            Self::Compacted(_) => Code::Compacted,
+            Self::Across(_) => Code::Across,
+            Self::Denied(reason) => {
+                let cases = [Code::AskAServer, Code::PermissionDenied, Code::UntrustedPublisher];
+                first_case(&cases, reason).unwrap_or(Code::Denied)
+            }
+        }
+    }
+
     /// Extends the reason of `Unavailable` or `Timeout` for a call that must not simply be repeated.
     pub fn with_doubt(reason: &str) -> String {
-        format!("{reason}; {IN_DOUBT}")
+        format!("{}; {IN_DOUBT}", ErrorCode::InDoubt.mark(reason))
     }
 
     /// Whether the error ends a call that is not idempotent and may have run.
     pub fn is_in_doubt(&self) -> bool {
-        matches!(self, Self::Unavailable(reason) | Self::Timeout(reason) if reason.ends_with(IN_DOUBT))
+        self.code() == ErrorCode::InDoubt
     }
 }
 
@@ -92,4 +132,58 @@ pub fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), RequestE
     }
     let [got, limit] = [bytes, limit].map(|size| u64::try_from(size).unwrap_or(u64::MAX));
     Err(RequestError::TooLarge { what: what.to_owned(), got, limit })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Variant = fn(String) -> RequestError;
+
+    const CASES: [(Variant, ErrorCode); 6] = [
+        (RequestError::Conflict, ErrorCode::NeedsUpgrade),
+        (RequestError::Unavailable, ErrorCode::InDoubt),
+        (RequestError::Timeout, ErrorCode::InDoubt),
+        (RequestError::Agent, ErrorCode::InputRefused),
+        (RequestError::Denied, ErrorCode::PermissionDenied),
+        (RequestError::Denied, ErrorCode::AskAServer),
+    ];
+
+    #[test]
+    fn code_reaches_another_node_whatever_the_wording() {
+        for (variant, code) in CASES {
+            let sent = crate::cbor::encode(&variant(code.mark("quite another wording")));
+            let received: RequestError = crate::cbor::decode(&sent, 1024).expect("decoded");
+
+            assert_eq!(received.code(), code);
+            assert_ne!(variant("quite another wording".to_owned()).code(), code);
+        }
+    }
+
+    #[test]
+    fn errors_of_earlier_releases_get_their_codes() {
+        let reasons = [
+            "a quota requires a higher feature level; upgrade all nodes".to_owned(),
+            format!("node n2 was lost; {IN_DOUBT}"),
+            format!("no reply before the deadline; {IN_DOUBT}"),
+            "the agent refused its input: not JSON".to_owned(),
+            "permission denied: the token has the role viewer".to_owned(),
+            "permission denied: node n4 is restricted; send the request to a server".to_owned(),
+        ];
+        for ((variant, code), reason) in CASES.into_iter().zip(reasons) {
+            assert_eq!(variant(reason).code(), code);
+        }
+    }
+
+    #[test]
+    fn key_cannot_choose_the_code_of_a_failed_condition() {
+        let key = ErrorCode::NeedsUpgrade.mark("a");
+        let error = RequestError::Conflict(format!("key `{key}` is not as expected: it exists"));
+        assert_eq!(error.code(), ErrorCode::ConditionFailed);
+    }
+
+    #[test]
+    fn earlier_releases_recognise_a_call_in_doubt() {
+        assert!(RequestError::with_doubt("node n2 was lost").ends_with(IN_DOUBT));
+    }
 }

@@ -131,5 +131,4 @@ pub const FEATURE_LEVEL_SKIPPED_TASKS: u32 = 26;
 /// The level from which a node can forward the common fields of a submission's tasks once.
 pub const FEATURE_LEVEL_FORWARDED_TEMPLATES: u32 = 26;
 
-/// A part of the message with which this release refuses a request above the cluster's level.
-pub const NEEDS_UPGRADE: &str = "requires a higher feature level";
+pub use super::error::legacy::NEEDS_UPGRADE;

@@ -1,21 +1,32 @@
 //! HTTP errors in the `application/problem+json` format (RFC 9457), and their construction from a
-//! [`RequestError`]. Clients branch on the kind, never on the message.
+//! [`RequestError`]. Clients branch on the kind or the code, never on the message.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 
-use crate::error::RequestError;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Deserialize, Serialize, Serializer};
+
+pub use crate::error::legacy::{ASK_A_SERVER, INPUT_REFUSED, PERMISSION_DENIED};
+use crate::error::{ErrorCode, RequestError, legacy};
 use crate::id::TraceId;
 use crate::limits::{INLINE_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 
-/// The start of a [`RequestError::Denied`] that concerns the caller's token, not its content.
-pub const PERMISSION_DENIED: &str = "permission denied: ";
-
-/// A part of the message with which a worker node refuses a request that only a server may serve.
-pub const ASK_A_SERVER: &str = "send the request to a server";
-
-/// The start of a [`RequestError::Agent`] in which a hosted agent blames the caller's input.
-pub const INPUT_REFUSED: &str = "the agent refused its input: ";
+/// The codes that refine a kind, each with its title. A [`Problem`] is released and exhaustive, so
+/// its title holds the code: both sides translate with their own copy of this table.
+const REFINED: [(ErrorCode, &str); 12] = [
+    (ErrorCode::ConditionFailed, "Condition failed"),
+    (ErrorCode::NeedsUpgrade, "Feature level too low"),
+    (ErrorCode::InDoubt, "Outcome unknown"),
+    (ErrorCode::AskAServer, "Not served by a worker node"),
+    (ErrorCode::PermissionDenied, "Permission denied"),
+    (ErrorCode::InputRefused, "Input refused"),
+    (ErrorCode::PreconditionFailed, "Precondition failed"),
+    (ErrorCode::NoSuchRoute, "Unknown route"),
+    (ErrorCode::UnknownName, "Unknown name"),
+    (ErrorCode::UntrustedPublisher, "Publisher not trusted"),
+    (ErrorCode::BodyTooSlow, "Request body too slow"),
+    (ErrorCode::UnsupportedEncoding, "Unsupported encoding"),
+];
 
 /// The machine-readable kind of a problem.
 #[derive(
@@ -73,6 +84,28 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
+    /// The code of a problem of this kind that has no more specific one.
+    pub const fn code(self) -> ErrorCode {
+        match self {
+            Self::Invalid => ErrorCode::Invalid,
+            Self::Unauthorized => ErrorCode::Unauthorized,
+            Self::Forbidden => ErrorCode::Forbidden,
+            Self::Denied => ErrorCode::Denied,
+            Self::NotFound => ErrorCode::NotFound,
+            Self::MethodNotAllowed => ErrorCode::MethodNotAllowed,
+            Self::Conflict => ErrorCode::Conflict,
+            Self::Compacted => ErrorCode::Compacted,
+            Self::Across => ErrorCode::Across,
+            Self::TooLarge => ErrorCode::TooLarge,
+            Self::Busy => ErrorCode::Busy,
+            Self::Full => ErrorCode::Full,
+            Self::Internal => ErrorCode::Internal,
+            Self::Agent => ErrorCode::Agent,
+            Self::Unavailable => ErrorCode::Unavailable,
+            Self::Timeout => ErrorCode::Timeout,
+        }
+    }
+
     /// The usual HTTP status and title of the kind.
     pub const fn status_and_title(self) -> (u16, &'static str) {
         match self {
@@ -96,30 +129,106 @@ impl ProblemKind {
     }
 }
 
-/// An error as `application/problem+json` (RFC 9457).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// An error as `application/problem+json` (RFC 9457). Its JSON form also has its [code](Self::code).
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "ProblemBody")]
 pub struct Problem {
     /// The kind, as a URN.
-    #[serde(rename = "type")]
     pub kind: ProblemKind,
-    /// A short description of the kind.
+    /// A short description of the code.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
     /// The cause of this occurrence.
     pub detail: String,
     /// The suggested next step.
-    #[serde(skip_serializing_if = "String::is_empty", default)]
     pub next: String,
     /// The trace id of the failed request.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
     pub trace: Option<TraceId>,
     /// Time to wait before a retry, milliseconds.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
     pub retry_after_ms: Option<u64>,
     /// The exceeded limit, bytes.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
     pub limit_bytes: Option<u64>,
+}
+
+/// An error as `application/problem+json` (RFC 9457).
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Problem")]
+struct ProblemBody {
+    /// The kind, as a URN.
+    #[serde(rename = "type")]
+    kind: ProblemKind,
+    /// The stable cause: the kind's name, or a more specific one. Later releases add codes.
+    #[serde(skip_serializing_if = "String::is_empty", default)]
+    #[schemars(!skip_serializing_if)]
+    code: String,
+    /// A short description of the code.
+    title: String,
+    /// The HTTP status.
+    status: u16,
+    /// The cause of this occurrence.
+    detail: String,
+    /// The suggested next step.
+    #[serde(skip_serializing_if = "String::is_empty", default)]
+    next: String,
+    /// The trace id of the failed request.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    trace: Option<TraceId>,
+    /// Time to wait before a retry, milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    retry_after_ms: Option<u64>,
+    /// The exceeded limit, bytes.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    limit_bytes: Option<u64>,
+}
+
+impl JsonSchema for Problem {
+    fn schema_name() -> Cow<'static, str> {
+        ProblemBody::schema_name()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        ProblemBody::json_schema(generator)
+    }
+}
+
+impl Serialize for Problem {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // The native stream's frames keep their released bytes unless the code says more.
+        let is_implied = !serializer.is_human_readable() && self.code() == self.kind.code();
+        let code = if is_implied { String::new() } else { self.code().name().to_owned() };
+
+        let Self { kind, title, status, detail, next, trace, retry_after_ms, limit_bytes } =
+            self.clone();
+        ProblemBody { kind, code, title, status, detail, next, trace, retry_after_ms, limit_bytes }
+            .serialize(serializer)
+    }
+}
+
+impl From<ProblemBody> for Problem {
+    fn from(body: ProblemBody) -> Self {
+        let ProblemBody {
+            kind,
+            code,
+            title,
+            status,
+            detail,
+            next,
+            trace,
+            retry_after_ms,
+            limit_bytes,
+        } = body;
+        let problem =
+            Self { kind, title, status, detail, next, trace, retry_after_ms, limit_bytes };
+
+        let code = if code.is_empty() {
+            let worded = legacy::code_of_problem(kind.code(), &problem.detail, &problem.next);
+            worded.unwrap_or_else(|| problem.code())
+        } else {
+            ErrorCode::from_name(&code).unwrap_or(kind.code())
+        };
+        problem.with_code(code)
+    }
 }
 
 impl Problem {
@@ -138,6 +247,23 @@ impl Problem {
         }
     }
 
+    /// The stable cause, on which a program can branch.
+    pub fn code(&self) -> ErrorCode {
+        let refined = REFINED.into_iter().find(|(_code, title)| *title == self.title);
+        refined.map_or(self.kind.code(), |(code, _title)| code)
+    }
+
+    /// Sets a code that refines the kind, and its title.
+    #[must_use]
+    pub fn with_code(self, code: ErrorCode) -> Self {
+        if self.code() == code {
+            return self;
+        }
+        let refined = REFINED.into_iter().find(|(known, _title)| *known == code);
+        let title = refined.map_or(self.kind.status_and_title().1, |(_code, title)| title);
+        Self { title: title.to_owned(), ..self }
+    }
+
     /// Sets a status that is more specific than the kind's. Clients reject unknown kinds, so a new
     /// case of a problem keeps an existing kind.
     #[must_use]
@@ -148,8 +274,8 @@ impl Problem {
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
-        let detail = error.to_string();
-        let is_in_doubt = error.is_in_doubt();
+        let code = error.code();
+        let detail = ErrorCode::unmark(error.to_string());
         let problem = match error {
             RequestError::Invalid(_) => Self::new(
                 ProblemKind::Invalid,
@@ -199,13 +325,13 @@ impl From<RequestError> for Problem {
                 detail,
                 "split the request by partition key (a key's first segment), or use one partition key",
             ),
-            RequestError::Denied(reason) if reason.starts_with(PERMISSION_DENIED) => {
-                let next = match reason.contains(ASK_A_SERVER) {
-                    true => "send the request to a server; GET /v1/members lists their addresses",
-                    false => "check the namespace, or ask an admin for a token that allows this",
-                };
+            RequestError::Denied(_) if code == ErrorCode::AskAServer => {
+                let next = "send the request to a server; GET /v1/members lists their addresses";
                 Self::new(ProblemKind::Forbidden, detail, next)
-                    .with_status(403, "Permission denied")
+            }
+            RequestError::Denied(_) if code == ErrorCode::PermissionDenied => {
+                let next = "check the namespace, or ask an admin for a token that allows this";
+                Self::new(ProblemKind::Forbidden, detail, next)
             }
             RequestError::Denied(_) => Self::new(
                 ProblemKind::Denied,
@@ -217,7 +343,9 @@ impl From<RequestError> for Problem {
                 Self::new(ProblemKind::Compacted, detail, next)
             }
         };
-        if !is_in_doubt {
+
+        let problem = problem.with_code(code);
+        if code != ErrorCode::InDoubt {
             return problem;
         }
         let next = "check whether the call took effect; a call by capability is repeated for you \
@@ -258,6 +386,48 @@ mod tests {
         let problem = Problem::from(large);
         assert_eq!((problem.status, problem.limit_bytes), (413, Some(8)));
         assert!(problem.detail.contains("the limit is 8"), "{}", problem.detail);
+    }
+
+    #[test]
+    fn code_survives_any_rewording_on_the_way() {
+        for code in
+            ErrorCode::ALL.iter().copied().filter(|code| REFINED.iter().any(|it| it.0 == *code))
+        {
+            let sent = Problem::new(ProblemKind::Conflict, "cause", "next").with_code(code);
+            let mut json = serde_json::to_value(&sent).expect("encoded");
+            assert_eq!(json["code"], code.name());
+
+            json["title"] = "Permission denied".into();
+            json["detail"] = legacy::NEEDS_UPGRADE.into();
+            let received: Problem = serde_json::from_value(json).expect("decoded");
+            assert_eq!(received.code(), code);
+        }
+    }
+
+    #[test]
+    fn absent_or_unknown_code_is_derived() {
+        let code_of = |code: Option<&str>, detail: &str| {
+            let mut json = serde_json::json!({
+                "type": "urn:quorate:problem:conflict", "title": "", "status": 409, "detail": detail,
+            });
+            if let Some(code) = code {
+                json["code"] = code.into();
+            }
+            serde_json::from_value::<Problem>(json).expect("decoded").code()
+        };
+
+        let old_wording = "a quota requires a higher feature level";
+        assert_eq!(code_of(None, old_wording), ErrorCode::NeedsUpgrade);
+        assert_eq!(code_of(None, "the token is stale"), ErrorCode::Conflict);
+        assert_eq!(code_of(Some("conflict"), old_wording), ErrorCode::Conflict);
+        assert_eq!(code_of(Some("of-a-later-release"), old_wording), ErrorCode::Conflict);
+    }
+
+    #[test]
+    fn detail_does_not_repeat_the_code() {
+        let problem =
+            Problem::from(RequestError::Conflict(ErrorCode::NeedsUpgrade.mark("too new")));
+        assert_eq!((problem.code(), &*problem.detail), (ErrorCode::NeedsUpgrade, "too new"));
     }
 
     #[test]

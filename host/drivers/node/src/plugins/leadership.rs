@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_kernel::WorkOrder;
+use quorate_types::ErrorCode;
 use quorate_types::deployment::split_replica_name;
-use quorate_types::problem::INPUT_REFUSED;
 use quorate_types::service::{Consistency, TypedRequest, op};
 use quorate_types::swarm::{Envelope, Recipients, SwarmLeader, SwarmSummary};
 use quorate_types::{CapabilitySet, NodeId, Payload, RequestError, TraceId};
@@ -174,13 +174,10 @@ impl Leadership {
 
     /// Makes one attempt. Returns false if another one may succeed.
     async fn notify(&self, term: &Term, capability: &'static str) -> bool {
-        let error = match self.deliver(term, capability).await {
-            Ok(()) => return true,
-            Err(error) => error.to_string(),
-        };
+        let Err(error) = self.deliver(term, capability).await else { return true };
         let line = format!("`{capability}` failed for swarm `{}`: {error}", term.swarm);
         term.log.write(Level::Warn, &line);
-        error.contains(INPUT_REFUSED)
+        error.code() == ErrorCode::InputRefused
     }
 
     /// Returns the registered capabilities of the term's leader, if this node hosts it.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
+use quorate_types::ErrorCode;
 use quorate_types::RequestError;
 use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest};
 use tokio::sync::Semaphore;
@@ -62,7 +63,10 @@ impl From<RequestError> for Failure {
             RequestError::Timeout(_) => Error::HttpResponseTimeout,
             // The error's own text is about the cluster's leader, so only its reason applies.
             RequestError::Unavailable(reason) if is_in_doubt => {
-                return Self { code: Error::ConnectionTerminated, reason };
+                return Self {
+                    code: Error::ConnectionTerminated,
+                    reason: ErrorCode::unmark(reason),
+                };
             }
             RequestError::Unavailable(reason) => {
                 return Self { code: Error::DestinationUnavailable, reason };
@@ -70,7 +74,7 @@ impl From<RequestError> for Failure {
             RequestError::TooLarge { got, .. } => Error::HttpResponseBodySize(Some(got)),
             _ => return Self::other(error.to_string()),
         };
-        Self { code, reason: error.to_string() }
+        Self { code, reason: ErrorCode::unmark(error.to_string()) }
     }
 }
 

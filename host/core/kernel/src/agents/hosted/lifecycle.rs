@@ -14,6 +14,7 @@ use quorate_ledger::{
     REPLICA_STOPPED,
 };
 use quorate_types::agent::{AgentOptions, Registration};
+use quorate_types::error::legacy;
 use quorate_types::plugin::SignatureStatus;
 use quorate_types::{AgentSpec, CapabilitySet, Digest, Incarnation, Reply, Request, Time};
 
@@ -28,8 +29,6 @@ use crate::message::{Purpose, Target, ToCluster};
 const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before a replica whose registration was rejected tries again.
 const REJECTION_DELAY: Duration = Duration::from_secs(2);
-/// Part of the ledger's rejection of a replica. This node may not have applied the change yet.
-const NOT_PLACED: &str = "is not placed on node";
 const LEVEL_TOO_LOW: &str =
     "the cluster's feature level is too low; run: quorate cluster feature-level raise";
 
@@ -257,7 +256,7 @@ impl HostedAgents {
         let Some(local) = self.local(cx.config, index) else { return };
         let (agent, is_replica) = (&local.name, local.deployment.is_some());
         let delay = if let Some(reason) = permanent(error) {
-            if is_replica && reason.to_string().contains(NOT_PLACED) {
+            if is_replica && legacy::is_not_placed(&reason.to_string()) {
                 tracing::debug!(agent, "a replica was moved or removed before it registered");
             } else {
                 // The spec is invalid, or another incarnation of this node or of the agent won.

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use quorate_types::attestation::AttemptFailure;
+use quorate_types::error::legacy::DEFERRED;
 use quorate_types::limits::DEFER_MS_MAX;
 use quorate_types::recovery::RecoveryPlan;
 use quorate_types::worker::{AttemptEnd, Deferral};
@@ -18,7 +19,7 @@ use crate::limits::{check_payload, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::context::Ctx;
 use crate::shard::journals::Journals;
-use crate::shard::task::{DEFERRED, Phase, Task, TaskLease};
+use crate::shard::task::{Phase, Task, TaskLease};
 
 /// Ends an attempt with its result or failure. The task must be in `namespace`, if one is given.
 pub(in crate::shard) fn finish(

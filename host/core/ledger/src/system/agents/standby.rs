@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use quorate_types::agent::{Promote, Promoted};
+use quorate_types::error::legacy::FENCED;
 use quorate_types::recovery::Loss;
 use quorate_types::{AgentSpec, CapabilitySet, EventKind, RequestError};
 
@@ -18,7 +19,7 @@ use crate::limits::{ROLE_AGENTS_MAX, check_name, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::system::context::Ctx;
 use crate::system::drains::Drains;
-use crate::system::records::{Agent, FENCED, Role};
+use crate::system::records::{Agent, Role};
 
 /// Registration.
 impl Agents {

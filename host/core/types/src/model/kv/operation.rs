@@ -45,8 +45,7 @@ impl Expect {
 
 /// Returns whether a write failed because its [`Expect`] did not hold.
 pub fn is_unmet_expectation(error: &RequestError) -> bool {
-    matches!(error, RequestError::Conflict(reason)
-        if reason.starts_with("key `") && reason.contains("` is not as expected: "))
+    error.code() == crate::error::ErrorCode::ConditionFailed
 }
 
 /// An operation on one key or on the keys under a prefix.
