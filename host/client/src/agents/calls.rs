@@ -10,6 +10,7 @@ use quorate_types::http::{
 };
 use quorate_types::problem::Problem;
 use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::tolerant::read_response;
 use quorate_types::{AgentId, Payload, PolicyEpoch, TraceId};
 use reqwest::Response;
 use reqwest::header::HeaderMap;
@@ -134,7 +135,8 @@ impl CallStream {
     }
 
     fn parse<T: DeserializeOwned>(&self, frame: &Frame) -> Result<T, ClientError> {
-        serde_json::from_str(&frame.data).map_err(|error| self.garbled(&error.to_string()))
+        read_response(|| serde_json::from_str(&frame.data))
+            .map_err(|error| self.garbled(&error.to_string()))
     }
 
     fn garbled(&self, what: &str) -> ClientError {

@@ -1,6 +1,7 @@
 //! A server-sent event stream that reconnects after a break, trying another node first.
 
 use quorate_types::problem::Problem;
+use quorate_types::tolerant::read_response;
 use serde::de::DeserializeOwned;
 
 use crate::client::Client;
@@ -61,7 +62,8 @@ impl ReconnectingReader {
     }
 
     pub(crate) fn json<T: DeserializeOwned>(&self, frame: &Frame) -> Result<T, ClientError> {
-        serde_json::from_str(&frame.data).map_err(|error| self.malformed(&error.to_string()))
+        read_response(|| serde_json::from_str(&frame.data))
+            .map_err(|error| self.malformed(&error.to_string()))
     }
 
     pub(crate) fn malformed(&self, what: &str) -> ClientError {

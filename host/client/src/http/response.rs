@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quorate_types::http::HEADER_TRACE;
 use quorate_types::text::printable;
+use quorate_types::tolerant::read_response;
 use reqwest::header::{CONTENT_TYPE, HeaderMap};
 use reqwest::{Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
@@ -93,7 +94,7 @@ impl OpenResponse {
 impl Answer {
     /// The body as JSON.
     pub(crate) fn json<T: DeserializeOwned>(self) -> Result<T, ClientError> {
-        serde_json::from_slice(&self.body)
+        read_response(|| serde_json::from_slice(&self.body))
             .map_err(|error| self.garbled(&format!("with the wrong body ({error})")))
     }
 

@@ -20,6 +20,7 @@ use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::stream_protocol::{
     ClientFrame, HEARTBEAT, HEARTBEAT_INTERVAL, ServerFrame, put_frame, read_frame, take_frame,
 };
+use quorate_types::tolerant::read_response;
 use reqwest::{Response, StatusCode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::{Semaphore, mpsc};
@@ -212,7 +213,7 @@ impl Requests {
                 if bytes.is_empty() {
                     continue;
                 }
-                let answer: ServerFrame = read_frame(&bytes).map_err(lost)?;
+                let answer: ServerFrame = read_response(|| read_frame(&bytes)).map_err(lost)?;
                 let mut is_last = true;
                 if let (ClientFrame::Watch { watch, .. }, ServerFrame::Changed(_, result)) =
                     (&mut *frame, &answer)

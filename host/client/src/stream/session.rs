@@ -18,6 +18,7 @@ use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::stream_protocol::{
     ClientFrame, FrameError, HEARTBEAT_INTERVAL, ServerFrame, put_frame, read_frame, take_frame,
 };
+use quorate_types::tolerant::read_response;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -361,7 +362,8 @@ impl SessionTask {
             if bytes.is_empty() {
                 continue;
             }
-            let response: ServerFrame = read_frame(&bytes).map_err(io::Error::other)?;
+            let response: ServerFrame =
+                read_response(|| read_frame(&bytes)).map_err(io::Error::other)?;
             let id = match &response {
                 ServerFrame::Kv(id, _)
                 | ServerFrame::Read(id, _)

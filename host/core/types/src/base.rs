@@ -14,3 +14,4 @@ pub mod span;
 pub mod suggest;
 pub mod text;
 pub mod time;
+pub mod tolerant;

@@ -4,12 +4,14 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::base::tolerant::tolerant_in_responses;
 use crate::id::{AgentId, Digest, NodeId, Token};
 use crate::task::Payload;
 
 /// The node that must sign the result of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Attester {
     /// The node.
     pub node: NodeId,
@@ -17,9 +19,12 @@ pub struct Attester {
     pub key: Digest,
 }
 
+tolerant_in_responses!(Attester);
+
 /// The result of one attempt, signed by the node that ran it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Attestation {
     /// The node that signed.
     pub witness: Attester,
@@ -34,6 +39,8 @@ pub struct Attestation {
     /// An ed25519 signature (RFC 8032): R, then S.
     pub signature: [Digest; 2],
 }
+
+tolerant_in_responses!(Attestation);
 
 /// The outcome of an attempt.
 pub type AttemptResult = Result<Payload, AttemptFailure>;

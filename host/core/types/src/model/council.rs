@@ -5,6 +5,7 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::base::tolerant::tolerant_in_responses;
 use crate::cbor;
 use crate::error::{RequestError, check_size};
 use crate::id::{Digest, NodeId};
@@ -19,7 +20,8 @@ pub const DECISIONS_MAX: u32 = 1_000;
 
 /// A value submitted to the council for a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Proposal {
     /// The topic, by which readers can filter decisions.
     pub topic: String,
@@ -29,6 +31,8 @@ pub struct Proposal {
     /// value with that topic and key is a conflict.
     pub key: String,
 }
+
+tolerant_in_responses!(Proposal);
 
 impl Proposal {
     /// Validates the proposal. Fails with `Invalid` or `TooLarge`.
@@ -183,7 +187,8 @@ pub const FEATURE_LEVEL: u32 = crate::feature_level::FEATURE_LEVEL_COUNCIL;
 
 /// A council decision that pins a policy slot to one component and configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct PolicyPin {
     /// The slot.
     pub slot: String,
@@ -192,6 +197,8 @@ pub struct PolicyPin {
     /// The configuration that the component must run with.
     pub config: String,
 }
+
+tolerant_in_responses!(PolicyPin);
 
 impl PolicyPin {
     /// Whether the pin allows this component with this configuration.

@@ -23,6 +23,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::base::schema::text_schema;
+use crate::base::tolerant::tolerant_in_responses;
 use crate::id::{Index, ParseIdError, text_or_compact_serde};
 use crate::model::json::{content_schema, text_or_object};
 
@@ -151,13 +152,15 @@ impl From<&str> for Value {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 struct ValueJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     base64: Option<String>,
 }
+
+tolerant_in_responses!(ValueJson);
 
 impl ValueJson {
     const fn text(text: String) -> Self {

@@ -9,7 +9,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::base::schema::text_schema;
+use crate::base::tolerant::tolerant_in_responses;
 use crate::council::{ApplyDecision, FollowedCouncil};
+use crate::error::legacy::NOT_TRUSTED;
 use crate::id::{Digest, Index, ParseIdError};
 use crate::time::Time;
 
@@ -107,7 +109,7 @@ impl TryFrom<String> for Version {
 
 /// The description of a plugin that its publisher signs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct Manifest {
     /// The plugin's name, reserved for its publisher while that publisher is trusted.
     pub name: String,
@@ -120,6 +122,8 @@ pub struct Manifest {
     /// The signing key.
     pub publisher: PublisherKey,
 }
+
+tolerant_in_responses!(Manifest);
 
 impl Manifest {
     /// The plugin's publisher, name and version.
@@ -150,7 +154,7 @@ pub const AGENT_SLOT_PREFIX: &str = "agent:";
 
 /// The identity of a plugin version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct PluginOrigin {
     /// The publisher's key.
     pub publisher: PublisherKey,
@@ -160,9 +164,12 @@ pub struct PluginOrigin {
     pub version: Version,
 }
 
+tolerant_in_responses!(PluginOrigin);
+
 /// A trusted plugin publisher.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Publisher {
     /// The publisher's signing key.
     pub key: PublisherKey,
@@ -173,9 +180,12 @@ pub struct Publisher {
     pub grants: BTreeSet<String>,
 }
 
+tolerant_in_responses!(Publisher);
+
 /// A plugin version stored in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Release {
     /// The plugin's name.
     pub name: String,
@@ -188,6 +198,8 @@ pub struct Release {
     /// The component's length, bytes.
     pub size: u64,
 }
+
+tolerant_in_responses!(Release);
 
 /// A change to the plugin registry. Every change is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -219,7 +231,8 @@ pub struct PluginRegistry {
 
 /// An audit log entry: a change to the cluster's members or code, or a denied attempt at one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct AuditEntry {
     /// The index in the system group's log.
     pub index: Index,
@@ -233,6 +246,8 @@ pub struct AuditEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub denied: Option<String>,
 }
+
+tolerant_in_responses!(AuditEntry);
 
 /// The registry state against which a node validates plugins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -293,7 +308,7 @@ impl Trust {
         let publisher = self.publishers.iter().find(|known| known.key == *key);
         let publisher = publisher.ok_or_else(|| {
             format!(
-                "`{name}` {version} is signed by {key}, a key that this cluster does not trust: quorate \
+                "`{name}` {version} is signed by {key}, a key that {NOT_TRUSTED}: quorate \
                  plugin trust {key} --name NAME"
             )
         })?;

@@ -4,6 +4,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::base::tolerant::tolerant_in_responses;
 use crate::id::{AgentId, GroupId, PolicyEpoch, TaskId, Token};
 use crate::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_QUEUES};
 use crate::queue::LabelFilter;
@@ -38,7 +39,7 @@ pub enum NextAttempt {
 /// A failure policy's decision about one attempt, as the leader proposes it. The task's own attempt
 /// limit, backoff and deadline take precedence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct RecoveryPlan {
     /// The policy's name.
     pub policy: String,
@@ -53,6 +54,8 @@ pub struct RecoveryPlan {
     /// Whether the next attempt should go to another agent.
     pub avoid: bool,
 }
+
+tolerant_in_responses!(RecoveryPlan);
 
 /// A failure policy's decision about one attempt, as the ledger applied it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::base::tolerant::tolerant_in_responses;
 use crate::id::NodeId;
 use crate::kv::key::check_namespace;
 use crate::member::{Labels, check_labels};
@@ -22,7 +23,8 @@ pub type Restrictions = BTreeMap<NodeId, Arc<Restriction>>;
 
 /// Limits a worker node to the rights of a `worker` token, and to its duties as a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(remote = "Self", default, deny_unknown_fields)]
+#[schemars(!remote)]
 #[non_exhaustive]
 pub struct Restriction {
     /// The namespaces that the node may use. Empty for all.
@@ -35,6 +37,8 @@ pub struct Restriction {
     #[schemars(length(max = HOSTS_MAX), inner(length(min = 1)))]
     pub hosts: BTreeSet<String>,
 }
+
+tolerant_in_responses!(Restriction);
 
 impl Restriction {
     /// Creates a restriction to these namespaces, or with none, to the role alone.

@@ -11,6 +11,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::base::tolerant::tolerant_in_responses;
 use crate::id::{Digest, Index, PolicyEpoch};
 use crate::time::Time;
 
@@ -24,7 +25,8 @@ const CALLS_TO_EVALUATE: u64 = 100;
 
 /// A canary stage of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Stage {
     /// The share of calls that the new version routes, parts per million.
     pub share_ppm: u32,
@@ -32,9 +34,12 @@ pub struct Stage {
     pub span_ms: u64,
 }
 
+tolerant_in_responses!(Stage);
+
 /// Rollback thresholds. A new version that exceeds any of them is rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(remote = "Self", default, deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Limits {
     /// Maximum error rate, parts per million. Ignored if the previous version fails as often.
     pub error_ppm: Option<u32>,
@@ -43,6 +48,8 @@ pub struct Limits {
     /// Maximum policy failures that the native fallback has to cover.
     pub traps: Option<u64>,
 }
+
+tolerant_in_responses!(Limits);
 
 impl Default for Limits {
     /// Allows as many failures as a busy machine can cause in a correct policy.
@@ -71,7 +78,8 @@ impl Limits {
 
 /// A rollout plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(remote = "Self", default, deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Plan {
     /// The canary stages, in order. Without any, the version is activated at once.
     pub stages: Vec<Stage>,
@@ -80,6 +88,8 @@ pub struct Plan {
     /// The rollback thresholds for the stages and the soak period.
     pub limits: Limits,
 }
+
+tolerant_in_responses!(Plan);
 
 impl Default for Plan {
     /// Activates at once and monitors for a minute.
@@ -106,7 +116,8 @@ pub enum RolloutEvent {
 
 /// An entry in a slot's rollout history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Step {
     /// The log index of the event.
     pub index: Index,
@@ -123,6 +134,8 @@ pub struct Step {
     /// The share of calls that the version routes, or the reason for its rollback.
     pub note: String,
 }
+
+tolerant_in_responses!(Step);
 
 /// A rollout in progress, as the API shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::CapabilitySet;
 use crate::agent_log::LogQuery;
+use crate::base::tolerant::tolerant_in_responses;
 use crate::feature_level::{FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
 use crate::plugin::Version;
@@ -200,7 +201,7 @@ pub enum LoadStatus {
 
 /// A node's report on one revision of a deployment. The report ends with the node's incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct NodeReport {
     /// The node.
     pub node: NodeId,
@@ -211,6 +212,8 @@ pub struct NodeReport {
     /// The result.
     pub status: LoadStatus,
 }
+
+tolerant_in_responses!(NodeReport);
 
 /// A request about deployments, or about the logs of hosted agents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::base::tolerant::tolerant_in_responses;
 use crate::id::{Digest, NodeId, TaskId};
 use crate::queue::ScopedName;
 use crate::rotation::SecretReport;
@@ -183,7 +184,7 @@ pub struct StuckWork {
 
 /// The finished tasks that a limit has removed before the end of their retention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct Evictions {
     /// The number of such tasks since the cluster reached feature level 22.
     pub tasks: u64,
@@ -194,6 +195,8 @@ pub struct Evictions {
     /// Whether the latest eviction was from the archive, rather than from memory.
     pub from_archive: bool,
 }
+
+tolerant_in_responses!(Evictions);
 
 /// A queue whose tasks do not start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
