@@ -18,7 +18,7 @@ use quorate_ledger::{
 use quorate_storage::{BackupItem, BackupReader};
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, Incarnation, Index, LoadSample, Payload, PolicyEpoch,
-    ShardLayout, Submission, TaskId, TaskSpec, Time, Token,
+    ShardLayout, Submission, TaskId, TaskDefinition, Time, Token,
 };
 
 const PACK: u8 = 0;
@@ -42,10 +42,10 @@ static ARCHIVED: LazyLock<(Views, Bytes)> = LazyLock::new(|| {
     let agents = vec![AgentAdoption { agent, incarnation, status, reason, loss: None }];
     apply(&mut ledger, ShardCommand::AdoptAgents { from: Index(1), agents });
     for number in 0..TASKS {
-        let spec = TaskSpec {
+        let spec = TaskDefinition {
             idempotency_key: (number > 0).then(|| number.to_string()),
             labels: [("a".to_owned(), "b".to_owned())].into(),
-            ..TaskSpec::default()
+            ..TaskDefinition::default()
         };
         apply(&mut ledger, ShardCommand::Submit(vec![Submission::new(spec, (1, 1, number))]));
         let (task, token) = (TaskId::new(0, number), Token(number + 1));

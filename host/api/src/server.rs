@@ -24,6 +24,7 @@ pub(crate) mod schema_shapes;
 pub(crate) mod spans;
 pub(crate) mod sse;
 pub(crate) mod state;
+pub(crate) mod wire;
 
 pub(crate) use error::{ApiError, ApiResult};
 pub(crate) use input::{Input, only};

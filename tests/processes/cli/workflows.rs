@@ -59,6 +59,16 @@ fn run_is_inspected_and_signalled() {
     assert_eq!(count(&run("ls -o json").is(0).json()["tasks"]), 2);
     let roots = run("ls --roots -o json").is(0).json();
     assert_eq!((count(&roots["tasks"]), &roots["tasks"][0]["waiting"]["need"]), (1, &json!(1)));
+    run("ls --waiting").is(0).prints(&task).prints("queued (waiting)");
+    for (flags, id) in [("--waiting", &*task), ("--state queued", &task), ("--not-waiting", child)]
+    {
+        let listed = run(&format!("ls {flags} -o json")).is(0).json();
+        assert_eq!(
+            (count(&listed["tasks"]), &listed["tasks"][0]["id"]),
+            (1, &json!(id)),
+            "{flags}"
+        );
+    }
     for command in ["tree ID", "journal ID", "signal ID approval/1"] {
         run(&format!("{command} -n other")).is(3).says("not `other`");
     }

@@ -61,7 +61,7 @@ fn stream_requests_match_frozen_samples() {
         "keepalive" => KeepAlive { header: ask, lease: lease() },
         "bind" => Bind { namespace: "team".into(), lease: lease() },
         "unbind" => Unbind { lease: lease() },
-        "submit" => Submit { header: ask, specs: vec![task_spec()] },
+        "submit" => Submit { header: ask, specs: vec![task_spec().into()] },
         "watch" => Watch {
             id: 12, watch: KvWatch { after: None, ..watch(WatchTarget::Key("app/key".into())) },
         },

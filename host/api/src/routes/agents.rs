@@ -10,15 +10,14 @@ pub(super) mod swarms;
 
 use quorate_types::agent::{self, AgentOptions, Promote, Promoted};
 use quorate_types::http::{
-    AgentResponse, DEADLINE_MS_MAX, Heartbeat, Leases, Registered, Registration, Take,
-    agreed_namespace,
+    AgentResponse, DEADLINE_MS_MAX, Heartbeat, Registered, Registration, Take, agreed_namespace,
 };
 use quorate_types::service::{Consistency, op};
-use quorate_types::worker::Work;
 use quorate_types::{AgentSpec, Incarnation, NodeId, Reply, Request};
 
 use crate::server::answer::{Created, Either, Json, NoContent};
 use crate::server::input::Warned;
+use crate::server::wire::{LeasesBody, WorkBody};
 use crate::server::{ApiError, ApiResult, Input};
 
 pub(crate) async fn register(
@@ -83,7 +82,10 @@ pub(crate) async fn heartbeat(input: &Input, body: Heartbeat) -> ApiResult<NoCon
     input.request(Request::Heartbeat(id, incarnation, reading)).await.map(|()| NoContent)
 }
 
-pub(crate) async fn take(input: &Input, body: Take) -> ApiResult<Either<Json<Work>, Json<Leases>>> {
+pub(crate) async fn take(
+    input: &Input,
+    body: Take,
+) -> ApiResult<Either<Json<WorkBody>, Json<LeasesBody>>> {
     let agent = input.id()?;
     let Take { incarnation, max, wait_ms, holding } = body;
     if max == 0 || wait_ms > DEADLINE_MS_MAX {
@@ -102,10 +104,10 @@ pub(crate) async fn take(input: &Input, body: Take) -> ApiResult<Either<Json<Wor
         () = closing.wait() => Reply::Leases(Vec::new()),
     };
     if let Reply::Work(work) = reply {
-        return Ok(Either::Left(Json(work)));
+        return Ok(Either::Left(Json(WorkBody::new(work, input.shape))));
     }
     let Reply::Leases(leases) = reply else {
         return Err(ApiError::unexpected("Leases"));
     };
-    Ok(Either::Right(Json(Leases { leases })))
+    Ok(Either::Right(Json(LeasesBody::new(leases, input.shape))))
 }

@@ -7,7 +7,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use quorate_types::http::{
-    DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_TRACE, HEADER_WARNING,
+    DEADLINE_MS_MAX, HEADER_API_VERSION, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_TRACE,
+    HEADER_WARNING,
 };
 use quorate_types::kv::LeaseId;
 use quorate_types::problem::Problem;
@@ -68,8 +69,9 @@ fn build() -> Value {
     let mut schemas = Schemas::new();
     let description = format!(
         "Every node serves this API. {STABILITY}.\n\nEvery operation also takes the headers in \
-         `components.parameters`: `{HEADER_DEADLINE_MS}` and `traceparent`.\n\nTexts are limited in \
-         bytes, which a schema cannot express. A longer one gets 413 with `limit_bytes`."
+         `components.parameters`: `{HEADER_DEADLINE_MS}`, `{HEADER_API_VERSION}` and \
+         `traceparent`.\n\nTexts are limited in bytes, which a schema cannot express. A longer \
+         one gets 413 with `limit_bytes`."
     );
     let mut document = json!({
         "openapi": "3.1.0",
@@ -117,7 +119,13 @@ fn components(responses: &mut SchemaGenerator) -> Value {
     });
     // These headers belong to a client's transport, so the operations do not repeat them.
     let deadline = json!({ "type": "integer", "minimum": 1, "maximum": DEADLINE_MS_MAX });
+    let version = json!({ "type": "integer", "minimum": 1, "maximum": u32::MAX });
     for (name, description, schema) in [
+        (
+            HEADER_API_VERSION,
+            "With 2, responses have the fields that early clients reject.",
+            version,
+        ),
         (HEADER_DEADLINE_MS, "The milliseconds after which the node gives up with 504.", deadline),
         ("traceparent", "The W3C trace context. An invalid value is ignored.", text),
     ] {

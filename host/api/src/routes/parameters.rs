@@ -44,6 +44,8 @@ parameters! {
         one_of(&["id", "newest"]);
     ALL: bool = "all", "Selects every task that the route accepts.";
     ROOTS: bool = "roots", "Leaves out the children of other tasks.";
+    WAITING: bool = "waiting",
+        "Selects the tasks that wait for a signal, child, sleep or dependency, or all others.";
     GRACE_MS: u64 = "grace_ms", "The time that a handler gets to compensate, milliseconds.",
         within(0, TIMER_MS_MAX);
     AFTER_SEQ: u64 = "after", "Selects the entries with a higher `seq`.";

@@ -79,7 +79,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/tasks", WORKER, Body, submit::submit(), "submit a task, or {\"tasks\": […]}")
         .parses::<submit::SubmitBody>().gate(NewWork::Submission).names_leader(),
     route!(Get "/v1/tasks", VIEWER, Namespace, listing::list(), "list tasks")
-        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, ORDER, LIMIT, CURSOR, CONSISTENCY])
+        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, WAITING, ORDER, LIMIT, CURSOR,
+            CONSISTENCY])
         .repeatable(&["label", "capability"]),
     route!(Get "/v1/tasks/{id}", VIEWER, Task, listing::one(), "get a task").params(&[CONSISTENCY]),
     route!(Get "/v1/tasks/{id}/why", VIEWER, Task, tasks::why(),

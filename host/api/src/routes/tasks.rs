@@ -11,18 +11,17 @@ pub(super) mod task_output;
 pub(super) mod task_watch;
 
 use quorate_types::http::{
-    Complete, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, TaskResponse,
-    label_warning,
+    Complete, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, label_warning,
 };
 use quorate_types::queue::LabelFilter;
 use quorate_types::service::{Consistency, op};
 use quorate_types::suggest::closest_match;
-use quorate_types::{Request, TaskId, TaskState};
+use quorate_types::{Request, TaskState};
 
 use super::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
 use crate::server::params::parsed;
-use crate::server::{Api, ApiError, ApiResult, Input};
+use crate::server::{ApiError, ApiResult, Input};
 
 /// The query parameters `label`.
 pub(crate) fn labels(input: &Input) -> Result<Vec<LabelFilter>, ApiError> {
@@ -45,16 +44,6 @@ pub(crate) fn state(input: &Input) -> Result<Option<TaskState>, ApiError> {
             format!("{next}states are: {}", names.join(", ")),
         )
     })
-}
-
-pub(crate) async fn read(
-    api: &Api,
-    id: TaskId,
-    consistency: Consistency,
-    deadline_ms: u64,
-) -> Result<TaskResponse, ApiError> {
-    let (task, stale) = api.request(op::task(id, consistency), deadline_ms).await?;
-    Ok(TaskResponse { task, stale })
 }
 
 pub(crate) async fn why(input: &Input) -> ApiResult<Json<ExplanationResponse>> {

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use quorate_types::TraceId;
 use quorate_types::access::Role;
 use quorate_types::http::{
-    DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_WARNING, capability_warning,
-    name_of_segment,
+    DEADLINE_MS_MAX, HEADER_API_VERSION, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_WARNING,
+    capability_warning, name_of_segment,
 };
 use quorate_types::kv::key::check_namespace;
 use quorate_types::kv::{KvRead, KvReadResult};
@@ -27,6 +27,7 @@ use crate::server::admission::{NewWork, Permit};
 use crate::server::params::{Params, Parse, parsed};
 use crate::server::preconditions::Preconditions;
 use crate::server::route::{BodyKind, Effect, Route};
+use crate::server::wire::Shape;
 use crate::server::{
     ApiError, ApiResult, DEADLINE_MS_DEFAULT, Shared, body, headers, idempotency, ownership,
 };
@@ -43,6 +44,7 @@ pub(crate) struct Input {
     pub(crate) trace: TraceId,
     pub(crate) params: Params,
     pub(crate) preconditions: Preconditions,
+    pub(crate) shape: Shape,
     /// The `Idempotency-Key`, without quotes. Handlers use it through [`idempotency`].
     pub(crate) key: Option<String>,
     /// Whether the key counts against its namespace's cap. An operator must be able to raise that.
@@ -135,6 +137,7 @@ impl Input {
             access,
             trace,
             preconditions: Preconditions::of(route, headers)?,
+            shape: headers::one(headers, HEADER_API_VERSION, Shape::of_header)?.unwrap_or_default(),
             key: idempotency::key_of(route, headers)?,
             key_is_capped: route.role < Some(Role::Operator),
             segment,

@@ -31,6 +31,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   quorate task ls --state queued
+  quorate task ls --waiting
   quorate task ls --roots --newest
   quorate task ls --label customer=42 --capability mail --newest
   quorate task ls --queue default --limit 500 -o jsonl")]
@@ -336,6 +337,12 @@ pub(crate) struct TaskLsArgs {
     /// List only tasks that require this capability. Repeatable.
     #[arg(short, long = "capability")]
     pub(crate) capabilities: Vec<Name>,
+    /// List only tasks that wait for a signal, child, sleep or dependency. Their state is `queued`.
+    #[arg(long)]
+    pub(crate) waiting: bool,
+    /// Leave out the tasks that --waiting lists.
+    #[arg(long, conflicts_with = "waiting")]
+    pub(crate) not_waiting: bool,
     /// List only tasks without a parent.
     #[arg(long)]
     pub(crate) roots: bool,

@@ -5,7 +5,10 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_types::http::{HEADER_DEADLINE_MS, HEADER_IDEMPOTENCY_KEY, path_segment, traceparent};
+use quorate_types::http::{
+    API_VERSION, HEADER_API_VERSION, HEADER_DEADLINE_MS, HEADER_IDEMPOTENCY_KEY, path_segment,
+    traceparent,
+};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::text::error_chain;
 use quorate_types::{RequestError, TraceId};
@@ -415,6 +418,7 @@ impl Client {
         );
         let mut builder =
             self.0.http.request(request.method.clone(), url.clone()).header("traceparent", parent);
+        builder = builder.header(HEADER_API_VERSION, API_VERSION);
         if !request.streaming {
             builder =
                 builder.header(HEADER_DEADLINE_MS, attempt_timeout.as_millis().max(1).to_string());

@@ -1,7 +1,7 @@
 //! Client methods to search for tasks, and to read and pause queues.
 
 use quorate_types::query::Consistency;
-use quorate_types::queue::{Listing, QueuePage, QueueView, ScopedName, TaskQuery};
+use quorate_types::queue::{Listing, QueuePage, QueueView, ScopedName, TaskQuery, TaskSearch};
 use quorate_types::view::{SkippedTasks, TaskPage};
 use reqwest::Method;
 
@@ -56,22 +56,24 @@ impl Client {
         query: &TaskQuery,
         consistency: Consistency,
     ) -> Result<TaskPage, ClientError> {
-        self.fill_page(query, false, consistency).await.map(WorkflowPage::into_plain)
+        self.search_tasks(&query.clone().into(), consistency).await.map(WorkflowPage::into_plain)
     }
 
-    pub(super) async fn fill_page(
+    /// Like [`Self::find_with_workflows`], with further conditions.
+    pub async fn search_tasks(
         &self,
-        query: &TaskQuery,
-        only_roots: bool,
+        search: &TaskSearch,
         consistency: Consistency,
     ) -> Result<WorkflowPage, ClientError> {
+        let query = &search.query;
         let (filter, mut tasks) = (&query.filter, Vec::new());
         let (namespace, cursor) = (filter.namespace.clone(), filter.cursor.clone());
         let mut rest = Listing { namespace, cursor, limit: filter.limit };
         let mut skipped = SkippedTasks::default();
         loop {
             let request = with_conditions(list("tasks", &rest, consistency), query)
-                .query_if("roots", only_roots.then_some(true))
+                .query_if("roots", search.only_roots.then_some(true))
+                .query_if("waiting", search.waiting)
                 .query_if("order", query.newest_first.then_some("newest"));
             let mut page: WorkflowPage = self.send(request).await?;
             let found = u32::try_from(page.tasks.len()).unwrap_or(u32::MAX);

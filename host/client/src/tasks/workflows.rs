@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_types::http::{SendSignal, TaskCounts, TaskResponse};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::query::Consistency;
-use quorate_types::queue::TaskQuery;
+use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::view::{SkippedTasks, TaskPage, TaskView};
 use quorate_types::workflow::{
     GraphSubmitted, JournalEntry, JournalPage, TaskTree, Waiting, WorkflowSummary,
@@ -208,7 +208,7 @@ impl Client {
         query: &TaskQuery,
         consistency: Consistency,
     ) -> Result<WorkflowPage, ClientError> {
-        self.fill_page(query, false, consistency).await
+        self.search_tasks(&query.clone().into(), consistency).await
     }
 
     /// Like [`Self::find_with_workflows`], for tasks without a parent.
@@ -217,7 +217,7 @@ impl Client {
         query: &TaskQuery,
         consistency: Consistency,
     ) -> Result<WorkflowPage, ClientError> {
-        self.fill_page(query, true, consistency).await
+        self.search_tasks(&TaskSearch::from(query.clone()).roots(), consistency).await
     }
 
     /// Submits tasks that run after each other, all or none. The first task's idempotency key covers

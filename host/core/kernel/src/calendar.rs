@@ -16,7 +16,7 @@ use jiff::{Timestamp, ZonedDateTime};
 
 use quorate_ledger::Schedule;
 use quorate_types::error::check_size;
-use quorate_types::schedule::ScheduleSpec;
+use quorate_types::schedule::ScheduleDefinition;
 use quorate_types::{RequestError, Time, cron};
 
 use crate::context::needs_upgrade;
@@ -91,7 +91,7 @@ fn invalid_cron(cron: &str, cause: &str) -> RequestError {
 
 impl Calendar {
     /// Fails with the name of the invalid field.
-    pub(crate) fn of(spec: &ScheduleSpec) -> Result<Self, RequestError> {
+    pub(crate) fn of(spec: &ScheduleDefinition) -> Result<Self, RequestError> {
         let (cron, zone) = (&spec.cron, &spec.time_zone);
         check_size("the field `cron`", cron.len(), TEXT_BYTES_MAX)?;
         check_size("the field `time_zone`", zone.len(), TEXT_BYTES_MAX)?;
@@ -114,7 +114,11 @@ impl Calendar {
 
     /// Checks a new schedule, which must have a firing after `now`, and which every node of a
     /// cluster at feature level `level` must be able to evaluate.
-    pub(crate) fn check(spec: &ScheduleSpec, now: Time, level: u32) -> Result<(), RequestError> {
+    pub(crate) fn check(
+        spec: &ScheduleDefinition,
+        now: Time,
+        level: u32,
+    ) -> Result<(), RequestError> {
         let calendar = Self::of(spec)?;
         match calendar.next_after(now) {
             Some(_first) if calendar.is_extended && level < FEATURE_LEVEL_CRON_EXTENSIONS => Err(
@@ -167,12 +171,12 @@ impl Calendar {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{TaskSpec, parse};
+    use quorate_types::{TaskDefinition, parse};
 
     use super::*;
 
-    fn spec(cron: &str, zone: &str) -> ScheduleSpec {
-        let mut spec = ScheduleSpec::new("test", cron, TaskSpec::default());
+    fn spec(cron: &str, zone: &str) -> ScheduleDefinition {
+        let mut spec = ScheduleDefinition::new("test", cron, TaskDefinition::default());
         spec.time_zone = zone.to_owned();
         spec
     }

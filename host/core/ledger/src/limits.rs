@@ -14,7 +14,7 @@ use quorate_types::limits::{
 use quorate_types::rollout::{Plan, WHOLE_PPM};
 use quorate_types::text::clipped;
 use quorate_types::workflow::TIMER_MS_MAX;
-use quorate_types::{AgentSpec, Payload, RequestError, TaskSpec};
+use quorate_types::{AgentSpec, Payload, RequestError, TaskDefinition};
 
 use crate::set_hash::canonical;
 
@@ -130,7 +130,7 @@ pub(crate) fn check_plain_name(what: &str, name: &str) -> Result<(), RequestErro
 ///
 /// # Errors
 /// `Invalid` or `TooLarge`, naming the field.
-pub fn check_task(spec: &TaskSpec) -> Result<(), RequestError> {
+pub fn check_task(spec: &TaskDefinition) -> Result<(), RequestError> {
     name("namespace", &spec.namespace)?;
     name("queue", &spec.queue)?;
     text("content_type", &spec.content_type)?;
@@ -140,13 +140,11 @@ pub fn check_task(spec: &TaskSpec) -> Result<(), RequestError> {
     if spec.priority > 9 {
         return invalid(format!("priority is {}; it must be from 0 to 9", spec.priority));
     }
-    if spec.labels.len() > LABELS_MAX {
-        return invalid(format!(
-            "too many labels: {}; the limit is {LABELS_MAX}",
-            spec.labels.len()
-        ));
+    let labels = spec.all_labels();
+    if labels.len() > LABELS_MAX {
+        return invalid(format!("too many labels: {}; the limit is {LABELS_MAX}", labels.len()));
     }
-    for (label, value) in &spec.labels {
+    for (label, value) in labels.iter() {
         name("a label", label)?;
         (value.len() <= TEXT_BYTES_MAX)
             .then_some(())

@@ -19,7 +19,8 @@ use std::sync::Arc;
 
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::plugin::{AuditEntry, PluginRegistry, Trust};
-use quorate_types::view::{LeaseGrant, LeaseView, TaskView};
+use quorate_types::task_info::{LeasedTask, TaskInfo};
+use quorate_types::view::LeaseView;
 use quorate_types::{
     AgentId, Incarnation, NodeId, PolicyEpoch, TaskId, TaskState, Time, Timeouts, Token, TraceId,
 };
@@ -54,7 +55,7 @@ impl Ledger {
     }
 
     /// Looks up a task that is in memory.
-    pub fn task(&self, id: TaskId) -> Option<TaskView> {
+    pub fn task(&self, id: TaskId) -> Option<TaskInfo> {
         self.shard.task(id).map(|task| task.view(self.shard.clock()))
     }
 
@@ -100,10 +101,10 @@ impl Ledger {
     }
 
     /// A task's lease together with its specification.
-    pub fn grant(&self, task: TaskId) -> Option<LeaseGrant> {
+    pub fn grant(&self, task: TaskId) -> Option<LeasedTask> {
         let task = self.shard.task(task)?;
         let lease = task.lease_view()?;
-        Some(LeaseGrant { lease, spec: task.spec.expand() })
+        Some(LeasedTask { lease, spec: task.spec.expand() })
     }
 
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.

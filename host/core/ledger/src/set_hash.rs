@@ -22,7 +22,7 @@ use quorate_types::recovery::{Loss, Recovery};
 use quorate_types::view::Decision;
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadSample, NodeId,
-    Payload, PolicyEpoch, Retry, TaskId, TaskSpec, Time, Timeouts, Token, TraceId,
+    Payload, PolicyEpoch, Retry, TaskDefinition, TaskId, Time, Timeouts, Token, TraceId,
 };
 
 /// The hash of one record as a 256-bit number, least significant limb first.
@@ -309,7 +309,7 @@ impl Canonical for Loss {
     }
 }
 
-impl Canonical for TaskSpec {
+impl Canonical for TaskDefinition {
     fn write(&self, out: &mut HashWriter) {
         let Self {
             namespace,
@@ -323,7 +323,8 @@ impl Canonical for TaskSpec {
             timeouts,
             retry,
             idempotency_key,
-            labels,
+            labels: _,
+            fairness_key: _,
             trace,
             retention_ms,
             deterministic,
@@ -339,7 +340,7 @@ impl Canonical for TaskSpec {
         timeouts.write(out);
         retry.write(out);
         idempotency_key.write(out);
-        labels.write(out);
+        self.all_labels().as_ref().write(out);
         (*trace, *retention_ms).write(out);
         // Plain tasks omit both fields, so the digest matches that of older feature levels.
         if self.is_compared() {

@@ -312,7 +312,7 @@ fn read<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, RestoreError> {
 #[cfg(test)]
 mod tests {
     use quorate_types::limits::INLINE_BYTES_MAX;
-    use quorate_types::{Faults, Payload, Submission, TaskSpec};
+    use quorate_types::{Faults, Payload, Submission, TaskDefinition};
 
     use super::*;
     use crate::{Command, ShardCommand};
@@ -320,7 +320,7 @@ mod tests {
     #[test]
     fn parts_are_bounded_and_add_up_to_the_snapshot() {
         let input = Payload::Inline(vec![7; INLINE_BYTES_MAX].into());
-        let spec = TaskSpec { input, ..TaskSpec::default() };
+        let spec = TaskDefinition { input, ..TaskDefinition::default() };
         for (tasks, expected) in [(0, 2), (1, 3), (100, 5)] {
             let batch = (0..tasks).map(|nth| Submission::new(spec.clone(), (1, 1, nth)));
             let entry = Command::from(ShardCommand::Submit(batch.collect())).encode(Time(1));

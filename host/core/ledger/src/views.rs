@@ -16,7 +16,8 @@ use std::time::Duration;
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::kv::{KvRead, KvReadResult};
 use quorate_types::rollout::RolloutView;
-use quorate_types::view::{LeaseGrant, LeaseView, PolicyView, TaskView};
+use quorate_types::task_info::{LeasedTask, TaskInfo};
+use quorate_types::view::{LeaseView, PolicyView};
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, NodeId, PolicyEpoch, RequestError, Requirements, ShardLayout,
     TaskId, TaskState, Time, Timeouts, Token, TraceId,
@@ -87,7 +88,7 @@ impl Views {
 /// Tasks and leases.
 impl Views {
     /// Looks up a task that is in memory.
-    pub fn task(&self, id: TaskId) -> Option<TaskView> {
+    pub fn task(&self, id: TaskId) -> Option<TaskInfo> {
         self.shard_of(id)?.task(id)
     }
 
@@ -136,7 +137,7 @@ impl Views {
     }
 
     /// A task's lease together with its specification.
-    pub fn grant(&self, task: TaskId) -> Option<LeaseGrant> {
+    pub fn grant(&self, task: TaskId) -> Option<LeasedTask> {
         self.shard_of(task)?.grant(task)
     }
 

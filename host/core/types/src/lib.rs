@@ -53,7 +53,7 @@ pub use network::{DisconnectReason, Inbox, Lane, Network, NetworkEvent, SendErro
 pub use revision::EventRevision;
 pub use service::{NodeService, Reply, Request};
 pub use sharding::{GroupRole, ShardLayout};
-pub use task::{Payload, Retry, Submission, TaskSpec, TaskState, Timeouts};
+pub use task::{Payload, Retry, Submission, TaskDefinition, TaskSpec, TaskState, Timeouts};
 pub use time::Time;
 
 renamed! { LoadReading => LoadSample }

@@ -25,6 +25,7 @@ pub mod rollout;
 pub mod sharding;
 pub mod swarm;
 pub mod task;
+pub mod task_info;
 pub mod view;
 pub mod worker;
 pub mod workflow;

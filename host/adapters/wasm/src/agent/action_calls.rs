@@ -8,8 +8,8 @@ use quorate_types::error::check_size;
 use quorate_types::kv::{Value, check_key};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::swarm::{Recipients, check_swarm_name};
-use quorate_types::view::TaskView;
-use quorate_types::{Payload, RequestError, Submission, TaskSpec, TaskState, TraceId};
+use quorate_types::task_info::TaskInfo;
+use quorate_types::{Payload, RequestError, Submission, TaskDefinition, TaskState, TraceId};
 use wasmtime::component::Resource;
 
 use super::actions::ActionsEnv;
@@ -63,18 +63,18 @@ pub(super) fn submission(given: tasks::Spec, trace: TraceId) -> Result<Submissio
         }
         tasks::Content::Blob((digest, size)) => Payload::Blob { digest: parse(&digest)?, size },
     };
-    let default = TaskSpec::default();
-    let mut spec = TaskSpec {
+    let default = TaskDefinition::default();
+    let mut spec = TaskDefinition {
         queue: given.queue.unwrap_or(default.queue),
         capabilities: given.capabilities,
         content_type: given.content_type.unwrap_or(default.content_type),
         input,
         priority: given.priority.unwrap_or(default.priority),
         idempotency_key: given.idempotency_key,
-        labels: given.labels.into_iter().collect(),
         trace,
         ..default
-    };
+    }
+    .with_all_labels(given.labels.into_iter().collect());
     spec.timeouts.run_ms = given.run_timeout_ms;
     spec.timeouts.heartbeat_ms = given.heartbeat_timeout_ms;
     spec.retry.attempts_max = given.attempts_max.unwrap_or(spec.retry.attempts_max);
@@ -82,7 +82,7 @@ pub(super) fn submission(given: tasks::Spec, trace: TraceId) -> Result<Submissio
     Ok(Submission { spec, nonce: Default::default(), counts_lost, delay_ms })
 }
 
-fn task(view: TaskView) -> tasks::Task {
+fn task(view: TaskInfo) -> tasks::Task {
     tasks::Task {
         id: view.id.to_string(),
         state: match view.state {

@@ -2,7 +2,7 @@
 
 use quorate_types::worker::Deferral;
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
-use quorate_types::{RequestError, TaskId, TaskSpec};
+use quorate_types::{RequestError, TaskDefinition, TaskId};
 
 use super::actions::Action;
 
@@ -10,10 +10,10 @@ use super::actions::Action;
 /// unavailable, until the work is dropped.
 pub trait JournalEnv: Send + Sync {
     /// Returns the spec of the agent's task.
-    fn spec(&self, task: TaskId) -> Action<'_, TaskSpec>;
+    fn spec(&self, task: TaskId) -> Action<'_, TaskDefinition>;
 
     /// Checks a child as the log will, so that a bad one fails alone and not with its whole write.
-    fn check_child(&self, spec: &TaskSpec) -> Result<(), RequestError>;
+    fn check_child(&self, spec: &TaskDefinition) -> Result<(), RequestError>;
 
     /// Reads a page of the journal of the agent's task.
     fn read(&self, task: TaskId, after: u64) -> Action<'_, JournalPage>;

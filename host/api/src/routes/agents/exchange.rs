@@ -18,7 +18,7 @@ use quorate_types::problem::Problem;
 use quorate_types::service::{Consistency, op};
 use quorate_types::text::clipped;
 use quorate_types::worker::{
-    AttemptEnd, EXCHANGE_ITEMS_MAX, Work, WorkPoll, WorkerCallId, WorkerRequest,
+    AttemptEnd, EXCHANGE_ITEMS_MAX, PolledWork, WorkPoll, WorkerCallId, WorkerRequest,
 };
 use quorate_types::{AgentId, Payload, Reply, Request, RequestError, ShardLayout};
 
@@ -26,6 +26,7 @@ use crate::routes::blobs::check_payload_within;
 use crate::server::access::Access;
 use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::Resource;
+use crate::server::wire::ExchangedBody;
 use crate::server::{Api, ApiResult, Input, only};
 
 /// The content of one request to the node: half a log command, which leaves space for the rest.
@@ -43,10 +44,26 @@ pub(crate) async fn reply(input: &Input, body: CallAnswer) -> ApiResult<NoConten
     Ok(NoContent)
 }
 
-pub(crate) async fn exchange(input: &Input, exchange: Exchange) -> ApiResult<Json<Exchanged>> {
+pub(crate) async fn exchange(input: &Input, exchange: Exchange) -> ApiResult<Json<ExchangedBody>> {
     let agent = input.id()?;
-    let exchanged = run(&input.api, &input.access, agent, exchange, input.deadline()).await?;
-    Ok(Json(exchanged))
+    let Outcome { results, replies, work } =
+        run(&input.api, &input.access, agent, exchange, input.deadline()).await?;
+    Ok(Json(ExchangedBody::new(results, replies, work, input.shape)))
+}
+
+/// The receipts of an exchange, and the work that it has taken.
+pub(crate) struct Outcome {
+    results: Vec<Receipt>,
+    replies: Vec<Receipt>,
+    work: PolledWork,
+}
+
+/// The native stream has the released shape.
+impl From<Outcome> for Exchanged {
+    fn from(Outcome { results, replies, work }: Outcome) -> Self {
+        let leases = work.leases.into_iter().map(Into::into).collect();
+        Self { results, replies, leases, calls: work.calls, cancelled: work.cancelled }
+    }
 }
 
 /// Runs an exchange. The reports and the poll each get `deadline_ms`, the poll after its wait.
@@ -56,7 +73,7 @@ pub(crate) async fn run(
     agent: AgentId,
     exchange: Exchange,
     deadline_ms: u64,
-) -> Result<Exchanged, RequestError> {
+) -> Result<Outcome, RequestError> {
     check_limits(&exchange)?;
     let Exchange { max_leases, max_calls, .. } = exchange;
     let Exchange { incarnation, results, replies, max, wait_ms, holding, running, .. } = exchange;
@@ -88,7 +105,7 @@ pub(crate) async fn run(
     };
     // A worker learns of a refusal at once, since it may have to repeat the report.
     let is_refused = |receipts: &[Receipt]| receipts.iter().any(|receipt| !receipt.accepted);
-    let (results, replies, work) = if overlaps && max > 0 {
+    let (results, replies, mut work) = if overlaps && max > 0 {
         poll.reported.clone_from(&reported);
         let reports = async {
             let (results, replies, heartbeat) = reports.await;
@@ -104,7 +121,7 @@ pub(crate) async fn run(
             join(reports, take_work(api, poll, deadline_ms)).await;
         let work = work?;
         // An error would lose the work that the poll has taken.
-        if work == Work::default() {
+        if work == PolledWork::default() {
             heartbeat?;
         }
         (results, replies, work)
@@ -114,26 +131,31 @@ pub(crate) async fn run(
         if is_refused(&results) || is_refused(&replies) {
             poll.wait_ms = 0;
         }
-        let work = if max > 0 { take_work(api, poll, deadline_ms).await? } else { Work::default() };
+        let work =
+            if max > 0 { take_work(api, poll, deadline_ms).await? } else { PolledWork::default() };
         (results, replies, work)
     };
-    let Work { mut leases, calls, cancelled } = work;
+
     // This node may not have applied the results yet, and would deliver their leases again.
-    leases.retain(|grant| {
+    work.leases.retain(|grant| {
         let lease = (grant.lease.task, grant.lease.token);
         !reported.iter().zip(&results).any(|(ended, receipt)| *ended == lease && receipt.accepted)
     });
-    Ok(Exchanged { results, replies, leases, calls, cancelled })
+    Ok(Outcome { results, replies, work })
 }
 
-async fn take_work(api: &Api, poll: WorkPoll, deadline_ms: u64) -> Result<Work, RequestError> {
+async fn take_work(
+    api: &Api,
+    poll: WorkPoll,
+    deadline_ms: u64,
+) -> Result<PolledWork, RequestError> {
     let (deadline_ms, mut closing) = (poll.wait_ms + deadline_ms, api.closing());
     let reply = tokio::select! {
         reply = api.request_raw(op::untyped(Request::Worker(WorkerRequest::Poll(poll))), deadline_ms) => reply?,
         () = closing.wait() => Reply::Leases(Vec::new()),
     };
     if let Reply::Leases(leases) = reply {
-        Ok(Work { leases, ..Work::default() })
+        Ok(PolledWork { leases, ..PolledWork::default() })
     } else if let Reply::Work(work) = reply {
         Ok(work)
     } else {

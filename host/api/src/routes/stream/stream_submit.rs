@@ -47,7 +47,7 @@ fn submission(api: &Api, session_trace: TraceId, mut spec: TaskSpec) -> Submissi
 
     // A frame always carries every field, so only a changed limit shows that one was chosen.
     let counts_lost = spec.retry.attempts_max != Retry::default().attempts_max;
-    Submission { spec, nonce: api.ids.nonce(), counts_lost, delay_ms: 0 }
+    Submission { spec: spec.into(), nonce: api.ids.nonce(), counts_lost, delay_ms: 0 }
 }
 
 /// Checks that an input's blob exists. The ledger checks an inline input.

@@ -72,6 +72,7 @@ impl InFlight {
                 deadline_ms,
             )
             .await
+            .map(Into::into)
         };
         self.spawn(tasks, (id, weight), answer, ServerFrame::Exchanged).await;
     }

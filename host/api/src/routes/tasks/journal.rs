@@ -15,7 +15,7 @@ use quorate_types::workflow::{
     EntryContent, JournalPage, JournalWrite, JournalWritten, NewEntry, Signal, TaskTree,
     WRITE_ENTRIES_MAX,
 };
-use quorate_types::{Request, RequestError, Submission, TaskId, TaskSpec, cbor};
+use quorate_types::{Request, RequestError, Submission, TaskDefinition, TaskId, cbor};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -154,7 +154,7 @@ async fn claim_key(input: &Input, writes: &[&JournalWrite]) -> ApiResult<()> {
 async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<JournalWrite> {
     let WriteJournal { task: _, token, after, entries: inputs, handled, suspend } = body;
     let has_children = inputs.iter().any(|entry| entry.child.is_some());
-    let parent = if has_children { spec_of(input, task).await? } else { TaskSpec::default() };
+    let parent = if has_children { spec_of(input, task).await? } else { TaskDefinition::default() };
     let mut entries = Vec::with_capacity(inputs.len());
     for entry in inputs {
         let entry = new_entry(entry, &parent)?;
@@ -175,7 +175,7 @@ async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<J
 }
 
 /// The fields that a child inherits never change, so the local copy is right if it has the task.
-async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskSpec> {
+async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskDefinition> {
     let read = |consistency| input.api.request_raw(op::task(task, consistency), input.deadline());
     let found = match read(Consistency::Stale).await {
         Err(RequestError::NotFound(_)) => read(Consistency::Linearizable).await,
@@ -184,7 +184,7 @@ async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskSpec> {
     Ok(found?.0.spec)
 }
 
-fn new_entry(entry: EntryInput, parent: &TaskSpec) -> ApiResult<NewEntry> {
+fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> {
     let EntryInput { name, value, error, took_ms, child, detached, signal, timeout_ms, sleep_ms } =
         entry;
     let is_step = value.is_some() || error.is_some();
@@ -216,8 +216,8 @@ fn new_entry(entry: EntryInput, parent: &TaskSpec) -> ApiResult<NewEntry> {
     Ok(NewEntry { name, content })
 }
 
-fn child_submission(task: TaskInput, parent: &TaskSpec) -> Result<Submission, RequestError> {
+fn child_submission(task: TaskInput, parent: &TaskDefinition) -> Result<Submission, RequestError> {
     let (counts_lost, delay_ms) = (task.sets_attempts_max(), task.delay_ms());
     // A child is identified by its parent and its name, so it needs no nonce.
-    Ok(Submission { spec: task.into_child_spec(parent)?, nonce: (0, 0, 0), counts_lost, delay_ms })
+    Ok(Submission { spec: task.into_child(parent)?, nonce: (0, 0, 0), counts_lost, delay_ms })
 }

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::http::TaskResponse;
-use quorate_types::queue::TaskQuery;
+use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::service::{TaskFilter, op};
-use quorate_types::view::{SkippedTasks, TaskPage, TaskView};
+use quorate_types::task_info::{TaskInfo, TaskInfoPage};
+use quorate_types::view::SkippedTasks;
 use quorate_types::workflow::WorkflowFields;
 use quorate_types::{ErrorCode, RequestError, TaskState};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{labels, read, state};
+use super::{labels, state};
 use crate::server::answer::Json;
+use crate::server::wire::{OneTask, TaskBody};
 use crate::server::{ApiError, ApiResult, Input};
 
 /// A task, and its place in a workflow if it has one.
@@ -30,7 +31,7 @@ pub(crate) struct WithWorkflow<T> {
 #[schemars(rename = "TaskPage")]
 pub(crate) struct Listing {
     /// The tasks.
-    tasks: Vec<WithWorkflow<TaskView>>,
+    tasks: Vec<WithWorkflow<TaskBody>>,
     /// The cursor for the next page; absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
@@ -49,24 +50,44 @@ pub(super) fn report_skipped(input: &Input, skipped: SkippedTasks) -> Option<Ski
     Some(skipped)
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult<Json<WithWorkflow<TaskResponse>>> {
-    let task = read(&input.api, input.id()?, input.params.consistency()?, input.deadline()).await?;
-    let fields = workflow_fields(input, std::slice::from_ref(&task.task)).await?;
-    Ok(Json(WithWorkflow { task, fields: fields.into_iter().next().unwrap_or_default() }))
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<WithWorkflow<OneTask>>> {
+    let (mut task, stale) =
+        input.request(op::task(input.id()?, input.params.consistency()?)).await?;
+    complete_from_older_server(input, std::slice::from_mut(&mut task)).await?;
+
+    let fields = task.workflow.take().unwrap_or_default();
+    let task = OneTask { task: TaskBody::new(task, input.shape), stale };
+    Ok(Json(WithWorkflow { task, fields }))
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Listing>> {
-    let (TaskPage { tasks, cursor, counts, stale }, skipped) = page(input).await?;
+    let (TaskInfoPage { mut tasks, cursor, counts, stale }, skipped) = page(input).await?;
     let skipped = report_skipped(input, skipped);
+    complete_from_older_server(input, &mut tasks).await?;
 
-    let fields = workflow_fields(input, &tasks).await?;
-    let tasks = tasks.into_iter().zip(fields).map(|(task, fields)| WithWorkflow { task, fields });
+    let tasks = tasks.into_iter().map(|mut task| {
+        let fields = task.workflow.take().unwrap_or_default();
+        WithWorkflow { task: TaskBody::new(task, input.shape), fields }
+    });
     Ok(Json(Listing { tasks: tasks.collect(), cursor, counts, stale, skipped }))
 }
 
-async fn page(input: &Input) -> ApiResult<(TaskPage, SkippedTasks)> {
-    let (query, consistency) = (query(input)?, input.params.consistency()?);
-    if input.params.flag("roots")? == Some(true) {
+async fn page(input: &Input) -> ApiResult<(TaskInfoPage, SkippedTasks)> {
+    let query = query(input)?;
+    let consistency = input.params.consistency()?;
+    let only_roots = input.params.flag("roots")? == Some(true);
+
+    if let Some(waiting) = input.params.flag("waiting")? {
+        let mut search = TaskSearch::from(query);
+        search.only_roots = only_roots;
+        search.waiting = Some(waiting);
+        if waiting {
+            // Only queued tasks wait, so no other record needs to be read.
+            search.query.filter.state.get_or_insert(TaskState::Queued);
+        }
+        return input.request(op::search_tasks(search, consistency).with_skipped()).await;
+    }
+    if only_roots {
         let roots = op::root_tasks(query.clone(), consistency).with_skipped();
         if let Some(page) = unless_too_old(input.api.request_raw(roots, input.deadline()).await)? {
             return Ok(page);
@@ -102,17 +123,21 @@ fn query(input: &Input) -> ApiResult<TaskQuery> {
     Ok(TaskQuery { filter, labels, capabilities, newest_first })
 }
 
-/// One item per task. The node has just served the tasks, so its own state is recent enough.
-async fn workflow_fields(input: &Input, tasks: &[TaskView]) -> ApiResult<Vec<WorkflowFields>> {
+/// Below feature level 26, the workflow fields take a second read. The node has just served the
+/// tasks, so its own state is recent enough.
+async fn complete_from_older_server(input: &Input, tasks: &mut [TaskInfo]) -> ApiResult<()> {
+    if tasks.iter().all(|task| task.workflow.is_some()) {
+        return Ok(());
+    }
+
     let request = op::workflow_fields(tasks.iter().map(|task| task.id).collect());
     let found = unless_too_old(input.api.request_raw(request, input.deadline()).await)?;
-    let mut all = found.unwrap_or_default();
-    all.resize_with(tasks.len(), WorkflowFields::default);
-    for (task, fields) in tasks.iter().zip(&mut all) {
+    for (task, mut fields) in tasks.iter_mut().zip(found.unwrap_or_default()) {
         // The task may have suspended between the two reads.
         fields.waiting.take_if(|_waiting| task.state != TaskState::Queued);
+        task.workflow = Some(fields);
     }
-    Ok(all)
+    Ok(())
 }
 
 /// Returns `None` at a feature level at which no task has a workflow.

@@ -1,7 +1,7 @@
 //! `/v1/quotas`: limits on a namespace, a queue, or each matching fairness key.
 
 use quorate_types::error::check_size;
-use quorate_types::quota::{Quota, QuotaChange, QuotaList, QuotaRequest, QuotaView};
+use quorate_types::quota::{Quota, QuotaChange, QuotaList, QuotaRequest, QuotaRule, QuotaView};
 use quorate_types::service::{Consistency, op};
 use quorate_types::{Request, RequestError};
 
@@ -11,7 +11,7 @@ use crate::server::{ApiResult, Input};
 
 const QUEUE_BYTES_MAX: usize = 128;
 
-async fn change(input: &Input, quota: Option<Quota>) -> ApiResult<NoContent> {
+async fn change(input: &Input, quota: Option<QuotaRule>) -> ApiResult<NoContent> {
     let change = QuotaChange { id: named(input), quota, is_confined: input.access.is_limited() };
     input.commit(Request::Quota(QuotaRequest::Change(Box::new(change)))).await
 }
@@ -25,6 +25,7 @@ async fn read(input: &Input, consistency: Consistency) -> ApiResult<QuotaView> {
 }
 
 pub(crate) async fn set(input: &Input, quota: Quota) -> ApiResult<NoContent> {
+    let quota = QuotaRule::from(quota);
     // The ledger checks this too, but only after an oversized definition has entered the log.
     quota.check()?;
     check_size("the field `queue`", quota.queue.as_deref().map_or(0, str::len), QUEUE_BYTES_MAX)?;

@@ -2,25 +2,27 @@
 
 use quorate_types::Request;
 use quorate_types::queue::ScopedName;
-use quorate_types::schedule::{NewSchedule, SchedulePage, ScheduleRequest, ScheduleView};
+use quorate_types::schedule::{NewSchedule, ScheduleRequest};
 use quorate_types::service::{Consistency, op};
 
 use super::queues::{listing, named};
 use crate::routes::blobs::check_payload;
 use crate::server::answer::{Created, Json, NoContent};
+use crate::server::wire::{ScheduleBody, SchedulesBody};
 use crate::server::{ApiResult, Input, only};
 
-async fn read(input: &Input, id: ScopedName, consistency: Consistency) -> ApiResult<ScheduleView> {
+async fn read(input: &Input, id: ScopedName, consistency: Consistency) -> ApiResult<ScheduleBody> {
     let request = op::schedule(id, consistency);
-    only(input.request(request).await?.schedules)
+    let schedule = only(input.request(request).await?.schedules)?;
+    Ok(ScheduleBody::new(schedule, input.shape))
 }
 
 async fn change(input: &Input, request: ScheduleRequest) -> ApiResult<NoContent> {
     input.commit(Request::Schedule(request)).await
 }
 
-pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<ScheduleView>> {
-    let spec = body.into_spec(input.named_namespace())?;
+pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<ScheduleBody>> {
+    let spec = body.into_definition(input.named_namespace())?;
     input.access.check_namespace(&spec.task.namespace)?;
     input.warn_of_capabilities(&spec.task.capabilities);
     check_payload(input, "the input", &spec.task.input).await?;
@@ -32,12 +34,12 @@ pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<S
     Ok(Created { location, body: read(input, id, Consistency::Linearizable).await? })
 }
 
-pub(crate) async fn list(input: &Input) -> ApiResult<Json<SchedulePage>> {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<SchedulesBody>> {
     let request = op::schedules(listing(input)?, input.params.consistency()?);
-    Ok(Json(input.request(request).await?))
+    Ok(Json(SchedulesBody::new(input.request(request).await?, input.shape)))
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult<Json<ScheduleView>> {
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<ScheduleBody>> {
     Ok(Json(read(input, named(input), input.params.consistency()?).await?))
 }
 

@@ -149,7 +149,7 @@ fn key_in_batch(key: &str, index: usize) -> String {
 
 fn submission(input: &Input, task: TaskInput) -> Result<Submission, ApiError> {
     let (counts_lost, delay_ms) = (task.sets_attempts_max(), task.delay_ms());
-    let spec = task.into_spec(input.named_namespace())?;
+    let spec = task.into_definition(input.named_namespace())?;
     input.access.check_namespace(&spec.namespace)?;
     input.warn_of_capabilities(&spec.capabilities);
     for (name, time) in [("not_before", spec.not_before), ("deadline", spec.deadline)] {

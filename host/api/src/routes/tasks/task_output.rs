@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use quorate_types::http::{OutputChunk, TaskResponse};
+use quorate_types::http::OutputChunk;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::service::op;
 use quorate_types::worker::{OutputPart, OutputPosition};
@@ -21,6 +21,7 @@ use serde::Serialize;
 use super::task_watch;
 use crate::server::sse::{EventData, Events, Item, sse};
 use crate::server::state::timed_out;
+use crate::server::wire::OneTask;
 use crate::server::{Api, ApiError, ApiResult, Input, Shared};
 
 /// The leader holds a read for a second.
@@ -37,7 +38,7 @@ pub(crate) enum OutputEvent {
     /// `output`: the next bytes.
     Output(OutputChunk),
     /// `task`: the task, which has ended.
-    Task(Box<TaskResponse>),
+    Task(Box<OneTask>),
 }
 
 impl EventData for OutputEvent {
@@ -54,12 +55,12 @@ impl EventData for OutputEvent {
 struct Follower {
     api: Shared,
     id: TaskId,
-    states: BoxStream<'static, Item<TaskResponse>>,
+    states: BoxStream<'static, Item<OneTask>>,
     is_leased: bool,
     /// The end of the output that was sent, and the bytes that follow it.
     position: OutputPosition,
     unsent: Option<Bytes>,
-    ended: Option<Box<TaskResponse>>,
+    ended: Option<Box<OneTask>>,
 }
 
 pub(crate) async fn follow(input: &Input) -> ApiResult<Events<OutputEvent>> {
@@ -113,7 +114,7 @@ impl Follower {
         }
     }
 
-    async fn on_state(&mut self, response: TaskResponse) -> Result<(), ApiError> {
+    async fn on_state(&mut self, response: OneTask) -> Result<(), ApiError> {
         let task = &response.task;
         self.is_leased = task.state == TaskState::Leased;
         if let Some(result) = &task.result {

@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use quorate_types::http::TaskResponse;
 use quorate_types::problem::ProblemKind;
-use quorate_types::service::{Consistency, Source};
+use quorate_types::service::{Consistency, Source, op};
 use quorate_types::{Event, EventKind, RequestError, TaskId, TaskState};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::routes::tasks::read;
 use crate::server::sse::{EventData, Events, Item, sse};
+use crate::server::wire::{OneTask, Shape, TaskBody};
 use crate::server::{ApiError, ApiResult, Closing, Input, Shared};
 
 /// Delay before retrying a read without a leader, or resubscribing after lost events.
@@ -39,6 +38,7 @@ const fn progress(attempts: u32, state: TaskState) -> Progress {
 struct Watcher {
     api: Shared,
     id: TaskId,
+    shape: Shape,
     deadline_ms: u64,
     source: Option<Box<dyn Source<Result<Event, RequestError>>>>,
     shown: Option<Progress>,
@@ -46,12 +46,12 @@ struct Watcher {
     _permit: OwnedSemaphorePermit,
 }
 
-pub(crate) async fn watch(input: &Input) -> ApiResult<Events<TaskResponse>> {
+pub(crate) async fn watch(input: &Input) -> ApiResult<Events<OneTask>> {
     Ok(sse(states(input).await?))
 }
 
 /// The task's current state and each change. Dropping a pending `next` loses nothing.
-pub(super) async fn states(input: &Input) -> ApiResult<BoxStream<'static, Item<TaskResponse>>> {
+pub(super) async fn states(input: &Input) -> ApiResult<BoxStream<'static, Item<OneTask>>> {
     let (api, id) = (&input.api, input.id()?);
     if let Some(last) = input.after::<String>()? {
         let detail = format!("the Last-Event-ID `{last}` is invalid: this stream has no event ids");
@@ -59,6 +59,7 @@ pub(super) async fn states(input: &Input) -> ApiResult<BoxStream<'static, Item<T
     }
     let mut watcher = Watcher {
         id,
+        shape: input.shape,
         deadline_ms: input.deadline(),
         source: None,
         shown: None,
@@ -68,17 +69,17 @@ pub(super) async fn states(input: &Input) -> ApiResult<BoxStream<'static, Item<T
     };
     // The first read determines the status code, so it precedes the headers.
     watcher.source = Some(watcher.subscribe().await);
-    let first = read(api, id, Consistency::Linearizable, watcher.deadline_ms).await?;
+    let first = watcher.read().await?;
     Ok(futures::stream::unfold((Some(watcher), Some(first)), step).boxed())
 }
 
-impl EventData for TaskResponse {
+impl EventData for OneTask {
     const NAMES: &'static [&'static str] = &["task"];
 }
 
-type Step = (Option<Watcher>, Option<TaskResponse>);
+type Step = (Option<Watcher>, Option<OneTask>);
 
-async fn step((watcher, first): Step) -> Option<(Item<TaskResponse>, Step)> {
+async fn step((watcher, first): Step) -> Option<(Item<OneTask>, Step)> {
     let mut watcher = watcher?;
     let answer = match first {
         Some(first) => Ok(first),
@@ -96,6 +97,12 @@ async fn step((watcher, first): Step) -> Option<(Item<TaskResponse>, Step)> {
 }
 
 impl Watcher {
+    async fn read(&mut self) -> ApiResult<OneTask> {
+        let request = op::task(self.id, Consistency::Linearizable);
+        let (task, stale) = self.api.request(request, self.deadline_ms).await?;
+        Ok(OneTask { task: TaskBody::new(task, self.shape), stale })
+    }
+
     async fn subscribe(&mut self) -> Box<dyn Source<Result<Event, RequestError>>> {
         let mut source = self.api.node.task_events(self.id);
         source.opened().await;
@@ -103,7 +110,7 @@ impl Watcher {
     }
 
     /// Returns the next state not yet sent, or `None` at shutdown.
-    async fn change(&mut self) -> Option<Result<TaskResponse, ApiError>> {
+    async fn change(&mut self) -> Option<Result<OneTask, ApiError>> {
         loop {
             let resubscribed = self.source.is_none();
             let mut source = match self.source.take() {
@@ -129,7 +136,7 @@ impl Watcher {
                 }
             }
             self.source = Some(source);
-            match read(&self.api, self.id, Consistency::Linearizable, self.deadline_ms).await {
+            match self.read().await {
                 Ok(answer) if self.is_newer(answer.task.attempts, answer.task.state) => {
                     return Some(Ok(answer));
                 }

@@ -11,17 +11,17 @@ use quorate_types::progress::Progress;
 use quorate_types::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use quorate_types::secret::SecretRequest;
 use quorate_types::service::{AgentFilter, Consistency, TaskFilter, WorkflowRequest};
+use quorate_types::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseView, MemberView, NodeView, PolicyView,
     RoutingHistory, Submitted,
 };
-use quorate_types::view::{LeaseGrant, TaskPage, TaskView};
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::workflow::{JournalPage, WorkflowFields};
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, Event, EventKind, EventRevision, Faults, GroupId,
     Incarnation, Index, LoadSample, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
-    Submission, TaskId, TaskSpec, TaskState, Term, Time, Token, cbor,
+    Submission, TaskDefinition, TaskId, TaskState, Term, Time, Token, cbor,
 };
 
 /// The reported lease term. Leases never expire here.
@@ -31,7 +31,7 @@ const TERM_MS: u64 = 5_000;
 const FETCHING: &str = "its component is being fetched";
 
 pub(crate) struct FakeState {
-    pub(crate) tasks: BTreeMap<TaskId, TaskView>,
+    pub(crate) tasks: BTreeMap<TaskId, TaskInfo>,
     pub(crate) agents: BTreeMap<AgentId, AgentView>,
     pub(crate) events: Vec<Event>,
     /// Events up to this index are compacted.
@@ -72,6 +72,7 @@ impl Default for FakeState {
             blobs: BTreeMap::new(),
             ledger: Ledger::new(&Faults::none()),
             api_tokens: BTreeMap::new(),
+            workflow: None,
             policies: BTreeMap::new(),
             keys: BTreeMap::new(),
             tokens: 0,
@@ -183,7 +184,7 @@ impl FakeState {
             }
             // Each page has one task, so that a filter takes several requests.
             Request::RemoveTasks(TaskSelector::Matching { namespace, state, from, .. }) => {
-                let matches = |task: &&TaskView| {
+                let matches = |task: &&TaskInfo| {
                     task.spec.namespace == namespace && state.is_none_or(|of| of == task.state)
                 };
                 let later = self.tasks.range(from.unwrap_or_default()..).map(|(_id, task)| task);
@@ -263,7 +264,7 @@ impl FakeState {
         self.events.push(Event { revision, kind });
     }
 
-    fn task(&mut self, id: TaskId) -> Result<&mut TaskView, RequestError> {
+    fn task(&mut self, id: TaskId) -> Result<&mut TaskInfo, RequestError> {
         self.tasks.get_mut(&id).ok_or_else(|| RequestError::NotFound(format!("task {id}")))
     }
 
@@ -292,7 +293,7 @@ impl FakeState {
             let scoped = (spec.namespace.clone(), key.clone());
             if let Some(id) = self.keys.get(&scoped) {
                 // The trace id is not part of a submission's identity.
-                let known = TaskSpec { trace: spec.trace, ..self.tasks[id].spec.clone() };
+                let known = TaskDefinition { trace: spec.trace, ..self.tasks[id].spec.clone() };
                 if known == spec {
                     return Ok(Submitted { id: *id, existed: true });
                 }
@@ -301,7 +302,7 @@ impl FakeState {
             self.keys.insert(scoped, TaskId::new(0, self.tasks.len() as u64 + 1));
         }
         let id = TaskId::new(0, self.tasks.len() as u64 + 1);
-        let task = TaskView {
+        let task = TaskInfo {
             id,
             spec,
             state: TaskState::Queued,
@@ -313,6 +314,7 @@ impl FakeState {
             created: Time::from_millis(1),
             finished: None,
             found: Vec::new(),
+            workflow: None,
         };
         self.tasks.insert(id, task);
         self.changed(id, None);
@@ -323,8 +325,9 @@ impl FakeState {
         &self,
         filter: &TaskFilter,
         consistency: Consistency,
-    ) -> Result<TaskPage, RequestError> {
-        let mut page = TaskPage { stale: consistency == Consistency::Stale, ..TaskPage::default() };
+    ) -> Result<TaskInfoPage, RequestError> {
+        let mut page =
+            TaskInfoPage { stale: consistency == Consistency::Stale, ..TaskInfoPage::default() };
         let after = filter.cursor.as_deref().map_or(Ok(0), str::parse::<u64>);
         let after = after.map_err(|error| RequestError::Invalid(format!("bad cursor: {error}")))?;
         for task in self.tasks.values().filter(|task| task.spec.namespace == filter.namespace) {
@@ -394,9 +397,9 @@ impl FakeState {
         agent: AgentId,
         incarnation: Incarnation,
         max: u32,
-    ) -> Result<Vec<LeaseGrant>, RequestError> {
+    ) -> Result<Vec<LeasedTask>, RequestError> {
         let has = self.live_agent(agent, incarnation)?.spec.capabilities.clone();
-        let wanted = |task: &&mut TaskView| {
+        let wanted = |task: &&mut TaskInfo| {
             task.state == TaskState::Queued && has.covers(&task.spec.capabilities.clone().into())
         };
         let mut grants = Vec::new();
@@ -414,7 +417,7 @@ impl FakeState {
                 attempt: task.attempts,
             };
             task.lease = Some(lease.clone());
-            grants.push(LeaseGrant { lease, spec: task.spec.clone() });
+            grants.push(LeasedTask { lease, spec: task.spec.clone() });
         }
         for grant in &grants {
             self.changed(grant.lease.task, None);
@@ -422,7 +425,7 @@ impl FakeState {
         Ok(grants)
     }
 
-    fn held(&mut self, id: TaskId, token: Token) -> Result<&mut TaskView, RequestError> {
+    fn held(&mut self, id: TaskId, token: Token) -> Result<&mut TaskInfo, RequestError> {
         let task = self.task(id)?;
         match &task.lease {
             Some(lease) if lease.token == token => Ok(task),

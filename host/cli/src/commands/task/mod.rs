@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_client::WithWorkflow;
 use quorate_types::http::TaskResponse;
 use quorate_types::progress::Progress;
-use quorate_types::queue::TaskQuery;
+use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::Payload;
 use quorate_types::view::TaskView;
@@ -89,11 +89,11 @@ impl Session<'_> {
         let labels = args.labels.clone();
         let capabilities = to_strings(&args.capabilities);
         let query = TaskQuery { filter, labels, capabilities, newest_first: args.newest };
-        let page = if args.roots {
-            self.client.find_roots(&query, consistency(args.stale)).await?
-        } else {
-            self.client.find_with_workflows(&query, consistency(args.stale)).await?
-        };
+        let mut search = TaskSearch::from(query);
+        search.only_roots = args.roots;
+        search.waiting = (args.waiting || args.not_waiting).then_some(args.waiting);
+
+        let page = self.client.search_tasks(&search, consistency(args.stale)).await?;
         self.output.list(&page, &page.tasks, rows)?;
         if !self.output.is_json() && !page.counts.is_empty() {
             let counts = page.counts.iter().map(|(state, count)| format!("{count} {state}"));
@@ -116,10 +116,11 @@ fn rows(tasks: &[WithWorkflow<TaskView>]) -> Table {
         "CREATED",
         "ELAPSED",
     ]);
-    for WithWorkflow { task, .. } in tasks {
+    for WithWorkflow { task, waiting, .. } in tasks {
+        let suffix = if waiting.is_some() { " (waiting)" } else { "" };
         table.row([
             task.id.to_string(),
-            task.state.to_string(),
+            format!("{}{suffix}", task.state),
             task.spec.queue.clone(),
             task.spec.capabilities.join(","),
             task.attempts.to_string(),

@@ -13,7 +13,7 @@ use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::rng::Rng;
 use quorate_types::service::WorkflowRequest;
-use quorate_types::worker::{AttemptEnd, Deferral, Work, WorkerCallId, WorkerRequest};
+use quorate_types::worker::{AttemptEnd, Deferral, PolledWork, WorkerCallId, WorkerRequest};
 use quorate_types::workflow::JournalWrite;
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Request, RequestError, Time};
 
@@ -151,7 +151,7 @@ impl ExternalWorkers {
                 calls.on_withdrawn(cx.now.mono, from, poll, worker)
             }
             RelayFrame::Hand { poll, calls, cancelled } => {
-                let work = Work { leases: Vec::new(), calls, cancelled };
+                let work = PolledWork { leases: Vec::new(), calls, cancelled };
                 if self.call_polls.on_handed(cx, from, poll, work) {
                     self.on_request_closed(cx, poll);
                 }

@@ -65,11 +65,12 @@ use quorate_types::replay::{AttemptOutcome, FinishedAttempt, WorkKind};
 use quorate_types::rollout::Plan;
 use quorate_types::service::Consistency;
 use quorate_types::service::{TypedRequest, op};
-use quorate_types::view::{CallEvent, CallSpec, LeaseGrant, LeaseView};
+use quorate_types::task_info::LeasedTask;
+use quorate_types::view::{CallEvent, CallSpec, LeaseView};
 use quorate_types::{
     AgentId, AgentSpec, CallId, CapabilitySet, Digest, Faults, GroupId, Incarnation, Index, Lane,
     LoadSample, NetworkEvent, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
-    ShardLayout, Submission, TaskId, TaskSpec, TaskState, Term, Time, Timeouts, TraceId,
+    ShardLayout, Submission, TaskDefinition, TaskId, TaskState, Term, Time, Timeouts, TraceId,
 };
 
 use self::fake_source::FakeSource;
@@ -438,7 +439,7 @@ impl Harness {
         self.submit_spec(task(capability))
     }
 
-    fn submit_spec(&mut self, spec: TaskSpec) -> TaskId {
+    fn submit_spec(&mut self, spec: TaskDefinition) -> TaskId {
         let nonce = (1, 1, self.last_id);
         self.submit_all(vec![Submission::new(spec, nonce)])[0]
     }
@@ -493,7 +494,7 @@ impl Harness {
         grants.into_iter().map(|grant| grant.lease).collect()
     }
 
-    fn leases(&mut self, id: ApiRequestId) -> Vec<LeaseGrant> {
+    fn leases(&mut self, id: ApiRequestId) -> Vec<LeasedTask> {
         let reply = self.response(id).expect("answered").expect("not refused");
         let Reply::Leases(grants) = reply else { panic!("{reply:?}") };
         grants
@@ -539,8 +540,8 @@ fn node_down() -> SystemCommand {
     SystemCommand::NodeDown(NodeDown { node: NODE, incarnation: Incarnation(1), reason })
 }
 
-fn task(capability: &str) -> TaskSpec {
-    TaskSpec { capabilities: vec![capability.to_owned()], ..TaskSpec::default() }
+fn task(capability: &str) -> TaskDefinition {
+    TaskDefinition { capabilities: vec![capability.to_owned()], ..TaskDefinition::default() }
 }
 
 #[test]
@@ -579,7 +580,7 @@ fn placement_is_recorded_with_its_outcome() {
 #[test]
 fn work_stays_in_its_namespace() {
     let mut env = Harness::with_agents_of(&[("theirs", "echo")]);
-    let ours = env.submit_spec(TaskSpec { namespace: "ours".to_owned(), ..task("echo") });
+    let ours = env.submit_spec(TaskDefinition { namespace: "ours".to_owned(), ..task("echo") });
     env.advance(LEASE_TTL);
     assert_eq!(env.state(ours), TaskState::Queued, "the capable agent stays idle");
     assert!(env.work.is_empty());
@@ -592,7 +593,7 @@ fn work_stays_in_its_namespace() {
     env.advance(Duration::from_millis(600));
     assert!(matches!(&env.events[..], [Err(RequestError::Timeout(why))] if why.contains("`ours`")));
 
-    let theirs = env.submit_spec(TaskSpec { namespace: "theirs".to_owned(), ..task("echo") });
+    let theirs = env.submit_spec(TaskDefinition { namespace: "theirs".to_owned(), ..task("echo") });
     assert_eq!(env.state(theirs), TaskState::Leased, "a task of its namespace is assigned");
 }
 
@@ -644,9 +645,9 @@ fn heartbeats_renew_lease_without_log_entries() {
     assert_eq!(env.state(task), TaskState::Leased);
 }
 
-fn with_start_timeout(capability: &str, start_ms: u64) -> TaskSpec {
+fn with_start_timeout(capability: &str, start_ms: u64) -> TaskDefinition {
     let timeouts = Timeouts { start_ms: Some(start_ms), ..Timeouts::default() };
-    TaskSpec { timeouts, ..task(capability) }
+    TaskDefinition { timeouts, ..task(capability) }
 }
 
 #[test]
@@ -705,7 +706,7 @@ fn lease_committed_after_disconnect_waits_for_next_poll() {
     env.release();
     assert_eq!(env.state(task), TaskState::Leased);
     let poll = env.take(worker, 1_000);
-    let [LeaseGrant { lease, .. }] = &env.leases(poll)[..] else { panic!("one lease") };
+    let [LeasedTask { lease, .. }] = &env.leases(poll)[..] else { panic!("one lease") };
     assert_eq!(lease.task, task);
 
     let poll = env.take(worker, 100);
@@ -730,7 +731,7 @@ fn snapshot_starts_new_leases_and_drops_ended_ones() {
 fn delayed_task_is_leased_when_due() {
     let mut env = Harness::with_agents(&["echo"]);
     let not_before = Some(env.now + Duration::from_millis(500));
-    let later = |capability| TaskSpec { not_before, ..task(capability) };
+    let later = |capability| TaskDefinition { not_before, ..task(capability) };
     let (able, unable) = (env.submit_spec(later("echo")), env.submit_spec(later("sing")));
     env.advance(Duration::from_millis(490));
     assert_eq!(env.state(able), TaskState::Queued);

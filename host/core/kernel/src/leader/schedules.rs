@@ -53,7 +53,7 @@ impl Scheduler {
             };
             let step = next_step(schedule, now).inspect_err(warn).ok()?;
             let closes_period = step.missed.is_some() && cx.supports(FEATURE_LEVEL_CLOCK);
-            let applies_overlap = schedule.spec.overlap() != Overlap::Allow && cx.supports(FEATURE_LEVEL_QUOTAS);
+            let applies_overlap = schedule.spec.overlap != Overlap::Allow && cx.supports(FEATURE_LEVEL_QUOTAS);
             Some(ScheduleStep { closes_period, applies_overlap, ..step })
         });
         let steps: Vec<_> = steps.take(STEPS_MAX).collect();

@@ -61,7 +61,7 @@ pub(super) fn expand(operation: Operation) -> Result<Operation, RequestError> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{Submission, TaskSpec};
+    use quorate_types::{Submission, TaskDefinition};
 
     use super::*;
 
@@ -69,15 +69,18 @@ mod tests {
     fn expansion_restores_each_submission_up_to_a_limit() {
         let one = |nth: u64| {
             let queue = format!("queue-{}", nth / 2);
-            let spec =
-                TaskSpec { queue, idempotency_key: Some(nth.to_string()), ..TaskSpec::default() };
+            let spec = TaskDefinition {
+                queue,
+                idempotency_key: Some(nth.to_string()),
+                ..TaskDefinition::default()
+            };
             Submission { spec, nonce: (1, 2, nth), counts_lost: nth == 3, delay_ms: nth / 4 }
         };
         let submissions: Vec<_> = (0..6).map(one).collect();
         let sent = Operation::SubmitBatches(TaskBatch::group(submissions.clone()));
         assert_eq!(expand(sent), Ok(Request::Submit(submissions).into()));
 
-        let large = TaskSpec { queue: "q".repeat(1 << 20), ..TaskSpec::default() };
+        let large = TaskDefinition { queue: "q".repeat(1 << 20), ..TaskDefinition::default() };
         let pair = TaskBatch::group(vec![Submission::new(large, (1, 2, 3)); 2]).remove(0);
         let refused = expand(Operation::SubmitBatches(vec![pair; 32]));
         assert!(matches!(refused, Err(RequestError::TooLarge { .. })));

@@ -58,7 +58,9 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             })
             .with_records(TaskRead::Task(task))
         }
-        Request::Tasks(filter, consistency) => tasks::list(cx, filter.into(), false, consistency),
+        Request::Tasks(filter, consistency) => {
+            tasks::list(cx, quorate_types::queue::TaskQuery::from(filter).into(), consistency)
+        }
         Request::Explain(task, consistency) => {
             Plan::read(consistency, [shard_of(task)?], move |cx, _stale| tasks::explain(cx, task))
                 .with_records(TaskRead::Task(task))

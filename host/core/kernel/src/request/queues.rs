@@ -7,7 +7,7 @@ use quorate_ledger::{FEATURE_LEVEL_QUEUES, Schedule, ScheduleCommand, ShardComma
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::queue::{Listing, QueuePage, QueueRequest};
 use quorate_types::schedule::{
-    SchedulePage, ScheduleRequest, ScheduleView, group_of_schedule, schedule_not_found,
+    ScheduleInfo, ScheduleInfoPage, ScheduleRequest, group_of_schedule, schedule_not_found,
 };
 use quorate_types::{Reply, Request, RequestError, cbor};
 
@@ -27,7 +27,7 @@ pub(super) fn plan_queue(cx: &Ctx<'_>, request: QueueRequest) -> Planned {
     let mut shards = cx.config.layout.shards();
     Ok(match request {
         QueueRequest::Tasks(query, consistency) => {
-            super::tasks::list(cx, query, false, consistency)
+            super::tasks::list(cx, query.into(), consistency)
         }
         QueueRequest::List(listing, consistency) => {
             Plan::read(consistency, shards, move |cx, stale| Ok(list_queues(cx, &listing, stale)))
@@ -59,7 +59,7 @@ pub(super) fn plan_schedule(cx: &Ctx<'_>, request: ScheduleRequest) -> Plan {
         ScheduleRequest::Get(id, consistency) => {
             Plan::read(consistency, [group_of_schedule(layout, &id)], move |cx, stale| {
                 let schedule = cx.view.schedule(&id).ok_or_else(|| schedule_not_found(&id))?;
-                Ok(Reply::Schedules(SchedulePage {
+                Ok(Reply::Schedules(ScheduleInfoPage {
                     schedules: vec![view(schedule)],
                     cursor: None,
                     stale,
@@ -96,7 +96,7 @@ fn list_queues(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {
 }
 
 fn list_schedules(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {
-    let mut page = SchedulePage { stale, ..SchedulePage::default() };
+    let mut page = ScheduleInfoPage { stale, ..ScheduleInfoPage::default() };
     let (limit, mut bytes) = (page_size(listing), 0);
     for schedule in cx.view.schedules(&listing.namespace, listing.cursor.as_deref(), limit + 1) {
         if page.schedules.len() == limit || bytes >= PAGE_BYTES_MAX {
@@ -110,7 +110,7 @@ fn list_schedules(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {
 }
 
 /// A schedule's view, with its first firing even if the leader has not recorded that yet.
-fn view(schedule: &Schedule) -> ScheduleView {
+fn view(schedule: &Schedule) -> ScheduleInfo {
     let mut view = schedule.view();
     if schedule.due == Some(schedule.after) {
         let calendar = Calendar::of(&schedule.spec).ok();

@@ -43,7 +43,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: QuotaRequest) -> Planned {
 /// Whether a request has a label to which older nodes give no meaning.
 #[expect(clippy::wildcard_enum_match_arm, reason = "only these requests create tasks")]
 pub(super) fn is_used_by(request: &Request) -> bool {
-    let has_key = |task: &Submission| task.spec.fairness_key().is_some();
+    let has_key = |task: &Submission| task.spec.fairness_key.is_some();
     match request {
         Request::Submit(batch) => batch.iter().any(has_key),
         Request::Schedule(ScheduleRequest::Add(spec)) => spec.uses_quota_level(),

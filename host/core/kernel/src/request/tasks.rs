@@ -4,10 +4,10 @@ use quorate_ledger::{
     FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_GRAPH_KEYS,
     FEATURE_LEVEL_TEMPLATES, Ledger, ShardCommand, TaskBatch, TaskRead,
 };
-use quorate_types::queue::TaskQuery;
+use quorate_types::queue::TaskSearch;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::service::Consistency;
-use quorate_types::view::TaskPage;
+use quorate_types::task_info::TaskInfoPage;
 use quorate_types::{GroupId, Reply, RequestError, Submission, TaskId, Token};
 
 use super::plan::{Answer, Plan, Planned};
@@ -64,20 +64,15 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
 }
 
 pub(super) fn read(cx: &Ctx<'_>, task: TaskId, stale: bool) -> Answer {
-    let view = cx.view.task(task).ok_or_else(|| missing(cx, task))?;
+    let view = cx.view.task_with_workflow(task).ok_or_else(|| missing(cx, task))?;
     Ok(Reply::Task(Box::new(view), stale))
 }
 
-pub(super) fn list(
-    cx: &Ctx<'_>,
-    query: TaskQuery,
-    only_roots: bool,
-    consistency: Consistency,
-) -> Plan {
-    let records = TaskRead::Page { query: Box::new(query.clone()), only_roots };
+pub(super) fn list(cx: &Ctx<'_>, search: TaskSearch, consistency: Consistency) -> Plan {
+    let records = TaskRead::Page(Box::new(search.clone()));
     let plan = Plan::read(consistency, cx.config.layout.shards(), move |cx, stale| {
-        let (page, skipped) = cx.view.find_with_skipped(&query, only_roots)?;
-        let page = TaskPage { stale, ..page };
+        let (page, skipped) = cx.view.search(&search)?;
+        let page = TaskInfoPage { stale, ..page };
         Ok(if skipped.is_empty() { Reply::Tasks(page) } else { Reply::PartialTasks(page, skipped) })
     });
     plan.with_records(records)

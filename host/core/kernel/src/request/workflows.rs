@@ -2,6 +2,7 @@
 
 use quorate_ledger::{Ledger, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
+use quorate_types::queue::TaskSearch;
 use quorate_types::service::{Consistency, WorkflowRequest};
 use quorate_types::workflow::WRITE_BYTES_MAX;
 use quorate_types::{GroupId, Reply, TaskId, cbor};
@@ -57,7 +58,10 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
             })
             .with_records(records)
         }
-        WorkflowRequest::Roots(query, consistency) => list(cx, query, true, consistency),
+        WorkflowRequest::Roots(query, consistency) => {
+            list(cx, TaskSearch::from(query).roots(), consistency)
+        }
+        WorkflowRequest::Search(search, consistency) => list(cx, search, consistency),
     })
 }
 

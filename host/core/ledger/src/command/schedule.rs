@@ -3,14 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use quorate_types::queue::ScopedName;
-use quorate_types::schedule::ScheduleSpec;
+use quorate_types::schedule::ScheduleDefinition;
 use quorate_types::{Index, Time};
 
 /// A change to a shard's schedules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScheduleCommand {
     /// Adds a schedule, unless it exists with the same definition.
-    Add(Box<ScheduleSpec>),
+    Add(Box<ScheduleDefinition>),
     /// Pauses a schedule, or with `false` resumes it from now on.
     SetPaused(ScopedName, bool),
     /// Removes a schedule.

@@ -4,9 +4,11 @@
 //! Both types are encoded as CBOR arrays, in the order that their `serialize` lists, so that even a
 //! batch of one task is spared the field names of a [`Submission`].
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use quorate_types::{Payload, Retry, Submission, TaskSpec, Timeouts, TraceId, cbor};
+use quorate_types::{Payload, Retry, Submission, TaskDefinition, Timeouts, TraceId, cbor};
 
 /// The (node, incarnation, sequence number) of a submission.
 pub(crate) type SubmitNonce = (u64, u64, u64);
@@ -15,7 +17,7 @@ pub(crate) type SubmitNonce = (u64, u64, u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskBatch {
     /// The specification, with defaults in the fields that each task has for itself.
-    pub(crate) template: TaskSpec,
+    pub(crate) template: TaskDefinition,
     pub(crate) counts_lost: bool,
     pub(crate) delay_ms: u64,
     pub(crate) tasks: Vec<BatchedTask>,
@@ -61,7 +63,7 @@ impl TaskBatch {
     pub fn into_submissions(self) -> impl Iterator<Item = Submission> {
         let Self { template, counts_lost, delay_ms, tasks } = self;
         tasks.into_iter().map(move |BatchedTask { input, idempotency_key, trace, nonce }| {
-            let spec = TaskSpec { input, idempotency_key, trace, ..template.clone() };
+            let spec = TaskDefinition { input, idempotency_key, trace, ..template.clone() };
             Submission { spec, nonce, counts_lost, delay_ms }
         })
     }
@@ -70,7 +72,7 @@ impl TaskBatch {
 impl Serialize for TaskBatch {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { template, counts_lost, delay_ms, tasks } = self;
-        let TaskSpec {
+        let TaskDefinition {
             namespace,
             queue,
             capabilities,
@@ -82,14 +84,15 @@ impl Serialize for TaskBatch {
             timeouts: Timeouts { queue_ms, start_ms, heartbeat_ms, run_ms },
             retry: Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm },
             idempotency_key: _,
-            labels,
+            labels: _,
+            fairness_key: _,
             trace: _,
             retention_ms,
             deterministic,
             liars_max,
         } = template;
         (
-            (namespace, queue, capabilities, content_type, priority, labels),
+            (namespace, queue, capabilities, content_type, priority, template.all_labels()),
             (not_before, deadline, delay_ms, retention_ms),
             (queue_ms, start_ms, heartbeat_ms, run_ms),
             (attempts_max, backoff_ms, backoff_max_ms, jitter_ppm, counts_lost),
@@ -110,7 +113,7 @@ impl<'de> Deserialize<'de> for TaskBatch {
             (deterministic, liars_max),
             tasks,
         ) = Deserialize::deserialize(deserializer)?;
-        let template = TaskSpec {
+        let template = TaskDefinition {
             namespace,
             queue,
             capabilities,
@@ -122,13 +125,14 @@ impl<'de> Deserialize<'de> for TaskBatch {
             timeouts: Timeouts { queue_ms, start_ms, heartbeat_ms, run_ms },
             retry: Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm },
             idempotency_key: None,
-            labels,
+            labels: BTreeMap::new(),
+            fairness_key: None,
             trace: TraceId::default(),
             retention_ms,
             deterministic,
             liars_max,
         };
-        Ok(Self { template, counts_lost, delay_ms, tasks })
+        Ok(Self { template: template.with_all_labels(labels), counts_lost, delay_ms, tasks })
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::{Faults, RequestError, Submission, TaskId, TaskSpec, TaskState, Token};
+use quorate_types::{Faults, RequestError, Submission, TaskDefinition, TaskId, TaskState, Token};
 
 use super::archive::Archive;
 use super::listing::Listing;
@@ -53,7 +53,11 @@ impl Ctx<'_> {
     }
 
     /// Checks that the deadline has not passed and that the quotas and the queue have capacity.
-    pub(super) fn admit(&self, spec: &TaskSpec, journal_bytes: u64) -> Result<(), RequestError> {
+    pub(super) fn admit(
+        &self,
+        spec: &TaskDefinition,
+        journal_bytes: u64,
+    ) -> Result<(), RequestError> {
         let now = self.at.civil;
         if spec.deadline.is_some_and(|deadline| deadline <= now) {
             return Err(RequestError::Invalid(format!(

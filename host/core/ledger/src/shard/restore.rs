@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use quorate_types::queue::ScopedName;
-use quorate_types::{Digest, TaskId, TaskSpec};
+use quorate_types::{Digest, TaskDefinition, TaskId};
 
 use super::archive::Pack;
 use super::counters::ShardCounters;
@@ -47,7 +47,7 @@ impl Shard {
     }
 
     /// Like [`Self::restore_task`], and shares the task's strings with others of its kind.
-    pub(crate) fn restore_stored_task(&mut self, stored: StoredTask<'_, TaskSpec>) -> bool {
+    pub(crate) fn restore_stored_task(&mut self, stored: StoredTask<'_, TaskDefinition>) -> bool {
         let task = stored.into_task(&mut self.specs);
         self.restore_task(task)
     }

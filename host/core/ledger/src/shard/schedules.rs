@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::queue::ScopedName;
 use quorate_types::schedule::{
-    LABEL_SCHEDULE, LABEL_SCHEDULED_FOR, Overlap, ScheduleSpec, ScheduleView, schedule_not_found,
+    LABEL_SCHEDULE, LABEL_SCHEDULED_FOR, Overlap, ScheduleDefinition, ScheduleInfo,
+    schedule_not_found,
 };
 use quorate_types::view::Submitted;
-use quorate_types::{Index, RequestError, Submission, TaskId, TaskSpec, Time, TraceId};
+use quorate_types::{Index, RequestError, Submission, TaskDefinition, TaskId, Time, TraceId};
 
 use super::blobs::Blobs;
 use super::context::Ctx;
@@ -38,7 +39,7 @@ const PERIODS_MAX: usize = 16;
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
     /// The definition.
-    pub spec: Arc<ScheduleSpec>,
+    pub spec: Arc<ScheduleDefinition>,
     /// The index of the entry that last changed the record.
     pub revision: Index,
     /// No firing at or before this time will be submitted.
@@ -54,11 +55,11 @@ pub struct Schedule {
     periods: Vec<(Time, Time)>,
 }
 
-impl Canonical for ScheduleSpec {
+impl Canonical for ScheduleDefinition {
     fn write(&self, out: &mut HashWriter) {
         [&self.name, &self.cron, &self.time_zone].into_iter().for_each(|text| text.write(out));
         (self.paused, self.counts_lost).write(out);
-        self.task.write(out);
+        self.task_with_overlap().write(out);
     }
 }
 
@@ -125,7 +126,7 @@ impl Schedule {
 
     /// Whether the next firing has to wait, for the previous task or for a quota.
     pub(crate) fn is_held_back(&self, tasks: &Tasks, limiter: Limiter<'_>) -> bool {
-        match (self.spec.overlap(), self.unfinished_firing(tasks)) {
+        match (self.spec.overlap, self.unfinished_firing(tasks)) {
             (Overlap::Queue, Some(_previous)) => true,
             (Overlap::Skip | Overlap::Cancel, Some(_previous)) => false,
             _ => limiter.check_waiting(&self.spec.task).is_err(),
@@ -133,15 +134,16 @@ impl Schedule {
     }
 
     /// The API's view. Its `next` is [`Self::due`].
-    pub fn view(&self) -> ScheduleView {
+    pub fn view(&self) -> ScheduleInfo {
         let spec = &self.spec;
-        ScheduleView {
+        ScheduleInfo {
             namespace: spec.task.namespace.clone(),
             name: spec.name.clone(),
             cron: spec.cron.clone(),
             time_zone: spec.time_zone.clone(),
             paused: spec.paused,
             task: spec.task.clone(),
+            overlap: spec.overlap,
             created: self.created,
             next: self.due,
             fired: self.fired,
@@ -160,15 +162,15 @@ pub(crate) struct Schedules {
     sum: SetHash,
 }
 
-fn labelled_task(spec: &ScheduleSpec, time: String) -> TaskSpec {
-    let mut task = spec.task.clone();
+fn labelled_task(spec: &ScheduleDefinition, time: String) -> TaskDefinition {
+    let mut task = spec.task_with_overlap();
     task.labels.insert(LABEL_SCHEDULE.to_owned(), spec.name.clone());
     task.labels.insert(LABEL_SCHEDULED_FOR.to_owned(), time);
     task
 }
 
 /// Validates everything but the cron expression and the time zone, which the proposer checks.
-fn check_schedule(spec: &ScheduleSpec) -> Result<(), RequestError> {
+fn check_schedule(spec: &ScheduleDefinition) -> Result<(), RequestError> {
     let (name, task) = (&spec.name, &spec.task);
     check_plain_name("the field `name`", name)?;
     let per_firing = [
@@ -238,7 +240,7 @@ impl Schedules {
         &mut self,
         cx: &mut Ctx<'_>,
         caps: &Caps,
-        mut spec: ScheduleSpec,
+        mut spec: ScheduleDefinition,
     ) -> Result<(), RequestError> {
         check_schedule(&spec)?;
         if let Some(existing) = self.records.get(&spec.id()) {
@@ -324,7 +326,7 @@ impl Schedules {
         let record = self.records.get(&schedule);
         let mut record = record.filter(|record| record.revision == revision)?.clone();
         let previous = record.unfinished_firing(cx.tasks()).filter(|_task| applies_overlap);
-        let overlap = record.spec.overlap();
+        let overlap = record.spec.overlap;
         if firing.is_some() && previous.is_some() && overlap == Overlap::Queue {
             return None;
         }
@@ -349,7 +351,7 @@ impl Schedules {
             let digest = digest_of("firing", &(schedule, time, cx.at.index));
             let trace =
                 TraceId(digest.0.first_chunk().map_or(0, |bytes| u128::from_be_bytes(*bytes)));
-            let task = TaskSpec { trace, ..labelled_task(&record.spec, text) };
+            let task = TaskDefinition { trace, ..labelled_task(&record.spec, text) };
             let counts_lost = record.spec.counts_lost;
             let submission = Submission { counts_lost, ..Submission::new(task, nonce) };
             let task = match submit_one(cx, journals, submission) {

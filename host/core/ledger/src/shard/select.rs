@@ -2,7 +2,7 @@
 //! pages, one entry each, so that it does not hold up other entries.
 
 use quorate_types::recovery::{TaskSelector, TasksChanged};
-use quorate_types::{RequestError, TaskId, TaskSpec, TaskState};
+use quorate_types::{RequestError, TaskDefinition, TaskId, TaskState};
 
 use super::context::Ctx;
 use super::journals::Journals;
@@ -159,7 +159,7 @@ fn select(
     let end = unread.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     let next = ids.get(end).copied().or_else(|| tasks.start_of_next_shard());
 
-    let has_labels = |spec: &TaskSpec| labels.iter().all(|label| label.matches(spec));
+    let has_labels = |spec: &TaskDefinition| labels.iter().all(|label| label.selects(spec));
     let is_in_queue = |name: &str| queue.as_ref().is_none_or(|queue| queue == name);
     ids.truncate(end);
     ids.retain(|id| match tasks.get(*id) {

@@ -1,4 +1,4 @@
-//! A task's specification as a shard holds it. Most of a [`TaskSpec`] repeats from task to task, so
+//! A task's specification as a shard holds it. Most of a [`TaskDefinition`] repeats from task to task, so
 //! tasks share that part, and only those that have labels or times pay for them.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,9 @@ use imbl::OrdMap;
 use serde::{Serialize, Serializer};
 
 use quorate_types::task::LABEL_FAIRNESS_KEY;
-use quorate_types::{Digest, Payload, Requirements, Retry, TaskSpec, Time, Timeouts, TraceId};
+use quorate_types::{
+    Digest, Payload, Requirements, Retry, TaskDefinition, Time, Timeouts, TraceId,
+};
 
 use crate::command::SubmitNonce;
 use crate::set_hash::digest_of;
@@ -20,11 +22,11 @@ use crate::set_hash::digest_of;
 const CACHED_MAX: usize = 4096;
 
 /// The digest of a specification, which stands for it in the task's hash.
-pub(super) fn body_digest(spec: &TaskSpec) -> Digest {
+pub(super) fn body_digest(spec: &TaskDefinition) -> Digest {
     digest_of("task-spec", spec)
 }
 
-/// The fields of a [`TaskSpec`] that tasks of one kind have in common.
+/// The fields of a [`TaskDefinition`] that tasks of one kind have in common.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SharedSpec {
     /// The task's namespace.
@@ -43,13 +45,13 @@ pub struct SharedSpec {
 }
 
 impl SharedSpec {
-    /// The same as [`TaskSpec::is_compared`].
+    /// The same as [`TaskDefinition::is_compared`].
     pub const fn is_compared(&self) -> bool {
         self.deterministic || self.liars_max > 0
     }
 
-    fn of(spec: &TaskSpec) -> Self {
-        let TaskSpec { priority, retention_ms, deterministic, liars_max, .. } = *spec;
+    fn of(spec: &TaskDefinition) -> Self {
+        let TaskDefinition { priority, retention_ms, deterministic, liars_max, .. } = *spec;
         Self {
             namespace: spec.namespace.clone(),
             queue: spec.queue.clone(),
@@ -64,7 +66,7 @@ impl SharedSpec {
         }
     }
 
-    fn is_part_of(&self, spec: &TaskSpec) -> bool {
+    fn is_part_of(&self, spec: &TaskDefinition) -> bool {
         let Self {
             namespace,
             queue,
@@ -85,7 +87,7 @@ impl SharedSpec {
 }
 
 /// A hash of the fields that [`SharedSpec`] has.
-fn fingerprint(spec: &TaskSpec) -> u64 {
+fn fingerprint(spec: &TaskDefinition) -> u64 {
     let Timeouts { queue_ms, start_ms, heartbeat_ms, run_ms } = spec.timeouts;
     let Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm } = spec.retry;
     let mut hasher = DefaultHasher::new();
@@ -116,9 +118,10 @@ struct Extras {
     deadline: Option<Time>,
     /// Ordered by name. A `BTreeMap` takes over 500 bytes for a single label.
     labels: Box<[(Box<str>, Box<str>)]>,
+    fairness_key: Option<Box<str>>,
 }
 
-/// A [`TaskSpec`] in compact form, with the nonce of its submission.
+/// A [`TaskDefinition`] in compact form, with the nonce of its submission.
 #[derive(Clone, Debug)]
 pub(crate) struct Spec {
     kind: Arc<Kind>,
@@ -157,21 +160,24 @@ impl Spec {
         if let Identity::Nonce(nonce) = self.identity { Some(nonce) } else { None }
     }
 
+    /// The same as [`TaskDefinition::all_labels`].
     pub(crate) fn labels<'a, T: From<&'a str> + Ord>(&'a self) -> BTreeMap<T, T> {
-        let labels = self.extras.iter().flat_map(|extras| extras.labels.iter());
-        labels.map(|(name, value)| (T::from(&**name), T::from(&**value))).collect()
+        let key = self.fairness_key().map(|key| (LABEL_FAIRNESS_KEY, key));
+        self.own_labels().chain(key).map(|(name, value)| (T::from(name), T::from(value))).collect()
     }
 
-    /// An empty key counts as none.
+    fn own_labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        let labels = self.extras.iter().flat_map(|extras| extras.labels.iter());
+        labels.map(|(name, value)| (&**name, &**value))
+    }
+
     pub(crate) fn fairness_key(&self) -> Option<&str> {
-        let labels = &self.extras.as_ref()?.labels;
-        let (_name, key) = labels.iter().find(|(name, _value)| &**name == LABEL_FAIRNESS_KEY)?;
-        Some(&**key).filter(|key| !key.is_empty())
+        self.extras.as_ref()?.fairness_key.as_deref()
     }
 
     /// The specification as it was submitted.
-    pub(crate) fn expand(&self) -> TaskSpec {
-        TaskSpec {
+    pub(crate) fn expand(&self) -> TaskDefinition {
+        TaskDefinition {
             namespace: self.namespace.clone(),
             queue: self.queue.clone(),
             capabilities: self.capabilities.clone(),
@@ -183,7 +189,8 @@ impl Spec {
             timeouts: self.timeouts.clone(),
             retry: self.retry.clone(),
             idempotency_key: self.key().map(str::to_owned),
-            labels: self.labels(),
+            labels: self.own_labels().map(|(name, value)| (name.into(), value.into())).collect(),
+            fairness_key: self.fairness_key().map(str::to_owned),
             trace: self.trace,
             retention_ms: self.retention_ms,
             deterministic: self.deterministic,
@@ -192,7 +199,7 @@ impl Spec {
     }
 }
 
-/// Has the encoding of [`TaskSpec`], and spares a snapshot the allocations of [`Spec::expand`].
+/// Has the encoding of [`TaskDefinition`], and spares a snapshot the allocations of [`Spec::expand`].
 #[derive(Serialize)]
 struct BorrowedSpec<'a> {
     namespace: &'a str,
@@ -256,7 +263,7 @@ pub(crate) struct Template {
 
 impl Template {
     /// Takes the remaining fields from `spec`. The nonce is kept only without an idempotency key.
-    pub(crate) fn fill(&self, spec: &mut TaskSpec, nonce: Option<SubmitNonce>) -> Spec {
+    pub(crate) fn fill(&self, spec: &mut TaskDefinition, nonce: Option<SubmitNonce>) -> Spec {
         let identity = match spec.idempotency_key.take() {
             Some(key) => Identity::Key(key.into()),
             None => nonce.map_or(Identity::None, Identity::Nonce),
@@ -271,21 +278,22 @@ impl Template {
 pub(crate) struct SpecCache(OrdMap<u64, Arc<Kind>>);
 
 impl SpecCache {
-    pub(crate) fn compact(&mut self, mut spec: TaskSpec, nonce: Option<SubmitNonce>) -> Spec {
+    pub(crate) fn compact(&mut self, mut spec: TaskDefinition, nonce: Option<SubmitNonce>) -> Spec {
         self.template(&spec).fill(&mut spec, nonce)
     }
 
-    pub(crate) fn template(&mut self, spec: &TaskSpec) -> Template {
-        let TaskSpec { not_before, deadline, ref labels, .. } = *spec;
-        let extras =
-            (not_before.is_some() || deadline.is_some() || !labels.is_empty()).then(|| {
-                let labels = labels.iter().map(|(name, value)| (name[..].into(), value[..].into()));
-                Arc::new(Extras { not_before, deadline, labels: labels.collect() })
-            });
+    pub(crate) fn template(&mut self, spec: &TaskDefinition) -> Template {
+        let TaskDefinition { not_before, deadline, ref labels, ref fairness_key, .. } = *spec;
+        let has_times = not_before.is_some() || deadline.is_some();
+        let extras = (has_times || !labels.is_empty() || fairness_key.is_some()).then(|| {
+            let labels = labels.iter().map(|(name, value)| (name[..].into(), value[..].into()));
+            let fairness_key = fairness_key.as_deref().map(Box::from);
+            Arc::new(Extras { not_before, deadline, labels: labels.collect(), fairness_key })
+        });
         Template { kind: self.share(spec), extras }
     }
 
-    fn share(&mut self, spec: &TaskSpec) -> Arc<Kind> {
+    fn share(&mut self, spec: &TaskDefinition) -> Arc<Kind> {
         let fingerprint = fingerprint(spec);
         if let Some(known) = self.0.get(&fingerprint).filter(|known| known.spec.is_part_of(spec)) {
             return Arc::clone(known);
@@ -309,7 +317,7 @@ mod tests {
     #[test]
     fn compact_form_keeps_every_field_and_the_encoding() {
         let text = |text: &str| text.to_owned();
-        let full = TaskSpec {
+        let full = TaskDefinition {
             namespace: text("space"),
             queue: text("queue"),
             capabilities: vec![text("b"), text("a")],
@@ -322,14 +330,15 @@ mod tests {
             retry: Retry { attempts_max: 4, ..Retry::default() },
             idempotency_key: Some(text("key")),
             labels: [(text("z"), text("1")), (text("y"), text("2"))].into(),
+            fairness_key: Some(text("tenant")),
             trace: TraceId(5),
             retention_ms: 6,
             deterministic: true,
             liars_max: 1,
         };
-        let only_deadline = TaskSpec { deadline: Some(Time(2)), ..TaskSpec::default() };
+        let only_deadline = TaskDefinition { deadline: Some(Time(2)), ..TaskDefinition::default() };
         let mut cache = SpecCache::default();
-        for spec in [TaskSpec::default(), only_deadline, full] {
+        for spec in [TaskDefinition::default(), only_deadline, full] {
             let compact = cache.compact(spec.clone(), Some((1, 2, 3)));
             assert_eq!(compact.expand(), spec);
             assert_eq!(cbor::encode(&compact), cbor::encode(&spec));
@@ -342,7 +351,8 @@ mod tests {
     fn tasks_of_one_kind_share_their_strings_and_the_cache_is_bounded() {
         let mut cache = SpecCache::default();
         let mut kind = |retention_ms, trace| {
-            let spec = TaskSpec { retention_ms, trace: TraceId(trace), ..TaskSpec::default() };
+            let spec =
+                TaskDefinition { retention_ms, trace: TraceId(trace), ..TaskDefinition::default() };
             cache.compact(spec, None).kind
         };
         assert!(Arc::ptr_eq(&kind(1, 1), &kind(1, 2)));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_types::view::Submitted;
-use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec};
+use quorate_types::{Digest, RequestError, Submission, TaskDefinition, TaskId};
 
 use super::archive::Fingerprint;
 use super::context::Ctx;
@@ -15,8 +15,8 @@ use crate::limits::check_task;
 use crate::outcome::Outcome;
 
 /// Compares two specifications, ignoring the trace id, which differs for every request.
-fn same_but_trace(one: &TaskSpec, other: &TaskSpec) -> bool {
-    *one == TaskSpec { trace: one.trace, ..other.clone() }
+fn same_but_trace(one: &TaskDefinition, other: &TaskDefinition) -> bool {
+    *one == TaskDefinition { trace: one.trace, ..other.clone() }
 }
 
 /// The treatment of a task whose idempotency key belongs to a graph.
@@ -106,7 +106,7 @@ fn submit_like(
 fn prior(
     cx: &Ctx<'_>,
     journals: &Journals,
-    spec: &TaskSpec,
+    spec: &TaskDefinition,
     nonce: SubmitNonce,
     body: Digest,
     graph_keys: GraphKeys,

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::attestation::{Attestation, Attester};
-use quorate_types::view::{Decision, LeaseView, TaskView};
+use quorate_types::task_info::TaskInfo;
+use quorate_types::view::{Decision, LeaseView};
 use quorate_types::{
-    AgentId, Digest, EventKind, Incarnation, NodeId, Payload, PolicyEpoch, Requirements, TaskId,
-    TaskSpec, TaskState, Time, Token,
+    AgentId, Digest, EventKind, Incarnation, NodeId, Payload, PolicyEpoch, Requirements,
+    TaskDefinition, TaskId, TaskState, Time, Token,
 };
 
 pub(crate) use self::attempt::SUSPENDED;
@@ -336,7 +337,7 @@ impl Task {
     }
 
     /// Replaces the specification. The task keeps its nonce.
-    pub(super) fn respecify(&mut self, spec: TaskSpec, specs: &mut SpecCache) {
+    pub(super) fn respecify(&mut self, spec: TaskDefinition, specs: &mut SpecCache) {
         self.body = body_digest(&spec);
         self.spec = specs.compact(spec, self.spec.nonce());
     }
@@ -362,7 +363,7 @@ impl Task {
         }
 
         let not_before = Some(created + not_before.since(was_created));
-        self.respecify(TaskSpec { not_before, ..self.spec.expand() }, specs);
+        self.respecify(TaskDefinition { not_before, ..self.spec.expand() }, specs);
     }
 
     /// Appends a routing decision, evicting the oldest at the limit.
@@ -383,8 +384,8 @@ impl Task {
         }
     }
 
-    pub(crate) fn view(&self, clock: &CivilClock) -> TaskView {
-        TaskView {
+    pub(crate) fn view(&self, clock: &CivilClock) -> TaskInfo {
+        TaskInfo {
             id: self.id,
             spec: self.spec.expand(),
             state: self.state(),
@@ -396,6 +397,7 @@ impl Task {
             created: clock.display(self.created),
             finished: self.finished().map(|at| clock.display(at)),
             found: self.progress().attestations.clone(),
+            workflow: None,
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use quorate_types::doctor::Evictions;
-use quorate_types::{Faults, RequestError, TaskId, TaskSpec, TaskState, Time};
+use quorate_types::{Faults, RequestError, TaskDefinition, TaskId, TaskState, Time};
 
 use self::identities::Identities;
 use super::hint::Hint;
@@ -175,7 +175,7 @@ impl Tasks {
     }
 
     /// The task that has the idempotency key of `spec`.
-    pub(super) fn by_key(&self, spec: &TaskSpec) -> Option<TaskId> {
+    pub(super) fn by_key(&self, spec: &TaskDefinition) -> Option<TaskId> {
         self.index.identities.by_key(spec)
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use imbl::OrdMap;
 use quorate_types::agent::{AgentOptions, AgentQuery, LivenessChange, Registration};
 use quorate_types::rng::Rng;
-use quorate_types::{AgentId, AgentSpec, Incarnation, Index, RequestError, TaskSpec};
+use quorate_types::{AgentId, AgentSpec, Incarnation, Index, RequestError, TaskDefinition};
 
 use super::fixture::*;
 use crate::feeds::catch_up;
@@ -178,11 +178,11 @@ fn tasks_are_found_by_queue_through_delays_leases_and_snapshots() {
     let mut world = World::newest();
     world.apply(serving(worker("named"), &["a", "unused"]));
     world.adopt();
-    let queued = |queue: &str| TaskSpec { queue: queue.to_owned(), ..task(&["work"]) };
+    let queued = |queue: &str| TaskDefinition { queue: queue.to_owned(), ..task(&["work"]) };
     let other = world.submit(queued("b"));
     let first = world.submit(queued("a"));
     let not_before = Some(world.now + Duration::from_secs(1));
-    let delayed = world.submit(TaskSpec { not_before, ..queued("a") });
+    let delayed = world.submit(TaskDefinition { not_before, ..queued("a") });
     let wanted = queued("a").requirements();
     let ready = |world: &World, queue| -> Vec<_> {
         world.ledger.ready_in(&wanted, queue, world.now).map(|task| task.id).collect()

@@ -2,7 +2,7 @@
 
 use quorate_types::idempotency::Idempotency;
 use quorate_types::{
-    Digest, Faults, Index, Submission, TaskId, TaskSpec, TaskState, Time, Token, TraceId,
+    Digest, Faults, Index, Submission, TaskDefinition, TaskId, TaskState, Time, Token, TraceId,
 };
 
 use super::fixture::{N1, World, assignment, complete, task, text};
@@ -59,7 +59,7 @@ fn mixed_submissions() -> Vec<Submission> {
             let number = u64::try_from(all.len()).expect("few");
             let idempotency_key = key.map(|key| format!("{kind}-{key}"));
             let (input, trace) = (text(input), TraceId(number.into()));
-            let spec = TaskSpec { input, idempotency_key, trace, ..task(&["x"]) };
+            let spec = TaskDefinition { input, idempotency_key, trace, ..task(&["x"]) };
             let mut one = Submission::new(spec, (2, 1, number));
             change(&mut one);
             all.push(one);
@@ -87,7 +87,7 @@ fn tasks_with_a_template_have_the_outcomes_events_and_state_of_plain_submissions
 
 #[test]
 fn log_holds_a_template_once() {
-    let spec = TaskSpec { content_type: "text/peculiar".to_owned(), ..task(&["x"]) };
+    let spec = TaskDefinition { content_type: "text/peculiar".to_owned(), ..task(&["x"]) };
     let all = (0..100).map(|number| Submission::new(spec.clone(), (2, 1, number))).collect();
     let entry = Command::from(ShardCommand::SubmitBatches(TaskBatch::group(all))).encode(Time(1));
     assert_eq!(entry.windows(8).filter(|bytes| bytes == b"peculiar").count(), 1);

@@ -6,10 +6,10 @@ use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::idempotency::{Idempotency, KeyOwner};
 use quorate_types::kv::{KvOperation, KvRequest, LockKind, LockOp, Op, OperationResult, RequestId};
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{Quota, QuotaChange, StoredAmounts};
-use quorate_types::schedule::ScheduleSpec;
+use quorate_types::quota::{QuotaChange, QuotaRule, StoredAmounts};
+use quorate_types::schedule::ScheduleDefinition;
 use quorate_types::swarm::SwarmChange;
-use quorate_types::{AgentSpec, Digest, RequestError, TaskSpec};
+use quorate_types::{AgentSpec, Digest, RequestError, TaskDefinition};
 
 use super::fixture::{World, joiner, worker};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 };
 
 fn change(name: &str, edit: impl FnOnce(&mut StoredAmounts)) -> Box<QuotaChange> {
-    let mut quota = Quota::default();
+    let mut quota = QuotaRule::default();
     edit(&mut quota.stored);
     let quota = Some(quota).filter(|it| !it.stored.is_empty());
     Box::new(QuotaChange { id: ScopedName::new("team", name), quota, is_confined: false })
@@ -133,8 +133,8 @@ fn schedules_are_capped() {
     let mut world = capped(|it| it.schedules = Some(1));
     let added =
         [("team", "a"), ("team", "a"), ("team", "b"), ("teams", "b")].map(|(namespace, name)| {
-            let task = TaskSpec { namespace: namespace.into(), ..TaskSpec::default() };
-            let spec = ScheduleSpec::new(name, "* * * * *", task);
+            let task = TaskDefinition { namespace: namespace.into(), ..TaskDefinition::default() };
+            let spec = ScheduleDefinition::new(name, "* * * * *", task);
             world.outcome(ShardCommand::Schedule(ScheduleCommand::Add(Box::new(spec))))
                 == Outcome::Done
         });

@@ -282,7 +282,7 @@ fn shard_commands() -> Samples<ShardCommand> {
 }
 
 fn quota_with_caps() -> Box<quorate_types::quota::QuotaChange> {
-    let mut quota = quorate_types::quota::Quota::default();
+    let mut quota = quorate_types::quota::QuotaRule::default();
     quota.stored = quota.stored.zip(quota.stored, |_, _| Some(7));
     Box::new(quorate_types::quota::QuotaChange { quota: Some(quota), ..*quota_change() })
 }

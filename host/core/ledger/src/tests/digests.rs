@@ -8,7 +8,7 @@ use quorate_types::rollout::{Plan, RolloutEvent, Stage, Step};
 use quorate_types::view::Decision;
 use quorate_types::{
     AgentId, AgentSpec, Digest, GroupId, Incarnation, Index, LoadSample, NodeId, Payload,
-    PolicyEpoch, TaskId, TaskSpec, Time, Token, TraceId,
+    PolicyEpoch, TaskDefinition, TaskId, Time, Token, TraceId,
 };
 
 use super::fixture::{N1, World, agent, member, text};
@@ -37,8 +37,8 @@ fn blob(content: &[u8], size: u64) -> Payload {
 fn task_spec_affects_digest() {
     let named = |names: &[&str]| -> Vec<String> { names.iter().map(ToString::to_string).collect() };
     let label = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    assert_distinct::<TaskSpec>(
-        &TaskSpec::default(),
+    assert_distinct::<TaskDefinition>(
+        &TaskDefinition::default(),
         &[
             &|spec| spec.namespace.push('x'),
             &|spec| spec.queue.push('x'),
@@ -93,7 +93,7 @@ fn task_state_and_history_affect_digest() {
         result: Digest::default(),
         signature: [Digest::default(); 2],
     };
-    let spec = SpecCache::default().compact(TaskSpec::default(), None);
+    let spec = SpecCache::default().compact(TaskDefinition::default(), None);
     let task = Task::new(TaskId::new(0, 1), Time(1), spec, Digest::default());
     let completed =
         |token, result: &str| Phase::Completed { at: Time(7), token, result: text(result) };

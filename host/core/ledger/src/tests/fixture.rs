@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::access::Joiner;
-use quorate_types::view::{Submitted, TaskView};
+use quorate_types::task_info::TaskInfo;
+use quorate_types::view::Submitted;
 use quorate_types::{
     AgentId, AgentSpec, Digest, EventKind, Faults, GroupId, Incarnation, Index, LoadSample, NodeId,
-    Payload, PolicyEpoch, RequestError, ShardLayout, Submission, TaskId, TaskSpec, TaskState, Time,
-    Token,
+    Payload, PolicyEpoch, RequestError, ShardLayout, Submission, TaskDefinition, TaskId, TaskState,
+    Time, Token,
 };
 
 use crate::limits::Limits;
@@ -173,7 +174,7 @@ impl World {
 
     pub(super) fn submit_with_nonce(
         &mut self,
-        spec: TaskSpec,
+        spec: TaskDefinition,
         nonce: u64,
     ) -> Result<Submitted, RequestError> {
         self.try_submit(Submission::new(spec, (1, 1, nonce)))
@@ -185,7 +186,7 @@ impl World {
         responses.remove(0)
     }
 
-    pub(super) fn submit(&mut self, spec: TaskSpec) -> TaskId {
+    pub(super) fn submit(&mut self, spec: TaskDefinition) -> TaskId {
         self.nonce += 1;
         self.submit_with_nonce(spec, self.nonce).expect("a valid task").id
     }
@@ -208,7 +209,7 @@ impl World {
         epoch
     }
 
-    pub(super) fn task(&self, id: TaskId) -> TaskView {
+    pub(super) fn task(&self, id: TaskId) -> TaskInfo {
         self.ledger.task(id).expect("a record")
     }
 
@@ -271,9 +272,9 @@ pub(super) fn worker(name: &str) -> AgentSpec {
     AgentSpec { hosted: false, ..agent(name, N1, Incarnation(1), &["work"]) }
 }
 
-pub(super) fn task(capabilities: &[&str]) -> TaskSpec {
+pub(super) fn task(capabilities: &[&str]) -> TaskDefinition {
     let capabilities = capabilities.iter().map(|name| (*name).to_owned()).collect();
-    TaskSpec { capabilities, ..TaskSpec::default() }
+    TaskDefinition { capabilities, ..TaskDefinition::default() }
 }
 
 pub(super) fn assignment(

@@ -6,8 +6,8 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use quorate_types::{
-    AgentId, Faults, GroupId, Incarnation, Index, NodeId, PolicyEpoch, Submission, TaskId,
-    TaskSpec, TaskState, Time, Timeouts, Token,
+    AgentId, Faults, GroupId, Incarnation, Index, NodeId, PolicyEpoch, Submission, TaskDefinition,
+    TaskId, TaskState, Time, Timeouts, Token,
 };
 
 use super::fixture::{
@@ -249,7 +249,7 @@ impl History {
     fn submit(&mut self, kind: usize, key: Option<u8>, body: u8, has_timeouts: bool) {
         self.nonce += u64::from(!has_timeouts);
         let timeouts = Timeouts { queue_ms: has_timeouts.then_some(700), ..Timeouts::default() };
-        let spec = TaskSpec {
+        let spec = TaskDefinition {
             namespace: format!("team-{}", kind % 2),
             input: text(&"x".repeat(40 + usize::from(body))),
             idempotency_key: key.map(|key| key.to_string()),

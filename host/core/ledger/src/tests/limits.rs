@@ -1,7 +1,7 @@
 //! Validation: a field at its limit is accepted, and one step beyond is rejected by name.
 
 use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX, REASON_BYTES_MAX};
-use quorate_types::{AgentSpec, Digest, Incarnation, Payload, RequestError, TaskSpec};
+use quorate_types::{AgentSpec, Digest, Incarnation, Payload, RequestError, TaskDefinition};
 
 use super::fixture::{N1, World, activation, agent, fail, task};
 use crate::{Activate, Outcome, ShardCommand, SystemCommand, check_agent, check_task};
@@ -57,7 +57,7 @@ fn assert_rejected<T: Clone>(
 
 #[test]
 fn task_is_accepted_up_to_limits() {
-    let fills: [Fill<TaskSpec>; 16] = [
+    let fills: [Fill<TaskDefinition>; 16] = [
         ("namespace", |spec, beyond| spec.namespace = letters(128 + beyond)),
         ("queue", |spec, beyond| spec.queue = letters(128 + beyond)),
         ("content_type", |spec, beyond| spec.content_type = letters(256 + beyond)),
@@ -91,7 +91,7 @@ fn task_is_accepted_up_to_limits() {
         }),
     ];
     assert_limit(&task(&[]), &fills, check_task);
-    let empty: [Invalidate<TaskSpec>; 6] = [
+    let empty: [Invalidate<TaskDefinition>; 6] = [
         ("namespace", |spec| spec.namespace.clear()),
         ("queue", |spec| spec.queue.clear()),
         ("content_type", |spec| spec.content_type.clear()),

@@ -11,7 +11,7 @@ use quorate_types::kv::{
 use quorate_types::service::TaskFilter;
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, Incarnation, Index, Payload, PolicyEpoch, ShardLayout,
-    Submission, TaskId, TaskSpec, TaskState, Time, Timeouts, Token, TraceId,
+    Submission, TaskDefinition, TaskId, TaskState, Time, Timeouts, Token, TraceId,
 };
 
 use super::fixture::{N1, activation, agent, assignment, member, task};
@@ -58,7 +58,7 @@ impl Groups {
         (agent, incarnation)
     }
 
-    fn submit(&mut self, shard: GroupId, spec: TaskSpec) -> TaskId {
+    fn submit(&mut self, shard: GroupId, spec: TaskDefinition) -> TaskId {
         self.nonce += 1;
         let submission = Submission::new(spec, (1, 1, self.nonce));
         let outcome = self.apply(shard, ShardCommand::Submit(vec![submission]));
@@ -107,7 +107,7 @@ fn task_is_found_by_id_in_any_shard() {
     let mut groups = Groups::new();
     let worker = groups.with_agent();
     let timeouts = Timeouts { heartbeat_ms: Some(700), ..Timeouts::default() };
-    let spec = TaskSpec { timeouts, trace: TraceId(7), ..task(&["index"]) };
+    let spec = TaskDefinition { timeouts, trace: TraceId(7), ..task(&["index"]) };
     let first = groups.submit(ONE, spec.clone());
     let second = groups.submit(TWO, spec.clone());
     let waiting = groups.submit(TWO, spec.clone());
@@ -168,7 +168,7 @@ fn blob_references_span_all_groups() {
     let [of_task, of_policy, unreferenced] =
         [b"task", b"poli", b"none"].map(|text| Digest::of(text));
     let input = Payload::Blob { digest: of_task, size: 4 };
-    groups.submit(TWO, TaskSpec { input, retention_ms: 0, ..task(&[]) });
+    groups.submit(TWO, TaskDefinition { input, retention_ms: 0, ..task(&[]) });
     let SystemCommand::ActivatePolicy(mut policy) = activation("round-robin") else {
         panic!("not an activation")
     };

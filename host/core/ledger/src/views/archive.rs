@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_types::feature_level::FEATURE_LEVEL_SKIPPED_TASKS;
-use quorate_types::queue::TaskQuery;
+use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::recovery::TaskSelector;
 use quorate_types::{Digest, TaskId, TaskState};
 
@@ -36,12 +36,7 @@ pub enum TaskRead {
     /// A task and its descendants, up to this many in all.
     Tree(TaskId, usize),
     /// A page of tasks.
-    Page {
-        /// The query.
-        query: Box<TaskQuery>,
-        /// Whether children of other tasks are left out.
-        only_roots: bool,
-    },
+    Page(Box<TaskSearch>),
     /// One page of a removal.
     Removal(Box<TaskSelector>),
 }
@@ -112,7 +107,8 @@ impl Views {
             TaskRead::Tree(task, _limit) => {
                 self.shard_of(*task).is_some_and(|it| !it.shard.archive().is_empty())
             }
-            TaskRead::Page { query, .. } => {
+            TaskRead::Page(search) => {
+                let query = &search.query;
                 may_be_completed(query.filter.state) && in_namespace(namespace_of(query))
             }
             TaskRead::Removal(selector) => match &**selector {
@@ -173,8 +169,9 @@ impl ArchiveRead {
                 let shown = tasks.map(|(id, _depth)| id).filter(|id| !views.is_lost(*id));
                 shown.take((*limit).max(1)).collect()
             }
-            TaskRead::Page { query, only_roots } => {
-                let unread = views.page(query, *only_roots).map(|filled| filled.unread);
+            TaskRead::Page(search) => {
+                let query = &search.query;
+                let unread = views.page(search).map(|filled| filled.unread);
                 // A selective query doubles the number in each round.
                 let count = self.loaded.max(page_size(query));
                 let following = |first: TaskId| {
@@ -218,7 +215,7 @@ impl ArchiveRead {
         let may_skip = match &*self.read {
             TaskRead::Task(_) | TaskRead::Fields(_) => false,
             TaskRead::Tree(root, _limit) => can_report && wanted.first != *root,
-            TaskRead::Page { .. } => can_report,
+            TaskRead::Page(_) => can_report,
             TaskRead::Reported(_) | TaskRead::Removal(_) => true,
         };
         if !may_skip {
@@ -239,8 +236,8 @@ impl ArchiveRead {
 
     /// Whether the read is a page that already has tasks, and can end before a pack that failed.
     pub fn has_partial_answer(&self) -> bool {
-        let TaskRead::Page { query, only_roots } = &*self.read else { return false };
-        self.views.page(query, *only_roots).is_ok_and(|filled| !filled.page.tasks.is_empty())
+        let TaskRead::Page(search) = &*self.read else { return false };
+        self.views.page(search).is_ok_and(|filled| !filled.page.tasks.is_empty())
     }
 
     /// The views with the loaded records in memory.

@@ -4,11 +4,13 @@
 
 use std::collections::BinaryHeap;
 
+use quorate_types::feature_level::FEATURE_LEVEL_TASK_SEARCH;
 use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
-use quorate_types::queue::TaskQuery;
+use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::service::TaskFilter;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::view::{SkippedTasks, TaskPage};
+use quorate_types::task_info::{TaskInfo, TaskInfoPage};
+use quorate_types::view::SkippedTasks;
 use quorate_types::{RequestError, TaskId, Time, cbor};
 
 use super::Views;
@@ -23,9 +25,10 @@ const SCAN_MAX: usize = 10_000;
 
 /// A page that is being filled, and what is left of its limits.
 struct Filling<'a> {
-    query: &'a TaskQuery,
-    only_roots: bool,
-    page: TaskPage,
+    search: &'a TaskSearch,
+    /// Whether every node can decode a task with its workflow fields.
+    with_workflows: bool,
+    page: TaskInfoPage,
     tasks: usize,
     bytes: usize,
     scans: usize,
@@ -36,7 +39,7 @@ struct Filling<'a> {
 
 /// A page, and the archived tasks that it lacks.
 pub(super) struct Filled {
-    pub(super) page: TaskPage,
+    pub(super) page: TaskInfoPage,
     /// The tasks with which the page would continue.
     pub(super) unread: Vec<TaskId>,
     pub(super) skipped: SkippedTasks,
@@ -58,10 +61,13 @@ impl Filling<'_> {
             return false;
         };
         self.scans -= 1;
-        if (!self.only_roots || shard.journals().is_root(task.id, shard.listing()))
-            && self.query.matches(&task.spec.expand())
+        let TaskSearch { query, only_roots, waiting, .. } = self.search;
+        if waiting.is_none_or(|waiting| waiting == task.is_suspended())
+            && (!only_roots || shard.journals().is_root(task.id, shard.listing()))
+            && query.selects(&task.spec.expand())
         {
-            let view = task.view(shard.clock());
+            let mut view = task.view(shard.clock());
+            view.workflow = self.with_workflows.then(|| shard.journals().workflow_fields(task));
             let bytes = cbor::encode(&view).len();
             if bytes > self.bytes && !self.page.tasks.is_empty() {
                 return false;
@@ -78,7 +84,7 @@ impl Filling<'_> {
         self.scans -= 1;
 
         let queue = shard.archive().pack_of(id).and_then(|pack| pack.queue_of(id));
-        if self.query.filter.queue.as_deref().is_none_or(|wanted| queue == Some(wanted)) {
+        if self.search.query.filter.queue.as_deref().is_none_or(|wanted| queue == Some(wanted)) {
             self.skipped.push(id);
         }
     }
@@ -101,7 +107,7 @@ impl Views {
     ///
     /// # Errors
     /// `Invalid` for a malformed cursor.
-    pub fn tasks(&self, filter: &TaskFilter) -> Result<TaskPage, RequestError> {
+    pub fn tasks(&self, filter: &TaskFilter) -> Result<TaskInfoPage, RequestError> {
         self.find_tasks(&filter.clone().into())
     }
 
@@ -109,37 +115,48 @@ impl Views {
     ///
     /// # Errors
     /// `Invalid` for a malformed cursor.
-    pub fn find_tasks(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
-        Ok(self.page(query, false)?.page)
+    pub fn find_tasks(&self, query: &TaskQuery) -> Result<TaskInfoPage, RequestError> {
+        Ok(self.page(&query.clone().into())?.page)
     }
 
     /// Like [`Self::find_tasks`], without the children of other tasks.
     ///
     /// # Errors
     /// `Invalid` for a malformed cursor.
-    pub fn find_roots(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
-        Ok(self.page(query, true)?.page)
+    pub fn find_roots(&self, query: &TaskQuery) -> Result<TaskInfoPage, RequestError> {
+        Ok(self.page(&TaskSearch::from(query.clone()).roots())?.page)
     }
 
-    /// Like [`Self::find_tasks`] or [`Self::find_roots`], with the tasks that the page leaves out
+    /// Like [`Self::find_tasks`], with further conditions, and with the tasks that the page leaves out
     /// because their pack is lost.
     ///
     /// # Errors
     /// `Invalid` for a malformed cursor.
-    pub fn find_with_skipped(
+    pub fn search(
         &self,
-        query: &TaskQuery,
-        only_roots: bool,
-    ) -> Result<(TaskPage, SkippedTasks), RequestError> {
-        self.page(query, only_roots).map(|filled| (filled.page, filled.skipped))
+        search: &TaskSearch,
+    ) -> Result<(TaskInfoPage, SkippedTasks), RequestError> {
+        self.page(search).map(|filled| (filled.page, filled.skipped))
     }
 
-    pub(super) fn page(&self, query: &TaskQuery, only_roots: bool) -> Result<Filled, RequestError> {
+    /// Like [`Self::task`], with the workflow fields once every node can decode them.
+    pub fn task_with_workflow(&self, id: TaskId) -> Option<TaskInfo> {
+        let shard = self.shard_of(id)?;
+        let workflow = self.sends_workflows().then(|| shard.workflow_fields(id)).flatten();
+        Some(TaskInfo { workflow, ..shard.task(id)? })
+    }
+
+    fn sends_workflows(&self) -> bool {
+        self.system().feature_level() >= FEATURE_LEVEL_TASK_SEARCH
+    }
+
+    pub(super) fn page(&self, search: &TaskSearch) -> Result<Filled, RequestError> {
+        let query = &search.query;
         let namespace = namespace_of(query);
         let mut filling = Filling {
-            query,
-            only_roots,
-            page: TaskPage { counts: self.counts(namespace), ..TaskPage::default() },
+            search,
+            with_workflows: self.sends_workflows(),
+            page: TaskInfoPage { counts: self.counts(namespace), ..TaskInfoPage::default() },
             tasks: page_size(query),
             bytes: PAGE_BYTES_MAX,
             scans: SCAN_MAX,
@@ -151,7 +168,7 @@ impl Views {
         } else {
             self.fill_by_id(namespace, &mut filling)?
         };
-        let page = TaskPage { cursor, ..filling.page };
+        let page = TaskInfoPage { cursor, ..filling.page };
         Ok(Filled { page, unread: filling.unread, skipped: filling.skipped })
     }
 
@@ -161,7 +178,7 @@ impl Views {
         namespace: &str,
         filling: &mut Filling<'_>,
     ) -> Result<Option<String>, RequestError> {
-        let query = filling.query;
+        let query = &filling.search.query;
         let after = query.filter.cursor.as_deref().map(parse_cursor).transpose()?;
         let mut last = after;
         for shard in self.shards().map(|ledger| &ledger.shard) {
@@ -182,7 +199,7 @@ impl Views {
         namespace: &str,
         filling: &mut Filling<'_>,
     ) -> Result<Option<String>, RequestError> {
-        let query = filling.query;
+        let query = &filling.search.query;
         let shard_of = |id| self.shard_of(id).map(|ledger| &ledger.shard);
         let latest = |until: TaskId| {
             let shard = shard_of(until)?;

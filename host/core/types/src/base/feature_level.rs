@@ -32,7 +32,7 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 23 | restricted worker nodes, signed revocations, and the node in the audit log |
 /// | 24 | rotation of the cluster secret |
 /// | 25 | submissions that share a template in the log |
-/// | 26 | a record of the digests in keys that are blobs; a graph's idempotency key belongs to the graph alone; listings skip lost packs; submissions are forwarded with shared templates |
+/// | 26 | a record of the digests in keys that are blobs; a graph's idempotency key belongs to the graph alone; listings skip lost packs; submissions are forwarded with shared templates; listings of waiting tasks |
 pub const FEATURE_LEVEL_SUPPORTED: u32 = 26;
 
 /// The level that adds voter reservations.
@@ -130,5 +130,9 @@ pub const FEATURE_LEVEL_SKIPPED_TASKS: u32 = 26;
 
 /// The level from which a node can forward the common fields of a submission's tasks once.
 pub const FEATURE_LEVEL_FORWARDED_TEMPLATES: u32 = 26;
+
+/// The level from which a task is read together with its workflow fields, and listings can select
+/// the tasks that wait.
+pub const FEATURE_LEVEL_TASK_SEARCH: u32 = 26;
 
 pub use super::error::legacy::NEEDS_UPGRADE;

@@ -8,7 +8,7 @@ use std::num::NonZeroU16;
 
 use crate::id::{GroupId, TaskId};
 use crate::rng::Rng;
-use crate::task::{LABEL_FAIRNESS_KEY, Submission};
+use crate::task::Submission;
 
 /// Maximum shards. Beyond a few dozen, batches shrink and idle groups cost more than they gain.
 pub const SHARDS_MAX: u16 = 64;
@@ -85,8 +85,7 @@ impl ShardLayout {
     pub fn group_of_submission(self, submission: &Submission) -> GroupId {
         let (node, incarnation, count) = submission.nonce;
         // A key's quotas are exact only if one shard has all of its tasks.
-        let fairness_key =
-            submission.spec.labels.get(LABEL_FAIRNESS_KEY).filter(|key| !key.is_empty());
+        let fairness_key = submission.spec.fairness_key.as_ref();
         match fairness_key.or(submission.spec.idempotency_key.as_ref()) {
             Some(key) => self.group_of_key(&[submission.spec.namespace.as_bytes(), key.as_bytes()]),
             None => self.group_of_key(&[
@@ -173,10 +172,10 @@ mod tests {
     fn retried_submission_maps_to_the_same_group() {
         let many = ShardLayout::new(16).expect("valid shard count");
         let submission = |namespace: &str, key: Option<&str>, nonce| Submission {
-            spec: crate::task::TaskSpec {
+            spec: crate::task::TaskDefinition {
                 namespace: namespace.to_owned(),
                 idempotency_key: key.map(str::to_owned),
-                ..crate::task::TaskSpec::default()
+                ..crate::task::TaskDefinition::default()
             },
             nonce,
             counts_lost: false,

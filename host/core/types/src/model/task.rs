@@ -1,5 +1,7 @@
 //! Task specifications, payloads and states.
 
+mod definition;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +10,9 @@ use bytes::Bytes;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use self::definition::TaskDefinition;
 use crate::agent::Requirements;
+use crate::base::tolerant::tolerant_in_responses;
 use crate::id::{Digest, TraceId};
 use crate::model::json::{content_schema, text_or_object};
 use crate::time::Time;
@@ -48,7 +52,7 @@ impl fmt::Debug for Payload {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 struct PayloadJson {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     text: Option<String>,
@@ -59,6 +63,8 @@ struct PayloadJson {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     size: Option<u64>,
 }
+
+tolerant_in_responses!(PayloadJson);
 
 #[derive(Serialize, Deserialize)]
 enum PayloadCbor<B> {
@@ -145,7 +151,8 @@ impl JsonSchema for Payload {
 
 /// A task's four timeouts, milliseconds. An absent timeout takes the queue's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(remote = "Self", default, deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Timeouts {
     /// From submission to the first lease.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -161,9 +168,12 @@ pub struct Timeouts {
     pub run_ms: Option<u64>,
 }
 
+tolerant_in_responses!(Timeouts);
+
 /// A task's retry policy: exponential backoff with jitter, then the dead-letter state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(remote = "Self", default, deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct Retry {
     /// Failed attempts before the task is dead-lettered. Attempts lost with a node do not count.
     pub attempts_max: u32,
@@ -175,15 +185,19 @@ pub struct Retry {
     pub jitter_ppm: u32,
 }
 
+tolerant_in_responses!(Retry);
+
 impl Default for Retry {
     fn default() -> Self {
         Self { attempts_max: 3, backoff_ms: 200, backoff_max_ms: 30_000, jitter_ppm: 100_000 }
     }
 }
 
-/// A task as its submitter describes it.
+/// A task as a Rust program describes it. This type is released and gains no field; nodes hold a
+/// [`TaskDefinition`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(remote = "Self", default, deny_unknown_fields)]
+#[schemars(!remote)]
 pub struct TaskSpec {
     /// The task's namespace, which also scopes its idempotency key.
     pub namespace: String,
@@ -226,6 +240,8 @@ pub struct TaskSpec {
     #[serde(skip_serializing_if = "is_zero")]
     pub liars_max: u8,
 }
+
+tolerant_in_responses!(TaskSpec);
 
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
@@ -270,15 +286,14 @@ impl Default for TaskSpec {
     }
 }
 
-/// The label that holds a task's fairness key. Released clients reject a new field of a task, but
-/// accept any label.
+/// The label under which programs can also set and read a task's fairness key.
 pub const LABEL_FAIRNESS_KEY: &str = "quorate.fairness-key";
 
 /// A task submission, as proposed to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {
     /// The submitted task.
-    pub spec: TaskSpec,
+    pub spec: TaskDefinition,
     /// The accepting node's id, incarnation and a counter. For a task without an idempotency key,
     /// this lets the node retry after a leader change without submitting twice.
     pub nonce: (u64, u64, u64),
@@ -294,7 +309,7 @@ pub struct Submission {
 
 impl Submission {
     /// Creates a submission whose lost attempts do not count against `retry.attempts_max`.
-    pub const fn new(spec: TaskSpec, nonce: (u64, u64, u64)) -> Self {
+    pub const fn new(spec: TaskDefinition, nonce: (u64, u64, u64)) -> Self {
         Self { spec, nonce, counts_lost: false, delay_ms: 0 }
     }
 }

@@ -15,6 +15,7 @@ use crate::id::{
 };
 use crate::progress::Progress;
 use crate::task::Payload;
+use crate::task_info::LeasedTask;
 use crate::view::LeaseGrant;
 
 /// Maximum items in each list of one exchange: results, replies, running calls and new calls.
@@ -94,6 +95,18 @@ pub struct WorkerCall {
 pub struct Work {
     /// The leased tasks.
     pub leases: Vec<LeaseGrant>,
+    /// The calls.
+    pub calls: Vec<WorkerCall>,
+    /// The calls that the poll listed as running, and whose callers no longer wait.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cancelled: Vec<WorkerCallId>,
+}
+
+/// The answer to a poll, before the API converts it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolledWork {
+    /// The leased tasks.
+    pub leases: Vec<LeasedTask>,
     /// The calls.
     pub calls: Vec<WorkerCall>,
     /// The calls that the poll listed as running, and whose callers no longer wait.

@@ -55,6 +55,10 @@ use crate::view::{
 
 /// The request's timeout, milliseconds. The node sends a response or a typed error by then.
 pub const HEADER_DEADLINE_MS: &str = "quorate-deadline-ms";
+/// Selects the shape of responses. Without it, they have no field that a released client rejects.
+pub const HEADER_API_VERSION: &str = "quorate-api-version";
+/// The value of [`HEADER_API_VERSION`] for clients that ignore unknown fields.
+pub const API_VERSION: u32 = 2;
 /// The agent that answered a call.
 pub const HEADER_AGENT: &str = "quorate-agent";
 /// The policy epoch that chose the agent.

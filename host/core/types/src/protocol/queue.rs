@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::GroupId;
 use crate::query::{Consistency, TaskFilter};
-use crate::task::{TaskSpec, TaskState};
+use crate::task::{TaskDefinition, TaskSpec, TaskState};
 
 /// The name of a queue, a schedule or a secret, with its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -82,7 +82,15 @@ pub struct LabelFilter {
 impl LabelFilter {
     /// Whether a task meets the condition.
     pub fn matches(&self, spec: &TaskSpec) -> bool {
-        let own = spec.labels.get(&self.name);
+        self.accepts(spec.labels.get(&self.name).map(String::as_str))
+    }
+
+    /// Like [`Self::matches`], for a node.
+    pub fn selects(&self, task: &TaskDefinition) -> bool {
+        self.accepts(task.label(&self.name))
+    }
+
+    fn accepts(&self, own: Option<&str>) -> bool {
         own.is_some_and(|own| self.value.as_ref().is_none_or(|value| value == own))
     }
 }
@@ -128,15 +136,48 @@ impl TaskQuery {
 
     /// Whether a task has the queue, the labels and the capabilities of this query.
     pub fn matches(&self, spec: &TaskSpec) -> bool {
-        self.filter.queue.as_ref().is_none_or(|queue| *queue == spec.queue)
-            && self.labels.iter().all(|label| label.matches(spec))
-            && self.capabilities.iter().all(|name| spec.capabilities.contains(name))
+        self.selects(&spec.clone().into())
+    }
+
+    /// Like [`Self::matches`], for a node.
+    pub fn selects(&self, task: &TaskDefinition) -> bool {
+        self.filter.queue.as_ref().is_none_or(|queue| *queue == task.queue)
+            && self.labels.iter().all(|label| label.selects(task))
+            && self.capabilities.iter().all(|name| task.capabilities.contains(name))
     }
 }
 
 impl From<TaskFilter> for TaskQuery {
     fn from(filter: TaskFilter) -> Self {
         Self { filter, ..Self::default() }
+    }
+}
+
+/// A [`TaskQuery`] with further conditions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TaskSearch {
+    /// The conditions on a task's definition and state, and the page.
+    pub query: TaskQuery,
+    /// Leaves out the children of other tasks.
+    pub only_roots: bool,
+    /// Selects the tasks that wait for a signal, child, sleep or dependency, or with `false` all
+    /// others. Such a task's state is `queued`. Requires feature level 26.
+    pub waiting: Option<bool>,
+}
+
+impl TaskSearch {
+    /// Leaves out the children of other tasks.
+    #[must_use]
+    pub fn roots(self) -> Self {
+        Self { only_roots: true, ..self }
+    }
+}
+
+impl From<TaskQuery> for TaskSearch {
+    fn from(query: TaskQuery) -> Self {
+        Self { query, ..Self::default() }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Fairness keys, and quotas: rules that limit a namespace, a queue, or each matching fairness key.
 
+mod rule;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::ops::Not;
@@ -9,7 +11,9 @@ use std::time::Duration;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-use crate::error::{RequestError, check_size};
+pub use self::rule::QuotaRule;
+use crate::base::tolerant::tolerant_in_responses;
+use crate::error::RequestError;
 use crate::feature_level::{FEATURE_LEVEL_CAPS, FEATURE_LEVEL_QUOTAS};
 use crate::id::GroupId;
 use crate::parse;
@@ -23,8 +27,6 @@ pub const QUOTA_LIMIT_MAX: u64 = 1_000_000_000;
 pub const WEIGHT_MAX: u32 = 1_000;
 /// Maximum period of a rate, and time for which a burst may be borrowed: a year.
 const PERIOD_MAX: Duration = Duration::from_secs(366 * 86_400);
-/// Maximum pattern, bytes, which is that of a label's value.
-const PATTERN_BYTES_MAX: usize = 256;
 
 impl TaskSpec {
     /// The key by which this task shares slots with the others of its priority.
@@ -129,7 +131,8 @@ impl JsonSchema for Rate {
 
 /// Amounts of the records that a namespace stores: its caps, or its usage under them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(remote = "Self", default, deny_unknown_fields)]
+#[schemars(!remote)]
 #[non_exhaustive]
 pub struct StoredAmounts {
     /// Keys in the key-value store.
@@ -154,6 +157,8 @@ pub struct StoredAmounts {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swarms: Option<u64>,
 }
+
+tolerant_in_responses!(StoredAmounts);
 
 impl StoredAmounts {
     /// Whether no amount is set.
@@ -193,7 +198,8 @@ impl StoredAmounts {
 /// A quota's definition: the body of `PUT /v1/quotas/{name}`. Without `queue` and `key`, it covers
 /// the whole namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(remote = "Self", default, deny_unknown_fields)]
+#[schemars(!remote)]
 #[non_exhaustive]
 pub struct Quota {
     /// The queue that the quota covers.
@@ -231,6 +237,8 @@ pub struct Quota {
     pub stored: StoredAmounts,
 }
 
+tolerant_in_responses!(Quota);
+
 impl Quota {
     /// Whether the quota covers the whole namespace.
     pub const fn is_for_namespace(&self) -> bool {
@@ -239,8 +247,7 @@ impl Quota {
 
     /// The burst that applies under `rate`.
     pub fn effective_burst(&self) -> u64 {
-        let default = |rate: Rate| rate.count * 100 / rate.period_ms;
-        self.burst.or(self.rate.map(default)).unwrap_or(0).max(1)
+        QuotaRule::from(self.clone()).effective_burst()
     }
 
     /// Validates the definition.
@@ -248,57 +255,7 @@ impl Quota {
     /// # Errors
     /// `Invalid` or `TooLarge`, naming the field.
     pub fn check(&self) -> Result<(), RequestError> {
-        let invalid = |reason: String| Err(RequestError::Invalid(reason));
-        let Self { queue, key, running, waiting, rate, burst, ordered, weight, stored } = self;
-        for (field, value, max) in [
-            ("running", *running, QUOTA_LIMIT_MAX),
-            ("waiting", *waiting, QUOTA_LIMIT_MAX),
-            ("burst", *burst, QUOTA_LIMIT_MAX),
-            ("weight", weight.map(u64::from), WEIGHT_MAX.into()),
-        ] {
-            if let Some(value) = value.filter(|value| !(1..=max).contains(value)) {
-                let hint = if field == "running" { "; to stop a queue, pause it" } else { "" };
-                return invalid(format!("`{field}` is {value}; it must be from 1 to {max}{hint}"));
-            }
-        }
-        if let Some((field, _cap)) = stored.amounts().into_iter().find(|(_, cap)| *cap == Some(0)) {
-            return invalid(format!("`stored.{field}` is 0; it must be at least 1"));
-        }
-        if let Some(pattern) = key {
-            check_size("the field `key`", pattern.len(), PATTERN_BYTES_MAX)?;
-            if pattern.is_empty() || pattern.strip_suffix('*').unwrap_or(pattern).contains('*') {
-                return invalid(format!(
-                    "the pattern `{pattern}` is invalid; give one key, or a prefix followed by one \
-                     `*`, such as `tenant/*`"
-                ));
-            }
-        }
-        let is_too_long = |rate: Rate| {
-            let borrowed = u128::from(self.effective_burst()) * u128::from(rate.period_ms);
-            borrowed / u128::from(rate.count) > PERIOD_MAX.as_millis()
-        };
-        let defect = if queue.is_some() && key.is_some() {
-            "a quota covers a `queue` or a `key`, not both; set one quota for each"
-        } else if key.is_none() && (*ordered || weight.is_some()) {
-            "`ordered` and `weight` apply to fairness keys; add `key`"
-        } else if !stored.is_empty() && !self.is_for_namespace() {
-            "caps on stored records apply to a whole namespace; leave out `queue` and `key`"
-        } else if burst.is_some() && rate.is_none() {
-            "`burst` needs a `rate`"
-        } else if rate.is_some_and(is_too_long) {
-            "`burst` is more than `rate` allows in a year; lower it"
-        } else if running.or(*waiting).is_none()
-            && rate.is_none()
-            && !ordered
-            && weight.is_none()
-            && stored.is_empty()
-        {
-            "the quota sets nothing; give `running`, `waiting`, `rate`, `ordered`, `weight` or a cap \
-             on stored records"
-        } else {
-            return Ok(());
-        };
-        invalid(defect.to_owned())
+        QuotaRule::from(self.clone()).check()
     }
 }
 
@@ -360,7 +317,7 @@ pub struct QuotaChange {
     /// The quota.
     pub id: ScopedName,
     /// The new definition, or `None` to remove the quota if it exists.
-    pub quota: Option<Quota>,
+    pub quota: Option<QuotaRule>,
     /// Whether the caller is limited to namespaces, and so may not touch a quota on a whole one.
     pub is_confined: bool,
 }

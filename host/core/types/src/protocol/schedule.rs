@@ -1,8 +1,11 @@
 //! Schedules, which submit a task at the times of a cron expression.
 
+mod definition;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::definition::{ScheduleDefinition, ScheduleInfo, ScheduleInfoPage};
 use crate::cron;
 use crate::error::RequestError;
 use crate::http::TaskInput;
@@ -19,7 +22,7 @@ pub const LABEL_SCHEDULE: &str = "schedule";
 /// The label with the time for which a task was scheduled, in RFC 3339.
 pub const LABEL_SCHEDULED_FOR: &str = "scheduled-for";
 
-/// The label of a schedule's task that holds its [`Overlap`], unless that is the default.
+/// The label of a schedule's task under which programs can also set and read its [`Overlap`].
 pub const LABEL_OVERLAP: &str = "quorate.overlap";
 
 /// The treatment of a firing while the task of the previous one is unfinished.
@@ -65,7 +68,7 @@ impl Overlap {
 /// The time zone of a schedule that names none.
 pub const TIME_ZONE_DEFAULT: &str = "UTC";
 
-/// The definition of a schedule, which is in the namespace of its task.
+/// A schedule as a Rust program describes it. It is in the namespace of its task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -118,17 +121,20 @@ impl ScheduleSpec {
 
     /// The ways in which a valid schedule may not fire when its author intended.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = cron::warnings(&self.cron);
-        let has_zone = !self.time_zone.eq_ignore_ascii_case(TIME_ZONE_DEFAULT);
-        if has_zone && cron::interval(&self.cron).is_some() {
-            warnings.push(format!(
-                "the time zone `{}` has no effect on `@every`, which counts from the Unix epoch; \
-                 for a local time of day, use an expression such as `0 9 * * *`",
-                self.time_zone
-            ));
-        }
-        warnings
+        warnings(&self.cron, &self.time_zone)
     }
+}
+
+fn warnings(expression: &str, time_zone: &str) -> Vec<String> {
+    let mut warnings = cron::warnings(expression);
+    let has_zone = !time_zone.eq_ignore_ascii_case(TIME_ZONE_DEFAULT);
+    if has_zone && cron::interval(expression).is_some() {
+        warnings.push(format!(
+                "the time zone `{time_zone}` has no effect on `@every`, which counts from the Unix epoch; \
+                 for a local time of day, use an expression such as `0 9 * * *`"
+            ));
+    }
+    warnings
 }
 
 /// A new schedule: the body of `POST /v1/schedules`.
@@ -145,8 +151,8 @@ pub struct NewSchedule {
     /// Whether the schedule starts paused.
     #[serde(default)]
     pub paused: bool,
-    /// The treatment of a firing while the previous task is unfinished; `allow` if omitted. Stored
-    /// as the task's label `quorate.overlap`.
+    /// The treatment of a firing while the previous task is unfinished; `allow` if omitted. The
+    /// task's label `quorate.overlap` means the same.
     #[serde(default)]
     pub overlap: Option<Overlap>,
     /// The task to submit. It may have no start time, delay, deadline or idempotency key.
@@ -154,18 +160,31 @@ pub struct NewSchedule {
 }
 
 impl NewSchedule {
-    /// Fills in the defaults, like [`TaskInput::into_spec`].
+    /// Like [`Self::into_definition`], for a client.
     pub fn into_spec(self, namespace: Option<&str>) -> Result<ScheduleSpec, RequestError> {
+        let ScheduleDefinition { name, cron, time_zone, paused, task, counts_lost, overlap } =
+            self.into_definition(namespace)?;
+        let spec = ScheduleSpec { name, cron, time_zone, paused, task: task.into(), counts_lost };
+        Ok(spec.with_overlap(overlap))
+    }
+
+    /// Fills in the defaults, like [`TaskInput::into_definition`].
+    pub fn into_definition(
+        self,
+        namespace: Option<&str>,
+    ) -> Result<ScheduleDefinition, RequestError> {
         let Self { name, cron, time_zone, paused, overlap, task } = self;
         if task.delay_ms() > 0 {
             let reason = "the field `task.delay_ms` is not allowed in a schedule; remove it";
             return Err(RequestError::Invalid(reason.to_owned()));
         }
+
+        let counts_lost = task.sets_attempts_max();
+        let mut task = task.into_definition(namespace)?;
+        let labelled = task.labels.remove(LABEL_OVERLAP).and_then(|it| Overlap::from_name(&it));
+        let overlap = overlap.or(labelled).unwrap_or_default();
         let time_zone = time_zone.unwrap_or_else(|| TIME_ZONE_DEFAULT.to_owned());
-        let (counts_lost, task) = (task.sets_attempts_max(), task.into_spec(namespace)?);
-        let spec = ScheduleSpec { name, cron, time_zone, paused, task, counts_lost };
-        let overlap = overlap.unwrap_or_else(|| spec.overlap());
-        Ok(spec.with_overlap(overlap))
+        Ok(ScheduleDefinition { name, cron, time_zone, paused, task, counts_lost, overlap })
     }
 }
 
@@ -221,7 +240,7 @@ pub struct SchedulePage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScheduleRequest {
     /// Adds a schedule, unless it exists with the same definition.
-    Add(Box<ScheduleSpec>),
+    Add(Box<ScheduleDefinition>),
     /// Pauses a schedule, or with `false` resumes it.
     SetPaused(ScopedName, bool),
     /// Removes a schedule. The tasks that it has submitted stay.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_ledger::{ArchiveRead, Ledger, TaskRead, Views};
 use quorate_types::rng::Rng;
-use quorate_types::view::TaskView;
+use quorate_types::task_info::TaskInfo;
 use quorate_types::{
     Digest, EventKind, Reply, Request, RequestError, TaskId, TaskState, Time, Token,
 };
@@ -15,15 +15,17 @@ use crate::invariant::{Invariant, Verdict};
 /// A task as it completed.
 #[derive(Clone)]
 pub(crate) struct Completed {
-    pub(crate) task: TaskView,
+    pub(crate) task: TaskInfo,
     token: Option<Token>,
     /// The graph whose idempotency key the task holds. Only that request repeats the key.
     pub(crate) graph: Option<Request>,
 }
 
-/// A correction of the cluster's clock changes the times that a task shows.
-fn timeless(mut task: TaskView) -> TaskView {
+/// A correction of the cluster's clock changes the times that a task shows. Only some reads have
+/// the workflow fields, which the workflow checker covers.
+fn timeless(mut task: TaskInfo) -> TaskInfo {
     (task.created, task.finished, task.spec.not_before) = (Time::ZERO, None, None);
+    task.workflow = None;
     task
 }
 
@@ -31,7 +33,7 @@ impl Completed {
     /// Checks the answer to a linearizable read, a page or a resubmission that concerns this task.
     pub(crate) fn check(&self, answer: &Result<Reply, RequestError>) -> Verdict {
         let (id, is_this) =
-            (self.task.id, |task: &TaskView| timeless(task.clone()) == timeless(self.task.clone()));
+            (self.task.id, |task: &TaskInfo| timeless(task.clone()) == timeless(self.task.clone()));
         let is_right = match answer {
             Ok(Reply::Task(task, _stale)) => is_this(task),
             Ok(Reply::Tasks(page)) => page.tasks.first().is_some_and(is_this),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_types::view::TaskView;
+use quorate_types::task_info::TaskInfo;
 use quorate_types::{EventKind, Index, Payload, TaskId, TaskState, Token};
 
 use super::program::Program;
@@ -197,7 +197,7 @@ impl Tasks {
     }
 
     /// The final check of every task in a node's state. `counted` is that node's total of tasks.
-    pub(crate) fn end(&self, find: impl Fn(TaskId) -> Option<TaskView>, counted: u64) -> Verdict {
+    pub(crate) fn end(&self, find: impl Fn(TaskId) -> Option<TaskInfo>, counted: u64) -> Verdict {
         let distinct: BTreeSet<TaskId> = self.acknowledged.values().copied().collect();
         for id in &distinct {
             let Some(task) = find(*id) else {

@@ -21,7 +21,7 @@ use quorate_types::service::{Consistency, GossipKeys, TypedRequest, op};
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{
     Faults, Lane, Network as _, NodeId, NodeService, Reply, Request, ShardLayout, Submission,
-    TaskId, TaskSpec, TaskState,
+    TaskDefinition, TaskId, TaskState,
 };
 
 use self::requests::{FOREIGN, SECRET, Victim, kv, pick, put, request_frame, submission};
@@ -108,7 +108,8 @@ async fn add_workers(fixture: &Fixture, rng: &mut Rng) -> Result<(), String> {
         fixture.cluster.add(node);
     }
     SimRuntime::sleep(BALANCED).await;
-    let spec = TaskSpec { capabilities: vec![capability_of(ROGUE)], ..TaskSpec::default() };
+    let spec =
+        TaskDefinition { capabilities: vec![capability_of(ROGUE)], ..TaskDefinition::default() };
     let task = submit(fixture, ROGUE, Submission::new(spec, (rng.next_u64(), 0, 0))).await?;
     SimRuntime::sleep(2 * SETTLE).await;
     match send(fixture, ROGUE, op::task(task, Consistency::Linearizable)).await?.0.state {

@@ -55,7 +55,7 @@ async fn read(api: Api, mut rng: Rng) {
         let request = request_for(&completed, &mut rng);
         // A lagging node refuses fairness keys until it learns that the feature level was raised.
         if matches!(request, Request::Submit(_))
-            && completed.task.spec.fairness_key().is_some()
+            && completed.task.spec.fairness_key.is_some()
             && endpoint.handle.views().system().feature_level() < FEATURE_LEVEL_QUOTAS
         {
             continue;

@@ -9,7 +9,7 @@ use quorate_ledger::FEATURE_LEVEL_WORKERS;
 use quorate_types::rng::Rng;
 use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{
-    NodeService as _, Payload, Reply, Request, ShardLayout, Submission, TaskId, TaskSpec,
+    NodeService as _, Payload, Reply, Request, ShardLayout, Submission, TaskDefinition, TaskId,
 };
 
 use super::workers::external_spec;
@@ -34,11 +34,11 @@ pub(crate) async fn run(api: Api, mut rng: Rng) {
     let mut order = Vec::new();
     for (number, capability) in (0..TASKS).zip(CAPABILITIES.into_iter().cycle()) {
         let priority = u8::try_from(rng.below(4)).unwrap_or(0);
-        let spec = TaskSpec {
+        let spec = TaskDefinition {
             capabilities: vec![capability.to_owned()],
             priority,
             idempotency_key: Some(format!("backlog-{number}")),
-            ..TaskSpec::default()
+            ..TaskDefinition::default()
         };
         let Some(task) = submit(&api, &mut rng, spec).await else { return };
         order.push((Reverse(priority), number, task));
@@ -55,7 +55,7 @@ pub(crate) async fn run(api: Api, mut rng: Rng) {
     }
 }
 
-async fn submit(api: &Api, rng: &mut Rng, spec: TaskSpec) -> Option<TaskId> {
+async fn submit(api: &Api, rng: &mut Rng, spec: TaskDefinition) -> Option<TaskId> {
     while !api.is_over() {
         let request = Request::Submit(vec![Submission::new(spec.clone(), (0, 0, 0))]);
         if let Some(Ok(Reply::Submitted(each))) = api.request_any(rng, "submit", request).await

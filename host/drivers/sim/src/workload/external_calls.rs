@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
+use quorate_types::ErrorCode;
 use quorate_types::agent::Registration;
 use quorate_types::attestation::AttemptResult;
-use quorate_types::feature_level::NEEDS_UPGRADE;
 use quorate_types::rng::Rng;
 use quorate_types::worker::{OutputPart, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
 use quorate_types::{Payload, Reply, Request, RequestError};
@@ -74,7 +74,7 @@ async fn answer(api: Api, mut rng: Rng, call: WorkerCall) {
         // Below the feature level, the worker runs the call instead. Any other conflict may answer
         // the resend of a deferral that took effect, and the call then comes again.
         let reply = api.request_any(&mut rng, "defer", Request::Worker(defer)).await;
-        if !matches!(reply, Some(Err(RequestError::Conflict(it))) if it.contains(NEEDS_UPGRADE)) {
+        if !matches!(reply, Some(Err(error)) if error.code() == ErrorCode::NeedsUpgrade) {
             return;
         }
     }

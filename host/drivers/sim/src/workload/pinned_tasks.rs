@@ -10,7 +10,7 @@ use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_raft::Profile;
 use quorate_types::rng::Rng;
 use quorate_types::{
-    NodeId, Payload, Reply, Request, Retry, Submission, TaskId, TaskSpec, TaskState,
+    NodeId, Payload, Reply, Request, Retry, Submission, TaskDefinition, TaskId, TaskState,
 };
 
 use super::{Api, Endpoint, TIMEOUT_MS};
@@ -116,12 +116,12 @@ impl Probe {
     }
 
     async fn submit(&self, via: &Endpoint, node: NodeId, key: &str) -> Option<TaskId> {
-        let spec = TaskSpec {
+        let spec = TaskDefinition {
             capabilities: vec![capability_of(node)],
             input: Payload::Inline(Bytes::copy_from_slice(key.as_bytes())),
             retry: Retry { backoff_ms: 50, ..Retry::default() },
             idempotency_key: Some(key.to_owned()),
-            ..TaskSpec::default()
+            ..TaskDefinition::default()
         };
         let request = Request::Submit(vec![Submission::new(spec, (0, 0, 0))]);
         let reply = self.api.request(via, "submit", request, TIMEOUT_MS).await?;

@@ -7,9 +7,9 @@ use openraft_rt::AsyncRuntime as _;
 use quorate_ledger::FEATURE_LEVEL_QUEUES;
 use quorate_types::queue::{QueueRequest, ScopedName};
 use quorate_types::rng::Rng;
-use quorate_types::schedule::{ScheduleRequest, ScheduleSpec};
+use quorate_types::schedule::{ScheduleDefinition, ScheduleRequest};
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{Request, RequestError, TaskSpec};
+use quorate_types::{Request, RequestError, TaskDefinition};
 
 use super::Api;
 use crate::cluster::node::CAPABILITY;
@@ -26,8 +26,8 @@ const REMOVE_TRIES: usize = 300;
 pub(crate) async fn run(api: Api, mut rng: Rng) {
     let id = ScopedName::new(NAMESPACE_DEFAULT, NAME);
     let (capabilities, queue) = (vec![CAPABILITY.to_owned()], NAME.to_owned());
-    let task = TaskSpec { capabilities, queue, ..TaskSpec::default() };
-    let add = ScheduleRequest::Add(Box::new(ScheduleSpec::new(NAME, "* * * * * *", task)));
+    let task = TaskDefinition { capabilities, queue, ..TaskDefinition::default() };
+    let add = ScheduleRequest::Add(Box::new(ScheduleDefinition::new(NAME, "* * * * * *", task)));
     let mut may_exist = false;
     while api.remaining() > ADD_MARGIN {
         if api.has_level(&mut rng, FEATURE_LEVEL_QUEUES) {

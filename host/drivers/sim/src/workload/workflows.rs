@@ -8,9 +8,9 @@ use quorate_ledger::FEATURE_LEVEL_WORKFLOWS;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::rng::Rng;
 use quorate_types::service::{WorkflowRequest, op};
-use quorate_types::view::LeaseGrant;
+use quorate_types::task_info::LeasedTask;
 use quorate_types::workflow::{GraphTask, Signal};
-use quorate_types::{Reply, Request, Retry, Submission, TaskId, TaskSpec, Timeouts};
+use quorate_types::{Reply, Request, Retry, Submission, TaskDefinition, TaskId, Timeouts};
 
 use super::Api;
 use super::lease_loop::{Worker, pause};
@@ -34,12 +34,12 @@ pub(crate) fn start(api: &Api, rng: &mut Rng) {
 }
 
 fn submission(program: Program) -> Submission {
-    let spec = TaskSpec {
+    let spec = TaskDefinition {
         capabilities: vec![CAPABILITY.to_owned()],
         labels: program.labels(),
         retry: Retry { attempts_max: 5, backoff_ms: 50, backoff_max_ms: 500, ..Retry::default() },
         timeouts: Timeouts { heartbeat_ms: Some(LEASE_TTL_MS), ..Timeouts::default() },
-        ..TaskSpec::default()
+        ..TaskDefinition::default()
     };
     Submission::new(spec, (0, 0, 0))
 }
@@ -111,6 +111,6 @@ async fn signal(api: Api, mut rng: Rng, task: TaskId, name: String) {
     }
 }
 
-fn perform(api: Api, rng: Rng, grant: LeaseGrant) {
+fn perform(api: Api, rng: Rng, grant: LeasedTask) {
     drop(SimRuntime::spawn(attempt::perform(api, rng, grant)));
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
-use quorate_types::worker::Work;
+use quorate_types::worker::PolledWork;
 use quorate_types::{AgentId, NodeId, Reply, Time};
 
 use crate::context::Ctx;
@@ -109,7 +109,7 @@ impl CallPolls {
         cx: &mut Ctx<'_>,
         from: NodeId,
         id: PendingId,
-        work: Work,
+        work: PolledWork,
     ) -> bool {
         let calls = &work.calls;
         let Some((_home, pull)) = self.table.get_mut(&id).filter(|(home, _)| *home == from) else {

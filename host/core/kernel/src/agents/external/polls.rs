@@ -19,8 +19,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_ledger::ReadyTask;
-use quorate_types::view::{LeaseGrant, LeaseView, TaskView};
-use quorate_types::worker::Work;
+use quorate_types::task_info::{LeasedTask, TaskInfo};
+use quorate_types::view::LeaseView;
+use quorate_types::worker::PolledWork;
 use quorate_types::{AgentId, Incarnation, Reply, ShardLayout, Time, Token};
 
 use super::ExternalWorkers;
@@ -209,7 +210,7 @@ impl ExternalWorkers {
         &mut self,
         cx: &Ctx<'_>,
         agent: AgentId,
-    ) -> Option<(PendingId, Vec<LeaseGrant>)> {
+    ) -> Option<(PendingId, Vec<LeasedTask>)> {
         let lingering_until = self.lingering.remove(&agent);
         let worker = self.table.get_mut(&agent).filter(|worker| !worker.undelivered.is_empty())?;
         let poll = worker.polls.front().filter(|poll| poll.catch_up != CatchUp::Running)?;
@@ -217,13 +218,13 @@ impl ExternalWorkers {
         let mut leases = Vec::new();
         // The view may be ahead of the event that ends a lease.
         worker.undelivered.retain(|&(task, token)| {
-            let Some(TaskView { lease: Some(lease), spec, created, .. }) = cx.view.task(task)
+            let Some(TaskInfo { lease: Some(lease), spec, created, .. }) = cx.view.task(task)
             else {
                 return false;
             };
             let is_current = lease.token == token;
             let order = (Reverse(spec.priority), created, task);
-            leases.extend(is_current.then_some((order, LeaseGrant { lease, spec })));
+            leases.extend(is_current.then_some((order, LeasedTask { lease, spec })));
             is_current
         });
         leases.sort_unstable_by_key(|(order, _grant)| *order);
@@ -304,9 +305,9 @@ impl ExternalWorkers {
         }
     }
 
-    fn answer_poll(&mut self, cx: &mut Ctx<'_>, id: PendingId, leases: Vec<LeaseGrant>) {
+    fn answer_poll(&mut self, cx: &mut Ctx<'_>, id: PendingId, leases: Vec<LeasedTask>) {
         let reply = if self.call_polls.contains(id) {
-            Reply::Work(Work { leases, ..Work::default() })
+            Reply::Work(PolledWork { leases, ..PolledWork::default() })
         } else {
             Reply::Leases(leases)
         };
@@ -405,7 +406,7 @@ impl ExternalWorkers {
     }
 }
 
-const fn key_of(grant: &LeaseGrant) -> LeaseKey {
+const fn key_of(grant: &LeasedTask) -> LeaseKey {
     (grant.lease.task, grant.lease.token)
 }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::attestation::AttemptFailure;
-use quorate_types::view::{LeaseGrant, LeaseView};
+use quorate_types::task_info::LeasedTask;
+use quorate_types::view::LeaseView;
 use quorate_types::{GroupId, Reply, Request, RequestError};
 
 use super::running_tasks::Phase;
@@ -73,8 +74,8 @@ impl HostedAgents {
         }
     }
 
-    fn deliver_task(&self, cx: &mut Ctx<'_>, work: WorkId, index: usize, grant: LeaseGrant) {
-        let LeaseGrant { lease, spec } = grant;
+    fn deliver_task(&self, cx: &mut Ctx<'_>, work: WorkId, index: usize, grant: LeasedTask) {
+        let LeasedTask { lease, spec } = grant;
         let order = WorkOrder {
             agent: index,
             version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),

@@ -23,7 +23,7 @@ pub(super) fn activate(name: &str) -> SystemCommand {
 fn placement_pauses_during_overlapping_activations() {
     let mut env = Harness::with_agents(&["echo"]);
     let not_before = Some(env.now + Duration::from_millis(100));
-    let task = env.submit_spec(TaskSpec { not_before, ..task("echo") });
+    let task = env.submit_spec(TaskDefinition { not_before, ..task("echo") });
 
     env.held = Some(Vec::new());
     env.apply(activate("least-used"));

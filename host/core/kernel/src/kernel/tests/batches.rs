@@ -22,7 +22,7 @@ fn count<T>(env: &mut Harness, work: impl FnOnce(&mut Harness) -> T) -> (u64, T)
     (env.index(LOG) - before, result)
 }
 
-fn submission(number: u64, spec: TaskSpec) -> Request {
+fn submission(number: u64, spec: TaskDefinition) -> Request {
     Request::Submit(vec![Submission::new(spec, (2, 1, number))])
 }
 
@@ -107,7 +107,7 @@ fn queued_writes_leave_when_they_are_old_or_large_or_precede_a_pause() {
 
     let input = Payload::Inline(vec![0; INLINE_BYTES_MAX].into());
     for number in 3..5 {
-        env.request(submission(number, TaskSpec { input: input.clone(), ..task("sing") }));
+        env.request(submission(number, TaskDefinition { input: input.clone(), ..task("sing") }));
     }
     assert_eq!(held(&env), 3, "the second does not fit beside the first");
 
@@ -157,11 +157,11 @@ fn lease_in_the_submitting_entry_respects_priority_delay_and_pause() {
     let worker = env.register("echo");
     let poll = env.take(worker, LONG_WAIT_MS);
     let specs = [
-        TaskSpec { priority: 9, queue: "paused".to_owned(), ..task("echo") },
-        TaskSpec { priority: 9, not_before: Some(env.now + SECOND), ..task("echo") },
-        TaskSpec { priority: 9, ..task("sing") },
-        TaskSpec { priority: 1, ..task("echo") },
-        TaskSpec { priority: 2, ..task("echo") },
+        TaskDefinition { priority: 9, queue: "paused".to_owned(), ..task("echo") },
+        TaskDefinition { priority: 9, not_before: Some(env.now + SECOND), ..task("echo") },
+        TaskDefinition { priority: 9, ..task("sing") },
+        TaskDefinition { priority: 1, ..task("echo") },
+        TaskDefinition { priority: 2, ..task("echo") },
     ];
     let requests =
         [0_u8, 1, 2, 3, 4].map(|at| submission(at.into(), specs[usize::from(at)].clone()));

@@ -24,9 +24,10 @@ use quorate_types::rollout::{LatencyHistogram, RolloutEvent, RolloutView, Step, 
 use quorate_types::service::{
     AgentFilter, Consistency, RolloutAction, TaskFilter, WorkflowRequest,
 };
+use quorate_types::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
 use quorate_types::view::{
-    AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
-    PolicyView, RoutingHistory, SkippedTasks, TaskPage, TaskView,
+    AgentView, CallSpec, Decision, GroupView, LeaseView, MemberView, NodeView, PolicyView,
+    RoutingHistory, SkippedTasks,
 };
 use quorate_types::workflow::{JournalPage, TaskTree, TreeTask};
 use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Term, Time};
@@ -43,12 +44,12 @@ use quorate_types::deployment::{DeploymentRequest, Replicas};
 use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
 use quorate_types::quota::QuotaRequest;
 use quorate_types::rotation::{Phase, RotationStep, SecretId};
-use quorate_types::schedule::{SchedulePage, ScheduleRequest, ScheduleView};
+use quorate_types::schedule::{ScheduleInfo, ScheduleInfoPage, ScheduleRequest};
 use quorate_types::secret::{SecretRequest, SecretValue, SecretView, Secrets};
 use quorate_types::swarm::{SwarmChange, SwarmReply, SwarmRequest};
 use quorate_types::worker::{
-    AttemptEnd, Deferral, OutputPart, OutputPosition, Work, WorkPoll, WorkerCall, WorkerCallId,
-    WorkerRequest,
+    AttemptEnd, Deferral, OutputPart, OutputPosition, PolledWork, WorkPoll, WorkerCall,
+    WorkerCallId, WorkerRequest,
 };
 
 const WORKER_CALL: WorkerCallId = WorkerCallId { node: NODE, agent: AGENT, nonce: 78 };
@@ -187,6 +188,7 @@ fn workflow_requests() -> Samples<WorkflowRequest> {
         "tree" => Tree { task: task(), limit: 6, consistency },
         "fields" => Fields(vec![task()]),
         "roots" => Roots(TaskQuery::default(), consistency),
+        "search" => Search(TaskQuery::default().into(), consistency),
     )
 }
 
@@ -246,8 +248,8 @@ fn queue_page() -> QueuePage {
     QueuePage { queues: vec![queue], cursor: Some("nightly".into()), stale: true }
 }
 
-fn schedule_page() -> SchedulePage {
-    let schedule = ScheduleView {
+fn schedule_page() -> ScheduleInfoPage {
+    let schedule = ScheduleInfo {
         namespace: "team".into(),
         name: "nightly".into(),
         cron: "30 2 * * *".into(),
@@ -260,8 +262,9 @@ fn schedule_page() -> SchedulePage {
         last: Some(quorate_types::Time(2)),
         last_task: Some(task()),
         last_missed: Some(quorate_types::Time(1)),
+        overlap: quorate_types::schedule::Overlap::Allow,
     };
-    SchedulePage { schedules: vec![schedule], cursor: Some("nightly".into()), stale: true }
+    ScheduleInfoPage { schedules: vec![schedule], cursor: Some("nightly".into()), stale: true }
 }
 
 fn requests() -> Samples<Request> {
@@ -410,7 +413,7 @@ fn lease_view() -> LeaseView {
     }
 }
 
-fn task_view() -> TaskView {
+fn task_view() -> TaskInfo {
     let attestation = Attestation {
         witness: WITNESS,
         agent: AGENT,
@@ -419,7 +422,7 @@ fn task_view() -> TaskView {
         result: Digest([0xd2; 32]),
         signature: SIGNATURE,
     };
-    TaskView {
+    TaskInfo {
         id: task(),
         spec: task_spec(),
         state: TaskState::Completed,
@@ -431,6 +434,7 @@ fn task_view() -> TaskView {
         created: TIME,
         finished: Some(Time(TIME.0 + 2)),
         found: vec![attestation],
+        workflow: None,
     }
 }
 
@@ -440,7 +444,7 @@ fn skipped_tasks() -> SkippedTasks {
     skipped
 }
 
-fn task_page() -> TaskPage {
+fn task_page() -> TaskInfoPage {
     let states = variants!(TaskState;
         "queued" => Queued,
         "leased" => Leased,
@@ -450,7 +454,7 @@ fn task_page() -> TaskPage {
         "cancelled" => Cancelled,
     );
     let counts = all(states).into_iter().zip(1..).collect();
-    TaskPage { tasks: vec![task_view()], cursor: Some("cursor".into()), counts, stale: true }
+    TaskInfoPage { tasks: vec![task_view()], cursor: Some("cursor".into()), counts, stale: true }
 }
 
 fn why() -> RoutingHistory {
@@ -640,8 +644,8 @@ fn replies() -> Samples<Reply> {
         "registered" => Registered(AGENT, INCARNATION),
         "progress" => Progress(Some(Progress { done_ppm: 500_000, note: "half".into() })),
         "agents" => Agents(vec![agent]),
-        "leases" => Leases(vec![LeaseGrant { lease: lease_view(), spec: task_spec() }]),
-        "work" => Work(Work {
+        "leases" => Leases(vec![LeasedTask { lease: lease_view(), spec: task_spec() }]),
+        "work" => Work(PolledWork {
             leases: Vec::new(), calls: vec![worker_call()], cancelled: vec![WORKER_CALL],
         }),
         "reported" => Reported(vec![Ok(()), Err(error())]),

@@ -96,7 +96,7 @@ fn deferred_task_is_redelivered_in_same_attempt() {
 fn deferral_past_run_timeout_fails_with_agent_error() {
     let mut env = Harness::with_agents(&["echo"]);
     let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
-    let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
+    let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
     env.finish_last(unavailable(30_000));
     env.advance(Duration::from_millis(900));
     assert_eq!(env.state(task), TaskState::Leased);
@@ -185,7 +185,7 @@ fn run_timeout_starts_when_agent_starts() {
     let mut env = Harness::with_agents(&["echo"]);
     env.queue_work = true;
     let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
-    let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
+    let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
     env.advance(Duration::from_secs(5));
     let (work, _order) = env.work[0].clone();
     env.feed(Input::WorkUpdate(work, AgentUpdate::Started));
@@ -211,7 +211,7 @@ fn hosted_agent_loses_task_at_start_timeout() {
 fn run_timeout_defaults_to_ten_minutes() {
     let mut env = Harness::with_agents(&["echo"]);
     let timeouts = Timeouts { run_ms: Some(3_600_000), ..Timeouts::default() };
-    let long = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
+    let long = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
     let silent = env.submit("echo");
     env.advance(Duration::from_secs(590));
     let failures =

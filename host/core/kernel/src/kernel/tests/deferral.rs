@@ -28,7 +28,7 @@ fn deferrals_use_no_attempt_and_do_not_eject_the_worker() {
     let (mut env, worker) = cluster(FEATURE_LEVEL_HANDLERS);
     env.register_as("idle", &["echo"], None);
     let retry = Retry { attempts_max: 1, ..Retry::default() };
-    let id = env.submit_spec(TaskSpec { retry, ..task("echo") });
+    let id = env.submit_spec(TaskDefinition { retry, ..task("echo") });
     for attempt in 1..=40 {
         let held = lease(&mut env, worker);
         assert_eq!(held.attempt, attempt);
@@ -73,7 +73,7 @@ fn deferred_task_frees_its_slot_and_waits_for_its_delay() {
 fn deadline_ends_a_deferred_task() {
     let (mut env, worker) = cluster(FEATURE_LEVEL_HANDLERS);
     let deadline = Some(env.now().wall + 5 * SECOND);
-    let id = env.submit_spec(TaskSpec { deadline, ..task("echo") });
+    let id = env.submit_spec(TaskDefinition { deadline, ..task("echo") });
     let held = lease(&mut env, worker);
     env.reply(defer(&held, 3_600_000));
     env.advance(7 * SECOND);

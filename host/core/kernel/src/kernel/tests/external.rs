@@ -129,7 +129,7 @@ fn run_timeout_applies_despite_heartbeats() {
     let worker = env.register("echo");
     let poll = env.take(worker, 1_000);
     let timeouts = Timeouts { run_ms: Some(3_000), ..Timeouts::default() };
-    let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
+    let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
     let first = env.leases(poll).remove(0).lease.token;
     for _ in 0..2 {
         env.advance(Duration::from_secs(1));

@@ -108,7 +108,7 @@ impl Shard {
             ended.map(|(_, work)| Input::WorkEnded(work, Ok(Payload::default()))).collect(),
         );
         for (worker, request) in &mut self.workers {
-            let end = |LeaseGrant { lease, .. }| {
+            let end = |LeasedTask { lease, .. }| {
                 let result = Ok(Payload::default());
                 AttemptEnd { task: lease.task, token: lease.token, result, signature: None }
             };

@@ -113,7 +113,8 @@ fn task_behind_a_suspect_names_the_agent_that_drains_for_it() {
 #[test]
 fn only_a_task_that_ran_alone_is_dead_lettered_for_a_crash() {
     let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
-    let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
+    let spec =
+        TaskDefinition { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let one = |nth| Submission { counts_lost: true, ..Submission::new(spec.clone(), (1, 1, nth)) };
     env.reply(Request::Submit((0..3).map(one).collect()));
     let worker = crash(&mut env, 2);

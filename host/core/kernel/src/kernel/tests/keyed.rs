@@ -22,7 +22,9 @@ fn repeated_registration_starts_one_incarnation() {
 fn reused_key_conflicts_in_any_group() {
     let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY);
     let tasks: Vec<_> = (0..12)
-        .map(|at| env.submit_spec(TaskSpec { idempotency_key: Some(at.to_string()), ..task("a") }))
+        .map(|at| {
+            env.submit_spec(TaskDefinition { idempotency_key: Some(at.to_string()), ..task("a") })
+        })
         .collect();
     assert_eq!(env.reply(keyed("k", Request::Cancel(tasks[0]))), Reply::Done);
     for task in &tasks[1..] {

@@ -120,7 +120,7 @@ fn consecutive_crashes_restart_agent() {
 fn one_task_or_caller_cannot_restart_agent() {
     let mut env = Harness::with_agents(&["echo"]);
     let retry = quorate_types::Retry { attempts_max: 10, ..quorate_types::Retry::default() };
-    let bad = env.submit_spec(TaskSpec { retry, ..task("echo") });
+    let bad = env.submit_spec(TaskDefinition { retry, ..task("echo") });
     while env.state(bad) != TaskState::DeadLetter {
         env.finish_all(&crash());
         env.advance(Duration::from_millis(100));

@@ -50,7 +50,7 @@ fn open_poll_or_live_lease_keeps_a_worker_from_going_down() {
     env.feed(Input::Request { id: ApiRequestId(u64::MAX), request, timeout: 70 * SECOND });
     let holder = env.register_as("holds", &["b"], None);
     let timeouts = Timeouts { heartbeat_ms: Some(50_000), ..Timeouts::default() };
-    env.submit_spec(TaskSpec { timeouts, ..task("b") });
+    env.submit_spec(TaskDefinition { timeouts, ..task("b") });
     env.take(holder, 0);
     assert_eq!(status_after(&mut env, 49, agent), AgentStatus::Up);
     assert_eq!(detail(&mut env, holder.0).status, AgentStatus::Suspect);

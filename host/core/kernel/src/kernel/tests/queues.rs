@@ -15,7 +15,7 @@ fn worker(env: &mut Harness, name: &str, queues: &[&str]) -> Worker {
 /// Submits tasks of these queues and priorities in one request.
 fn submit(env: &mut Harness, tasks: &[(&str, u8)]) -> Vec<TaskId> {
     let batch = (0..).zip(tasks).map(|(nth, &(queue, priority))| {
-        let spec = TaskSpec { queue: queue.to_owned(), priority, ..task("work") };
+        let spec = TaskDefinition { queue: queue.to_owned(), priority, ..task("work") };
         Submission::new(spec, (2, env.last_id, nth))
     });
     env.submit_all(batch.collect())

@@ -36,7 +36,7 @@ fn complete(env: &mut Harness, lease: &LeaseView) {
 
 /// Submits a task, which the worker takes and fails.
 fn fail_new(env: &mut Harness, worker: Worker, retry: Retry) -> TaskId {
-    let task = env.submit_spec(TaskSpec { retry, ..task("echo") });
+    let task = env.submit_spec(TaskDefinition { retry, ..task("echo") });
     let lease = poll(env, worker).remove(0);
     fail(env, &lease);
     task
@@ -151,7 +151,7 @@ fn poison_task_backs_off_runs_alone_and_spares_its_neighbours() {
     let retry = Retry { attempts_max: 3, backoff_ms: 1_000, jitter_ppm: 0, ..Retry::default() };
     let submission = |nth| Submission {
         counts_lost: true,
-        ..Submission::new(TaskSpec { retry: retry.clone(), ..task("echo") }, (1, 1, nth))
+        ..Submission::new(TaskDefinition { retry: retry.clone(), ..task("echo") }, (1, 1, nth))
     };
     let each = env.ask(op::submit((0..4).map(submission).collect()));
     let mut tasks: Vec<_> = each.into_iter().map(|one| one.expect("accepted").id).collect();
@@ -204,7 +204,8 @@ fn busy_worker_is_drained_for_a_suspected_task() {
 #[test]
 fn attempt_lost_with_a_node_never_counts() {
     let mut env = Harness::with_failure_handling(&["echo"]);
-    let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
+    let spec =
+        TaskDefinition { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     env.reply(Request::Submit(vec![Submission {
         counts_lost: true,
         ..Submission::new(spec, (1, 1, 1))
@@ -229,7 +230,8 @@ fn worker_that_leaves_an_unreachable_node_has_not_crashed() {
     else {
         panic!("the worker registers at the other node")
     };
-    let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
+    let spec =
+        TaskDefinition { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let submission = Submission { counts_lost: true, ..Submission::new(spec, (1, 1, 1)) };
     let task = env.submit_all(vec![submission])[0];
     env.apply(ShardCommand::Assign(vec![assignment(task, (agent, incarnation))]));
@@ -249,7 +251,7 @@ fn policy_is_told_why_a_hosted_agents_attempt_failed() {
         let mut env = Harness::with_failure_handling(&["echo"]);
         let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
         let retry = Retry { attempts_max: 1, ..Retry::default() };
-        let task = env.submit_spec(TaskSpec { timeouts, retry, ..task("echo") });
+        let task = env.submit_spec(TaskDefinition { timeouts, retry, ..task("echo") });
         if let Some(fault) = fault {
             env.feed(Input::WorkEnded(env.work[0].0, Err(fault)));
         }

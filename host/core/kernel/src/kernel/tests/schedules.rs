@@ -3,9 +3,9 @@
 use quorate_ledger::FEATURE_LEVEL_QUEUES;
 use quorate_types::queue::{Listing, QueueRequest, ScopedName, TaskQuery};
 use quorate_types::recovery::TaskSelector;
-use quorate_types::schedule::{ScheduleRequest, ScheduleSpec, ScheduleView};
+use quorate_types::schedule::{ScheduleDefinition, ScheduleInfo, ScheduleRequest};
 use quorate_types::service::TaskFilter;
-use quorate_types::view::TaskView;
+use quorate_types::task_info::TaskInfo;
 
 use super::*;
 use crate::calendar::FEATURE_LEVEL_CRON_EXTENSIONS;
@@ -22,15 +22,19 @@ fn named(name: &str) -> ScopedName {
 }
 
 fn add(name: &str, cron: &str) -> Request {
-    Request::Schedule(ScheduleRequest::Add(Box::new(ScheduleSpec::new(name, cron, task("work")))))
+    Request::Schedule(ScheduleRequest::Add(Box::new(ScheduleDefinition::new(
+        name,
+        cron,
+        task("work"),
+    ))))
 }
 
-fn schedule(env: &mut Harness, name: &str) -> ScheduleView {
+fn schedule(env: &mut Harness, name: &str) -> ScheduleInfo {
     env.ask(op::schedule(named(name), READ)).schedules.remove(0)
 }
 
 /// All tasks that match, read in pages of two.
-fn find(env: &mut Harness, query: TaskQuery) -> Vec<TaskView> {
+fn find(env: &mut Harness, query: TaskQuery) -> Vec<TaskInfo> {
     let filter = TaskFilter { limit: 2, ..TaskFilter::default() };
     let (mut query, mut tasks) = (TaskQuery { filter, ..query }, Vec::new());
     loop {
@@ -49,7 +53,7 @@ fn labelled(label: &str) -> TaskQuery {
 
 /// The seconds for which a schedule's tasks were submitted.
 fn firings(env: &mut Harness, name: &str) -> Vec<u64> {
-    let second = |task: &TaskView| {
+    let second = |task: &TaskInfo| {
         let time = quorate_types::parse::time(&task.spec.labels["scheduled-for"]);
         time.expect("a time").as_millis() / 1_000
     };
@@ -81,7 +85,7 @@ fn short_outage_is_caught_up_and_long_one_fires_only_the_latest() {
     for name in names {
         assert_eq!(firings(&mut env, name), [10, 20, 30, 40, 140], "{name}");
     }
-    let ScheduleView { next, last_missed, .. } = schedule(&mut env, "a");
+    let ScheduleInfo { next, last_missed, .. } = schedule(&mut env, "a");
     assert_eq!([last_missed, next], [130_000, 150_000].map(|ms| Some(Time::from_millis(ms))));
 
     let (mut cursor, mut listed) = (None, Vec::new());
@@ -171,7 +175,7 @@ fn interval_keeps_its_phase_across_outages() {
     outage(&mut env, 55 * SECOND);
     outage(&mut env, 110 * SECOND);
     assert_eq!(firings(&mut env, "a"), [25, 50, 150]);
-    let ScheduleView { next, last_missed, .. } = schedule(&mut env, "a");
+    let ScheduleInfo { next, last_missed, .. } = schedule(&mut env, "a");
     assert_eq!([last_missed, next], [125_000, 175_000].map(|ms| Some(Time::from_millis(ms))));
 }
 
@@ -181,7 +185,7 @@ fn spread(env: &mut Harness) -> Vec<TaskId> {
         env.advance(Duration::from_millis(1));
         let labels = [("odd".to_owned(), (nth % 2).to_string())].into();
         let spec = task(if nth < 9 { "work" } else { "other" });
-        env.submit_spec(TaskSpec { idempotency_key: Some(nth.to_string()), labels, ..spec })
+        env.submit_spec(TaskDefinition { idempotency_key: Some(nth.to_string()), labels, ..spec })
     };
     let tasks: Vec<_> = (0..12).map(submit).collect();
     assert!(tasks.iter().any(|task| task.shard() != tasks[0].shard()));

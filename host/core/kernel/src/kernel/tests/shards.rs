@@ -40,7 +40,8 @@ impl Harness {
 
     fn submit_keyed(&mut self, capability: &str, keys: &[&str]) -> Vec<TaskId> {
         let submission = |key: &&str| {
-            let spec = TaskSpec { idempotency_key: Some((*key).to_owned()), ..task(capability) };
+            let spec =
+                TaskDefinition { idempotency_key: Some((*key).to_owned()), ..task(capability) };
             Submission::new(spec, (0, 0, 0))
         };
         let batch: Vec<_> = keys.iter().map(submission).collect();

@@ -5,7 +5,8 @@ use quorate_types::LoadSample;
 use quorate_types::agent::AgentOptions;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::worker::{
-    FEATURE_LEVEL_HANDLERS, OutputPart, Work, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest,
+    FEATURE_LEVEL_HANDLERS, OutputPart, PolledWork, WorkPoll, WorkerCall, WorkerCallId,
+    WorkerRequest,
 };
 
 use super::*;
@@ -30,7 +31,7 @@ fn poll(env: &mut Harness, (agent, incarnation): Worker, running: &[WorkerCallId
     env.request(Request::Worker(WorkerRequest::Poll(poll)))
 }
 
-fn work(env: &mut Harness, id: ApiRequestId) -> Work {
+fn work(env: &mut Harness, id: ApiRequestId) -> PolledWork {
     let reply = env.response(id).expect("answered").expect("not refused");
     let Reply::Work(work) = reply else { panic!("{reply:?}") };
     work
@@ -113,7 +114,10 @@ fn cancelled_and_expired_calls_end_the_poll_and_refuse_replies() {
     let watching = poll(&mut env, worker, &[first]);
     assert!(env.response(watching).is_none());
     env.feed(Input::CancelCall(CallId(1)));
-    assert_eq!(work(&mut env, watching), Work { cancelled: vec![first], ..Work::default() });
+    assert_eq!(
+        work(&mut env, watching),
+        PolledWork { cancelled: vec![first], ..PolledWork::default() }
+    );
     assert!(is_refused(&mut env, first));
 
     let spec = Box::new(CallSpec { idempotent: false, ..call("echo") });

@@ -25,7 +25,8 @@ fn with_lease() -> (Harness, Worker, TaskId) {
     let spec = AgentSpec { node_incarnation: Incarnation(1), ..worker_spec("outside", &["echo"]) };
     let registered = env.apply(SystemCommand::RegisterAgent(AgentSpec { node: HOME, ..spec }));
     let Outcome::Registered(agent, incarnation) = registered else { panic!("{registered:?}") };
-    let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
+    let spec =
+        TaskDefinition { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let submission = Submission { counts_lost: true, ..Submission::new(spec, (1, 1, 1)) };
     let task = env.submit_all(vec![submission])[0];
     env.apply(ShardCommand::Assign(vec![assignment(task, (agent, incarnation))]));

@@ -271,7 +271,7 @@ impl Nodes {
         node: NodeId,
         (agent, incarnation): Worker,
         holding: Option<Vec<quorate_types::Token>>,
-    ) -> Vec<LeaseGrant> {
+    ) -> Vec<LeasedTask> {
         let reply =
             self.reply(node, Request::Take { agent, incarnation, max: 1, wait_ms: 0, holding });
         let Reply::Leases(grants) = reply else { panic!("{reply:?}") };

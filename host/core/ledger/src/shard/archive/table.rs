@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{Digest, TaskId, TaskSpec, Time};
+use quorate_types::{Digest, TaskDefinition, TaskId, Time};
 
 use super::prefixes::Prefixes;
 use super::stubs::{Fingerprint, Name, Stubs};
@@ -177,7 +177,7 @@ impl Archive {
     pub(crate) fn find(
         &self,
         shard: u16,
-        spec: &TaskSpec,
+        spec: &TaskDefinition,
         nonce: SubmitNonce,
     ) -> Option<(TaskId, Fingerprint)> {
         let kind = if spec.idempotency_key.is_some() { KEYS } else { NONCES };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaUsage;
-use quorate_types::{Faults, RequestError, TaskId, TaskSpec, TaskState, Time};
+use quorate_types::{Faults, RequestError, TaskDefinition, TaskId, TaskState, Time};
 
 use super::Fairness;
 use super::keys::{Key, KeyIndex};
@@ -198,9 +198,12 @@ impl<'a> Limiter<'a> {
     }
 
     /// Checks that no quota on waiting tasks refuses a submission.
-    pub(in crate::shard) fn check_waiting(self, spec: &TaskSpec) -> Result<(), RequestError> {
-        let member =
-            Member { namespace: &spec.namespace, queue: &spec.queue, key: spec.fairness_key() };
+    pub(in crate::shard) fn check_waiting(self, spec: &TaskDefinition) -> Result<(), RequestError> {
+        let member = Member {
+            namespace: &spec.namespace,
+            queue: &spec.queue,
+            key: spec.fairness_key.as_deref(),
+        };
         let refusal = self.quotas.covering(member).find_map(|(rule, key)| {
             let (name, limit) = (&rule.id.name, rule.quota.waiting.unwrap_or(0));
             if rule.waiting().is_some_and(|part| self.usage(rule, key).waiting >= part) {

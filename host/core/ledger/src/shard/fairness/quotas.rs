@@ -11,7 +11,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{Quota, QuotaChange, StoredAmounts};
+use quorate_types::quota::{QuotaChange, QuotaRule, StoredAmounts};
 use quorate_types::{RequestError, Time};
 
 use crate::limits::{check_name, check_plain_name};
@@ -32,7 +32,7 @@ const DEBT_LINGER: Duration = Duration::from_secs(5);
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rule {
     pub(crate) id: Arc<ScopedName>,
-    pub(crate) quota: Quota,
+    pub(crate) quota: QuotaRule,
     shards: u16,
 }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_types::workflow::{
     EntryKind, GraphSubmitted, GraphTask, WAIT_NAMES_MAX, WRITE_ENTRIES_MAX,
 };
-use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, TraceId};
+use quorate_types::{Digest, RequestError, Submission, TaskDefinition, TaskId, TraceId};
 
 use super::table::{Entry, Journals};
 use super::write::check_entry_name;
@@ -67,12 +67,12 @@ fn check_graph(tasks: &[GraphTask]) -> Result<&GraphTask, RequestError> {
 /// An ordered key runs its tasks by id, so one that waits for a later task could wait for ever. So
 /// could one that waits for a task without a key, whose children may join its line behind it.
 fn check_order(tasks: &[GraphTask]) -> Result<(), RequestError> {
-    if tasks.iter().all(|task| task.submission.spec.fairness_key().is_none()) {
+    if tasks.iter().all(|task| task.submission.spec.fairness_key.is_none()) {
         return Ok(());
     }
     let mut earlier = BTreeMap::new();
     for GraphTask { name, after, submission } in tasks {
-        let has_key = submission.spec.fairness_key().is_some();
+        let has_key = submission.spec.fairness_key.is_some();
         for other in after {
             let rule = match earlier.get(other) {
                 None => "a graph with fairness keys must list it later",
@@ -113,7 +113,7 @@ fn find_cycle<'a>(tasks: &BTreeMap<&'a str, &'a GraphTask>) -> Option<Vec<&'a st
 /// Covers everything but the trace ids and nonces, which differ for every request.
 fn graph_digest(tasks: &[GraphTask]) -> Digest {
     let part = |GraphTask { name, after, submission }: &GraphTask| {
-        let spec = TaskSpec { trace: TraceId::default(), ..submission.spec.clone() };
+        let spec = TaskDefinition { trace: TraceId::default(), ..submission.spec.clone() };
         (name.clone(), after.clone(), (body_digest(&spec), submission.delay_ms))
     };
     digest_of("task-graph", &tasks.iter().map(part).collect::<Vec<_>>())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::workflow::{EntryKind, JournalEntry};
-use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
+use quorate_types::{Payload, TaskDefinition, TaskId, TaskState};
 
 use super::table::{Entry, Journals, Record, Wait};
 use crate::limits::clip;
@@ -125,7 +125,7 @@ impl Journals {
         self.update(id, |workflow| workflow.missing = 0);
 
         if let Some(input) = self.piped_input(&task) {
-            task.respecify(TaskSpec { input, ..task.spec.expand() }, cx.specs);
+            task.respecify(TaskDefinition { input, ..task.spec.expand() }, cx.specs);
         }
         task.progress_mut().stage = Phase::Queued;
         task.recovery_mut().retried = Some(cx.at.now);

@@ -63,7 +63,7 @@ fn check_entry(NewEntry { name, content }: &NewEntry) -> Result<usize, RequestEr
 /// Two workflows with ordered keys would deadlock if each waited for a child with the other's key.
 fn check_child_key(parent: &Task, new: &NewEntry) -> Result<(), RequestError> {
     let EntryContent::Child { submission, .. } = &new.content else { return Ok(()) };
-    match parent.spec.fairness_key().zip(submission.spec.fairness_key()) {
+    match parent.spec.fairness_key().zip(submission.spec.fairness_key.as_deref()) {
         Some((key, other)) if key != other => invalid(format!(
             "the child `{}` must have its parent's fairness key `{key}`, not `{other}`; remove it, \
              or submit an independent task",

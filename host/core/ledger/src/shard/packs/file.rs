@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use quorate_types::{TaskId, TaskSpec, cbor};
+use quorate_types::{TaskDefinition, TaskId, cbor};
 
 use crate::shard::journals::Record;
 use crate::shard::spec::SpecCache;
@@ -97,7 +97,7 @@ pub(in crate::shard) fn read(
             split_record(rest).ok_or_else(|| malformed("a record is truncated"))?;
         rest = later;
         if wanted.remove(&id) {
-            let (task, workflow): (StoredTask<'_, TaskSpec>, _) =
+            let (task, workflow): (StoredTask<'_, TaskDefinition>, _) =
                 cbor::decode(record, record.len()).map_err(malformed)?;
             let task = Some(task.into_task(specs)).filter(|task| task.id == id);
             records.push((task.ok_or(PackError::Lacks(id))?, workflow));

@@ -6,7 +6,7 @@ use quorate_signing::attestation::sign;
 use quorate_signing::council::Signer;
 use quorate_types::attestation::{AttemptFailure, AttemptResult, Attestation, Attester};
 use quorate_types::{
-    AgentId, Digest, Faults, Incarnation, NodeId, Payload, RequestError, TaskId, TaskSpec,
+    AgentId, Digest, Faults, Incarnation, NodeId, Payload, RequestError, TaskDefinition, TaskId,
     TaskState, Token,
 };
 
@@ -31,8 +31,8 @@ fn attester(node: u64) -> Attester {
     Attester { node: NodeId(node), key: Digest(signer(node).key().0) }
 }
 
-fn compared(byzantine: u8) -> TaskSpec {
-    TaskSpec { deterministic: true, liars_max: byzantine, ..task(&["x"]) }
+fn compared(byzantine: u8) -> TaskDefinition {
+    TaskDefinition { deterministic: true, liars_max: byzantine, ..task(&["x"]) }
 }
 
 impl Cluster {
@@ -214,7 +214,7 @@ fn attestations_survive_snapshot() {
 #[test]
 fn only_deterministic_tasks_are_compared() {
     let mut world = World::new();
-    for rejected in [TaskSpec { deterministic: false, ..compared(1) }, compared(6)] {
+    for rejected in [TaskDefinition { deterministic: false, ..compared(1) }, compared(6)] {
         let error = world.submit_with_nonce(rejected, 1);
         assert!(matches!(error, Err(RequestError::Invalid(_))), "{error:?}");
     }

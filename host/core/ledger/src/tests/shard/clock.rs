@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_types::{Faults, Index, Submission, TaskId, TaskSpec, TaskState, Time};
+use quorate_types::{Faults, Index, Submission, TaskDefinition, TaskId, TaskState, Time};
 
 use crate::tests::fixture::{World, complete, fail, task};
 use crate::{Command, Ledger, ShardCommand, SystemCommand};
@@ -30,7 +30,7 @@ fn next_start(world: &World) -> Option<Duration> {
 }
 
 fn submit_delayed(world: &mut World) -> TaskId {
-    let spec = TaskSpec { idempotency_key: Some("once".to_owned()), ..task(&[]) };
+    let spec = TaskDefinition { idempotency_key: Some("once".to_owned()), ..task(&[]) };
     let submission = Submission { delay_ms: 3_600_000, ..Submission::new(spec, (1, 1, 0)) };
     world.try_submit(submission).expect("accepted").id
 }
@@ -40,8 +40,8 @@ fn ledger_that_ran_ahead_honours_appointments_after_a_step_back() {
     let mut world = world();
     let (truth, before) = (world.now + SECOND, world.submit(task(&["other"])));
     let during = world.wait(DAY + SECOND).submit(task(&["other"]));
-    let dated = TaskSpec { deadline: Some(truth + 2 * HOUR), ..task(&[]) };
-    let dated = TaskSpec { not_before: Some(truth + HOUR), ..dated };
+    let dated = TaskDefinition { deadline: Some(truth + 2 * HOUR), ..task(&[]) };
+    let dated = TaskDefinition { not_before: Some(truth + HOUR), ..dated };
     assert!(world.submit_with_nonce(dated.clone(), 77).is_err());
 
     set_clock(&mut world, truth);
@@ -75,7 +75,7 @@ fn step_forward_shortens_no_retention_or_backoff() {
 fn task_that_became_ready_early_waits_again() {
     let mut world = world();
     let now = world.now + MOMENT;
-    world.submit(TaskSpec { not_before: Some(now + HOUR), ..task(&[]) });
+    world.submit(TaskDefinition { not_before: Some(now + HOUR), ..task(&[]) });
     set_clock(world.wait(MOMENT), now + DAY);
     assert_eq!((next_start(&world), world.ledger.ready_queues(now).count()), (None, 1));
     set_clock(&mut world, now);

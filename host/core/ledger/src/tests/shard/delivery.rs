@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{
-    AgentSpec, EventKind, Faults, Payload, PolicyEpoch, RequestError, Requirements, Retry, TaskId,
-    TaskSpec, TaskState, Time, Token,
+    AgentSpec, EventKind, Faults, Payload, PolicyEpoch, RequestError, Requirements, Retry,
+    TaskDefinition, TaskId, TaskState, Time, Token,
 };
 
 use crate::limits::{EPOCHS_MAX, LOST_MAX, Limits};
@@ -24,7 +24,8 @@ fn ready(world: &World, wanted: &Requirements, now: Time, limit: usize) -> Vec<(
 fn task_is_submitted_leased_and_completed() {
     let mut world = World::new();
     let worker = world.with_agent(&["index", "rust"]);
-    let spec = TaskSpec { labels: [("run".to_owned(), "7".to_owned())].into(), ..task(&["index"]) };
+    let spec =
+        TaskDefinition { labels: [("run".to_owned(), "7".to_owned())].into(), ..task(&["index"]) };
     let id = world.submit(spec);
     let wanted = task(&["index"]).requirements();
     let waiting: Vec<_> =
@@ -125,7 +126,8 @@ fn tasks_are_queued_per_namespace() {
     let ours = AgentSpec { namespace: "ours".to_owned(), ..agent("w", N1, node, &["index"]) };
     let ours = world.register(ours).0;
     world.adopt();
-    let of = |namespace: &str| TaskSpec { namespace: namespace.to_owned(), ..task(&["index"]) };
+    let of =
+        |namespace: &str| TaskDefinition { namespace: namespace.to_owned(), ..task(&["index"]) };
     let [mine, foreign] = ["ours", "theirs"].map(|namespace| world.submit(of(namespace)));
 
     for (namespace, id) in [("ours", mine), ("theirs", foreign)] {
@@ -162,7 +164,7 @@ fn failures_back_off_then_dead_letter() {
     let worker = world.with_agent(&[]);
     let retry =
         Retry { attempts_max: 4, backoff_ms: 100, backoff_max_ms: 250, jitter_ppm: 500_000 };
-    let id = world.submit(TaskSpec { retry, ..task(&[]) });
+    let id = world.submit(TaskDefinition { retry, ..task(&[]) });
     let none = task(&[]).requirements();
     for longest_ms in [100, 200, 250] {
         let token = world.assign(id, worker);
@@ -225,7 +227,7 @@ fn cancellation_fences_lease_holder() {
 #[test]
 fn idempotency_key_deduplicates_and_rejects_other_body() {
     let mut world = World::new();
-    let keyed = |input: &str| TaskSpec {
+    let keyed = |input: &str| TaskDefinition {
         idempotency_key: Some("k".to_owned()),
         input: text(input),
         ..task(&[])
@@ -233,11 +235,11 @@ fn idempotency_key_deduplicates_and_rejects_other_body() {
     let first = world.submit_with_nonce(keyed("a"), 1).expect("accepted");
     let again = world.submit_with_nonce(keyed("a"), 2).expect("known");
     assert_eq!((first.existed, again.existed, again.id), (false, true, first.id));
-    let traced = TaskSpec { trace: quorate_types::TraceId(7), ..keyed("a") };
+    let traced = TaskDefinition { trace: quorate_types::TraceId(7), ..keyed("a") };
     assert_eq!(world.submit_with_nonce(traced, 6), Ok(again.clone()), "traces are ignored");
     let other = world.submit_with_nonce(keyed("b"), 3);
     assert!(matches!(other, Err(RequestError::Conflict(_))), "{other:?}");
-    let elsewhere = TaskSpec { namespace: "other".to_owned(), ..keyed("b") };
+    let elsewhere = TaskDefinition { namespace: "other".to_owned(), ..keyed("b") };
     let elsewhere = world.submit_with_nonce(elsewhere, 4).expect("keys are per namespace");
     assert_ne!(elsewhere.id, first.id);
     let restored =
@@ -257,9 +259,9 @@ fn reproposed_submission_creates_one_task() {
 #[test]
 fn batch_rejects_submissions_independently() {
     let mut world = World::with(&Faults::none(), Limits { open_max: 2, ..Limits::default() });
-    let bad = TaskSpec { priority: 10, ..task(&[]) };
+    let bad = TaskDefinition { priority: 10, ..task(&[]) };
     let large = Payload::Inline(vec![0; INLINE_BYTES_MAX + 1].into());
-    let large = TaskSpec { input: large, ..task(&[]) };
+    let large = TaskDefinition { input: large, ..task(&[]) };
     let specs = [task(&[]), bad, large, task(&[]), task(&[])];
     let submissions = (1..).zip(specs);
     let submissions =
@@ -283,7 +285,7 @@ fn batch_rejects_submissions_independently() {
 #[test]
 fn inline_bytes_count_against_queue_limit() {
     let mut world = World::with(&Faults::none(), Limits { open_bytes_max: 8, ..Limits::default() });
-    let eight = TaskSpec { input: text("12345678"), ..task(&[]) };
+    let eight = TaskDefinition { input: text("12345678"), ..task(&[]) };
     let first = world.submit(eight.clone());
     let busy = world.submit_with_nonce(eight.clone(), 77);
     assert!(matches!(busy, Err(RequestError::Busy { .. })), "{busy:?}");
@@ -310,9 +312,9 @@ fn assignments_are_counted_for_newest_epochs() {
 fn tasks_are_ordered_by_priority_then_age() {
     let mut world = World::new();
     let [low, first, second, high] =
-        [1, 5, 5, 9].map(|priority| world.submit(TaskSpec { priority, ..task(&["x"]) }));
+        [1, 5, 5, 9].map(|priority| world.submit(TaskDefinition { priority, ..task(&["x"]) }));
     let not_before = Some(world.now + Duration::from_secs(1));
-    let later = TaskSpec { priority: 7, not_before, ..task(&["x"]) };
+    let later = TaskDefinition { priority: 7, not_before, ..task(&["x"]) };
     let later = world.submit(later);
     let wanted = task(&["x"]).requirements();
     let order = |world: &World, now| -> Vec<_> {

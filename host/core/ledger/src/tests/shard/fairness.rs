@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::queue::ScopedName;
-use quorate_types::quota::{Quota, QuotaChange};
+use quorate_types::quota::{QuotaChange, QuotaRule};
 use quorate_types::rng::Rng;
 use quorate_types::workflow::{EntryContent, GraphTask, JournalWrite, NewEntry, Wait};
-use quorate_types::{AgentId, Incarnation, RequestError, Submission, TaskId, TaskSpec, Token};
+use quorate_types::{
+    AgentId, Incarnation, RequestError, Submission, TaskDefinition, TaskId, Token,
+};
 
 use crate::shard::fairness::KeyIndex;
 use crate::tests::fixture::{World, assignment, complete, fail, task};
@@ -20,20 +22,20 @@ struct Pool {
     agent: (AgentId, Incarnation),
 }
 
-fn keyed(key: &str) -> TaskSpec {
+fn keyed(key: &str) -> TaskDefinition {
     if key.is_empty() { task(&["work"]) } else { task(&["work"]).with_fairness_key(key) }
 }
 
-fn in_queue(queue: &str, key: &str) -> TaskSpec {
-    TaskSpec { queue: queue.to_owned(), ..keyed(key) }
+fn in_queue(queue: &str, key: &str) -> TaskDefinition {
+    TaskDefinition { queue: queue.to_owned(), ..keyed(key) }
 }
 
-fn change(name: &str, quota: Option<Quota>) -> QuotaChange {
+fn change(name: &str, quota: Option<QuotaRule>) -> QuotaChange {
     QuotaChange { id: ScopedName::new("default", name), quota, is_confined: false }
 }
 
-fn quota(edit: impl FnOnce(&mut Quota)) -> Option<Quota> {
-    let mut quota = Quota::default();
+fn quota(edit: impl FnOnce(&mut QuotaRule)) -> Option<QuotaRule> {
+    let mut quota = QuotaRule::default();
     edit(&mut quota);
     Some(quota)
 }
@@ -49,12 +51,12 @@ impl Pool {
         Self { world, agent }
     }
 
-    fn set(&mut self, name: &str, quota: Option<Quota>) {
+    fn set(&mut self, name: &str, quota: Option<QuotaRule>) {
         let command = ShardCommand::ChangeQuota(Box::new(change(name, quota)), 1);
         assert_eq!(self.world.outcome(command), Outcome::Done);
     }
 
-    fn submit(&mut self, spec: &TaskSpec, count: usize) -> Vec<TaskId> {
+    fn submit(&mut self, spec: &TaskDefinition, count: usize) -> Vec<TaskId> {
         (0..count).map(|_nth| self.world.submit(spec.clone())).collect()
     }
 
@@ -64,7 +66,7 @@ impl Pool {
     }
 
     fn key_of(&self, task: TaskId) -> String {
-        self.world.task(task).spec.fairness_key().unwrap_or_default().to_owned()
+        self.world.task(task).spec.fairness_key.unwrap_or_default()
     }
 
     /// Leases the first ready task.
@@ -94,7 +96,7 @@ fn one_slot_rotates_among_keys_within_a_priority() {
     let mut running = pool.start().expect("a task");
     pool.submit(&keyed("b"), 2);
     pool.submit(&keyed(""), 3);
-    pool.submit(&TaskSpec { priority: 1, ..keyed("low") }, 1);
+    pool.submit(&TaskDefinition { priority: 1, ..keyed("low") }, 1);
     let mut served = Vec::new();
     for _slot in 0..10 {
         pool.finish(running);
@@ -217,7 +219,7 @@ fn ordered_key_runs_one_at_a_time_through_retries() {
     let mut pool = Pool::new();
     pool.set("accounts", quota(|it| (it.key, it.ordered) = (some("a/*"), true)));
     let first = pool.world.submit(keyed("a/1"));
-    let second = pool.world.submit(TaskSpec { priority: 9, ..in_queue("other", "a/1") });
+    let second = pool.world.submit(TaskDefinition { priority: 9, ..in_queue("other", "a/1") });
     let other = pool.world.submit(keyed("a/2"));
     assert_eq!(pool.ready(), [first, other]);
     let token = pool.world.assign(first, pool.agent);
@@ -230,7 +232,7 @@ fn ordered_key_runs_one_at_a_time_through_retries() {
     assert_eq!(pool.ready(), [second, other], "a dead letter leaves the line");
 }
 
-fn spawn_and_wait((task, token): (TaskId, Token), child: TaskSpec) -> ShardCommand {
+fn spawn_and_wait((task, token): (TaskId, Token), child: TaskDefinition) -> ShardCommand {
     let submission = Box::new(Submission::new(child, (0, 0, 0)));
     let content = EntryContent::Child { submission, detached: false };
     let (entries, on) = (vec![NewEntry { name: "c".into(), content }], vec!["c".into()]);
@@ -248,7 +250,7 @@ fn spawn_and_wait((task, token): (TaskId, Token), child: TaskSpec) -> ShardComma
 #[test]
 fn child_inherits_its_key_and_runs_within_its_ordered_parents_turn() {
     let mut pool = Pool::new();
-    let limits = |it: &mut Quota| {
+    let limits = |it: &mut QuotaRule| {
         (it.key, it.ordered, it.running, it.waiting) = (some("*"), true, Some(1), Some(2))
     };
     pool.set("accounts", quota(limits));
@@ -283,7 +285,7 @@ fn keyed_graph_must_list_dependencies_first() {
 fn waiting_limit_refuses_new_tasks_but_not_a_repeated_one() {
     let mut pool = Pool::new();
     pool.set("team", quota(|it| it.waiting = Some(1)));
-    let spec = TaskSpec { idempotency_key: some("once"), ..keyed("") };
+    let spec = TaskDefinition { idempotency_key: some("once"), ..keyed("") };
     let first = pool.world.submit(spec.clone());
     let refused = pool.world.submit_with_nonce(keyed(""), 99).expect_err("a full backlog");
     assert!(
@@ -291,7 +293,7 @@ fn waiting_limit_refuses_new_tasks_but_not_a_repeated_one() {
         "{refused}"
     );
     assert_eq!(pool.world.submit(spec), first);
-    pool.world.submit(TaskSpec { namespace: "other".into(), ..keyed("") });
+    pool.world.submit(TaskDefinition { namespace: "other".into(), ..keyed("") });
     pool.start();
     pool.world.submit(keyed(""));
 }
@@ -338,7 +340,11 @@ fn random_histories_offer_what_the_quotas_allow() {
                     let (priority, not_before) =
                         (4 + u8::from(step % 5 == 0), Some(pool.world.now + 300 * MS));
                     let not_before = not_before.filter(|_time| step % 4 == 0);
-                    pool.world.submit(TaskSpec { priority, not_before, ..in_queue(queue, key) });
+                    pool.world.submit(TaskDefinition {
+                        priority,
+                        not_before,
+                        ..in_queue(queue, key)
+                    });
                 }
                 5 => leases.extend(
                     pool.ready()
@@ -379,7 +385,7 @@ fn random_histories_offer_what_the_quotas_allow() {
     }
 }
 
-fn random_quota(scope: &str, limit: &str) -> Option<Quota> {
+fn random_quota(scope: &str, limit: &str) -> Option<QuotaRule> {
     quota(|it| {
         match scope {
             "" => {}

@@ -1,12 +1,12 @@
 //! The limits on unfinished tasks that the log sets.
 
-use quorate_types::{RequestError, TaskSpec};
+use quorate_types::{RequestError, TaskDefinition};
 
 use crate::tests::fixture::{World, task, text};
 use crate::{Outcome, ShardCommand, TaskLimits};
 
 fn is_refused(world: &mut World, nonce: u64) -> bool {
-    let spec = TaskSpec { input: text("four"), ..task(&[]) };
+    let spec = TaskDefinition { input: text("four"), ..task(&[]) };
     matches!(world.submit_with_nonce(spec, nonce), Err(RequestError::Busy { .. }))
 }
 

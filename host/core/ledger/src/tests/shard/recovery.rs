@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_types::recovery::{Loss, NextAttempt, RecoveryPlan};
 use quorate_types::{
-    AgentId, Incarnation, PolicyEpoch, Retry, Submission, TaskId, TaskSpec, TaskState, Token,
+    AgentId, Incarnation, PolicyEpoch, Retry, Submission, TaskDefinition, TaskId, TaskState, Token,
 };
 
 use crate::limits::LOST_MAX;
@@ -28,12 +28,12 @@ fn restart_worker(world: &mut World) -> (AgentId, Incarnation) {
     worker
 }
 
-fn retrying(attempts_max: u32, backoff_ms: u64) -> TaskSpec {
+fn retrying(attempts_max: u32, backoff_ms: u64) -> TaskDefinition {
     let retry = Retry { attempts_max, backoff_ms, jitter_ppm: 0, ..Retry::default() };
-    TaskSpec { retry, ..task(&["work"]) }
+    TaskDefinition { retry, ..task(&["work"]) }
 }
 
-fn submit_counting(world: &mut World, spec: TaskSpec) -> TaskId {
+fn submit_counting(world: &mut World, spec: TaskDefinition) -> TaskId {
     let submission =
         Submission { counts_lost: true, ..Submission::new(spec, (9, 9, world.ledger.index().0)) };
     world.try_submit(submission).expect("a valid task").id
@@ -222,7 +222,7 @@ fn ready_tasks_merge_woken_ones_by_priority_and_arrival() {
     let soon = Some(world.now + Duration::from_secs(1));
     let specs = [(1, None), (9, soon), (5, None), (5, soon), (9, None), (0, soon)];
     let ids = specs.map(|(priority, not_before)| {
-        world.submit(TaskSpec { priority, not_before, ..task(&["work"]) })
+        world.submit(TaskDefinition { priority, not_before, ..task(&["work"]) })
     });
     let ready = ready(&world);
     assert_eq!(

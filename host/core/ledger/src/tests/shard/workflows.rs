@@ -12,7 +12,7 @@ use quorate_types::recovery::TaskSelector;
 use quorate_types::workflow::{
     EntryContent, JournalEntry, JournalWrite, JournalWritten, NewEntry, Signal, Wait,
 };
-use quorate_types::{AgentId, Incarnation, Submission, TaskId, TaskSpec, Token};
+use quorate_types::{AgentId, Incarnation, Submission, TaskDefinition, TaskId, Token};
 
 use crate::tests::fixture::{World, complete, fail, task, text};
 use crate::{Outcome, ShardCommand};
@@ -116,7 +116,7 @@ fn step(name: &str, value: &str) -> NewEntry {
     }
 }
 
-fn spawn(name: &str, spec: TaskSpec, detached: bool) -> NewEntry {
+fn spawn(name: &str, spec: TaskDefinition, detached: bool) -> NewEntry {
     let submission = Box::new(Submission::new(spec, (0, 0, 0)));
     NewEntry { name: name.into(), content: EntryContent::Child { submission, detached } }
 }

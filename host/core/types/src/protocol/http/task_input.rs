@@ -1,5 +1,5 @@
-//! A task as people write it, in a request body or a spec file. [`TaskSpec`] is the stored form,
-//! whose encoding is fixed.
+//! A task as people write it, in a request body or a spec file. [`TaskDefinition`] is the stored
+//! form.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,10 +12,10 @@ use crate::error::RequestError;
 use crate::id::TraceId;
 use crate::limits::{ATTEMPTS_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, LABELS_MAX, RETENTION_MS_MAX};
 use crate::parse;
-use crate::task::{LABEL_FAIRNESS_KEY, Payload, Retry, TaskSpec, Timeouts};
+use crate::task::{LABEL_FAIRNESS_KEY, Payload, Retry, TaskDefinition, TaskSpec, Timeouts};
 use crate::time::Time;
 
-/// The fields of a [`TaskSpec`], each optional. Times are RFC 3339, or Unix times in any unit.
+/// A task, whose fields are all optional. Times are RFC 3339, or Unix times in any unit.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TaskInput {
@@ -57,7 +57,7 @@ pub struct TaskInput {
     #[serde(deserialize_with = "distinct_labels")]
     #[schemars(extend("maxProperties" = LABELS_MAX, "propertyNames" = { "minLength": 1 }))]
     labels: BTreeMap<String, String>,
-    /// Within a priority, keys share the slots. Stored as the label `quorate.fairness-key`.
+    /// Within a priority, keys share the slots. The label `quorate.fairness-key` means the same.
     #[schemars(length(min = 1))]
     fairness_key: Option<String>,
     /// The trace id; that of the request if omitted.
@@ -139,16 +139,26 @@ impl TaskInput {
         self.retry.attempts_max.is_some() && self.retry != serialised_default
     }
 
-    /// Like [`Self::into_spec`], with the parent's namespace, queue and priority as the defaults.
-    pub fn into_child_spec(mut self, parent: &TaskSpec) -> Result<TaskSpec, RequestError> {
+    /// Like [`Self::into_definition`], with the parent's namespace, queue and priority as defaults.
+    pub fn into_child(mut self, parent: &TaskDefinition) -> Result<TaskDefinition, RequestError> {
         self.queue.get_or_insert_with(|| parent.queue.clone());
         self.priority.get_or_insert(parent.priority);
-        self.into_spec(Some(&parent.namespace))
+        self.into_definition(Some(&parent.namespace))
+    }
+
+    /// Like [`Self::into_child`], for a client.
+    pub fn into_child_spec(self, parent: &TaskSpec) -> Result<TaskSpec, RequestError> {
+        self.into_child(&parent.clone().into()).map(TaskSpec::from)
+    }
+
+    /// Like [`Self::into_definition`], for a client.
+    pub fn into_spec(self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {
+        self.into_definition(namespace).map(TaskSpec::from)
     }
 
     /// Fills in the defaults. `namespace` is the one that the request or command line names. Fails
     /// with `Invalid` if the input names another.
-    pub fn into_spec(mut self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {
+    pub fn into_definition(self, namespace: Option<&str>) -> Result<TaskDefinition, RequestError> {
         if self.delay_ms > 0 && self.not_before.is_some() {
             let reason = "the fields `delay_ms` and `not_before` exclude each other; remove one";
             return Err(RequestError::Invalid(reason.to_owned()));
@@ -157,18 +167,16 @@ impl TaskInput {
             let reason = "the field `fairness_key` is empty; omit it for a task without a key";
             return Err(RequestError::Invalid(reason.to_owned()));
         }
-        if let Some(key) = self.fairness_key
-            && self
-                .labels
-                .insert(LABEL_FAIRNESS_KEY.to_owned(), key.clone())
-                .is_some_and(|label| label != key)
-        {
+        let label = self.labels.get(LABEL_FAIRNESS_KEY);
+        if self.fairness_key.as_ref().zip(label).is_some_and(|(key, label)| key != label) {
             return Err(RequestError::Invalid(format!(
                 "the field `fairness_key` differs from the label `{LABEL_FAIRNESS_KEY}`; remove one"
             )));
         }
-        let (default, retry) = (TaskSpec::default(), self.retry);
-        Ok(TaskSpec {
+
+        let default = TaskDefinition::default();
+        let retry = self.retry;
+        let task = TaskDefinition {
             namespace: agreed_namespace(namespace, self.namespace)?,
             queue: self.queue.unwrap_or(default.queue),
             capabilities: self.capabilities,
@@ -185,12 +193,16 @@ impl TaskInput {
                 jitter_ppm: retry.jitter_ppm.unwrap_or(default.retry.jitter_ppm),
             },
             idempotency_key: self.idempotency_key,
-            labels: self.labels,
+            labels: BTreeMap::new(),
+            fairness_key: None,
             trace: self.trace,
             retention_ms: self.retention_ms.unwrap_or(default.retention_ms),
             deterministic: self.deterministic,
             liars_max: self.liars_max,
-        })
+        };
+
+        let task = task.with_all_labels(self.labels);
+        Ok(TaskDefinition { fairness_key: self.fairness_key.or(task.fairness_key), ..task })
     }
 }
 

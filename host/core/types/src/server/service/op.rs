@@ -25,17 +25,18 @@ use crate::member::{MemberDetail, NodeRequest};
 use crate::plugin::PluginRegistry;
 use crate::progress::Progress;
 use crate::query::{Consistency, TaskFilter};
-use crate::queue::{Listing, QueuePage, QueueRequest, ScopedName, TaskQuery};
+use crate::queue::{Listing, QueuePage, QueueRequest, ScopedName, TaskQuery, TaskSearch};
 use crate::quota::{QuotaList, QuotaRequest};
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use crate::replay::{FailureDecision, RecordedDecision};
 use crate::restriction::Restriction;
 use crate::rollout::{Plan, VersionStats};
-use crate::schedule::{SchedulePage, ScheduleRequest};
+use crate::schedule::{ScheduleInfoPage, ScheduleRequest};
 use crate::secret::{EncryptedSecret, SecretRequest, SecretValue, SecretValues, Secrets};
 use crate::swarm::{Envelope, SwarmDetail, SwarmLeader, SwarmReply, SwarmRequest, SwarmSummary};
 use crate::task::Submission;
-use crate::view::{MemberView, NodeView, PolicyView, SkippedTasks, Submitted, TaskPage, TaskView};
+use crate::task_info::{TaskInfo, TaskInfoPage};
+use crate::view::{MemberView, NodeView, PolicyView, SkippedTasks, Submitted};
 use crate::worker::{OutputPart, OutputPosition, WorkerRequest};
 use crate::workflow::{
     GraphSubmitted, GraphTask, JournalPage, JournalWrite, JournalWritten, TaskTree, WorkflowFields,
@@ -74,9 +75,9 @@ impl<T> TypedRequest<T> {
     }
 }
 
-impl TypedRequest<TaskPage> {
+impl TypedRequest<TaskInfoPage> {
     /// Also accepts a page that skipped tasks.
-    pub fn with_skipped(self) -> TypedRequest<(TaskPage, SkippedTasks)> {
+    pub fn with_skipped(self) -> TypedRequest<(TaskInfoPage, SkippedTasks)> {
         let unwrap_reply = |reply| {
             if let Reply::PartialTasks(page, skipped) = reply {
                 Ok((page, skipped))
@@ -128,10 +129,10 @@ table! {
 
     // Tasks, queues and schedules. The flag of a read says whether it may be stale.
     submit(batch: Vec<Submission>) -> Each<Submitted> = Request::Submit(batch), Reply::Submitted(it) => it;
-    task(id: TaskId, read: Consistency) -> (TaskView, bool) =
+    task(id: TaskId, read: Consistency) -> (TaskInfo, bool) =
         Request::Task(id, read), Reply::Task(task, stale) => (*task, stale);
-    tasks(filter: TaskFilter, read: Consistency) -> TaskPage = Request::Tasks(filter, read), Reply::Tasks(it) => it;
-    find_tasks(query: TaskQuery, read: Consistency) -> TaskPage =
+    tasks(filter: TaskFilter, read: Consistency) -> TaskInfoPage = Request::Tasks(filter, read), Reply::Tasks(it) => it;
+    find_tasks(query: TaskQuery, read: Consistency) -> TaskInfoPage =
         Request::Queue(QueueRequest::Tasks(query, read)), Reply::Tasks(it) => it;
     explain(id: TaskId, read: Consistency) -> TaskExplanation =
         Request::Explain(id, read), Reply::Explanation(it) => *it;
@@ -146,9 +147,9 @@ table! {
         Request::Queue(QueueRequest::List(listing, read)), Reply::Queues(it) => it;
     queue(name: ScopedName, read: Consistency) -> QueuePage =
         Request::Queue(QueueRequest::Get(name, read)), Reply::Queues(it) => it;
-    schedules(listing: Listing, read: Consistency) -> SchedulePage =
+    schedules(listing: Listing, read: Consistency) -> ScheduleInfoPage =
         Request::Schedule(ScheduleRequest::List(listing, read)), Reply::Schedules(it) => it;
-    schedule(name: ScopedName, read: Consistency) -> SchedulePage =
+    schedule(name: ScopedName, read: Consistency) -> ScheduleInfoPage =
         Request::Schedule(ScheduleRequest::Get(name, read)), Reply::Schedules(it) => it;
     quotas(namespace: String, read: Consistency) -> QuotaList =
         Request::Quota(QuotaRequest::List(namespace, read)), Reply::Quotas(it) => it;
@@ -166,8 +167,10 @@ table! {
         Request::Workflow(WorkflowRequest::Tree { task, limit, consistency }), Reply::Tree(it) => it;
     workflow_fields(tasks: Vec<TaskId>) -> Vec<WorkflowFields> =
         Request::Workflow(WorkflowRequest::Fields(tasks)), Reply::WorkflowFields(it) => it;
-    root_tasks(query: TaskQuery, read: Consistency) -> TaskPage =
+    root_tasks(query: TaskQuery, read: Consistency) -> TaskInfoPage =
         Request::Workflow(WorkflowRequest::Roots(query, read)), Reply::Tasks(it) => it;
+    search_tasks(search: TaskSearch, read: Consistency) -> TaskInfoPage =
+        Request::Workflow(WorkflowRequest::Search(search, read)), Reply::Tasks(it) => it;
 
     // Agents and swarms.
     register(spec: AgentSpec) -> (AgentId, Incarnation) =

@@ -10,7 +10,7 @@ use crate::id::{AgentId, NodeId, TaskId};
 use crate::idempotency::{Idempotency, KeyOwner};
 use crate::kv::{KvRead, LeaseId};
 use crate::member::NodeRequest;
-use crate::queue::QueueRequest;
+use crate::queue::{QueueRequest, TaskSearch};
 use crate::quota::QuotaRequest;
 use crate::restriction::Restriction;
 use crate::schedule::ScheduleRequest;
@@ -153,7 +153,8 @@ impl Check<'_> {
             Request::Worker(WorkerRequest::Finish { namespace: None, attempts }) =>
                 self.look_up(attempts.iter().map(|attempt| Task(attempt.task))),
             Request::Tasks(filter, _) => self.namespace(&filter.namespace),
-            Request::Queue(QueueRequest::Tasks(query, _)) | Request::Workflow(WorkflowRequest::Roots(query, _)) =>
+            Request::Queue(QueueRequest::Tasks(query, _))
+            | Request::Workflow(WorkflowRequest::Roots(query, _) | WorkflowRequest::Search(TaskSearch { query, .. }, _)) =>
                 self.namespace(&query.filter.namespace),
 
             // Queues, schedules and quotas.

@@ -28,11 +28,9 @@ use crate::rollout::{Plan, RolloutAction, VersionStats};
 use crate::secret::{EncryptedSecret, SecretRequest, SecretValues, Secrets};
 use crate::swarm::{SwarmChange, SwarmReply, SwarmRequest};
 use crate::task::{Payload, Submission};
-use crate::view::{
-    AgentView, LeaseGrant, MemberView, NodeView, PolicyView, RoutingHistory, Submitted, TaskPage,
-    TaskView,
-};
-use crate::worker::{OutputPart, Work, WorkerRequest};
+use crate::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
+use crate::view::{AgentView, MemberView, NodeView, PolicyView, RoutingHistory, Submitted};
+use crate::worker::{OutputPart, PolledWork, WorkerRequest};
 use crate::workflow::{GraphSubmitted, JournalPage, JournalWritten, TaskTree, WorkflowFields};
 
 /// A request to the cluster. Nodes exchange these in CBOR; the HTTP API has its own JSON bodies.
@@ -280,9 +278,9 @@ pub enum Reply {
     /// To `Submit`: one result per submission, in order.
     Submitted(Vec<Result<Submitted, RequestError>>),
     /// To `Task`; the flag marks a stale read.
-    Task(Box<TaskView>, bool),
+    Task(Box<TaskInfo>, bool),
     /// To `Tasks`.
-    Tasks(TaskPage),
+    Tasks(TaskInfoPage),
     /// To `RoutingHistory`.
     #[serde(rename = "Why")]
     RoutingHistory(RoutingHistory),
@@ -293,9 +291,9 @@ pub enum Reply {
     /// To `Agents`.
     Agents(Vec<AgentView>),
     /// To `Take`; empty if the wait timed out.
-    Leases(Vec<LeaseGrant>),
+    Leases(Vec<LeasedTask>),
     /// To `Take`, instead of `Leases`, if the worker takes calls.
-    Work(Work),
+    Work(PolledWork),
     /// To a worker's results or replies: one answer for each, in order.
     Reported(Vec<Result<(), RequestError>>),
     /// To `Renew` and `KeepAlive`: the lease's TTL from now, milliseconds.
@@ -364,7 +362,7 @@ pub enum Reply {
     /// To a read of queues.
     Queues(crate::queue::QueuePage),
     /// To a read of schedules.
-    Schedules(crate::schedule::SchedulePage),
+    Schedules(crate::schedule::ScheduleInfoPage),
     /// To a read of a task's output: the attempt and its next part, unless the wait timed out.
     Output(Option<(u32, OutputPart)>),
     /// To `SecretRequest::Encrypt`.
@@ -386,7 +384,7 @@ pub enum Reply {
     /// To `QuotaRequest::List`.
     Quotas(crate::quota::QuotaList),
     /// Instead of `Tasks`, if the page skipped any. Needs feature level 26.
-    PartialTasks(TaskPage, crate::view::SkippedTasks),
+    PartialTasks(TaskInfoPage, crate::view::SkippedTasks),
     /// Instead of `Tree`, if the tree skipped any tasks. Needs feature level 26.
     PartialTree(TaskTree, crate::view::SkippedTasks),
     /// To every other request: success.

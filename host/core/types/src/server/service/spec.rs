@@ -10,8 +10,8 @@ use crate::feature_level::{
     FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
     FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS,
     FEATURE_LEVEL_ROTATION as ROTATION, FEATURE_LEVEL_SECRETS as SECRETS,
-    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_WORKERS as WORKERS,
-    FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
+    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH,
+    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
@@ -133,6 +133,8 @@ impl Request {
                 | WorkflowRequest::Fields(_)
                 | WorkflowRequest::Roots(..),
             ) => op("a workflow", WORKFLOWS, VIEWER, UNAUDITED, Read(Server)),
+            Self::Workflow(WorkflowRequest::Search(..)) =>
+                op("listing waiting tasks", TASK_SEARCH, VIEWER, UNAUDITED, Read(Server)),
 
             // Queues and schedules.
             Self::Queue(QueueRequest::Tasks(..) | QueueRequest::List(..) | QueueRequest::Get(..)) =>

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::TaskId;
 use crate::query::Consistency;
-use crate::queue::TaskQuery;
+use crate::queue::{TaskQuery, TaskSearch};
 use crate::recovery::TaskSelector;
 use crate::workflow::{GraphTask, JournalWrite, Signal};
 
@@ -46,4 +46,6 @@ pub enum WorkflowRequest {
     Fields(Vec<TaskId>),
     /// Lists the matching tasks that have no parent.
     Roots(TaskQuery, Consistency),
+    /// Lists the matching tasks. Requires feature level 26.
+    Search(TaskSearch, Consistency),
 }

@@ -12,7 +12,7 @@ use quorate_types::error::check_size;
 use quorate_types::service::Consistency;
 use quorate_types::service::op::{self, unexpected_reply};
 use quorate_types::swarm::{Recipients, SwarmChange};
-use quorate_types::view::TaskView;
+use quorate_types::task_info::TaskInfo;
 use quorate_types::{EventKind, Payload, Request, RequestError, Submission, TaskId};
 use quorate_wasm::agent::Redactor;
 use quorate_wasm::agent::actions::{Action, ActionsEnv, HeldLock};
@@ -62,7 +62,7 @@ fn scoped_topic(namespace: &str, topic: &str) -> String {
 
 impl AgentEnvironment {
     /// Reads a task. One of another namespace gives the same error as one that does not exist.
-    pub(super) async fn own_task(&self, id: TaskId) -> Result<TaskView, RequestError> {
+    pub(super) async fn own_task(&self, id: TaskId) -> Result<TaskInfo, RequestError> {
         let request = op::task(id, Consistency::Linearizable);
         match self.shared_env.service()?.send(request, REQUEST_TIMEOUT_MS).await {
             Ok((task, _stale)) if task.spec.namespace == self.namespace => Ok(task),
@@ -74,7 +74,7 @@ impl AgentEnvironment {
     }
 
     /// Waits until a task has finished. Subscribes before each read, so that no change is missed.
-    async fn finished_task(&self, id: TaskId) -> Result<TaskView, RequestError> {
+    async fn finished_task(&self, id: TaskId) -> Result<TaskInfo, RequestError> {
         loop {
             let mut events = self.shared_env.service()?.task_events(id);
             events.opened().await;
@@ -139,7 +139,7 @@ impl ActionsEnv for AgentEnvironment {
         })
     }
 
-    fn task(&self, id: TaskId, wait_ms: u64) -> Action<'_, TaskView> {
+    fn task(&self, id: TaskId, wait_ms: u64) -> Action<'_, TaskInfo> {
         Box::pin(async move {
             let until = Instant::now() + Duration::from_millis(wait_ms);
             if wait_ms > 0

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_types::service::{Consistency, WorkflowRequest, op};
 use quorate_types::worker::{Deferral, WorkerRequest};
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
-use quorate_types::{Request, RequestError, TaskId, TaskSpec};
+use quorate_types::{Request, RequestError, TaskDefinition, TaskId};
 use quorate_wasm::agent::actions::Action;
 use quorate_wasm::agent::workflow::JournalEnv;
 
@@ -31,11 +31,11 @@ where
 }
 
 impl JournalEnv for AgentEnvironment {
-    fn spec(&self, task: TaskId) -> Action<'_, TaskSpec> {
+    fn spec(&self, task: TaskId) -> Action<'_, TaskDefinition> {
         Box::pin(async move { Ok(persist(|| self.own_task(task)).await?.spec) })
     }
 
-    fn check_child(&self, spec: &TaskSpec) -> Result<(), RequestError> {
+    fn check_child(&self, spec: &TaskDefinition) -> Result<(), RequestError> {
         quorate_ledger::check_task(spec)
     }
 

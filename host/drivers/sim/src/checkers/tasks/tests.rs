@@ -1,7 +1,7 @@
 //! Hand-written task histories, each with one violation.
 
 use TaskState::{Cancelled, Completed, DeadLetter, Leased, Queued, Retrying};
-use quorate_types::{TaskSpec, Time};
+use quorate_types::{TaskDefinition, Time};
 
 use super::*;
 use crate::invariant::assert_violates;
@@ -34,10 +34,10 @@ fn after(history: &[(TaskState, u64)]) -> (Tasks, Option<Invariant>) {
     (checker, invariant)
 }
 
-fn view(state: TaskState, result: Option<Payload>) -> TaskView {
-    TaskView {
+fn view(state: TaskState, result: Option<Payload>) -> TaskInfo {
+    TaskInfo {
         id: T,
-        spec: TaskSpec::default(),
+        spec: TaskDefinition::default(),
         state,
         attempts: 1,
         failures: 0,
@@ -47,6 +47,7 @@ fn view(state: TaskState, result: Option<Payload>) -> TaskView {
         created: Time(0),
         finished: None,
         found: Vec::new(),
+        workflow: None,
     }
 }
 

@@ -13,7 +13,7 @@ use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::worker::{AttemptEnd, WorkPoll, WorkerRequest};
 use quorate_types::{
     AgentId, Digest, GroupId, Incarnation, NodeId, Payload, Request, ShardLayout, Submission,
-    TaskId, TaskSpec, Token, cbor,
+    TaskDefinition, TaskId, Token, cbor,
 };
 
 use crate::workload::workers::external_spec;
@@ -38,12 +38,12 @@ pub(super) fn pick<T: Clone>(rng: &mut Rng, items: &[T]) -> Option<T> {
 }
 
 pub(super) fn submission(namespace: &str, nonce: (u64, u64, u64)) -> Submission {
-    let spec = TaskSpec {
+    let spec = TaskDefinition {
         namespace: namespace.to_owned(),
         capabilities: vec!["private".to_owned()],
         input: Payload::Inline(SECRET.into()),
         labels: [("note".to_owned(), SECRET.to_owned())].into(),
-        ..TaskSpec::default()
+        ..TaskDefinition::default()
     };
     Submission::new(spec, nonce)
 }

@@ -1,9 +1,10 @@
 //! Tests of workflows whose tasks are archived.
 
 use quorate_types::queue::TaskQuery;
+use quorate_types::queue::TaskSearch;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::workflow::GraphTask;
-use quorate_types::{RequestError, Submission, TaskSpec};
+use quorate_types::{RequestError, Submission, TaskDefinition};
 
 use super::{Run, adds, awaits, child, spawn, step};
 use crate::tests::fixture::{complete, task, text};
@@ -22,7 +23,7 @@ fn journal_and_tree_read_the_same_as_their_tasks_leave_memory() {
     let read_all = |run: &Run| {
         let query = TaskQuery::default();
         let roots =
-            run.views_for(TaskRead::Page { query: Box::new(query.clone()), only_roots: true });
+            run.views_for(TaskRead::Page(Box::new(TaskSearch::from(query.clone()).roots())));
         let fields = run.views_for(TaskRead::Fields(all.into()));
         (
             [2, 9]
@@ -82,7 +83,7 @@ fn retried_child_stays_until_its_parent_has_the_result() {
 fn archived_graph_deduplicates() {
     let mut run = Run::new();
     let graph = |name: &str| {
-        let spec = TaskSpec { idempotency_key: Some("graph".into()), ..task(&["work"]) };
+        let spec = TaskDefinition { idempotency_key: Some("graph".into()), ..task(&["work"]) };
         let submission = Submission::new(spec, (1, 1, 1));
         ShardCommand::SubmitGraph(vec![GraphTask {
             name: name.into(),
@@ -102,7 +103,7 @@ fn archived_graph_deduplicates() {
 fn graph_and_task_never_share_a_key() {
     let mut run = Run::new();
     let keyed = |key: &str| {
-        let spec = TaskSpec { idempotency_key: Some(key.into()), ..task(&["work"]) };
+        let spec = TaskDefinition { idempotency_key: Some(key.into()), ..task(&["work"]) };
         Submission::new(spec, (1, 1, 1))
     };
     let graph = |key| {

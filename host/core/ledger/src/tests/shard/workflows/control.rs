@@ -132,7 +132,7 @@ fn shorter_grace_period_reaches_the_children() {
 fn retry_replaces_a_child_whose_deadline_has_passed() {
     let mut run = Run::new();
     let (lease, deadline) = (run.begin(), Some(run.now + Duration::from_millis(5)));
-    run.write(awaits(lease, [spawn("c", TaskSpec { deadline, ..task(&[]) }, false)]));
+    run.write(awaits(lease, [spawn("c", TaskDefinition { deadline, ..task(&[]) }, false)]));
     run.sweep_after(5);
     run.finish(lease.0, None);
     run.retry(lease.0);
@@ -153,7 +153,7 @@ fn plain_cancel_ends_a_grace_period_for_the_whole_tree() {
 fn filter_cancels_unfinished_tasks_and_a_listing_can_leave_out_children() {
     let mut run = Run::new();
     let [root, ..] = three_levels(&mut run);
-    let other = run.submit(TaskSpec { queue: "other".into(), ..task(&[]) });
+    let other = run.submit(TaskDefinition { queue: "other".into(), ..task(&[]) });
     let mut query = quorate_types::queue::TaskQuery::default();
     query.filter.limit = 10;
     let roots = run.views().find_roots(&query).expect("a page").tasks;
@@ -168,4 +168,27 @@ fn filter_cancels_unfinished_tasks_and_a_listing_can_leave_out_children() {
     };
     run.apply(ShardCommand::CancelTasks(selector, 0));
     assert_eq!(run.views().counts("default"), [(Queued, 1), (Cancelled, 4)].into());
+}
+
+#[test]
+fn listing_tells_waiting_tasks_from_queued_ones() {
+    let mut run = Run::new();
+    let [root, middle, leaf] = three_levels(&mut run);
+    let free = run.child(root, "free");
+
+    let listed = |waiting| {
+        let mut search = quorate_types::queue::TaskSearch::default();
+        search.query.filter.limit = 10;
+        search.query.filter.state = Some(Queued);
+        search.waiting = waiting;
+        let (page, _skipped) = run.views().search(&search).expect("a page");
+        let waits = |task: &quorate_types::task_info::TaskInfo| {
+            task.workflow.as_ref().expect("read with the task").waiting.is_some()
+        };
+        page.tasks.iter().map(|task| (task.id, waits(task))).collect::<Vec<_>>()
+    };
+
+    assert_eq!(listed(Some(true)), [(root, true), (middle, true)]);
+    assert_eq!(listed(Some(false)), [(free, false), (leaf, false)]);
+    assert_eq!(listed(None).len(), 4);
 }

@@ -71,7 +71,10 @@ fn wait_for_some_counts_what_has_already_settled() {
 fn parent_keeps_the_result_and_the_blob_of_a_purged_child() {
     let mut run = Run::new();
     let lease @ (id, _) = run.begin();
-    run.write(awaits(lease, [spawn("c", TaskSpec { retention_ms: 0, ..task(&["work"]) }, false)]));
+    run.write(awaits(
+        lease,
+        [spawn("c", TaskDefinition { retention_ms: 0, ..task(&["work"]) }, false)],
+    ));
     let (child, digest) = (run.child(id, "c"), Digest::of(b"x"));
     let (token, result) = (run.lease(child).1, Payload::Blob { digest, size: 1 });
     run.apply(ShardCommand::Complete { task: child, token, result: result.clone() });
@@ -79,7 +82,7 @@ fn parent_keeps_the_result_and_the_blob_of_a_purged_child() {
     assert!(run.ledger.was_purged(child) && run.ledger.refers_to(&digest));
     assert_eq!(run.entry(id, "c").value, Some(result));
     run.finish(id, Some("done"));
-    run.sweep_after(TaskSpec::default().retention_ms);
+    run.sweep_after(TaskDefinition::default().retention_ms);
     assert_eq!(run.ledger.shard.journals(), &Default::default());
     assert!(!run.ledger.refers_to(&digest));
 }
@@ -91,7 +94,7 @@ fn child_that_times_out_and_is_purged_in_one_sweep_still_wakes_its_parent() {
     let timeouts = Timeouts { queue_ms: Some(5), ..Timeouts::default() };
     run.write(awaits(
         lease,
-        [spawn("c", TaskSpec { retention_ms: 0, timeouts, ..task(&[]) }, false)],
+        [spawn("c", TaskDefinition { retention_ms: 0, timeouts, ..task(&[]) }, false)],
     ));
     run.sweep_after(5);
     assert!(run.ledger.was_purged(run.child(id, "c")) && !run.is_suspended(id));
@@ -127,7 +130,7 @@ fn bad_write_changes_nothing() {
     let mut run = Run::new();
     let lease = run.begin();
     run.write(adds(lease, [step("old", "")]));
-    let keyed = TaskSpec { idempotency_key: Some("k".into()), ..task(&[]) };
+    let keyed = TaskDefinition { idempotency_key: Some("k".into()), ..task(&[]) };
     for (entry, error) in [
         (step("", ""), "must not be empty"),
         (step(&"n".repeat(257), ""), "the limit is 256"),
@@ -137,7 +140,7 @@ fn bad_write_changes_nothing() {
         (sleep("old", 1), "is a step"),
         (sleep("long", TIMER_MS_MAX + 1), "10 years"),
         (spawn("keyed", keyed, false), "idempotency key"),
-        (spawn("bad", TaskSpec { priority: 10, ..task(&[]) }, false), "priority"),
+        (spawn("bad", TaskDefinition { priority: 10, ..task(&[]) }, false), "priority"),
     ] {
         let refusal = run.refused(adds(lease, [child("good"), entry]));
         assert!(refusal.contains(error), "{refusal}");
@@ -219,7 +222,7 @@ fn journals_are_evicted_from_the_namespace_that_has_the_most() {
     let mut run = Run { worker: world.with_agent(&["work"]), world };
     let all = ["quiet", "busy", "busy"].map(|namespace| {
         let spec = crate::tests::fixture::task(&["work"]);
-        let id = run.submit(quorate_types::TaskSpec { namespace: namespace.into(), ..spec });
+        let id = run.submit(quorate_types::TaskDefinition { namespace: namespace.into(), ..spec });
         let lease = run.lease(id);
         run.apply(ShardCommand::WriteJournal(adds(lease, [step("a", &"x".repeat(1000))])));
         run.wait(Duration::from_millis(1)).apply(complete(id, lease.1, ""));
@@ -237,7 +240,7 @@ fn one_huge_journal_evicts_no_other_namespace() {
     let mut run = Run { worker: world.with_agent(&["work"]), world };
     let mut finish = |namespace: &str, bytes| {
         let spec = crate::tests::fixture::task(&["work"]);
-        let id = run.submit(quorate_types::TaskSpec { namespace: namespace.into(), ..spec });
+        let id = run.submit(quorate_types::TaskDefinition { namespace: namespace.into(), ..spec });
         let lease = run.lease(id);
         run.apply(ShardCommand::WriteJournal(adds(lease, [step("a", &"x".repeat(bytes))])));
         run.wait(Duration::from_millis(1)).apply(complete(id, lease.1, ""));
