@@ -214,6 +214,37 @@ const SYSTEM_MODULES: &[&str] = &[
     "restore",
 ];
 
+/// The modules of the WASM host's `agent`, under the same rule.
+const AGENT_MODULES: &[&str] = &[
+    "work",
+    "message",
+    "actions",
+    "workflow",
+    "env",
+    "grants",
+    "resources",
+    "bindings",
+    "rate",
+    "redact",
+    "console",
+    "wasi",
+    "workflow_run",
+    "state",
+    "host_calls",
+    "blobs",
+    "cluster_calls",
+    "action_calls",
+    "workflow_calls",
+    "wasi_calls",
+    "program",
+    "shape",
+    "host",
+    "instance",
+];
+
+/// The only module that may match the text of our own errors.
+const LEGACY_WORDING: &str = "host/core/types/src/base/error/legacy.rs";
+
 /// The files that may implement one of the ledger's state machines. Other code belongs to a part.
 const STATE_MACHINE_FILES_MAX: usize = 4;
 
@@ -344,10 +375,12 @@ fn kernel_modules_import_only_lower_modules() {
     assert_none("kernel imports that could form a cycle", &violations);
 }
 
-/// The ledger's files without its tests, each with its path below `src/`.
-fn ledger_sources() -> Vec<(String, String)> {
+const LEDGER: &str = "host/core/ledger/src/";
+
+/// The files below `folder` without their tests, each with its path from there.
+fn sources_below(folder: &str) -> Vec<(String, String)> {
     let without_tests = |(name, text): (String, String)| {
-        let path = name.strip_prefix("host/core/ledger/src/")?;
+        let path = name.strip_prefix(folder)?;
         let is_test = path.split(['/', '.']).any(|segment| segment == "tests");
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         (!is_test).then(|| (path.to_owned(), code.to_owned()))
@@ -381,15 +414,15 @@ fn absolute_paths<'a>(line: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
     paths
 }
 
-/// The imports among the children of the ledger's module `parent` that do not follow `order`.
+/// The imports among the children of a crate's module `parent` that do not follow `order`.
 ///
 /// A path that names no child right after `parent` counts as an import of `parent` itself, because
 /// a re-export or a group in braces could hide a cycle. That is `mod` if `order` lists it, and
 /// otherwise a violation.
-fn upward_ledger_imports(parent: &[&str], order: &[&str]) -> Vec<String> {
+fn upward_imports(crate_sources: &str, parent: &[&str], order: &[&str]) -> Vec<String> {
     let rank = |child: &str| order.iter().position(|known| *known == child);
     let mut violations = Vec::new();
-    for (file, code) in ledger_sources() {
+    for (file, code) in sources_below(crate_sources) {
         let segments: Vec<&str> = file.trim_end_matches(".rs").split('/').collect();
         let Some([child, ..]) = segments.strip_prefix(parent) else { continue };
         if file == "lib.rs" {
@@ -417,25 +450,53 @@ fn upward_ledger_imports(parent: &[&str], order: &[&str]) -> Vec<String> {
 
 #[test]
 fn ledger_modules_import_only_lower_modules() {
-    let violations = upward_ledger_imports(&[], LEDGER_MODULES);
+    let violations = upward_imports(LEDGER, &[], LEDGER_MODULES);
     assert_none("ledger imports that could form a cycle", &violations);
 }
 
 #[test]
 fn shard_parts_import_only_lower_parts() {
-    let violations = upward_ledger_imports(&["shard"], SHARD_MODULES);
+    let violations = upward_imports(LEDGER, &["shard"], SHARD_MODULES);
     assert_none("imports in the ledger's shard that could form a cycle", &violations);
 }
 
 #[test]
 fn system_parts_import_only_lower_parts() {
-    let violations = upward_ledger_imports(&["system"], SYSTEM_MODULES);
+    let violations = upward_imports(LEDGER, &["system"], SYSTEM_MODULES);
     assert_none("imports in the ledger's system that could form a cycle", &violations);
 }
 
 #[test]
+fn agent_modules_import_only_lower_modules() {
+    let violations = upward_imports("host/adapters/wasm/src/", &["agent"], AGENT_MODULES);
+    assert_none("imports in the WASM host's agent that could form a cycle", &violations);
+}
+
+/// A search for a phrase in the usual names of an error's text. The simulator's checkers are tests.
+#[test]
+fn error_text_is_matched_in_one_module() {
+    let texts = ["detail", "reason", "error", "why", "title", "message", "to_string()"];
+    let searches = [".contains(", ".starts_with(", ".ends_with("];
+    let searches_text = |line: &str| {
+        let calls = texts.iter().flat_map(|text| searches.map(|search| format!("{text}{search}")));
+        let mut arguments = calls.filter_map(|call| Some(line.split_once(&call)?.1));
+        // A character and the HTTP library's message are not our errors' wording.
+        arguments.any(|it| !["'", "\"invalid HTTP"].iter().any(|ok| it.starts_with(ok)))
+    };
+
+    let mut violations = Vec::new();
+    for (file, code) in sources_below("host/") {
+        if !file.starts_with("drivers/sim/") && !LEGACY_WORDING.ends_with(&file) {
+            let lines = (1..).zip(code.lines()).filter(|(_number, line)| searches_text(line));
+            violations.extend(lines.map(|(number, line)| format!("{file}:{number}: {line}")));
+        }
+    }
+    assert_none("matches on an error's text; give the error an `ErrorCode`", &violations);
+}
+
+#[test]
 fn state_machines_are_implemented_in_few_files() {
-    let sources = ledger_sources();
+    let sources = sources_below(LEDGER);
     for machine in ["Shard", "System"] {
         let implements = |line: &str| {
             let head = line.trim_start().strip_prefix("impl").and_then(|it| it.split('{').next());
