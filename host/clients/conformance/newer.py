@@ -26,9 +26,6 @@ MAPS = {
 }
 # An object whose only key is one of these is a one-of, and a second key would make it ambiguous.
 VARIANTS = {
-    # Payloads.
-    "text",
-    "base64",
     # The outcomes in a batch.
     "submitted",
     "written",
@@ -41,7 +38,6 @@ VARIANTS = {
     "holds",
     "waits",
 }
-BLOB_PAYLOAD = {"blob", "size"}
 
 
 def extend(value: Any, rewords: bool, field: str = "") -> Any:
@@ -54,7 +50,7 @@ def extend(value: Any, rewords: bool, field: str = "") -> Any:
         return {key: extend(item, rewords) for key, item in value.items()}
 
     extended = {name: extend(item, rewords, name) for name, item in value.items()}
-    if value.keys() == BLOB_PAYLOAD or (len(value) == 1 and value.keys() <= VARIANTS):
+    if len(value) == 1 and value.keys() <= VARIANTS:
         return extended
     if rewords and str(value.get("type")).startswith("urn:quorate:problem:"):
         extended |= dict.fromkeys(["title", "detail", "next"], REWORDED)

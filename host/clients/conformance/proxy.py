@@ -84,9 +84,8 @@ Rule = Callable[[Request], Fault | None]
 class Proxy:
     """Serves plain HTTP at one URL for each of two nodes."""
 
-    def __init__(self, api: Api, rewrites: bool) -> None:
+    def __init__(self, api: Api) -> None:
         self._api = api
-        self.rewrites = rewrites
         self._lock = threading.Lock()
         self._queued: dict[str, deque[Fault]] = {kind: deque() for kind in KINDS}
         self._connections: set[socket.socket] = set()
@@ -161,7 +160,7 @@ class Proxy:
                     stop_waiting()
                     if fault:
                         break
-                    client.sendall(response.feed(data) if self.rewrites else data)
+                    client.sendall(response.feed(data))
                     continue
                 head, request = _read_request(client, node)
                 fault = self._decide(request)

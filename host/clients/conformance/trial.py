@@ -148,8 +148,7 @@ class Trial:
         self.cleanup = ExitStack()
         self.api = Api(cluster, timeout)
         self.cleanup.callback(self.api.close)
-        # The Rust client rejects unknown fields.
-        self.proxy = Proxy(self.api, rewrites=subject.language != "rust")
+        self.proxy = Proxy(self.api)
         self.cleanup.callback(self.proxy.close)
         self._control = self.cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
         self._control.settimeout(0.2)

@@ -94,7 +94,7 @@ async def keys(client: AsyncClient) -> None:
         await client.put("app/a", "1", lease=lock.lease)
         expect([entry.text for entry in (await client.keys("app/")).entries], ["1"])
         done: dict[str, Any] = await client.txn([], [{"get": {"key": "app/a"}}])
-        expect(done["results"][0]["got"]["value"], {"text": "1"})
+        expect(done["results"][0]["got"]["value"]["text"], "1")
         expect(await client.delete("app/a"), True)
     expect([bool((await anext(changes)).entry) for _ in range(2)], [True, False])
     await changes.aclose()

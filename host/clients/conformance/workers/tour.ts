@@ -90,7 +90,7 @@ async function keys(client: quorate.Client): Promise<void> {
   await client.put("app/a", "1", { lease: lock.lease });
   expectField((await client.keys("app/")).entries, "text", ["1"]);
   const { results } = await client.txn([], [{ get: { key: "app/a" } }]);
-  assert.deepEqual((results[0] as { got: { value: unknown } }).got.value, { text: "1" });
+  assert.equal((results[0] as { got: { value: { text: string } } }).got.value.text, "1");
   assert.equal(await client.delete("app/a"), true);
   await lock.release();
   for (const text of ["1", undefined]) {

@@ -6,6 +6,7 @@ import "./local/merging.js";
 import "./local/leader.js";
 import "./local/quotas.js";
 import "./local/api-versions.js";
+import "./local/current-node.js";
 import "./local/coordination.js";
 import "./local/handlers.js";
 import "./local/workflows.js";
