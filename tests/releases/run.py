@@ -38,7 +38,7 @@ class ExpectedFailure:
     corrects: str
 
 
-def judge(outcomes: Outcomes, listed: list[ExpectedFailure], is_complete: bool) -> list[str]:
+def compare(outcomes: Outcomes, listed: list[ExpectedFailure], is_complete: bool) -> list[str]:
     """Returns the differences between one step's outcomes and its exceptions."""
     expected = {entry.test: entry for entry in listed}
     errors = []
@@ -107,7 +107,7 @@ def main() -> int:
         print(f"== {release} {step}", flush=True)
         outcomes = STEPS[step](setup, release)
         listed = [one for one in exceptions if (one.release, one.step) == (release, step)]
-        found = judge(outcomes, listed, is_complete=not setup.pattern)
+        found = compare(outcomes, listed, is_complete=not setup.pattern)
 
         passed = list(outcomes.values()).count(None)
         tests += len(outcomes)
