@@ -18,7 +18,7 @@ use quorate_ledger::{
 use quorate_storage::{BackupItem, BackupReader};
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, Incarnation, Index, LoadSample, Payload, PolicyEpoch,
-    ShardLayout, Submission, TaskId, TaskDefinition, Time, Token,
+    ShardLayout, Submission, TaskDefinition, TaskId, Time, Token,
 };
 
 const PACK: u8 = 0;
