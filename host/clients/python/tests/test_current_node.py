@@ -58,3 +58,15 @@ class CurrentNode(unittest.TestCase):
         ):
             listed = self.client.tasks(state="queued", waiting=waiting)
             self.assertEqual({task.id for task in listed}, ids)
+
+    def test_misspelt_signal_logs_what_the_task_waits_for(self):
+        worker = cluster.worker(namespace=self.namespace)
+        worker.task("flow")(lambda job: job.signal("go"))
+        cluster.start(worker)
+        self.addCleanup(worker.stop)
+        task = self.client.submit("flow")
+        until(lambda: self.client.task(task).waiting)
+
+        with self.assertLogs("quorate", "WARNING") as logged:
+            self.client.signal(task, "Go")
+        self.assertIn('waits for "go"', logged.output[0])

@@ -86,7 +86,8 @@ class Workflows(Connection):
         are each a `ConflictError`.
         """
         path = f"/v1/tasks/{segment(id)}/signals/{segment(name)}"
-        await self._http.command("PUT", path, {"value": await self._store(encode(value)[0])})
+        body = {"value": await self._store(encode(value)[0])}
+        await self._http.command("PUT", path, body, warn=True)
 
     async def journal(self, id: str) -> list[JournalEntry]:
         """Reads a task's journal with all values, in the order of the entries' latest changes."""

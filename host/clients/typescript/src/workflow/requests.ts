@@ -57,7 +57,7 @@ export async function tree(http: Transport, id: string, limit?: number): Promise
 export async function signal(client: Client, id: string, name: string, value: unknown) {
   const path = `/v1/tasks/${segment(id)}/signals/${segment(name)}`;
   const body = { value: await client.store(encode(value).data) };
-  await client.http.command({ method: "PUT", path, once: true }, body);
+  await client.http.command({ method: "PUT", path, once: true, warn: emitWarning }, body);
 }
 
 export async function submitGraph(

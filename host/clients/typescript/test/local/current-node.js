@@ -36,3 +36,19 @@ scenario("waiting tasks are listed apart", async ({ client, serve }) => {
   assert.deepEqual(await listed(false), [unserved]);
   assert.deepEqual(await listed(undefined), [suspended, unserved].sort());
 });
+
+scenario("a misspelt signal warns of what the task waits for", async ({ client, serve }) => {
+  serve({ flow: (job) => job.waitForSignal("on") });
+  const id = await client.submit("flow");
+  await waiting(client, id, "on");
+
+  const warned = new Promise((resolve) => {
+    process.on("warning", function listener({ message }) {
+      if (!message.includes('"On"')) return;
+      process.off("warning", listener);
+      resolve(message);
+    });
+  });
+  await client.signal(id, "On");
+  assert.match(await warned, /waits for "on"/);
+});
