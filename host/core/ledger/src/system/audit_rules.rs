@@ -116,7 +116,8 @@ fn describe_cluster(
             ("create invitation", format!("{} (workers, uses: {})", new.hash.short(), new.uses))
         }
         ClusterCommand::ChangeAccess(AccessChange::InviteRestricted(new, restriction)) => {
-            let (id, uses) = (new.hash.short(), new.uses);
+            let id = new.hash.short();
+            let uses = new.uses;
             (
                 "create invitation",
                 format!("{id} (workers restricted to {restriction}, uses: {uses})"),
@@ -162,7 +163,9 @@ fn describe_deployment(command: &DeploymentCommand) -> Option<(&'static str, Str
     Some(match command {
         DeploymentCommand::Deploy(new) => {
             let NewDeployment { id, plugin, digest, spec, .. } = &**new;
-            let (id, digest, replicas) = (subject(id), digest.short(), spec.replicas);
+            let id = subject(id);
+            let digest = digest.short();
+            let replicas = spec.replicas;
             ("deploy agent", format!("{id}: {plugin} ({digest}), replicas: {replicas}"))
         }
         DeploymentCommand::Deny(id, _reason) => ("deploy agent", subject(id)),

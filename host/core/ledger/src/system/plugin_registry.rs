@@ -53,7 +53,7 @@ impl Registry {
             )));
         }
         publisher.grants.iter().try_for_each(|grant| check_name("a grant", grant))?;
-        check_room(&self.publishers, &publisher.key, PUBLISHERS_MAX, "publishers")?;
+        check_capacity(&self.publishers, &publisher.key, PUBLISHERS_MAX, "publishers")?;
 
         self.publishers.insert(publisher.key, publisher);
         Ok(())
@@ -70,7 +70,7 @@ impl Registry {
         check_name("the plugin's name", &release.name)?;
         self.check_release(&release)?;
         let key = (release.name.clone(), release.version);
-        check_room(&self.releases, &key, RELEASES_MAX, "plugins")?;
+        check_capacity(&self.releases, &key, RELEASES_MAX, "plugins")?;
 
         self.releases.insert(key, release);
         Ok(())
@@ -163,7 +163,7 @@ impl Registry {
         }
         self.evict_distrusted();
         let key = (origin.publisher, origin.name.clone());
-        check_room(&self.newest, &key, ORIGINS_MAX, "plugins in use")?;
+        check_capacity(&self.newest, &key, ORIGINS_MAX, "plugins in use")?;
         self.newest.insert(key, origin);
         Ok(())
     }
@@ -205,7 +205,7 @@ impl Registry {
 }
 
 /// Checks that a table has the key already, or fewer than `limit` records.
-fn check_room<K: Ord, V>(
+fn check_capacity<K: Ord, V>(
     table: &OrdMap<K, V>,
     key: &K,
     limit: usize,

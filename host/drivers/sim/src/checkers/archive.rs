@@ -21,8 +21,8 @@ pub(crate) struct Completed {
     pub(crate) graph: Option<Request>,
 }
 
-/// A correction of the cluster's clock changes the times that a task shows. Only some reads have
-/// the workflow fields, which the workflow checker covers.
+/// A correction of the cluster's clock changes the times that a task shows. A reply has the workflow
+/// fields only from feature level 26, and the remembered task never has them.
 fn timeless(mut task: TaskInfo) -> TaskInfo {
     (task.created, task.finished, task.spec.not_before) = (Time::ZERO, None, None);
     task.workflow = None;

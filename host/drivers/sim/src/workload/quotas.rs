@@ -36,7 +36,8 @@ async fn set(
     name: &str,
     edit: impl FnOnce(&mut QuotaRule),
 ) -> Option<()> {
-    let (id, mut quota) = (ScopedName::new(NAMESPACE_DEFAULT, name), QuotaRule::default());
+    let id = ScopedName::new(NAMESPACE_DEFAULT, name);
+    let mut quota = QuotaRule::default();
     edit(&mut quota);
     let change = Box::new(QuotaChange { id, quota: Some(quota), is_confined: false });
     while !api.is_over() {

@@ -66,7 +66,9 @@ fn memory(tasks: &[Candidate<'_>]) -> u64 {
 /// Divides tasks of one namespace into packs.
 fn cut(mut tasks: Vec<Candidate<'_>>) -> Vec<Vec<Candidate<'_>>> {
     tasks.sort_by_key(|it| it.expires);
-    let (mut packs, mut bytes, mut until) = (Vec::<Vec<_>>::new(), 0, Time::ZERO);
+    let mut packs = Vec::<Vec<_>>::new();
+    let mut bytes = 0;
+    let mut until = Time::ZERO;
     for task in tasks {
         // The estimate of a task's memory leaves out its labels and errors.
         let size =

@@ -226,7 +226,8 @@ mod tests {
         assert_eq!(waits, [100, 200, 400, 800, 1_000, 1_000]);
         let half = Retry { jitter_ppm: 500_000, ..exact };
         let jitter: Vec<u128> = (0..1_000).map(|id| wait(&half, id, 1)).collect();
-        let (least, most) = (jitter.iter().min().copied(), jitter.iter().max().copied());
+        let least = jitter.iter().min().copied();
+        let most = jitter.iter().max().copied();
         assert!(least.is_some_and(|least| (50_000..55_000).contains(&least)), "{least:?}");
         assert!(most.is_some_and(|most| (95_000..=100_000).contains(&most)), "{most:?}");
         let again = (0..100).filter(|id| wait(&half, *id, 8) == wait(&half, *id, 9)).count();

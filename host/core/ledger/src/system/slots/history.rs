@@ -112,7 +112,8 @@ impl SlotHistory {
         note: String,
     ) -> EventKind {
         let Policy { slot, name, digest, epoch, .. } = policy.clone();
-        let (index, at) = (at.index, at.civil);
+        let index = at.index;
+        let at = at.civil;
         self.steps.push(Step { index, at, turn, name: name.clone(), digest, epoch, note });
         let step = step_name(turn).to_owned();
         EventKind::Policy { slot, name, epoch, step, group: GroupId::SYSTEM }
