@@ -6,7 +6,8 @@ from datetime import datetime
 from typing import Any, TypedDict
 
 from ._durations import Duration, invalid, milliseconds, timestamp, warn_of_type
-from ._values import to_json, without_none
+from ._json_form import json_form
+from ._values import without_none
 
 # The API's default for the longest wait between attempts, which would cut a longer `backoff`.
 _BACKOFF_MAX_MS_DEFAULT = 30_000
@@ -87,8 +88,7 @@ def task_fields(
     spec |= _fields(options.get("fields"))
     for name, given in (("retry", retry), ("timeouts", timeouts)):
         spec[name] = {**given, **spec.get(name, {})}
-    to_json(spec)
-    return spec
+    return dict(json_form(spec))
 
 
 def _fields(fields: Any) -> dict[str, Any]:

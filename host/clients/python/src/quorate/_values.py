@@ -2,10 +2,12 @@
 
 import base64
 import json
-import math
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Self, TypeVar
+
+from ._json_form import Opaque, json_form
 
 T = TypeVar("T")
 
@@ -13,7 +15,7 @@ LABEL_FAIRNESS_KEY = "quorate.fairness-key"
 
 
 @dataclass(frozen=True)
-class Payload:
+class Payload(Opaque):
     """An input, a result or a value."""
 
     data: bytes
@@ -29,7 +31,7 @@ class Payload:
 
 
 def encode(value: object) -> tuple[bytes, str]:
-    """Returns the bytes and the media type of bytes, text, `None` or any JSON value."""
+    """Returns the bytes and the media type of bytes, text, `None` or a value with a JSON form."""
     if isinstance(value, Payload):
         value = value.data
     if value is None or isinstance(value, bytes | bytearray | memoryview):
@@ -48,26 +50,11 @@ def encode_part(value: object) -> bytes:
 
 def to_json(value: object, **style: Any) -> str:
     """Raises `ValueError` or `TypeError` with the place of a value that JSON cannot hold."""
-    try:
+    # Most values need no conversion, and `json.dumps` alone is much faster.
+    with suppress(ValueError, TypeError):
         return json.dumps(value, allow_nan=False, **style)
-    except (ValueError, TypeError) as error:
-        if found := _unencodable(value, "$", set()):
-            raise type(error)(f"{found} is not JSON serializable") from None
-        raise
 
-
-def _unencodable(value: object, path: str, seen: set[int]) -> str | None:
-    if isinstance(value, float):
-        return None if math.isfinite(value) else f"{json.dumps(value)} at {path}"
-    if value is None or isinstance(value, str | int) or id(value) in seen:
-        return None
-    if not isinstance(value, dict | list | tuple):
-        return f"the {type(value).__name__} at {path}"
-    seen.add(id(value))
-    for key, item in value.items() if isinstance(value, dict) else enumerate(value):
-        if found := _unencodable(item, f"{path}[{key!r}]", seen):
-            return found
-    return None
+    return json.dumps(json_form(value), allow_nan=False, **style)
 
 
 def clip(text: str, size: int) -> str:

@@ -1,0 +1,139 @@
+"""The JSON form of typed values. `_typed` converts it back."""
+
+import dataclasses
+import functools
+import json
+import math
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+from ._annotations import field_types, is_pydantic, mentions_set
+
+
+class Opaque:
+    """Marks a dataclass that has no JSON form."""
+
+
+def json_form(value: object) -> Any:
+    """Returns what `json.dumps` accepts, or raises an error with the path of what is wrong."""
+    return _form(value, "$", set(), sets=False)
+
+
+def _form(value: object, path: str, ancestors: set[int], *, sets: bool) -> Any:
+    """`sets` is true inside a field whose annotation will turn a list into a set again."""
+    # The types of the `json` module come first, so that their subclasses keep their form.
+    if isinstance(value, float) and not math.isfinite(value):
+        raise ValueError(f"{json.dumps(value)} at {path} is not JSON serializable")
+    if value is None or isinstance(value, str | int | float):
+        return value
+
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, timedelta):
+        return _iso_duration(value)
+    if isinstance(value, UUID | Decimal):
+        return str(value)
+
+    if id(value) in ancestors:
+        raise ValueError(f"the circular reference at {path} is not JSON serializable")
+    ancestors.add(id(value))
+    form = _compound_form(value, path, ancestors, sets=sets)
+    ancestors.remove(id(value))
+    return form
+
+
+def _compound_form(value: Any, path: str, ancestors: set[int], *, sets: bool) -> Any:
+    cls: Any = type(value)
+
+    if isinstance(value, dict):
+        return {
+            _key_form(key, path): _form(item, f"{path}[{key!r}]", ancestors, sets=sets)
+            for key, item in value.items()
+        }
+
+    if isinstance(value, list | tuple):
+        return [_form(item, f"{path}[{n}]", ancestors, sets=sets) for n, item in enumerate(value)]
+
+    if sets and isinstance(value, set | frozenset):
+        # Sorted, because a set's order differs between processes.
+        return sorted(_form(list(value), path, ancestors, sets=True), key=json.dumps)
+
+    if isinstance(value, Enum):
+        return _form(value.value, path, ancestors, sets=False)
+
+    if is_pydantic(cls):
+        return _form(_dump_model(value, path), path, ancestors, sets=False)
+
+    if dataclasses.is_dataclass(type(value)) and not isinstance(value, Opaque):
+        set_fields = _set_fields(cls)
+        # A field with `init=False` may have no value yet.
+        names = [field.name for field in dataclasses.fields(cls) if hasattr(value, field.name)]
+        return {
+            name: _form(getattr(value, name), f"{path}.{name}", ancestors, sets=name in set_fields)
+            for name in names
+        }
+
+    raise TypeError(f"the {cls.__name__} at {path} is not JSON serializable")
+
+
+def _key_form(key: object, path: str) -> object:
+    place = f"a key of {path}"
+    form = _form(key, place, set(), sets=False)
+    if isinstance(form, dict | list):
+        raise TypeError(f"the {type(key).__name__} at {place} is not JSON serializable")
+    return form
+
+
+def _iso_duration(duration: timedelta) -> str:
+    """ISO 8601, which is exact and which pydantic reads too."""
+    sign = "-" if duration < timedelta(0) else ""
+    duration = abs(duration)
+
+    days = f"{duration.days}D" if duration.days else ""
+    fraction = f".{duration.microseconds:06}".rstrip("0").rstrip(".")
+    return f"{sign}P{days}T{duration.seconds}{fraction}S"
+
+
+@functools.lru_cache(maxsize=512)
+def _set_fields(cls: type) -> frozenset[str]:
+    try:
+        annotations = field_types(cls, {})
+    except TypeError:
+        return frozenset()
+    return frozenset(name for name, annotation in annotations.items() if mentions_set(annotation))
+
+
+def _dump_model(model: Any, path: str) -> object:
+    cls: Any = type(model)
+    options = {"mode": "json", "round_trip": True, "by_alias": _reads_its_aliases(cls)}
+
+    try:
+        if dataclasses.is_dataclass(cls):
+            return model.__pydantic_serializer__.to_python(model, **options)
+        return model.model_dump(**options)
+    except (TypeError, ValueError) as error:
+        raise TypeError(f"the {cls.__name__} at {path} is not JSON serializable: {error}") from None
+
+
+@functools.lru_cache(maxsize=512)
+def _reads_its_aliases(cls: Any) -> bool:
+    """False if the model, or one inside it, would write an alias that it does not validate."""
+    pending: list[Any] = [dict(cls.__pydantic_core_schema__)]
+    seen = set()
+
+    while pending:
+        schema = pending.pop()
+        if isinstance(schema, dict):
+            alias = schema.get("serialization_alias")
+            if isinstance(alias, str) and alias != schema.get("validation_alias"):
+                return False
+
+        for part in schema.values() if isinstance(schema, dict) else schema:
+            if isinstance(part, dict | list | tuple) and id(part) not in seen:
+                seen.add(id(part))
+                pending.append(part)
+
+    return True
