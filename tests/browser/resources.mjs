@@ -62,6 +62,13 @@ export async function resources(t, { cluster, page, base, open, see, button }) {
     await request("POST", `/v1/tasks/${id}/cancel`);
   });
 
+  await t.test("a quota covers each key within a queue", async () => {
+    await request("PUT", "/v1/quotas/accounts", { queue: "api", key: "account/*", running: 2 });
+    await open(`quotas${SCOPE}`);
+    await cell("accounts", "Each key account/* in queue api");
+    await request("DELETE", "/v1/quotas/accounts");
+  });
+
   await t.test("a quota shows each cap with its usage", async () => {
     const tag = (text) => row("caps").getByText(text, { exact: true }).waitFor();
     const stored = { keys: 1000, key_bytes: 4096, swarms: 5 };

@@ -13,6 +13,9 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
   const shipper = await cluster.worker({ name: "shipper", capabilities: ["ship"] });
   const rows = page.locator(".journal tbody tr");
   const row = (name) => rows.filter({ has: page.getByRole("link", { name, exact: true }) });
+  const rowNames = () => page.locator(".journal .name").allInnerTexts();
+  const fact = (name) => page.locator(`dt:text-is('${name}') + dd`);
+  const select = (name) => row(name).getByRole("link", { name, exact: true }).click();
   const dialog = page.getByRole("dialog");
   const submit = async (task) =>
     (await request("POST", "/v1/tasks", { capabilities: ["order"], timeouts, ...task })).id;
@@ -22,6 +25,20 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     const { task, token } = await worker.lease();
     await request("POST", `/v1/tasks/${task}/${verb}`, { token, ...body });
     return task;
+  }
+
+  /** Suspends the worker's next task after `entries`, and wakes it with the signal `name`. */
+  async function suspendAndWake(name, entries = []) {
+    const task = await attempt(orders, "journal", {
+      entries: [...entries, { name, signal: true }],
+      suspend: { on: [name] },
+    });
+    await request("PUT", `/v1/tasks/${task}/signals/${name}`, { value: "yes" });
+  }
+
+  async function screenshot(name) {
+    if (process.env.SCREENSHOTS)
+      await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`), fullPage: true });
   }
 
   const id = await submit({
@@ -55,11 +72,28 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     await page.getByRole("row", { name: book }).getByText("ship/book").waitFor();
   });
 
+  await t.test("a run is found by its idempotency key", async () => {
+    const other = await submit({ capabilities: ["absent"], idempotency_key: "order 7&8" });
+    const find = async (key) => {
+      await page.getByLabel("Idempotency key").fill(key);
+      await page.keyboard.press("Enter");
+    };
+
+    await open("tasks");
+    await find("order 7&8");
+    await page.getByRole("row", { name: id }).waitFor({ state: "detached" });
+    await page.getByRole("row", { name: other }).waitFor();
+    assert.equal(await page.locator("tbody tr").count(), 1);
+
+    await find("order");
+    await see(".empty", "No task matches.");
+    await request("POST", `/v1/tasks/${other}/cancel`);
+  });
+
   await t.test("a run's page draws its journal, and links parent and children", async () => {
     await open(`tasks/${id}`);
     await row("approval").getByText("pending").waitFor();
-    const names = await page.locator(".journal .name").allInnerTexts();
-    assert.deepEqual(names, ["charge", "ship/book", "ship/lamp", "approval"]);
+    assert.deepEqual(await rowNames(), ["charge", "ship/book", "ship/lamp", "approval"]);
     const start = async (name) => parseFloat(await row(name).locator("rect").getAttribute("x"));
     assert.ok((await start("charge")) < (await start("approval")));
     await see(".preview", "receipt-7");
@@ -103,11 +137,156 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     await page.keyboard.press("Enter");
     await see("h1", "cancelling");
     await row("$cancel").waitFor();
+    const entries = [{ name: "$interrupted", value: '"mail"\n' }];
+    await request("POST", `/v1/tasks/${id}/journal`, { token, entries });
+    await row("$interrupted").getByText("interrupted at mail").waitFor();
     await request("POST", `/v1/tasks/${id}/fail`, { token, reason: "refunded", retry: false });
     await see("h1", "cancelled");
     await button("Retry").click();
     await row("$cancel").waitFor({ state: "detached" });
     await attempt(orders, "complete", { result: "done" });
+  });
+
+  await t.test("a failed run shows its failed step first, and folds what repeats", async () => {
+    const run = await submit({ retry: { attempts_max: 3, backoff_ms: 1 } });
+    const coupon = { name: "coupon", error: "expired", cause: '{"type": "KeyError"}' };
+    await suspendAndWake("stock", [{ name: "reserve", value: "1" }, coupon]);
+    await suspendAndWake("address");
+    await suspendAndWake("approval");
+    const reason = `StepFailed: the step 'charge' failed: declined\n  File "pay.py", line 7`;
+    for (let failures = 0; failures < 3; failures++) await attempt(orders, "fail", { reason });
+
+    await open(`tasks/${run}`);
+    await row("charge").getByText("declined").waitFor();
+    assert.equal((await rowNames())[0], "charge");
+    await see(".tabs a", "Failed 2");
+    assert.equal(await fact("Attempts").innerText(), "3");
+    assert.equal(await fact("Wake-ups").innerText(), "3");
+    await see(".timeline", "Suspended 3 times");
+    assert.equal(await page.locator(".timeline li").count(), 6);
+    assert.equal(await page.locator(".timeline pre").count(), 1);
+
+    await select("charge");
+    await see(".details pre", "pay.py");
+    assert.equal(await button("Retry from here").count(), 0);
+    await select("coupon");
+    await see(".details pre", "expired");
+    assert.equal(await fact("Result").count(), 0);
+    await screenshot("failed-run");
+  });
+
+  await t.test("a failed step is named in each client's quotes, without a journal", async () => {
+    const cases = [
+      [String.raw`StepFailed: the step 'a\\b \'c\' "d"\xa0e' failed: no`, `a\\b 'c' "d"\xa0e`],
+      [`StepFailed: the step "it's" failed: no`, "it's"],
+      [`the step "${MARKUP}" failed: no`, MARKUP],
+      ["the step `a\\n` failed: the step `b` failed: no", "a\\n"],
+      ["the child `ship` failed: the step `pack` failed: no", null],
+    ];
+    for (const [reason, step] of cases) {
+      const run = await submit({});
+      await attempt(orders, "fail", { reason, retry: false });
+
+      await open(`tasks/${run}`);
+      await see("h1", run);
+      assert.deepEqual(await rowNames(), step ? [step] : []);
+    }
+  });
+
+  await t.test("wake-ups beyond the kept history are not counted as attempts", async () => {
+    const run = await submit({});
+    for (let turn = 0; turn < 19; turn++) await suspendAndWake(`turn-${turn}`);
+    await attempt(orders, "complete", { result: "done" });
+
+    await open(`tasks/${run}`);
+    await see(".timeline", "4 earlier leases");
+    assert.equal(await fact("Attempts").innerText(), "At least 1");
+    assert.match(await fact("Wake-ups").innerText(), /^At least 15\. .* 16 of 20 leases/);
+  });
+
+  await t.test("notes show a running step, a back-off and a divergence", async () => {
+    const run = await submit({ retry: { attempts_max: 3, backoff_ms: 1 } });
+    let lease = await orders.lease();
+    const send = (verb, body) =>
+      request("POST", `/v1/tasks/${run}/${verb}`, { token: lease.token, ...body });
+    const write = (...entries) => send("journal", { entries });
+    const note = (name) => ({ name, value: "null", took_ms: 3000 });
+
+    await write(note("$running/charge"), note("$timer/charge"), note("$patch/0/mail"));
+    await open(`tasks/${run}`);
+    await row("charge").getByText("running").waitFor();
+    await see(".notice", "In progress: step `charge` has been running");
+    assert.deepEqual(await rowNames(), ["charge"]);
+
+    // The result removes the note, and the new note keeps the number of entries from falling.
+    await write({ name: "charge", value: "7" }, note("$running/mail"));
+    await row("mail").getByText("running").waitFor();
+    assert.deepEqual((await rowNames()).sort(), ["charge", "mail"]);
+    await row("charge").getByText("completed").waitFor();
+
+    // The note of a failed attempt stays in the journal.
+    await send("fail", { reason: "crashed" });
+    lease = await orders.lease();
+    await request("PUT", `/v1/tasks/${run}/signals/pack`, { value: "early" });
+    await write({ name: "pack", value: "8" }, { name: "$diverged", value: `"skipped ${MARKUP}"` });
+    await see(".notice.warn", `A replay diverged: skipped ${MARKUP}`);
+    await row("pack").filter({ hasText: "unread" }).getByText("early").waitFor();
+    assert.deepEqual((await rowNames()).sort(), ["charge", "pack", "pack"]);
+
+    const backOff = "$retry/1/mail/eu";
+    await send("journal", {
+      entries: [
+        { name: "$retry/0/mail/eu", sleep_ms: 1 },
+        { name: backOff, sleep_ms: 3_600_000 },
+      ],
+      suspend: { on: [backOff] },
+    });
+    await row("mail/eu").getByText("try 3 is due in").waitFor();
+    await row("mail/eu").getByText("try 2").waitFor({ state: "detached" });
+    await see(".notice", "Why it waits");
+    await screenshot("notes");
+    await confirm("Cancel task", "is cancelled");
+  });
+
+  await t.test("a run is retried from a recorded step", async () => {
+    const run = await submit({});
+    const record = async (token, names) => {
+      for (const name of names) {
+        const entries = [{ name, value: "1" }];
+        await request("POST", `/v1/tasks/${run}/journal`, { token, entries });
+      }
+    };
+    const first = await orders.lease();
+    await record(first.token, ["a", "b & c", "d"]);
+
+    await open(`tasks/${run}`);
+    await select("b & c");
+    await fact("Result").waitFor();
+    assert.equal(await button("Retry from here").count(), 0);
+
+    const failure = { reason: "wrong price", retry: false };
+    await request("POST", `/v1/tasks/${run}/fail`, { token: first.token, ...failure });
+    await button("Retry from here").click();
+    await see("dialog", "This step and whatever began after it run again.");
+    await button("Retry from here", dialog).click();
+    await row("d").waitFor({ state: "detached" });
+    assert.deepEqual(await rowNames(), ["a"]);
+
+    // Between two refreshes, another operator's retry removes a step, and others are added.
+    const second = await orders.lease();
+    await record(second.token, ["e"]);
+    await row("e").waitFor();
+    await open("nodes");
+    await see("h1", "Nodes");
+    await request("POST", `/v1/tasks/${run}/fail`, { token: second.token, ...failure });
+    await request("POST", `/v1/tasks/${run}/retry?from=e`);
+    const third = await orders.lease();
+    await record(third.token, ["f", "g"]);
+
+    await open(`tasks/${run}`);
+    await row("g").waitFor();
+    assert.deepEqual(await rowNames(), ["a", "f", "g"]);
+    await request("POST", `/v1/tasks/${run}/complete`, { token: third.token, result: "done" });
   });
 
   await t.test("a journal of 10,000 entries is paginated and searched", async () => {

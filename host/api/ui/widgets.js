@@ -44,6 +44,7 @@ const TONES = {
     "cancelling",
     "requested",
     "timed-out",
+    "unread",
     "withdrawn",
     "node-suspect",
     "breaker-opened",

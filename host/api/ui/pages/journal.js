@@ -2,7 +2,7 @@
 
 import { get } from "../api.js";
 import { h, svg } from "../dom.js";
-import { count, date, duration, firstLine, payload, relative } from "../format.js";
+import { NONE, count, date, duration, firstLine, payload, relative } from "../format.js";
 import {
   PAGE_SIZE,
   badge,
@@ -17,9 +17,25 @@ import {
   tabs,
   tone,
 } from "../widgets.js";
+import { retryFromButton } from "./task-actions.js";
 
 const CANCEL = "$cancel";
 const INTERRUPTED = "$interrupted";
+// The notes that the page uses. `quorate_types::workflow::note` defines them.
+const DIVERGED = "$diverged";
+const REWOUND = "$rewound";
+const RUNNING = "$running/";
+const UNREAD = "$unread/";
+const RETRY = /^\$retry\/(?<number>\d+)\/(?<step>.*)$/s;
+
+/**
+ * How the clients name the step that ended an attempt. Only the names of error types may come
+ * first, because the error of a failed child quotes the child's own step.
+ */
+const STEP_FAILED = /^(?:[\w.]+: )*the step (?<quote>['"`])(?<step>.*?)\k<quote> failed: /;
+const PYTHON_ESCAPE = /\\(x[\da-f]{2}|u[\da-f]{4}|U00(?:0[\da-f]|10)[\da-f]{4}|.)/g;
+const CONTROL_CHARACTERS = { n: "\n", r: "\r", t: "\t" };
+
 /** The share of the axis that keeps an instant visible, percent. */
 const BAR_MIN = 0.8;
 /** The characters of a value that its row shows. */
@@ -29,40 +45,149 @@ const PREVIEW_MAX = 120;
 let cached = null;
 addEventListener("signout", () => (cached = null));
 
-/** The entries of `task`, in the order in which they started. */
-export async function readJournal(task) {
-  if (!task.workflow?.entries) return [];
-  const isSameTask = cached?.id === task.id && cached.created === task.created;
-  // A retry can remove entries, and the changes do not list removals.
-  const isCached = isSameTask && cached.byName.size <= task.workflow.entries;
-  const byName = new Map(isCached ? cached.byName : []);
-  let after = isCached ? cached.after : 0;
-  if (byName.has(CANCEL)) {
-    // A retry removes these two, and may have added as many others since.
-    after = byName.get(CANCEL).seq - 1;
-    byName.delete(CANCEL);
-    byName.delete(INTERRUPTED);
-  }
+const isNote = ({ name }) => name.startsWith("$") && name !== CANCEL && name !== INTERRUPTED;
+
+/** Whether the cache is of `task`, and shows no sign of a retry, which can remove entries. */
+function isCached(task) {
+  if (cached?.id !== task.id || cached.created !== task.created) return false;
+  if (cached.finished && cached.finished !== task.finished) return false;
+
+  // The ledger removes notes all the time, so they are not counted. `noteRow` hides stale ones.
+  const entries = [...cached.byName.values()].filter((entry) => !isNote(entry));
+  return entries.length <= task.workflow.entries;
+}
+
+/** Adds the changes after the `seq` `after` to `byName`, and returns the last `seq`. */
+async function readChanges(task, byName, after) {
   for (let more = true; more; ) {
     const page = await get(`/v1/tasks/${task.id}/journal`, { after });
     for (const entry of page.entries) byName.set(entry.name, entry);
     after = page.entries.at(-1)?.seq ?? after;
     more = page.more;
   }
-  cached = { id: task.id, created: task.created, byName, after };
-  // Entries of one write start together, and `seq` changes when they settle.
-  const { compare } = new Intl.Collator("en", { numeric: true });
-  return [...byName.values()].sort((a, b) => a.created - b.created || compare(a.name, b.name));
+  return after;
 }
 
+/** The entries of `task` by name. They may include notes that the ledger has since removed. */
+export async function readJournal(task) {
+  if (!task.workflow) return new Map();
+
+  const previous = isCached(task) ? cached : null;
+  const byName = new Map(previous?.byName);
+  let after = previous?.after ?? 0;
+  if (byName.has(CANCEL)) {
+    // A retry removes these two, and may have added as many others since.
+    after = byName.get(CANCEL).seq - 1;
+    byName.delete(CANCEL);
+    byName.delete(INTERRUPTED);
+  }
+
+  after = await readChanges(task, byName, after);
+  if (previous && byName.get(REWOUND)?.seq > previous.after) {
+    // The changes do not list the entries that a retry from a step has removed.
+    byName.clear();
+    after = await readChanges(task, byName, 0);
+  }
+
+  cached = { id: task.id, created: task.created, finished: task.finished, byName, after };
+  return byName;
+}
+
+/** The text of a value that should be a JSON string. Any other value is shown as it is. */
+function jsonText(value) {
+  try {
+    const parsed = JSON.parse(value.text);
+    return typeof parsed === "string" ? parsed : payload(value);
+  } catch {
+    return payload(value);
+  }
+}
+
+/** The worker's message, if a replay has diverged from `journal`. */
+export function divergence(journal) {
+  const value = journal.get(DIVERGED)?.value;
+  return value && jsonText(value);
+}
+
+/** Undoes the escapes of Python's `repr`. */
+function unescapePython(text) {
+  return text.replace(PYTHON_ESCAPE, (_escape, code) => {
+    if (code.length > 1) return String.fromCodePoint(Number.parseInt(code.slice(1), 16));
+    return CONTROL_CHARACTERS[code] ?? code;
+  });
+}
+
+/** The row of the step whose failure ended the latest attempt, if the task's error names one. */
+function failedRow({ state, error }, journal) {
+  if (!error || !["dead-letter", "retrying", "cancelled"].includes(state)) return null;
+  const match = STEP_FAILED.exec(firstLine(error));
+  if (!match) return null;
+
+  // Python uses double quotes only for a name with an apostrophe.
+  const { quote, step } = match.groups;
+  const isPython = quote === "'" || (quote === '"' && step.includes("'"));
+  const name = isPython ? unescapePython(step) : step;
+
+  const entry = journal.get(name);
+  if (entry?.kind === "step") return entry.error == null ? null : entry;
+  // The failure is not in the journal, so its times are unknown.
+  return { name, kind: "step", error: error.slice(match[0].length) };
+}
+
+/** The row of a note, if it has one. `leased` is the time of the task's latest lease. */
+function noteRow(note, task, journal, leased) {
+  const { name, kind, created, settled, due } = note;
+  // A signal may arrive under the name of a step that is still to be recorded.
+  const isRecorded = (step) => journal.get(step)?.kind === "step";
+
+  if (name.startsWith(RUNNING)) {
+    const label = name.slice(RUNNING.length);
+    const isRunning = task.state === "leased" && settled >= leased && !isRecorded(label);
+    return isRunning ? { name, label, kind, created, statusText: "running" } : null;
+  }
+
+  if (name.startsWith(UNREAD)) {
+    return { ...note, label: name.slice(UNREAD.length), status: "unread" };
+  }
+
+  const retry = RETRY.exec(name)?.groups;
+  if (!retry || settled || task.finished || isRecorded(retry.step)) return null;
+  const summary = `try ${Number(retry.number) + 2} is due ${relative(due)}`;
+  return { name, label: retry.step, kind: "back-off", created, due, summary };
+}
+
+/**
+ * The rows of `journal`: the step that failed the task, then the rest in the order in which they
+ * started. A row is an entry, in which `label`, `status`, `statusText` and `summary` may override
+ * what is shown.
+ */
+export function journalRows(task, journal, leased) {
+  const toRow = (entry) => {
+    if (isNote(entry)) return noteRow(entry, task, journal, leased);
+    if (entry.name !== INTERRUPTED || !entry.value) return entry;
+    return { ...entry, value: null, summary: `interrupted at ${jsonText(entry.value)}` };
+  };
+  const failed = failedRow(task, journal);
+  const rows = [...journal.values()].map(toRow).filter((row) => row && row.name !== failed?.name);
+
+  // Entries of one write start together, and `seq` changes when they settle.
+  const { compare } = new Intl.Collator("en", { numeric: true });
+  rows.sort((a, b) => a.created - b.created || compare(a.name, b.name));
+  return failed ? [failed, ...rows] : rows;
+}
+
+const labelOf = (entry) => entry.label ?? entry.name;
+
 function statusOf(entry) {
-  if (!entry.settled) return "pending";
+  if (entry.status) return entry.status;
   if (entry.error != null) return "failed";
+  if (!entry.settled) return "pending";
   if (entry.kind === "cancel") return "requested";
   return entry.timed_out ? "timed-out" : "completed";
 }
 
 function preview(entry) {
+  if (entry.summary) return entry.summary;
   if (entry.error != null) return firstLine(entry.error).slice(0, PREVIEW_MAX);
   if (entry.value) return payload(entry.value).slice(0, PREVIEW_MAX);
   return !entry.settled && entry.due && `due ${relative(entry.due)}`;
@@ -70,11 +195,16 @@ function preview(entry) {
 
 /** The axis spans only the entries on display, so that a filter zooms in. */
 function axisOf(task, entries) {
+  const timed = entries.filter((entry) => entry.created);
+  if (!timed.length) return null;
+
   // The browser's clock may be behind the cluster's.
   const endOf = (entry) =>
     entry.settled ?? Math.max(task.finished ?? Date.now() * 1000, entry.created);
   const offset = (at) => `+${duration(at - task.created)}`;
-  return { start: entries[0]?.created, end: Math.max(...entries.map(endOf)), endOf, offset };
+  const start = Math.min(...timed.map((entry) => entry.created));
+  const end = Math.max(...timed.map(endOf));
+  return { start, end, endOf, offset };
 }
 
 /** A bar from `start` to `end` on `axis`. The content security policy forbids inline styles. */
@@ -90,8 +220,13 @@ function bar(axis, start, end) {
 }
 
 /** The row below the selected entry. `child` is the entry's task, if that is still stored. */
-function details(entry, child) {
+function details(task, entry, child) {
   const text = (label, content) => [label, content && h("pre", { tabindex: 0 }, content)];
+  // The value of a failed step holds facts for a replay, and is not a result.
+  const value = entry.error == null && entry.value && payload(entry.value);
+  const isRecordedStep = entry.kind === "step" && entry.settled && !entry.name.startsWith("$");
+  const canRetry = isRecordedStep && ["dead-letter", "cancelled"].includes(task.state);
+
   return h(
     "tr.details",
     { "data-key": `details ${entry.name}` },
@@ -99,23 +234,24 @@ function details(entry, child) {
       "td",
       { colspan: 6 },
       facts([
-        ["Started", date(entry.created)],
+        ["Started", entry.created && date(entry.created)],
         ["Settled", entry.settled && date(entry.settled)],
         ["Due", entry.due && date(entry.due)],
         ["Task", entry.task && [mono(entry.task), " ", badge(child?.state ?? "unavailable")]],
         text("Input", child && payload(child.spec.input)),
-        text(entry.kind === "signal" ? "Value" : "Result", entry.value && payload(entry.value)),
+        text(entry.kind === "signal" ? "Value" : "Result", value),
         text("Error", entry.error),
       ]),
+      canRetry && h("div.actions", null, retryFromButton(task, entry.name)),
     ),
   );
 }
 
 function row({ path, params }, entry, axis) {
   const status = statusOf(entry);
-  const end = axis.endOf(entry);
+  const end = entry.created && axis.endOf(entry);
   const isOpen = params.entry === entry.name;
-  const toggle = link(path, { ...params, entry: isOpen ? null : entry.name }, entry.name);
+  const toggle = link(path, { ...params, entry: isOpen ? null : entry.name }, labelOf(entry));
   toggle.setAttribute("aria-expanded", isOpen);
   const { namespace } = params;
   return h(
@@ -128,16 +264,16 @@ function row({ path, params }, entry, axis) {
       muted(entry.kind),
       entry.task && [" ", link(["tasks", entry.task], { namespace }, mono(entry.task))],
     ),
-    h("td.tight", null, badge(status)),
-    h(`td.span.${tone(status)}`, null, bar(axis, entry.created, end)),
-    h("td.number.tight", null, duration(end - entry.created)),
+    h("td.tight", null, badge(status, entry.statusText)),
+    h(`td.span.${tone(status)}`, null, end && bar(axis, entry.created, end)),
+    h("td.number.tight", null, end ? duration(end - entry.created) : NONE),
     h("td.preview.muted", null, preview(entry)),
   );
 }
 
 function head(axis) {
   const title = (text, style) => h("th", { scope: "col", class: style }, text);
-  const ends = [axis.start, axis.end].map((at) => h("span", null, axis.offset(at)));
+  const ends = axis && [axis.start, axis.end].map((at) => h("span", null, axis.offset(at)));
   return h(
     "tr",
     null,
@@ -166,7 +302,7 @@ function statusTabs(route, entries) {
 export async function journalCard(route, task, entries) {
   const { status, name = "", cursor } = route.params;
   const matching = entries.filter(
-    (entry) => (!status || statusOf(entry) === status) && entry.name.includes(name),
+    (entry) => (!status || statusOf(entry) === status) && labelOf(entry).includes(name),
   );
   const offset = Math.max(Number.parseInt(cursor) || 0, 0);
   const shown = matching.slice(offset, offset + PAGE_SIZE);
@@ -176,7 +312,7 @@ export async function journalCard(route, task, entries) {
   const axis = axisOf(task, shown);
   const rows = shown.map((entry) => [
     row(route, entry, axis),
-    entry === open && details(entry, child),
+    entry === open && details(task, entry, child),
   ]);
   const range = `${count(offset + 1)} to ${count(next)} of ${count(matching.length)}`;
   return card(

@@ -19,8 +19,12 @@ import {
 } from "../widgets.js";
 
 function covers({ queue, key }, { namespace }) {
-  if (queue) return ["Queue ", link(["tasks"], { namespace, queue, children: true }, queue)];
-  if (key) return [key.endsWith("*") ? "Each key " : "Key ", mono(key)];
+  const queueLink = queue && link(["tasks"], { namespace, queue, children: true }, queue);
+  const keys = key && [key.endsWith("*") ? "Each key " : "Key ", mono(key)];
+
+  if (queue && key) return [keys, " in queue ", queueLink];
+  if (queue) return ["Queue ", queueLink];
+  if (key) return keys;
   return "The whole namespace";
 }
 

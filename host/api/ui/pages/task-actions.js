@@ -15,6 +15,14 @@ export function retryButton({ id }, style) {
   });
 }
 
+export function retryFromButton({ id }, step) {
+  return action("Retry from here", {
+    question: `Retry task ${id} from the step ${step}? This step and whatever began after it run again.`,
+    run: () => post(`/v1/tasks/${id}/retry`, { from: step }),
+    done: `Task ${id} is queued again from the step ${step}.`,
+  });
+}
+
 export function cancelButton({ id, workflow }) {
   const grace = { name: "grace", type: "number", min: 0, step: "any", placeholder: "None" };
   return action("Cancel task", {

@@ -2,7 +2,7 @@
 
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { date, duration, firstLine, payload, percent, plural, sentence } from "../format.js";
+import { count, date, duration, firstLine, payload, percent, plural, sentence } from "../format.js";
 import {
   card,
   facts,
@@ -16,7 +16,7 @@ import {
   taskBadge,
   tone,
 } from "../widgets.js";
-import { journalCard, readJournal } from "./journal.js";
+import { divergence, journalCard, journalRows, readJournal } from "./journal.js";
 import { cancelButton, retryButton, signalButton } from "./task-actions.js";
 
 const LABEL_FAIRNESS_KEY = "quorate.fairness-key";
@@ -49,9 +49,53 @@ const policyName = (name, epoch, fallback) => [
   ` (epoch ${epoch}${fallback ? ", native fallback" : ""})`,
 ];
 
-function stackTrace(reason) {
+/** The stack trace of `reason`, unless it is among those `shown`, to which it is added. */
+function stackTrace(reason, shown) {
   const trace = reason.slice(firstLine(reason).length + 1);
-  return trace && h("pre", { tabindex: 0, "aria-label": "Stack trace" }, trace);
+  if (!trace) return null;
+  if (shown.has(trace)) return muted("The stack trace is the same as in an earlier attempt.");
+
+  shown.add(trace);
+  return h("pre", { tabindex: 0, "aria-label": "Stack trace" }, trace);
+}
+
+const isSuspended = (decision) => decision.ended === SUSPENDED;
+
+/** The leases that are too old for the cluster to have kept their decisions. */
+const forgottenLeases = (task, why) => Math.max(task.attempts - why.decisions.length, 0);
+
+/** Groups consecutive suspensions. Every other decision is a group of its own. */
+function groupSuspensions(decisions) {
+  const groups = [];
+  for (const decision of decisions) {
+    const last = groups.at(-1);
+    if (last && isSuspended(last[0]) && isSuspended(decision)) last.push(decision);
+    else groups.push([decision]);
+  }
+  return groups;
+}
+
+/** `task.attempts` counts leases. One that follows a suspension is a wake-up, not a new attempt. */
+function attemptFacts(task, why) {
+  const limit = task.spec.retry.attempts_max;
+  if (!task.workflow) {
+    return [["Attempts", `${task.attempts} made, ${task.failures} failed, limit ${limit}`]];
+  }
+
+  const wakeUps = why.decisions.slice(0, -1).filter(isSuspended).length;
+  const attempts = task.attempts - wakeUps;
+  // A workflow's progress resets its failures.
+  const failures = ["Failures", `${task.failures} in a row, limit ${limit}`];
+  const forgotten = forgottenLeases(task, why);
+  if (!forgotten) return [["Attempts", count(attempts)], ["Wake-ups", count(wakeUps)], failures];
+
+  // Each of the forgotten leases may have ended in a suspension.
+  const kept = `Only the latest ${why.decisions.length} of ${count(task.attempts)} leases are kept.`;
+  return [
+    ["Attempts", `At least ${count(attempts - forgotten)}`],
+    ["Wake-ups", [`At least ${count(wakeUps)}. `, muted(kept)]],
+    failures,
+  ];
 }
 
 function timeline(task, why, names, params) {
@@ -74,27 +118,29 @@ function timeline(task, why, names, params) {
         .map((detail) => (detail.tagName === "PRE" ? detail : h("p", null, detail))),
     );
   const nameOf = (agent) => names.get(agent) ?? `agent a${agent}`;
+  const agentLink = (agent) =>
+    names.get(agent)
+      ? link(["agents", `a${agent}`], { namespace: params.namespace }, nameOf(agent))
+      : nameOf(agent);
+
+  const traces = new Set();
   const attempt = (decision) => {
     const { agent, reading, ended } = decision;
     const recovery = why.recoveries?.find(({ token }) => token === decision.token);
-    const name = names.get(agent);
     const isLast = decision === why.decisions.at(-1);
     const hasFailed = ended && ended !== SUSPENDED;
     const kind = isLast && task.state === "completed" ? "good" : hasFailed ? "warn" : "info";
     return step(
       kind,
       decision.at,
-      [
-        "Leased to ",
-        name ? link(["agents", `a${agent}`], { namespace: params.namespace }, name) : nameOf(agent),
-      ],
+      ["Leased to ", agentLink(agent)],
       muted(
         "The balancer ",
         policyName(decision.policy, decision.policy_epoch, decision.fallback),
         ` chose it from ${plural(decision.candidates, "candidate")}. It had ${reading.in_flight} in flight and ${percent(reading.success_ppm / 1e6)} success.`,
       ),
       ended && kind !== "good" && sentence(firstLine(ended)),
-      ended && stackTrace(ended),
+      ended && stackTrace(ended, traces),
       recovery &&
         muted(
           "The failure policy ",
@@ -105,11 +151,29 @@ function timeline(task, why, names, params) {
         ),
     );
   };
+
+  const suspensions = (group) => {
+    const agents = [...new Set(group.map((decision) => decision.agent))];
+    return step(
+      "info",
+      group[0].at,
+      `Suspended ${group.length} times`,
+      muted(
+        "Leased to ",
+        agents.map((agent, index) => [index > 0 && ", ", agentLink(agent)]),
+        `. Each lease ended in a wait. The last began at +${duration(group.at(-1).at - task.created)}.`,
+      ),
+    );
+  };
+  const item = (group) => (group.length > 1 ? suspensions(group) : attempt(group[0]));
+
+  const forgotten = forgottenLeases(task, why);
   return h(
     "ol.timeline",
     null,
     step("plain", task.created, SUBMITTED, muted(`The task entered the queue ${task.spec.queue}.`)),
-    why.decisions.map(attempt),
+    forgotten > 0 && h("li.plain", null, muted(`${plural(forgotten, "earlier lease")}, not kept`)),
+    groupSuspensions(why.decisions).map(item),
     task.finished &&
       step(
         tone(task.state),
@@ -124,11 +188,15 @@ export async function task(route) {
   const path = `/v1/tasks/${encodeURIComponent(route.path[1])}`;
   const [task, why] = await Promise.all([get(path), get(`${path}/why`)]);
   const { spec, state, workflow } = task;
-  const [entries, names, { progress }] = await Promise.all([
+  const [journal, names, { progress }] = await Promise.all([
     readJournal(task),
     agentNames(route, why.decisions),
     state === "leased" ? get(`${path}/progress`).catch(() => ({})) : {},
   ]);
+
+  const entries = journalRows(task, journal, why.decisions.at(-1)?.at);
+  const diverged = divergence(journal);
+  const waitsLabel = state === "leased" ? "In progress: " : "Why it waits: ";
   const { namespace } = route.params;
   const { [LABEL_FAIRNESS_KEY]: fairnessKey, ...otherLabels } = spec.labels ?? {};
   const text = (value) => h("pre", { tabindex: 0 }, payload(value));
@@ -147,7 +215,8 @@ export async function task(route) {
       ["dead-letter", "cancelled", "retrying"].includes(state) && retryButton(task, "primary"),
       !task.finished && cancelButton(task),
     ),
-    why.waits && notice("info", h("strong", null, "Why it waits: "), why.waits),
+    why.waits && notice("info", h("strong", null, waitsLabel), why.waits),
+    diverged && notice("warn", h("strong", null, "A replay diverged: "), diverged),
     why.suspected &&
       notice("warn", "This task is suspected of crashing its worker. It runs alone after a second loss."),
     progress &&
@@ -182,10 +251,7 @@ export async function task(route) {
           ["Labels", Object.keys(otherLabels).length > 0 && labels(otherLabels)],
           ["Priority", spec.priority],
           ["Fairness key", fairnessKey && mono(fairnessKey)],
-          [
-            "Attempts",
-            `${task.attempts} made, ${task.failures} failed, limit ${spec.retry.attempts_max}`,
-          ],
+          ...attemptFacts(task, why),
           ["Not before", spec.not_before && date(spec.not_before)],
           ["Deadline", spec.deadline && date(spec.deadline)],
           ["Finished", task.finished && date(task.finished)],

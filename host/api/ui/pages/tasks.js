@@ -94,7 +94,7 @@ function progress({ workflow }) {
 
 export async function tasks(route) {
   const { namespace, params } = route;
-  const { state, queue, cursor } = params;
+  const { state, queue, cursor, idempotency_key } = params;
   const [capability, label] = [values(params.capability), values(params.label)];
   const page = await search({
     namespace,
@@ -102,15 +102,19 @@ export async function tasks(route) {
     queue,
     capability,
     label,
+    idempotency_key,
     cursor,
     order: "newest",
     roots: params.children ? null : true,
   });
   const any = (has) => page.tasks.some(has);
   const isDeadLetters = state === "dead-letter";
+  const hasOtherFilters = params.capability || params.label || idempotency_key;
   // The button selects by queue only, so it would retry tasks that the other filters hide.
-  const canRetryAll = isDeadLetters && page.tasks.length > 0 && !params.capability && !params.label;
-  const isFiltered = state || queue || cursor || params.capability || params.label;
+  const canRetryAll = isDeadLetters && page.tasks.length > 0 && !hasOtherFilters;
+  const isFiltered = state || queue || cursor || hasOtherFilters;
+  // A workflow's count includes its wake-ups.
+  const attemptsTitle = any((task) => task.workflow?.entries) ? "Leases" : "Attempts";
   const nothing = page.cursor
     ? empty("No task on this page matches. The search continues on the next page.")
     : isFiltered
@@ -140,6 +144,7 @@ export async function tasks(route) {
         ["queue", "Queue"],
         ["capability", "Capability"],
         ["label", "Label, as key=value"],
+        ["idempotency_key", "Idempotency key"],
       ]),
       table(
         page.tasks,
@@ -152,7 +157,7 @@ export async function tasks(route) {
           ["Capabilities", (task) => tags(task.spec.capabilities)],
           any((task) => task.spec.labels) && ["Labels", (task) => labels(task.spec.labels)],
           isDeadLetters && ["Error", (task) => h("span.clamp", null, firstLine(task.error ?? ""))],
-          ["Attempts", (task) => count(task.attempts), "number"],
+          [attemptsTitle, (task) => count(task.attempts), "number"],
           ["Submitted", (task) => time(task.created), "number"],
           !isDeadLetters && [
             "Took",
