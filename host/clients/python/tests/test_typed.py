@@ -364,6 +364,19 @@ class Pydantic(unittest.TestCase):
             with self.subTest(value):
                 self.assertEqual(restored(Box[type(value)], Box([value])), Box([value]))
 
+    def test_validator_that_raises_a_key_error_does_not_end_a_union(self):
+        import pydantic
+
+        class Reply(pydantic.BaseModel):
+            @pydantic.model_validator(mode="before")
+            @classmethod
+            def needs_a_call(cls, values):
+                return values["call"]
+
+        self.assertEqual(restored(Reply | Item, Item(1.0)), Item(1.0))
+        with self.assertRaisesRegex(Mismatch, r"not a valid Reply: KeyError\('call'\)"):
+            decoder(Reply)({})
+
     def test_errors_name_the_field(self):
         import pydantic
 

@@ -364,8 +364,8 @@ def _construct(path: str, cls: Any, /, *args: Any, **kwargs: Any) -> Any:
     """A class may validate its arguments, as in `__post_init__`."""
     try:
         return cls(*args, **kwargs)
-    except (ValueError, TypeError, AssertionError) as error:
-        raise Mismatch(f"{_subject(path)} is not a valid {cls.__name__}: {error}") from error
+    except Exception as error:
+        raise _not_valid(path, cls, error) from error
 
 
 def _fit(match: Any, value: Any) -> tuple[bool, bool, int]:
@@ -464,6 +464,9 @@ def _model(annotation: Any) -> _Convert:
             return adapter.validate_json(json.dumps(value), **options)
         except pydantic.ValidationError as error:
             raise _model_mismatch(path, error.errors()[0]) from error
+        except Exception as error:
+            # pydantic passes on what a validator raises, such as a `KeyError` for a missing field.
+            raise _not_valid(path, annotation, error) from error
 
     return convert
 
@@ -481,6 +484,11 @@ def _model_mismatch(path: str, error: dict[str, Any]) -> Mismatch:
 
 def _must_be(path: str, expected: str, value: object) -> Mismatch:
     return Mismatch(f"{_subject(path)} must be {expected}, not {_show(value)}")
+
+
+def _not_valid(path: str, annotation: object, error: Exception) -> Mismatch:
+    reason = str(error) if isinstance(error, ValueError) else repr(error)
+    return Mismatch(f"{_subject(path)} is not a valid {_name(annotation)}: {reason}")
 
 
 def _show(value: object) -> str:
