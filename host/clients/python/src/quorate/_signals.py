@@ -19,33 +19,98 @@ _LINGER = 0.25
 
 _handled: set[signal.Signals] = set()
 _forking = threading.local()
+_takeover: "_Takeover | None" = None
 
 
 @asynccontextmanager
 async def handled_by(callback: Callable[[], None]) -> AsyncIterator[None]:
-    """Calls `callback` on the running event loop for each SIGTERM and SIGINT, except a repeat."""
-    loop = asyncio.get_running_loop()
-    first: dict[signal.Signals, float] = {}
+    """Calls `callback` on the running event loop for each SIGTERM and SIGINT, except a repeat.
 
-    def received(number: signal.Signals) -> None:
-        now = time.monotonic()
-        if number not in first or now - first[number] >= _SAME_SIGNAL:
-            callback()
-        first.setdefault(number, now)
+    The program's own handler gets the first signal when the block ends. Any earlier, it could cut
+    the drain short: such a handler tends to exit, cancel the worker's task, or call `stop` again.
+    """
+    global _takeover
+    takeover = _takeover = _takeover or _Takeover(asyncio.get_running_loop())
+    takeover.callbacks.append(callback)
 
-    previous = {one: signal.getsignal(one) for one in _SIGNALS}
-    for one in _SIGNALS:
-        loop.add_signal_handler(one, received, one)
-    _handled.update(_SIGNALS)
     try:
         yield
-        if first:
-            await asyncio.sleep(max(first.values()) + _LINGER - time.monotonic())
+        await takeover.linger()
     finally:
+        takeover.callbacks.remove(callback)
+        if not takeover.callbacks:
+            _takeover = None
+            takeover.end()
+
+
+class _Takeover:
+    """Replaces the program's handlers for as long as any worker on the main thread serves."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.callbacks: list[Callable[[], None]] = []
+        self._first_seen: dict[signal.Signals, float] = {}
+        self._replaced = {one: _Replaced(loop, one, self._receive) for one in _SIGNALS}
+        _handled.update(_SIGNALS)
+
+    def _receive(self, number: signal.Signals) -> None:
+        now = time.monotonic()
+        if number not in self._first_seen or now - self._first_seen[number] >= _SAME_SIGNAL:
+            for callback in self.callbacks:
+                callback()
+        self._first_seen.setdefault(number, now)
+
+    async def linger(self) -> None:
+        if self._first_seen:
+            await asyncio.sleep(max(self._first_seen.values()) + _LINGER - time.monotonic())
+
+    def end(self) -> None:
         _handled.clear()
-        for one, handler in previous.items():
-            loop.remove_signal_handler(one)
-            signal.signal(one, handler or signal.SIG_DFL)
+        for replaced in self._replaced.values():
+            replaced.restore()
+
+        # Only the first, because servers take a second signal as an order to skip their cleanup.
+        if first := next(iter(self._first_seen), None):
+            self._replaced[first].forward()
+
+
+class _Replaced:
+    """The program's handler of one signal, while `receive` takes its place."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        number: signal.Signals,
+        receive: Callable[[signal.Signals], None],
+    ) -> None:
+        self._loop = loop
+        self._number = number
+        self._handler = signal.getsignal(number)
+        # asyncio has no public way to read what `add_signal_handler` has set.
+        self._loop_handle = getattr(loop, "_signal_handlers", {}).get(number)
+        # uvloop has no way at all. Its handler stays, and gets each signal from the wakeup fd.
+        self._stays = getattr(self._handler, "__self__", None) is loop
+
+        if self._stays:
+            signal.signal(number, lambda *_: loop.call_soon_threadsafe(receive, number))
+        else:
+            loop.add_signal_handler(number, receive, number)
+
+    def restore(self) -> None:
+        if handle := self._loop_handle:
+            self._loop.add_signal_handler(self._number, handle._callback, *handle._args)
+        elif not self._stays:
+            self._loop.remove_signal_handler(self._number)
+        signal.signal(self._number, self._handler or signal.SIG_DFL)
+
+    def forward(self) -> None:
+        if callable(self._handler) and not (self._stays or _is_default(self._handler)):
+            signal.raise_signal(self._number)
+
+
+def _is_default(handler: object) -> bool:
+    """Recognizes the SIGINT handlers of Python and `asyncio.run`, which would abort the program."""
+    owner = getattr(getattr(handler, "func", None), "__self__", None)
+    return handler is signal.default_int_handler or isinstance(owner, asyncio.Runner)
 
 
 def disregard() -> None:
@@ -68,6 +133,9 @@ def _unblock() -> None:
 
 
 def _reset_in_child() -> None:
+    global _takeover
+    _takeover = None
+
     if _handled:
         _handled.clear()
         signal.set_wakeup_fd(-1)
