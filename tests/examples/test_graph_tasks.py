@@ -6,18 +6,23 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 import unittest
 import uuid
+from dataclasses import dataclass
 from typing import Annotated, Any, TypedDict
 from unittest import mock
 
+from langchain_core.messages import AIMessage, AnyMessage, HumanMessage, ToolMessage
 from langgraph.checkpoint.memory import InMemorySaver
-from langgraph.graph import START, StateGraph
+from langgraph.graph import START, MessagesState, StateGraph
+from langgraph.runtime import Runtime
 from langgraph.types import interrupt
 from programs import TIMEOUT, code_blocks
 
 from quorate import (
+    Cancelled,
     ConflictError,
     Job,
     QuorateError,
@@ -26,6 +31,7 @@ from quorate import (
     UnavailableError,
 )
 from quorate._transport import Transport
+from quorate._typed import decoder
 from quorate.langgraph import QuorateSaver, run_graph
 from quorate.testing import LocalCluster
 
@@ -82,6 +88,15 @@ def asking(question: object) -> Any:
     return lambda _: {"log": [interrupt(question)]}
 
 
+@dataclass
+class Approval:
+    amount: int
+
+
+def approving(question: str) -> Any:
+    return lambda _: {"log": [interrupt(question, response_schema=Approval).amount]}
+
+
 class GraphTasks(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
@@ -122,11 +137,140 @@ class GraphTasks(unittest.TestCase):
         deadline = time.monotonic() + TIMEOUT
         while (record := self.client.task(task).record).get("waiting", {}).get("on") != [name]:
             self.assertLess(time.monotonic(), deadline, record)
-            self.assertNotEqual(record["state"], "dead-letter", record)
+            self.assertNotIn(record["state"], ["completed", "dead-letter", "cancelled"], record)
             time.sleep(0.05)
 
     def log(self, task: str) -> list[Any]:
         return self.client.result(task, timeout=TIMEOUT).json()["log"]
+
+    def questions(self, task: str, leg: int) -> list[dict[str, Any]]:
+        [step] = [it for it in self.client.journal(task) if it.name == f"graph/run/{leg}"]
+        return step.value.json()["interrupts"]
+
+    def test_messages_can_be_the_result(self) -> None:
+        call = {"name": "add", "args": {"a": 1}, "id": "call-1"}
+        messages = [
+            HumanMessage("hello", id="1"),
+            AIMessage("", tool_calls=[call], id="2"),
+            ToolMessage("1", tool_call_id="call-1", id="3"),
+        ]
+        builder = StateGraph(MessagesState).add_node("reply", lambda _: {"messages": messages[1:]})
+        graph = builder.add_edge(START, "reply").compile(self.saver)
+
+        async def handle(job: Job) -> Any:
+            return await run_graph(job, graph, {"messages": messages[:1]})
+
+        self.serve(handle)
+        result = self.client.result(self.client.submit("graph"), timeout=TIMEOUT).json()
+        self.assertEqual(decoder(list[AnyMessage])(result["messages"]), messages)
+
+    def test_result_has_only_the_output_schema(self) -> None:
+        class Private(State):
+            secret: str
+
+        builder = StateGraph(Private, output_schema=State)
+        builder.add_node("node", lambda _: {"log": ["public"], "secret": "private"})
+        self.serve_graph(builder.add_edge(START, "node").compile(self.saver))
+
+        result = self.client.result(self.client.submit("graph", "in"), timeout=TIMEOUT)
+        self.assertEqual(result.json(), {"log": ["in", "public"]})
+
+    def test_context_reaches_nodes_before_and_after_an_interrupt(self) -> None:
+        def greet(state: State, runtime: Runtime[Any]) -> State:
+            return {"log": [runtime.context["user"]]}
+
+        async def handle(job: Job) -> Any:
+            graph = self.chain(greet, asking("?"), greet)
+            return await run_graph(job, graph, {"log": []}, context={"user": "ada"})
+
+        self.serve(handle)
+        task = self.client.submit("graph")
+        self.client.signal(task, "graph/resume/1", "yes")
+        self.assertEqual(self.log(task), ["ada", "yes", "ada"])
+
+    def test_wrong_answer_is_asked_for_again(self) -> None:
+        def node(state: State) -> State:
+            return {"log": [interrupt("who?"), *approving("how much?")(state)["log"]]}
+
+        self.serve_graph(self.chain(node))
+        task = self.client.submit("graph", "in")
+        self.client.signal(task, "graph/resume/1", "ada")
+        self.client.signal(task, "graph/resume/2", {"amount": "plenty"})
+        self.await_suspension(task, "graph/resume/3")
+
+        [question] = self.questions(task, 3)
+        self.assertEqual(question["value"], "how much?")
+        self.assertEqual(question["response_schema"]["required"], ["amount"])
+        self.assertRegex(question["error"], r"amount\s+Input should be a valid integer")
+
+        self.client.signal(task, "graph/resume/3", {"amount": 5})
+        self.assertEqual(self.log(task), ["in", "ada", 5])
+        self.assertEqual(self.client.task(task).record["failures"], 0)
+
+    def test_wrong_answer_in_a_subgraph_keeps_the_right_one_beside_it(self) -> None:
+        builder = StateGraph(State).add_node("outer", approving("outer"))
+        builder.add_node("inner", self.chain(approving("inner"), checkpointer=None))
+        builder.add_edge(START, "outer").add_edge(START, "inner")
+        self.serve_graph(builder.compile(self.saver))
+
+        task = self.client.submit("graph")
+        self.await_suspension(task, "graph/resume/1")
+        answers = {"outer": {"amount": 1}, "inner": "yes"}
+        for question in self.questions(task, 1):
+            self.client.signal(task, question["signal"], answers[question["value"]])
+        self.await_suspension(task, "graph/resume/3")
+
+        [question] = self.questions(task, 2)
+        self.assertEqual(question["value"], "inner")
+        self.assertIn("validation error for Approval", question["error"])
+
+        self.client.signal(task, "graph/resume/3", {"amount": 2})
+        self.assertEqual([it for it in self.log(task) if it], [2, 1])
+
+    def check_cancel_stops_between_nodes(self, *, nested: bool) -> None:
+        events = []
+        charging = threading.Event()
+        cancelled = threading.Event()
+
+        def note(event: str) -> Any:
+            return lambda _: events.append(event)
+
+        def charge(_: State) -> None:
+            charging.set()
+            cancelled.wait(TIMEOUT)
+            events.append("charge")
+
+        if nested:
+            order = self.chain(self.chain(charge, note("ship"), checkpointer=None))
+        else:
+            order = self.chain(charge, note("ship"))
+        undo = self.chain(note("refund"), note("apologize"))
+
+        async def handle(job: Job) -> None:
+            try:
+                await run_graph(job, order, {"log": []})
+            except Cancelled:
+                await run_graph(job, undo, {"log": []}, name="undo")
+                await job.signal("replay")
+                await job.step("close", note("close"), None)
+                raise
+
+        self.serve(handle)
+        task = self.client.submit("graph")
+        self.assertTrue(charging.wait(TIMEOUT))
+        self.client.cancel(task, grace=TIMEOUT)
+        cancelled.set()
+
+        self.await_suspension(task, "replay")
+        self.client.signal(task, "replay")
+        self.assertEqual(self.client.wait(task, timeout=TIMEOUT).state, "cancelled")
+        self.assertEqual(events, ["charge", "refund", "apologize", "close"])
+
+    def test_cancel_stops_the_graph_between_nodes(self) -> None:
+        self.check_cancel_stops_between_nodes(nested=False)
+
+    def test_cancel_stops_a_subgraph_between_nodes(self) -> None:
+        self.check_cancel_stops_between_nodes(nested=True)
 
     def test_unavailable_state_defers_the_task(self) -> None:
         large = "x" * 10_000
@@ -251,6 +395,9 @@ class GraphTasks(unittest.TestCase):
 
             async def step(self, name: str, function: Any, *arguments: Any) -> Any:
                 return await function(*arguments)
+
+            def _workflow(self, method: str) -> Any:
+                return mock.Mock(is_cancel_requested=mock.AsyncMock(return_value=False))
 
         async def overtake() -> None:
             stalled, woken = asyncio.Event(), asyncio.Event()

@@ -29,6 +29,9 @@ T = TypeVar("T")
 
 # The key of a `Fence` in `configurable`. LangGraph passes it on to subgraphs, and does not store it.
 FENCE = "__quorate_fence"
+# The key of a function that `aput` awaits last. With `durability="sync"`, LangGraph starts the next
+# superstep only after that, also in a subgraph.
+AFTER_CHECKPOINT = "__quorate_after_checkpoint"
 
 
 class QuorateSaver(BaseCheckpointSaver[str]):
@@ -72,6 +75,8 @@ class QuorateSaver(BaseCheckpointSaver[str]):
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
         await _on_client_loop(self._put(config, checkpoint, metadata, new_versions))
+        if after_checkpoint := config["configurable"].get(AFTER_CHECKPOINT):
+            await after_checkpoint()
         return _config(replace(_address(config), id=checkpoint["id"]))
 
     def put_writes(
