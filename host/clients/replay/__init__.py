@@ -1,0 +1,1 @@
+"""Checks that a replay shows a workflow what its first run showed it."""

@@ -1,0 +1,172 @@
+"""Judges one run by what its handlers logged and by its journal. It knows no client's internals.
+
+A worker logs lines of `[task, attempt, kind, name, what]`:
+
+| Kind          | The handler                                        | `what`                   |
+|---------------|----------------------------------------------------|--------------------------|
+| `ask`, `undo` | asks for an entry; `undo` within a compensation    |                          |
+| `run`         | runs a step's function                             |                          |
+| `return`      | has got to the end of a step's function            |                          |
+| `see`         | gets a result, or a child's failure                | the node's id, the value |
+| `fail`        | gets a step's failure                              | the node's id, the cause |
+| `cancel`      | is interrupted                                     | the node's id            |
+
+A step's value and failure are `NODE@ATTEMPT`. A violation is `KIND: DETAILS`.
+"""
+
+import itertools
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+Json = dict[str, Any]
+
+OBSERVATIONS = ("see", "fail", "cancel")
+STAMP = re.compile(r"(\d+)@(\d+)")
+KIND_CLASH = re.compile(r"in the journal, not a")
+
+
+class Event(NamedTuple):
+    kind: str
+    name: str
+    what: str
+
+
+@dataclass(frozen=True)
+class Run:
+    task: Json
+    journal: dict[str, Json]
+    attempts: dict[int, list[Event]]
+    # The attempts whose lease the checker has ended.
+    forced: set[int]
+
+
+def violations(run: Run) -> list[str]:
+    return first_of_each(
+        changed_minds(run),
+        repeated_steps(run),
+        lost_steps(run),
+        early_steps(run),
+        foreign_results(run),
+        ignored_cancels(run),
+        late_spawns(run),
+        bad_endings(run),
+        suspicions(run),
+    )
+
+
+def upgrade_violations(run: Run, *, has_fixed_names: bool) -> list[str]:
+    """Judges a run that a released client began. Its journal does not record the order of results.
+
+    If that order decided the names, the journal may have a name as another kind of entry than a
+    replay asks for. No client can go on from there.
+    """
+    if has_fixed_names:
+        return first_of_each(repeated_steps(run), foreign_results(run), bad_endings(run))
+    endings = (found for found in bad_endings(run) if not KIND_CLASH.search(found))
+    return first_of_each(repeated_steps(run), endings)
+
+
+def first_of_each(*checks: Iterator[str]) -> list[str]:
+    return [found for check in checks for found in itertools.islice(check, 1)]
+
+
+def observations(events: list[Event]) -> list[Event]:
+    return [event for event in events if event.kind in OBSERVATIONS]
+
+
+def binding_observations(events: list[Event]) -> list[Event]:
+    """A failure or an interruption binds later attempts only once a step has begun after it."""
+    asked = {one.name: at for at, one in enumerate(events) if one.kind in ("ask", "undo")}
+    acted_at = max((asked[event.name] for event in events if event.kind == "run"), default=-1)
+    for at, event in enumerate(events):
+        if at > acted_at and event.kind in ("fail", "cancel"):
+            return observations(events[:at])
+    return observations(events)
+
+
+def changed_minds(run: Run) -> Iterator[str]:
+    last = max(run.attempts, default=0)
+    for earlier, later in itertools.combinations(sorted(run.attempts), 2):
+        # An attempt that has lost its lease may read on, past what the next one gets to see.
+        bound = binding_observations(run.attempts[earlier])
+        seen = binding_observations(run.attempts[later])
+        if later == last and run.task["state"] == "completed":
+            seen = observations(run.attempts[later])
+        for first, second in zip(bound, seen, strict=False):
+            if first != second:
+                yield f"changed its mind: attempt {earlier} saw {first}, and {later} saw {second}"
+
+
+def repeated_steps(run: Run) -> Iterator[str]:
+    for attempt, events in run.attempts.items():
+        for event in events:
+            entry = run.journal.get(event.name, {}) if event.kind == "run" else {}
+            stamp = STAMP.search(entry.get("error") or entry.get("value", {}).get("text", ""))
+            if stamp and int(stamp[2]) < attempt:
+                yield f"repeated a step: {event.name} of attempt {stamp[2]} ran again in {attempt}"
+
+
+def lost_steps(run: Run) -> Iterator[str]:
+    """Only an attempt that loses its lease may leave a result unrecorded for the next one."""
+    returned: dict[str, int] = {}
+    for attempt, events in sorted(run.attempts.items()):
+        for kind, name, _ in events:
+            if kind == "run" and name in returned:
+                yield f"lost a result: {name} returned in {returned[name]}, and ran in {attempt}"
+            elif kind == "return" and attempt not in run.forced:
+                returned[name] = attempt
+
+
+def early_steps(run: Run) -> Iterator[str]:
+    """A replay must get the results of earlier attempts before it begins a step."""
+    for attempt, events in run.attempts.items():
+        begun = None
+        for kind, name, what in events:
+            stamp = STAMP.search(what) if name in run.journal else None
+            if kind == "run":
+                begun = name
+            elif begun and stamp and int(stamp[2]) < attempt:
+                yield f"began a step in its past: attempt {attempt} ran {begun} before it saw {name}"
+
+
+def foreign_results(run: Run) -> Iterator[str]:
+    for attempt, events in run.attempts.items():
+        for event in binding_observations(events):
+            stamp = STAMP.search(event.what)
+            if stamp and event.what.split()[0] not in ("*", stamp[1]):
+                yield f"got another step's result: attempt {attempt} saw {event}"
+
+
+def ignored_cancels(run: Run) -> Iterator[str]:
+    for attempt, events in run.attempts.items():
+        for event in itertools.dropwhile(lambda event: event.kind != "cancel", events):
+            if event.kind == "ask":
+                yield f"went on after a cancel: attempt {attempt} asked for {event.name}"
+
+
+def late_spawns(run: Run) -> Iterator[str]:
+    cancel = run.journal.get("$cancel")
+    undoing = {one.name for all in run.attempts.values() for one in all if one.kind == "undo"}
+    for name, entry in run.journal.items():
+        is_late = cancel and entry["created"] > cancel["created"]
+        # The cluster cancels a child at once if its writer could not know of the cancel.
+        has_lived = entry.get("settled") != entry["created"]
+        if is_late and entry["kind"] == "child" and has_lived and name not in undoing:
+            yield f"spawned after a cancel: the child {name} was queued"
+
+
+def bad_endings(run: Run) -> Iterator[str]:
+    state = run.task["state"]
+    error = run.task.get("error") or ""
+    if not run.task.get("finished"):
+        yield f"did not end: it is {state}, and waits for {run.task.get('waiting')}"
+    elif state != "completed" and error and not re.search(r"@\d|drawn to fail|cancelled", error):
+        yield f"failed without a reason: {error}"
+
+
+def suspicions(run: Run) -> Iterator[str]:
+    for name in run.journal:
+        if name.startswith(("$diverged", "$timer/")):
+            yield f"was suspected without a reason: its journal has {name}"

@@ -1,0 +1,87 @@
+"""Just enough HTTP/1.1 for the checker's own requests, and for a proxy in front of the worker."""
+
+import asyncio
+import json
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing, suppress
+from typing import Any
+from urllib.parse import urlsplit
+
+Json = dict[str, Any]
+Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+# Gets a committed write and its answer, before the worker gets that answer.
+OnWrite = Callable[[Json, Json], Awaitable[None]]
+
+JOURNAL_WRITE = re.compile(rb"POST /v1/tasks(?:/(\w+)/|:)journal[ ?]")
+
+
+async def read_message(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
+    head = await reader.readuntil(b"\r\n\r\n")
+    assert b"transfer-encoding" not in head.lower(), head
+    length = re.search(rb"(?i)\r\ncontent-length: *(\d+)", head)
+    return head, await reader.readexactly(int(length[1]) if length else 0)
+
+
+class Node:
+    def __init__(self, url: str, token: str) -> None:
+        self._address = urlsplit(url)
+        self.token = token
+        self._idle: list[Connection] = []
+
+    async def connect(self) -> Connection:
+        return await asyncio.open_connection(self._address.hostname, self._address.port)
+
+    async def send(self, method: str, path: str, body: object = None) -> Any:
+        """Returns the answer, or `None` for a conflict, as with a task that has just ended."""
+        data = b"" if body is None else json.dumps(body).encode()
+        head = (
+            f"{method} {path} HTTP/1.1\r\nhost: {self._address.netloc}\r\n"
+            f"authorization: Bearer {self.token}\r\ncontent-type: application/json\r\n"
+            f"content-length: {len(data)}\r\n\r\n"
+        )
+        while True:
+            reader, writer = self._idle.pop() if self._idle else await self.connect()
+            try:
+                writer.write(head.encode() + data)
+                answer_head, answer = await read_message(reader)
+            except (asyncio.IncompleteReadError, ConnectionError):  # it was idle for too long
+                writer.close()
+                continue
+            self._idle.append((reader, writer))
+
+            status = int(answer_head.split()[1])
+            if status not in (429, 503, 504):
+                assert status < 300 or status == 409, f"{method} {path}: {answer!r}"
+                return None if status == 409 else json.loads(answer or b"{}")
+            await asyncio.sleep(0.1)
+
+
+@asynccontextmanager
+async def proxy(node: Node, on_write: OnWrite) -> AsyncIterator[str]:
+    """Yields the proxy's URL."""
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        answers, upstream = await node.connect()
+        ends = (asyncio.IncompleteReadError, ConnectionError, asyncio.CancelledError)
+        with closing(writer), closing(upstream), suppress(*ends):
+            while True:
+                head, body = await read_message(reader)
+                upstream.write(head + body)
+                answer_head, answer = await read_message(answers)
+
+                found = JOURNAL_WRITE.match(head)
+                if found and answer_head.split()[1] == b"200":
+                    writes = _writes(found[1], json.loads(body), json.loads(answer))
+                    await asyncio.gather(*(on_write(*one) for one in writes))
+                writer.write(answer_head + answer)
+
+    with closing(await asyncio.start_server(relay, "127.0.0.1", 0)) as server:
+        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+def _writes(task: bytes | None, body: Json, answer: Json) -> list[tuple[Json, Json]]:
+    if task:
+        return [(body | {"task": task.decode()}, answer)]
+    pairs = zip(body["writes"], answer["results"], strict=True)
+    return [(write, result["written"]) for write, result in pairs if "written" in result]

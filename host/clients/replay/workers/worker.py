@@ -1,0 +1,155 @@
+"""Interprets the random workflows with asyncio's combinators."""
+
+import asyncio
+import itertools
+import json
+import os
+import time
+from collections.abc import Awaitable
+from typing import Any
+
+from quorate import Cancelled, ChildFailed, Job, Payload, PermanentError, StepFailed, Worker
+
+Node = dict[str, Any]
+
+
+class Declined(Exception):
+    def __init__(self, stamp: str) -> None:
+        super().__init__(stamp)
+        self.stamp = stamp
+
+
+class Interpreter:
+    def __init__(self, job: Job) -> None:
+        self.job = job
+        self.entries = itertools.count()
+        self.signals = itertools.count()
+
+    def log(self, kind: str, name: str, what: str = "") -> None:
+        if kind == "return" or not self.job.cancelled:
+            # One write, because the threads of steps log too.
+            line = json.dumps([self.job.id, self.job.attempt, kind, name, what])
+            os.write(1, f"{line}\n".encode())
+
+    async def work(self, node: Node, name: str) -> str:
+        self.log("run", name)
+        await asyncio.sleep(node["amount"] / 1000)
+        return self.outcome(node, name)
+
+    def work_on_thread(self, node: Node, name: str) -> str:
+        self.log("run", name)
+        time.sleep(node["amount"] / 1000)
+        return self.outcome(node, name)
+
+    def outcome(self, node: Node, name: str) -> str:
+        stamp = f"{node['id']}@{self.job.attempt}"
+        if node["flag"] and self.job.attempt % 3:
+            raise Declined(stamp)
+        self.log("return", name)
+        return stamp
+
+    def ask(self, node: Node, is_undoing: bool) -> tuple[str, Any]:
+        job = self.job
+        name = f"g{next(self.signals)}" if node["op"] == "signal" else f"n{next(self.entries)}"
+        self.log("undo" if is_undoing else "ask", name)
+        match node["op"]:
+            case "step":
+                work = self.work_on_thread if node["id"] % 2 else self.work
+                return name, job.step(name, work, node, name)
+            case "signal":
+                return name, job.signal(name)
+            case "sleep":
+                return name, job.sleep(name, node["amount"] / 1000)
+            case "patched":
+                return name, job.patched("patch")
+        return name, job.spawn(name, "leaf", "fail" if node["flag"] else "pass")
+
+    async def observe(self, id: object, name: str, awaited: Awaitable[object]) -> None:
+        try:
+            self.log("see", name, f"{id} {show(await awaited)}")
+        except StepFailed as error:
+            cause = error.__cause__
+            self.log("fail", name, f"{id} {cause.stamp if isinstance(cause, Declined) else cause}")
+            raise
+        except ChildFailed:
+            self.log("see", name, f"{id} failed")
+            raise
+        except Cancelled:
+            self.log("cancel", name, str(id))
+            raise
+
+    async def run(self, node: Node, is_undoing: bool) -> None:
+        parts = node["parts"]
+        match node["op"]:
+            case "sequence" | "loop":
+                for part in parts * node["amount"]:
+                    await self.run(part, is_undoing)
+            case "parallel" if node["flag"]:
+                await self.group(parts, is_undoing)
+            case "parallel":
+                await asyncio.gather(*(self.run(part, is_undoing) for part in parts))
+            case "race":
+                await self.race(parts, is_undoing, cancels_losers=node["flag"])
+            case "all" | "first":
+                names, awaited = zip(*(self.ask(part, is_undoing) for part in parts), strict=True)
+                await self.observe("*", "+".join(names), getattr(self.job, node["op"])(awaited))
+            case "try":
+                try:
+                    await self.run(parts[0], is_undoing)
+                except (StepFailed, ChildFailed):
+                    await self.run(parts[1], is_undoing)
+            case "finally":
+                try:
+                    await self.run(parts[0], is_undoing)
+                finally:
+                    await self.run(parts[1], True)
+            case "compensate":
+                try:
+                    await self.run(parts[0], is_undoing)
+                except Cancelled:
+                    await self.run(parts[1], True)
+                    raise
+            case "spawn":
+                self.ask(node, is_undoing)
+            case _:
+                await self.observe(node["id"], *self.ask(node, is_undoing))
+
+    async def group(self, parts: list[Node], is_undoing: bool) -> None:
+        try:
+            async with asyncio.TaskGroup() as group:
+                for part in parts:
+                    group.create_task(self.run(part, is_undoing))
+        except ExceptionGroup as errors:
+            raise max(errors.exceptions, key=lambda one: isinstance(one, Cancelled)) from None
+
+    async def race(self, parts: list[Node], is_undoing: bool, cancels_losers: bool) -> None:
+        branches = [asyncio.create_task(self.run(part, is_undoing)) for part in parts]
+        done, losers = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
+        for loser in losers if cancels_losers else ():
+            loser.cancel()
+        next(branch for branch in branches if branch in done).result()
+
+
+def show(value: object) -> str:
+    if isinstance(value, list):
+        return ",".join(map(show, value))
+    return getattr(value, "name", "") + value.text if isinstance(value, Payload) else str(value)
+
+
+async def program(job: Job) -> str:
+    await Interpreter(job).run(job.json(), False)
+    return "done"
+
+
+async def leaf(job: Job) -> str:
+    if job.text == "fail":
+        raise PermanentError("drawn to fail")
+    return "passed"
+
+
+worker = Worker(concurrency=64)
+# The clients of earlier releases have no such option.
+options: dict[str, Any] = {"strict": True} if os.environ.get("REPLAY_STRICT") else {}
+worker.task("program", **options)(program)
+worker.task(leaf)
+worker.run()
