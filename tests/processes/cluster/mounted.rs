@@ -97,12 +97,14 @@ async fn recovery_keeps_the_log_and_the_blobs_on_their_own_mounts() {
     let mounted = |name| need("a small file system", Mount::tmpfs_over(&data.join(name), 512));
     let Some(log) = mounted("log") else { return };
     let Some(blobs) = mounted("blobs") else { return };
+    fs::create_dir(data.join("log/extra")).expect("writable");
+    let Some(nested) = mounted("log/extra") else { return };
 
     let file = env.path("node-1/node.toml");
     env.run(&format!("cluster recover -f {} --accept-loss", text(&file)));
     let old_log = fs::read_dir(env.path("node-1/data.era-0/log")).expect("the old log is kept");
     assert_ne!(old_log.count(), 0);
-    for mount in [&log, &blobs] {
+    for mount in [&log, &blobs, &nested] {
         run("mountpoint", &["-q", text(&mount.point)]).expect("still mounted");
     }
 

@@ -10,8 +10,8 @@
 //! | `complete` | The new files are durable. The old ones are moving to `previous`. |
 //! | `installing` | The old files are gone. The new ones are moving in, `identity` last. |
 //!
-//! A subdirectory that is a mount point, such as a log on a disk of its own, stays, and its content
-//! is moved instead. A mounted `blobs` is left alone, because every generation can share it.
+//! A file or subdirectory that is a mount point, such as a log on a disk of its own, stays, and its
+//! content is moved instead. A mounted `blobs` is left alone, because every generation can share it.
 //!
 //! No node starts from a mixture of old and new files; see [`unfinished`].
 
@@ -146,12 +146,8 @@ impl<'a> Staging<'a> {
     /// Discards an earlier attempt, and returns the path at which to create the new files.
     pub(super) fn begin(&self) -> Result<PathBuf, CreateDirError> {
         let mut paths = state_files(self.dir).into_iter().map(|name| self.dir.join(name));
-        let can_replace = |path: &Path| {
-            let holds_mount =
-                |names: Vec<OsString>| names.iter().any(|it| is_mounted(&path.join(it)));
-            self.operation == Operation::Recover && content(path).is_ok_and(|it| !holds_mount(it))
-        };
-        if let Some(dir) = paths.find(|path| is_mounted(path) && !can_replace(path)) {
+        let can_replace = self.operation == Operation::Recover;
+        if let Some(dir) = paths.find(|path| !can_replace && is_mounted(path)) {
             return Err(CreateDirError::Mounted { dir });
         }
 
@@ -189,10 +185,12 @@ impl<'a> Staging<'a> {
     /// Replaces the old files by the committed ones, continuing wherever an earlier call stopped.
     pub(super) fn install(&self) -> io::Result<()> {
         while let Some((from, to)) = self.next_move()? {
-            if is_mounted(&from) || is_mounted(&to) {
+            if !is_mounted(&from) && !is_mounted(&to) {
+                rename(&from, &to)?;
+            } else if from.is_dir() {
                 move_content(&from, &to)?;
             } else {
-                rename(&from, &to)?;
+                move_file(&from, &to)?;
             }
         }
         Ok(())
@@ -208,8 +206,7 @@ impl<'a> Staging<'a> {
         if !is_mounted(&path) {
             return path.symlink_metadata().is_ok();
         }
-        // The move reports a mount that cannot be listed.
-        name != quorate_storage::BLOBS_DIR && !content(&path).is_ok_and(|names| names.is_empty())
+        name != quorate_storage::BLOBS_DIR && !is_emptied(&path)
     }
 
     fn next_move(&self) -> io::Result<Option<(PathBuf, PathBuf)>> {
@@ -279,6 +276,29 @@ fn content(dir: &Path) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
+/// Whether only mount points are left here, without content. The move reports what cannot be read.
+fn is_emptied(path: &Path) -> bool {
+    if path.is_symlink() || !path.is_dir() {
+        return is_mounted(path) && path.metadata().is_ok_and(|file| file.len() == 0);
+    }
+    content(path).is_ok_and(|names| {
+        (is_mounted(path) || !names.is_empty()) && names.iter().all(|it| is_emptied(&path.join(it)))
+    })
+}
+
+/// Moves a file to another file system. A mounted file cannot be removed, so it is emptied.
+fn move_file(from: &Path, to: &Path) -> io::Result<()> {
+    fs::copy(from, to)?;
+    File::open(to)?.sync_all()?;
+    sync_name(to)?;
+
+    if is_mounted(from) {
+        return File::create(from)?.sync_all();
+    }
+    fs::remove_file(from)?;
+    sync_name(from)
+}
+
 /// Moves a directory to another file system. A file is removed only once its copy is durable, so
 /// an interrupted move can be repeated.
 fn move_content(from: &Path, to: &Path) -> io::Result<()> {
@@ -295,15 +315,13 @@ fn move_content(from: &Path, to: &Path) -> io::Result<()> {
             fs::remove_file(&source)?;
         } else if source.is_dir() {
             move_content(&source, &target)?;
-        } else {
-            fs::copy(&source, &target)?;
-            File::open(&target)?.sync_all()?;
-            sync_name(&target)?;
-            fs::remove_file(&source)?;
+        } else if !is_emptied(&source) {
+            move_file(&source, &target)?;
         }
     }
 
-    if is_mounted(from) {
+    // Whatever is left is a mount point, or holds one.
+    if is_mounted(from) || !content(from)?.is_empty() {
         return sync_folder(from);
     }
     fs::remove_dir(from)?;
