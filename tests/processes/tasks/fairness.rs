@@ -163,6 +163,21 @@ async fn quota_is_set_explained_and_lifted_while_tasks_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn quota_on_a_key_within_a_queue_leaves_its_other_queues_alone() {
+    let cluster = TestCluster::sharded(1, 2).await;
+    cluster.exits("quota set calls --queue api --key account/* --running 1", 0, &["api"]);
+    let in_queue = |queue: &str, key| TaskSpec { queue: queue.into(), ..keyed(key) };
+    let held = submit(&cluster.client, &in_queue("api", "account/1"), 2).await[1];
+    submit(&cluster.client, &in_queue("mail", "account/1"), 2).await;
+    submit(&cluster.client, &in_queue("api", "account/2"), 1).await;
+
+    let mut worker = Puller::register(&cluster, 8).await;
+    worker.fill(4).await;
+    assert_eq!([worker.holds("account/1"), worker.holds("account/2")], [3, 1]);
+    cluster.exits(&format!("task why {held}"), 0, &["quota `calls` allows 1 running"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn schedule_cancels_its_previous_task() {
     let cluster = TestCluster::of(1).await;
     let spec = ScheduleSpec::new("tick", "* * * * * *", keyed("a")).with_overlap(Overlap::Cancel);

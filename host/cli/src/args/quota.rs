@@ -38,8 +38,8 @@ Examples:
 pub(crate) struct QuotaSetArgs {
     /// Quota name: letters, digits, `.`, `_` and `-`.
     pub(crate) name: Name,
-    /// Cover this queue.
-    #[arg(short, long, conflicts_with = "key")]
+    /// Cover this queue, or with --key each matching key within this queue.
+    #[arg(short, long)]
     pub(crate) queue: Option<Name>,
     /// Cover this fairness key, or with a trailing `*` each key that starts like it, separately.
     #[arg(short, long, value_name = "PATTERN")]

@@ -52,7 +52,8 @@ fn definition(args: &QuotaSetArgs) -> Quota {
 
 fn scope(view: &QuotaView) -> String {
     match (&view.quota.queue, &view.quota.key) {
-        (Some(queue), _) => format!("queue {queue}"),
+        (Some(queue), Some(key)) => format!("key {key} in queue {queue}"),
+        (Some(queue), None) => format!("queue {queue}"),
         (None, Some(pattern)) if pattern.ends_with('*') => format!("each key {pattern}"),
         (None, Some(key)) => format!("key {key}"),
         (None, None) => format!("namespace {}", view.namespace),

@@ -135,4 +135,7 @@ pub const FEATURE_LEVEL_FORWARDED_TEMPLATES: u32 = 26;
 /// the tasks that wait.
 pub const FEATURE_LEVEL_TASK_SEARCH: u32 = 26;
 
+/// The level from which a quota can cover a key within one queue.
+pub const FEATURE_LEVEL_QUEUE_KEYS: u32 = 26;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

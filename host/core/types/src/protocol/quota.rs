@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub use self::rule::QuotaRule;
 use crate::base::tolerant::tolerant_in_responses;
 use crate::error::RequestError;
-use crate::feature_level::{FEATURE_LEVEL_CAPS, FEATURE_LEVEL_QUOTAS};
+use crate::feature_level::{FEATURE_LEVEL_CAPS, FEATURE_LEVEL_QUEUE_KEYS, FEATURE_LEVEL_QUOTAS};
 use crate::id::GroupId;
 use crate::parse;
 use crate::query::Consistency;
@@ -202,7 +202,7 @@ impl StoredAmounts {
 #[schemars(!remote)]
 #[non_exhaustive]
 pub struct Quota {
-    /// The queue that the quota covers.
+    /// The queue that the quota covers. With `key`, it covers each matching key within this queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1))]
     pub queue: Option<String>,
@@ -325,8 +325,11 @@ pub struct QuotaChange {
 impl QuotaChange {
     /// The feature level from which every member understands the change.
     pub fn level(&self) -> u32 {
-        let has_caps = self.quota.as_ref().is_some_and(|quota| !quota.stored.is_empty());
-        if has_caps { FEATURE_LEVEL_CAPS } else { FEATURE_LEVEL_QUOTAS }
+        match &self.quota {
+            Some(quota) if quota.queue.is_some() && quota.key.is_some() => FEATURE_LEVEL_QUEUE_KEYS,
+            Some(quota) if !quota.stored.is_empty() => FEATURE_LEVEL_CAPS,
+            Some(_) | None => FEATURE_LEVEL_QUOTAS,
+        }
     }
 }
 
@@ -369,7 +372,7 @@ mod tests {
             (r#"{"key": "a*b", "running": 1}"#, "pattern"),
             (r#"{"key": "**", "running": 1}"#, "pattern"),
             (r#"{"key": "", "running": 1}"#, "pattern"),
-            (r#"{"key": "a", "queue": "b", "running": 1}"#, "not both"),
+            (r#"{"key": "a", "queue": "b", "ordered": true}"#, "leave out `queue`"),
             (r#"{"queue": "b", "ordered": true}"#, "add `key`"),
             (r#"{"stored": {"locks": 0}}"#, "`stored.locks` is 0"),
             (r#"{"queue": "b", "stored": {"keys": 1}}"#, "whole namespace"),

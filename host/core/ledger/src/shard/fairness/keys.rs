@@ -65,6 +65,8 @@ struct Waiting {
 pub(super) struct KeyState {
     pub(super) name: Arc<ScopedName>,
     pub(super) usage: QuotaUsage,
+    /// The parts of `usage`, ordered by queue.
+    by_queue: Vec<(Arc<str>, QuotaUsage)>,
     /// The leased tasks among those in the key's line.
     pub(super) line_running: u64,
     /// The time at which the key last got or gave up a slot, or else its first task.
@@ -72,6 +74,31 @@ pub(super) struct KeyState {
     listed: Hint<Vec<(Part, Rank)>>,
     /// The time until which a rate holds the key back.
     asleep: Option<Time>,
+}
+
+impl KeyState {
+    /// The key's tasks that count against one of its quotas.
+    pub(super) fn usage_under(&self, rule: &Rule) -> QuotaUsage {
+        let Some(queue) = rule.quota.queue.as_deref() else { return self.usage };
+        self.position(queue).map(|at| self.by_queue[at].1).unwrap_or_default()
+    }
+
+    fn position(&self, queue: &str) -> Result<usize, usize> {
+        self.by_queue.binary_search_by(|(name, _usage)| (**name).cmp(queue))
+    }
+
+    fn count_task(&mut self, queue: &str, is_running: bool, is_added: bool) {
+        count(&mut self.usage, is_running, is_added);
+
+        let at = self.position(queue).unwrap_or_else(|at| {
+            self.by_queue.insert(at, (queue.into(), QuotaUsage::default()));
+            at
+        });
+        count(&mut self.by_queue[at].1, is_running, is_added);
+        if self.by_queue[at].1 == QuotaUsage::default() {
+            self.by_queue.remove(at);
+        }
+    }
 }
 
 /// The tasks of a key's line that may start.
@@ -184,12 +211,12 @@ impl KeyIndex {
         for (task, is_added) in [(before, false), (after, true)] {
             let Some(task) = task else { continue };
             let is_running = task.lease().is_some();
-            count(&mut state.usage, is_running, is_added);
+            state.count_task(&task.spec.queue, is_running, is_added);
             if is_running && !task.recovery().inherits_key {
                 state.line_running =
                     if is_added { state.line_running + 1 } else { state.line_running - 1 };
             }
-            self.count_totals(&state.name, quotas, is_running, is_added);
+            self.count_totals(&state.name, &task.spec.queue, quotas, is_running, is_added);
             let waits = task.ready_from(offset);
             if is_added { self.add(key, task, waits, now) } else { self.remove(key, task, waits) }
         }
@@ -202,6 +229,7 @@ impl KeyIndex {
         KeyState {
             name,
             usage: QuotaUsage::default(),
+            by_queue: Vec::new(),
             line_running: 0,
             served: Hint::default(),
             listed: Hint::default(),
@@ -212,6 +240,7 @@ impl KeyIndex {
     fn count_totals(
         &mut self,
         key: &ScopedName,
+        queue: &str,
         quotas: &QuotaTable,
         is_running: bool,
         is_added: bool,
@@ -221,7 +250,7 @@ impl KeyIndex {
             (true, false) => count_down(&mut self.running, &key.namespace),
             (false, _) => {}
         }
-        for rule in quotas.of_key(key) {
+        for rule in quotas.of_key(key).filter(|rule| rule.covers_queue(queue)) {
             let mut total = self.total(&rule.id);
             count(&mut total, is_running, is_added);
             self.store_total(rule, total);
@@ -349,20 +378,40 @@ impl KeyIndex {
             self.names.remove(&state.name);
             return;
         }
-        let (mut is_full, mut is_ordered, mut allowed_at) = (false, false, Time::ZERO);
+
+        let mut is_full = false;
+        let mut is_ordered = false;
+        let mut allowed_at = Time::ZERO;
+        // The queues in which a quota holds the key back, each with the time that its rate allows.
+        let mut held = Vec::new();
         for rule in quotas.of_key(&state.name) {
-            is_full |= rule.running().is_some_and(|limit| state.usage.running >= limit);
-            is_ordered |= rule.quota.ordered;
-            allowed_at = allowed_at.max(quotas.allows_at(rule, &state.name.name, 0, now));
+            let running = state.usage_under(rule).running;
+            let is_reached = rule.running().is_some_and(|limit| running >= limit);
+            let allows_at = quotas.allows_at(rule, &state.name.name, 0, now);
+            match rule.quota.queue.as_deref() {
+                Some(queue) if is_reached || allows_at > now => held.push((queue, allows_at)),
+                Some(_queue) => {}
+                None => {
+                    is_full |= is_reached;
+                    is_ordered |= rule.quota.ordered;
+                    allowed_at = allowed_at.max(allows_at);
+                }
+            }
         }
-        if allowed_at > now {
-            state.asleep = Some(allowed_at);
-            self.asleep.insert((allowed_at, key));
+
+        let wakes = held.iter().map(|(_queue, at)| *at).chain([allowed_at]);
+        state.asleep = wakes.filter(|at| *at > now).min();
+        if let Some(until) = state.asleep {
+            self.asleep.insert((until, key));
         }
+
         let may_start = !is_full && allowed_at <= now && state.usage.waiting > 0;
         let turn = Turn::new(state.usage.running, quotas.weight(&state.name), state.served.0);
         let line = Line::of(&state, is_ordered);
         for part in if may_start { self.ready_parts(key) } else { Vec::new() } {
+            if held.iter().any(|(queue, _at)| **queue == *part.1) {
+                continue;
+            }
             let Some((priority, _id)) = self.next_task(key, &part, None, line) else {
                 continue;
             };
@@ -403,7 +452,7 @@ impl KeyIndex {
             for (_name, key) in
                 names.range(Arc::clone(&first)..).take_while(|(name, _)| matches(name))
             {
-                let usage = self.keys.get(key).map(|state| state.usage).unwrap_or_default();
+                let usage = self.keys.get(key).map(|it| it.usage_under(rule)).unwrap_or_default();
                 total.running += usage.running;
                 total.waiting += usage.waiting;
                 self.refresh(*key, quotas, now);

@@ -46,6 +46,8 @@ struct NamespaceClaims {
     queues: BTreeMap<String, u64>,
     /// Tasks without a key are under the empty one.
     keys: BTreeMap<String, u64>,
+    /// By queue, and then by key.
+    keys_in_queues: BTreeMap<String, BTreeMap<String, u64>>,
 }
 
 /// One shard's waiting tasks that a leader has chosen to start. They use up quotas and count towards
@@ -68,6 +70,10 @@ impl Claims {
             counts.all += 1;
             *counts.queues.entry(queue.to_owned()).or_default() += 1;
             *counts.keys.entry(key.unwrap_or_default().to_owned()).or_default() += 1;
+            if let Some(key) = key {
+                let keys = counts.keys_in_queues.entry(queue.to_owned()).or_default();
+                *keys.entry(key.to_owned()).or_default() += 1;
+            }
         }
     }
 
@@ -78,7 +84,13 @@ impl Claims {
     fn under(&self, rule: &Rule, key: &str) -> u64 {
         let Some(counts) = self.counts.get(&rule.id.namespace) else { return 0 };
         match (&rule.quota.queue, &rule.quota.key) {
-            (Some(queue), _) => counts.queues.get(queue).copied().unwrap_or(0),
+            (Some(queue), Some(_pattern)) => counts
+                .keys_in_queues
+                .get(queue)
+                .and_then(|keys| keys.get(key))
+                .copied()
+                .unwrap_or(0),
+            (Some(queue), None) => counts.queues.get(queue).copied().unwrap_or(0),
             (None, Some(_pattern)) => counts.keys.get(key).copied().unwrap_or(0),
             (None, None) => counts.all,
         }
@@ -105,6 +117,7 @@ impl QuotaTable {
                 rules.whole.iter().chain(rules.queues.get(member.queue).into_iter().flatten());
             let own =
                 member.key.into_iter().flat_map(|key| rules.of_key(key).map(move |it| (it, key)));
+            let own = own.filter(move |(rule, _key)| rule.covers_queue(member.queue));
             shared.map(|rule| (rule.as_ref(), "")).chain(own)
         })
     }
@@ -134,11 +147,11 @@ impl<'a> Limiter<'a> {
     fn usage(self, rule: &Rule, key: &str) -> QuotaUsage {
         let namespace = rule.id.namespace.as_str();
         let usage = match (&rule.quota.queue, &rule.quota.key) {
-            (Some(queue), _) => {
+            (Some(queue), None) => {
                 self.queues.totals().get(namespace, queue).map(|it| usage_of(it.by_state()))
             }
-            (None, Some(_pattern)) => {
-                self.keys.keys.get(&Key::of(namespace, key)).map(|it| it.usage)
+            (_, Some(_pattern)) => {
+                self.keys.keys.get(&Key::of(namespace, key)).map(|it| it.usage_under(rule))
             }
             (None, None) => self.tasks.by_namespace().get(namespace).map(|tasks| {
                 usage_of(TaskState::ALL.into_iter().map(|state| (state, tasks.of(state).len())))

@@ -81,6 +81,10 @@ impl Rule {
         Some((interval, interval.saturating_mul(burst - 1)))
     }
 
+    pub(super) fn covers_queue(&self, queue: &str) -> bool {
+        self.quota.queue.as_deref().is_none_or(|own| own == queue)
+    }
+
     /// The prefix of the keys that match, if the pattern has a `*`.
     pub(super) fn prefix(&self) -> Option<&str> {
         self.quota.key.as_deref()?.strip_suffix('*')
@@ -104,9 +108,9 @@ impl Rules {
         for rule in all {
             rules.count += 1;
             let list = match (&rule.quota.queue, &rule.quota.key) {
-                (Some(queue), _) => rules.queues.entry(queue.clone()).or_default(),
-                (None, Some(_)) if rule.prefix().is_some() => &mut rules.patterns,
-                (None, Some(key)) => rules.keys.entry(key.clone()).or_default(),
+                (Some(queue), None) => rules.queues.entry(queue.clone()).or_default(),
+                (_, Some(_)) if rule.prefix().is_some() => &mut rules.patterns,
+                (_, Some(key)) => rules.keys.entry(key.clone()).or_default(),
                 (None, None) => &mut rules.whole,
             };
             list.push(Arc::clone(rule));
@@ -115,7 +119,7 @@ impl Rules {
         rules
     }
 
-    /// The quotas that match a key, the most specific first.
+    /// The quotas that match a key in any queue, the most specific first.
     pub(super) fn of_key<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a Rule> {
         let matches = move |rule: &&Arc<Rule>| rule.prefix().is_some_and(|it| key.starts_with(it));
         let exact = self.keys.get(key).into_iter().flatten();
@@ -180,7 +184,7 @@ impl QuotaTable {
         self.by_namespace.get(namespace).map(Arc::as_ref)
     }
 
-    /// The quotas that match a key, the most specific first.
+    /// The quotas that match a key in any queue, the most specific first.
     pub(super) fn of_key<'a>(&'a self, key: &ScopedName) -> impl Iterator<Item = &'a Rule> {
         self.of(&key.namespace).into_iter().flat_map(|rules| rules.of_key(&key.name))
     }

@@ -326,8 +326,10 @@ fn random_histories_offer_what_the_quotas_allow() {
             };
             let (key, queue, name) =
                 (pick(&["", "a/1", "a/2", "b"]), pick(&["x", "y"]), pick(&["p", "q", "r"]));
-            let (scope, limit) =
-                (pick(&["a/*", "b", "*", "x", ""]), pick(&["running", "rate", "ordered", "none"]));
+            let (scope, limit) = (
+                pick(&["a/*", "b", "*", "x", "", "x a/*", "y *"]),
+                pick(&["running", "rate", "ordered", "none"]),
+            );
             match rng.below(10) {
                 0 => pool.set(name, random_quota(scope, limit)),
                 1 => {
@@ -390,10 +392,12 @@ fn random_quota(scope: &str, limit: &str) -> Option<QuotaRule> {
         match scope {
             "" => {}
             "x" => it.queue = some(scope),
+            "x a/*" => (it.queue, it.key) = (some("x"), some("a/*")),
+            "y *" => (it.queue, it.key) = (some("y"), some("*")),
             _ => it.key = some(scope),
         }
         match limit {
-            "ordered" if it.key.is_some() => it.ordered = true,
+            "ordered" if it.key.is_some() && it.queue.is_none() => it.ordered = true,
             "rate" => (it.rate, it.burst) = ("5/s".parse().ok(), Some(2)),
             _ => it.running = Some(2),
         }

@@ -17,7 +17,7 @@ const PATTERN_BYTES_MAX: usize = 256;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct QuotaRule {
-    /// The queue that the quota covers.
+    /// The queue that the quota covers. With `key`, it covers each matching key within this queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<String>,
     /// A fairness key, or a prefix followed by `*`. The quota covers each matching key separately.
@@ -92,8 +92,8 @@ impl QuotaRule {
             let borrowed = u128::from(self.effective_burst()) * u128::from(rate.period_ms);
             borrowed / u128::from(rate.count) > PERIOD_MAX.as_millis()
         };
-        let defect = if queue.is_some() && key.is_some() {
-            "a quota covers a `queue` or a `key`, not both; set one quota for each"
+        let defect = if queue.is_some() && key.is_some() && (*ordered || weight.is_some()) {
+            "`ordered` and `weight` apply to a key in all queues; leave out `queue`"
         } else if key.is_none() && (*ordered || weight.is_some()) {
             "`ordered` and `weight` apply to fairness keys; add `key`"
         } else if !stored.is_empty() && !self.is_for_namespace() {
