@@ -178,6 +178,30 @@ async fn quota_on_a_key_within_a_queue_leaves_its_other_queues_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn idempotency_key_finds_its_one_task_whatever_the_fairness_key() {
+    let cluster = TestCluster::sharded(1, 4).await;
+    let order = |key: &str| TaskSpec { idempotency_key: Some("order-7".into()), ..keyed(key) };
+    let first = submit(&cluster.client, &order("tenant/0"), 1).await[0];
+
+    for number in 1..12 {
+        let batch = vec![keyed(&format!("tenant/{number}")), order(&format!("tenant/{number}"))];
+        let each = cluster.client.submit_many(batch).await.expect("a batch");
+        assert!(each[0].is_ok() && each[1].is_err(), "tenant/{number}: {each:?}");
+    }
+    assert_eq!(submit(&cluster.client, &order("tenant/0"), 1).await, [first]);
+
+    for (key, expected) in [("order-7", vec![first.to_string()]), ("order-8", vec![])] {
+        let listed = cluster.run(&format!("task ls --key {key} -o json"));
+        let listed: serde_json::Value = serde_json::from_str(&listed).expect("JSON");
+        let tasks = listed["tasks"].as_array().expect("a list");
+        assert_eq!(
+            tasks.iter().filter_map(|task| task["id"].as_str()).collect::<Vec<_>>(),
+            expected
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn schedule_cancels_its_previous_task() {
     let cluster = TestCluster::of(1).await;
     let spec = ScheduleSpec::new("tick", "* * * * * *", keyed("a")).with_overlap(Overlap::Cancel);

@@ -79,7 +79,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/tasks", WORKER, Body, submit::submit(), "submit a task, or {\"tasks\": […]}")
         .parses::<submit::SubmitBody>().gate(NewWork::Submission).names_leader(),
     route!(Get "/v1/tasks", VIEWER, Namespace, listing::list(), "list tasks")
-        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, WAITING, ORDER, LIMIT, CURSOR,
+        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, WAITING, TASK_KEY, ORDER, LIMIT, CURSOR,
             CONSISTENCY])
         .repeatable(&["label", "capability"]),
     route!(Get "/v1/tasks/{id}", VIEWER, Task, listing::one(), "get a task").params(&[CONSISTENCY]),

@@ -32,6 +32,7 @@ Examples:
 Examples:
   quorate task ls --state queued
   quorate task ls --waiting
+  quorate task ls --key order-42
   quorate task ls --roots --newest
   quorate task ls --label customer=42 --capability mail --newest
   quorate task ls --queue default --limit 500 -o jsonl")]
@@ -337,6 +338,9 @@ pub(crate) struct TaskLsArgs {
     /// List only tasks that require this capability. Repeatable.
     #[arg(short, long = "capability")]
     pub(crate) capabilities: Vec<Name>,
+    /// Find the task that was submitted with this idempotency key.
+    #[arg(short, long, visible_alias = "idempotency-key")]
+    pub(crate) key: Option<Key>,
     /// List only tasks that wait for a signal, child, sleep or dependency. Their state is `queued`.
     #[arg(long)]
     pub(crate) waiting: bool,

@@ -77,11 +77,14 @@ async fn page(input: &Input) -> ApiResult<(TaskInfoPage, SkippedTasks)> {
     let consistency = input.params.consistency()?;
     let only_roots = input.params.flag("roots")? == Some(true);
 
-    if let Some(waiting) = input.params.flag("waiting")? {
+    let waiting = input.params.flag("waiting")?;
+    let key = input.params.one::<String>("idempotency_key")?;
+    if waiting.is_some() || key.is_some() {
         let mut search = TaskSearch::from(query);
         search.only_roots = only_roots;
-        search.waiting = Some(waiting);
-        if waiting {
+        search.waiting = waiting;
+        search.idempotency_key = key;
+        if waiting == Some(true) {
             // Only queued tasks wait, so no other record needs to be read.
             search.query.filter.state.get_or_insert(TaskState::Queued);
         }

@@ -91,6 +91,7 @@ impl Session<'_> {
         let query = TaskQuery { filter, labels, capabilities, newest_first: args.newest };
         let mut search = TaskSearch::from(query);
         search.only_roots = args.roots;
+        search.idempotency_key = args.key.as_deref().map(str::to_owned);
         search.waiting = (args.waiting || args.not_waiting).then_some(args.waiting);
 
         let page = self.client.search_tasks(&search, consistency(args.stale)).await?;

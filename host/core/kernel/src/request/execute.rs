@@ -205,7 +205,11 @@ impl Requests {
             }
             Outcome::NodeUp(incarnation) => Ok(Response::NodeUp(incarnation)),
             Outcome::Registered(agent, incarnation) => reply(Reply::Registered(agent, incarnation)),
-            Outcome::Submitted(each) => reply(Reply::Submitted(each)),
+            Outcome::Submitted(mut each) => {
+                let refused = self.pending.get(id).into_iter().flat_map(|one| &one.refused_tasks);
+                refused.for_each(|(index, error)| each.insert(*index, Err(error.clone())));
+                reply(Reply::Submitted(each))
+            }
             Outcome::Activated(epoch, _) => return cx.post(ToPlugins::Committed(id, Some(epoch))),
             Outcome::Offered(_epoch) => return cx.post(ToPlugins::Committed(id, None)),
             Outcome::Rejected(error) => reject(error),

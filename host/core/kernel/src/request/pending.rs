@@ -93,6 +93,8 @@ pub(super) struct Pending {
     pub(super) follows_upstream: bool,
     /// The tasks that a removal left out of its command, because their pack is lost.
     pub(super) skipped_tasks: u64,
+    /// The tasks that a submission left out of its command, each with its place in the request.
+    pub(super) refused_tasks: Vec<(usize, RequestError)>,
 }
 
 impl Pending {
@@ -207,6 +209,7 @@ impl PendingTable {
             actor: None,
             follows_upstream: false,
             skipped_tasks: 0,
+            refused_tasks: Vec::new(),
         };
         self.last_id += 1;
         let id = self.last_id;

@@ -8,11 +8,11 @@ use quorate_types::queue::TaskSearch;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::service::Consistency;
 use quorate_types::task_info::TaskInfoPage;
-use quorate_types::{GroupId, Reply, RequestError, Submission, TaskId, Token};
+use quorate_types::{GroupId, Reply, RequestError, Submission, TaskDefinition, TaskId, Token};
 
 use super::plan::{Answer, Plan, Planned};
 use crate::context::{Ctx, needs_upgrade};
-use crate::frame::reject;
+use crate::frame::{reject, reply};
 use crate::message::{AttemptReport, Target, ToLeader};
 
 pub(super) fn absent(task: TaskId) -> RequestError {
@@ -48,19 +48,48 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
     let Some(group) = group else {
         return Plan::split(|requests, cx, id| requests.fan_out_tasks(cx, id, batch));
     };
-    Plan::propose_with(group, move |cx| {
-        for submission in &batch {
-            let (node, trace) = (cx.config.node, submission.spec.trace);
-            tracing::debug!(%node, %group, %trace, "submission proposed");
+    let plan = Plan::run(move |requests, cx, id| {
+        let mut refused = Vec::new();
+        let mut accepted = Vec::with_capacity(batch.len());
+        for (index, submission) in batch.into_iter().enumerate() {
+            let trace = submission.spec.trace;
+            tracing::debug!(node = %cx.config.node, %group, %trace, "submission proposed");
+            match check_key(cx, group, &submission.spec) {
+                Ok(()) => accepted.push(submission),
+                Err(error) => refused.push((index, error)),
+            }
         }
-        if cx.supports(FEATURE_LEVEL_GRAPH_KEYS) {
-            return Ok(ShardCommand::SubmitTasks(TaskBatch::group(batch)).into());
+
+        if accepted.is_empty() {
+            let errors = refused.into_iter().map(|(_index, error)| Err(error));
+            return requests.finish(cx, id, reply(Reply::Submitted(errors.collect())));
         }
-        if cx.supports(FEATURE_LEVEL_TEMPLATES) {
-            return Ok(ShardCommand::SubmitBatches(TaskBatch::group(batch)).into());
-        }
-        Ok(ShardCommand::Submit(batch).into())
-    })
+        requests.pending.update(id, |pending| pending.refused_tasks = refused);
+        let command = if cx.supports(FEATURE_LEVEL_GRAPH_KEYS) {
+            ShardCommand::SubmitTasks(TaskBatch::group(accepted))
+        } else if cx.supports(FEATURE_LEVEL_TEMPLATES) {
+            ShardCommand::SubmitBatches(TaskBatch::group(accepted))
+        } else {
+            ShardCommand::Submit(accepted)
+        };
+        requests.propose(cx, id, group, command);
+    });
+    plan.at(Target::Leader(group))
+}
+
+/// A fairness key chooses its task's shard, so an idempotency key that is reused with another one
+/// can reach a shard that does not know it. The leader looks in its replicas of the other shards.
+pub(super) fn check_key(
+    cx: &Ctx<'_>,
+    group: GroupId,
+    spec: &TaskDefinition,
+) -> Result<(), RequestError> {
+    let Some(key) = &spec.idempotency_key else { return Ok(()) };
+    let Some(task) = cx.view.key_outside(group, &spec.namespace, key) else { return Ok(()) };
+    Err(RequestError::Conflict(format!(
+        "idempotency key `{key}` already belongs to task {task} with another fairness key; use \
+         another key, or resend the original request"
+    )))
 }
 
 pub(super) fn read(cx: &Ctx<'_>, task: TaskId, stale: bool) -> Answer {

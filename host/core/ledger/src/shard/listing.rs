@@ -53,6 +53,12 @@ impl<'a> Listing<'a> {
         self.task_sets(namespace, state).filter_map(|(_state, set)| set.latest(until)).max()
     }
 
+    /// The task that has this idempotency key, in memory or in the archive.
+    pub(crate) fn with_key(self, namespace: &str, key: &str) -> Option<TaskId> {
+        let archived = || Some(self.archive.find_key(self.tasks.shard(), namespace, key)?.0);
+        self.tasks.with_key(namespace, key).or_else(archived)
+    }
+
     /// Whether the task's record is in memory or in the archive.
     pub(crate) fn is_stored(self, id: TaskId) -> bool {
         self.tasks.get(id).is_some() || self.archive.contains(id)

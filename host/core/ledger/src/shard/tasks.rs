@@ -176,7 +176,11 @@ impl Tasks {
 
     /// The task that has the idempotency key of `spec`.
     pub(super) fn by_key(&self, spec: &TaskDefinition) -> Option<TaskId> {
-        self.index.identities.by_key(spec)
+        self.with_key(&spec.namespace, spec.idempotency_key.as_deref()?)
+    }
+
+    pub(super) fn with_key(&self, namespace: &str, key: &str) -> Option<TaskId> {
+        self.index.identities.by_key(namespace, key)
     }
 
     pub(super) fn by_nonce(&self, nonce: SubmitNonce) -> Option<TaskId> {

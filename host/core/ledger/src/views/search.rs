@@ -3,6 +3,7 @@
 //! and skips one whose pack is lost.
 
 use std::collections::BinaryHeap;
+use std::sync::Arc;
 
 use quorate_types::feature_level::FEATURE_LEVEL_TASK_SEARCH;
 use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
@@ -11,9 +12,10 @@ use quorate_types::service::TaskFilter;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::task_info::{TaskInfo, TaskInfoPage};
 use quorate_types::view::SkippedTasks;
-use quorate_types::{RequestError, TaskId, Time, cbor};
+use quorate_types::{GroupId, RequestError, TaskId, TaskState, Time, cbor};
 
 use super::Views;
+use crate::ledger::Ledger;
 use crate::shard::Shard;
 
 const PAGE_MAX: usize = 1000;
@@ -163,13 +165,35 @@ impl Views {
             unread: Vec::new(),
             skipped: SkippedTasks::default(),
         };
-        let cursor = if query.newest_first {
+        let cursor = if let Some(key) = &search.idempotency_key {
+            self.fill_by_key(namespace, key, &mut filling);
+            None
+        } else if query.newest_first {
             self.fill_newest_first(namespace, &mut filling)?
         } else {
             self.fill_by_id(namespace, &mut filling)?
         };
         let page = TaskInfoPage { cursor, ..filling.page };
         Ok(Filled { page, unread: filling.unread, skipped: filling.skipped })
+    }
+
+    /// The task in another shard than `home` that has this idempotency key, unless `home` has one.
+    pub fn key_outside(&self, home: GroupId, namespace: &str, key: &str) -> Option<TaskId> {
+        let holder = |ledger: &Arc<Ledger>| ledger.shard.listing().with_key(namespace, key);
+        let other = self.shards().filter(|ledger| ledger.group() != home).find_map(holder)?;
+        self.group(home).and_then(holder).is_none().then_some(other)
+    }
+
+    /// A fairness key can choose a task's shard, so every shard is asked.
+    fn fill_by_key(&self, namespace: &str, key: &str, filling: &mut Filling<'_>) {
+        let state = filling.search.query.filter.state;
+        for shard in self.shards().map(|ledger| &ledger.shard) {
+            let Some(id) = shard.listing().with_key(namespace, key) else { continue };
+            let found = shard.task(id).map_or(TaskState::Completed, |task| task.state());
+            if state.is_none_or(|state| state == found) {
+                filling.offer(shard, id);
+            }
+        }
     }
 
     /// Each shard's ids precede the next shard's, so the last id examined is the cursor.

@@ -165,6 +165,9 @@ pub struct TaskSearch {
     /// Selects the tasks that wait for a signal, child, sleep or dependency, or with `false` all
     /// others. Such a task's state is `queued`. Requires feature level 26.
     pub waiting: Option<bool>,
+    /// Selects the task that was submitted with this idempotency key. Requires feature level 26.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<String>,
 }
 
 impl TaskSearch {

@@ -180,15 +180,35 @@ impl Archive {
         spec: &TaskDefinition,
         nonce: SubmitNonce,
     ) -> Option<(TaskId, Fingerprint)> {
-        let kind = if spec.idempotency_key.is_some() { KEYS } else { NONCES };
+        match &spec.idempotency_key {
+            Some(key) => self.find_key(shard, &spec.namespace, key),
+            None => self.find_stub(shard, &spec.namespace, NONCES, || Name::of_nonce(nonce)),
+        }
+    }
+
+    pub(crate) fn find_key(
+        &self,
+        shard: u16,
+        namespace: &str,
+        key: &str,
+    ) -> Option<(TaskId, Fingerprint)> {
+        self.find_stub(shard, namespace, KEYS, || Name::of_key(namespace, key))
+    }
+
+    fn find_stub(
+        &self,
+        shard: u16,
+        namespace: &str,
+        kind: usize,
+        name: impl FnOnce() -> Name,
+    ) -> Option<(TaskId, Fingerprint)> {
         if self.prefixes[kind].is_empty() {
             return None;
         }
-        let key = spec.idempotency_key.as_deref();
-        let name =
-            key.map_or_else(|| Name::of_nonce(nonce), |key| Name::of_key(&spec.namespace, key));
+
+        let name = name();
         self.prefixes[kind].packs(name.prefix()).find_map(|number| {
-            let pack = self.packs.get(&number).filter(|pack| pack.namespace == spec.namespace)?;
+            let pack = self.packs.get(&number).filter(|pack| pack.namespace == namespace)?;
             let (sequence, body) = pack.stubs()[kind].find(name)?;
             let id = TaskId::new(shard, sequence);
             pack.queue_of(id).map(|_queue| (id, body))

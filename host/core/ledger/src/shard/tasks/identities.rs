@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use quorate_types::{TaskDefinition, TaskId};
+use quorate_types::TaskId;
 
 use crate::command::SubmitNonce;
 use crate::maps::slot;
@@ -20,9 +20,8 @@ pub(super) struct Identities {
 
 impl Identities {
     /// The task that has the idempotency key of `spec`.
-    pub(super) fn by_key(&self, spec: &TaskDefinition) -> Option<TaskId> {
-        let key = spec.idempotency_key.as_deref()?;
-        self.keys.get(spec.namespace.as_str())?.get(key).copied()
+    pub(super) fn by_key(&self, namespace: &str, key: &str) -> Option<TaskId> {
+        self.keys.get(namespace)?.get(key).copied()
     }
 
     pub(super) fn by_nonce(&self, (node, incarnation, sequence): SubmitNonce) -> Option<TaskId> {

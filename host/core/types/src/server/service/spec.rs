@@ -134,7 +134,7 @@ impl Request {
                 | WorkflowRequest::Roots(..),
             ) => op("a workflow", WORKFLOWS, VIEWER, UNAUDITED, Read(Server)),
             Self::Workflow(WorkflowRequest::Search(..)) =>
-                op("listing waiting tasks", TASK_SEARCH, VIEWER, UNAUDITED, Read(Server)),
+                op("listing tasks by their wait or key", TASK_SEARCH, VIEWER, UNAUDITED, Read(Server)),
 
             // Queues and schedules.
             Self::Queue(QueueRequest::Tasks(..) | QueueRequest::List(..) | QueueRequest::Get(..)) =>
