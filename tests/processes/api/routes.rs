@@ -11,12 +11,16 @@ use quorate_types::service::Consistency;
 use serde_json::{Value, json};
 
 use crate::guests;
-use crate::harness::{client, create_sharded_cluster, http, start_all, until_async, worker};
+use crate::harness::{
+    TestCluster, client, create_sharded_cluster, http, start_all, until_async, worker,
+};
 
 /// A request line and a body.
 type Request = (String, String);
 /// A status and a JSON body, or null.
 type Answer = (u16, Value);
+
+const SKIP_TIME: &str = "POST /v1/tasks:skip-time";
 
 /// A keyed write with its answer, and a different request for the same route.
 struct Write {
@@ -507,6 +511,25 @@ async fn worker_answers_every_route_as_a_server_does() {
     walk_every_route(true).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_key_skips_time_once() {
+    let cluster = TestCluster::of(1).await;
+    let token = cluster.token().to_owned();
+    let walk = Walk { http: http(), urls: cluster.urls(), token, writes: Vec::new() };
+    let worker = r#"POST /v1/agents {"name": "flow", "capabilities": ["work"], "slots": 1}"#;
+    let (task, token) = walk.lease_task(&walk.plain(worker).await).await;
+    let nap = r#""entries": [{"name": "nap", "sleep_ms": 86400000}], "suspend": {"on": ["nap"]}"#;
+    let journal = format!("/v1/tasks/{task}/journal");
+    walk.plain(&format!(r#"POST {journal} {{"token": {token}, {nap}}}"#)).await;
+
+    let skip = split(&format!("{SKIP_TIME}?ms=50000000"));
+    for _repeat in 0..2 {
+        let answer = walk.send(0, Some("once"), &skip).await;
+        assert_eq!(answer, (200, json!({ "skipped_ms": 50_000_000 })));
+    }
+    assert!(walk.plain(&format!("GET {journal}")).await["entries"][0]["settled"].is_null());
+}
+
 /// With `at_worker`, a worker gets the first request of each kind, and servers get the repeats.
 async fn walk_every_route(at_worker: bool) {
     let dir = tempfile::tempdir().expect("a folder");
@@ -541,7 +564,9 @@ async fn walk_every_route(at_worker: bool) {
     let writing: BTreeSet<_> = writing
         .map(|route| format!("{} {}", text(&route["method"]), text(&route["path"])))
         .collect();
-    assert_eq!(writing, walk.writes.iter().map(|write| write.route.to_owned()).collect());
+    // This one needs a cluster with one shard, so it has a test of its own.
+    let walked = walk.writes.iter().map(|write| write.route).chain([SKIP_TIME]);
+    assert_eq!(writing, walked.map(str::to_owned).collect());
 
     let before = walk.state().await;
     for (number, Write { route, request, other, answer }) in walk.writes.iter().enumerate() {

@@ -49,6 +49,8 @@ parameters! {
     GRACE_MS: u64 = "grace_ms", "The time that a handler gets to compensate, milliseconds.",
         within(0, TIMER_MS_MAX);
     TASK_KEY: String = "idempotency_key", "Selects the task that was submitted with this key.";
+    FROM_STEP: String = "from", "Forgets this step, and whatever began after it.";
+    SKIP_MS: u64 = "ms", "The longest time to skip, milliseconds.", within(0, TIMER_MS_MAX);
     AFTER_SEQ: u64 = "after", "Selects the entries with a higher `seq`.";
     TREE_LIMIT: u32 = "limit", "The number of tasks; 1000 by default.", within(1, LIMIT_MAX as u64);
     CAPABILITY: String = "capability", "A capability that the agent must have.";

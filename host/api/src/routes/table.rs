@@ -106,7 +106,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/tasks/{id}/output", WORKER, Task, attempts::task_output(body),
         "stream the start of a task's result: {token, offset, chunk}").effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/retry", OPERATOR, Task, select::retry(),
-        "queue a dead-lettered, cancelled or retrying task again"),
+        "queue a dead-lettered, cancelled or retrying task again").params(&[FROM_STEP]),
     route!(Delete "/v1/tasks/{id}", OPERATOR, Task, select::remove(),
         "remove a finished task"),
     route!(Post "/v1/tasks:retry", OPERATOR, Namespace, select::retry_matching(),
@@ -130,6 +130,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "send a signal to a task: {value}"),
     route!(Get "/v1/tasks/{id}/tree", VIEWER, Task, journal::tree(),
         "get a task and its descendants").params(&[TREE_LIMIT, CONSISTENCY]),
+    route!(Post "/v1/tasks:skip-time", ADMIN, Namespace, select::skip_time(),
+        "for tests: move an idle namespace's timers forward").params(&[SKIP_MS]),
     route!(Post "/v1/tasks:graph", WORKER, Body, submit::graph(body),
         "submit tasks that run after each other: {tasks: [{name, after, task}]}")
         .gate(NewWork::Submission),

@@ -25,6 +25,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/calls/{id}/defer", "", r#"{"delay_ms": 5}"#),
     ("POST /v1/tasks:remove", "state=cancelled", ""),
     ("POST /v1/tasks:cancel", "state=queued", ""),
+    ("POST /v1/tasks:skip-time", "ms=5", ""),
     (
         "POST /v1/tasks/{id}/journal",
         "",

@@ -60,7 +60,7 @@ Examples:
     },
     /// Explain each attempt: the agent that the balancer chose, and what the failure policy decided.
     ///
-    /// The command also lists the signals that the task has not read.
+    /// For a workflow, the command also names running steps, unread signals and a divergence.
     #[command(after_help = "Example:\n  quorate task why t0000000000000001")]
     Why {
         /// Task id.
@@ -137,9 +137,16 @@ Examples:
     #[command(after_help = "\
 Examples:
   quorate task retry t0000000000000001
+  quorate task retry t0000000000000001 --from upload
   quorate task retry --state dead-letter --queue mail
   quorate task retry --label customer=42 --capability mail")]
-    Retry(TaskSelection),
+    Retry {
+        #[command(flatten)]
+        selection: TaskSelection,
+        /// Run a workflow again from this step. The step and whatever began after it are forgotten.
+        #[arg(long, value_name = "STEP", requires = "ids", conflicts_with = "all", conflicts_with_all = FILTERS)]
+        from: Option<Name>,
+    },
     /// Delete finished tasks and their results. A filter without --state selects all that are finished.
     #[command(
         visible_alias = "delete",

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::http::{SendSignal, TaskCounts, TaskResponse};
+use quorate_types::http::{SendSignal, TaskCounts, TaskResponse, TimeSkipped};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::query::Consistency;
 use quorate_types::queue::{TaskQuery, TaskSearch};
@@ -251,6 +251,30 @@ impl Client {
         }
         let request = HttpRequest::post(&["v1", "tasks:graph"]).trace(trace);
         self.send(request.json(&json!({ "tasks": bodies }))?).await
+    }
+
+    /// Like [`Self::retry_task`], but first forgets `step` and whatever began after it, so that they
+    /// run again. Signals are kept, and forgotten children are cancelled. Requires feature level 26.
+    pub async fn retry_task_from(&self, id: TaskId, step: &str) -> Result<(), ClientError> {
+        let request = HttpRequest::post(&["v1", "tasks", &id.to_string(), "retry"]);
+        self.send_discarding(self.once(request.query("from", step))).await
+    }
+
+    /// For tests: lets `duration` pass at once for the sleeps, signal timeouts and retries of a
+    /// namespace. Each timer fires once the namespace is idle, and this returns once it is idle again.
+    ///
+    /// It needs an admin token, and a cluster with one shard such as that of `quorate dev`.
+    pub async fn skip_time(&self, namespace: &str, duration: Duration) -> Result<(), ClientError> {
+        let mut left_ms = millis(duration);
+        loop {
+            let request = HttpRequest::post(&["v1", "tasks:skip-time"]);
+            let request = request.query("namespace", namespace).query("ms", left_ms);
+            let TimeSkipped { skipped_ms } = self.send(self.once(request)).await?;
+            if left_ms == 0 {
+                return Ok(());
+            }
+            left_ms = left_ms.saturating_sub(skipped_ms);
+        }
     }
 
     /// Cancels a task and its attached children. Each handler that has started gets `grace` to

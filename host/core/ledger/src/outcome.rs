@@ -70,6 +70,8 @@ pub enum Outcome {
     JournalWritten(JournalWritten),
     /// The response to `SubmitGraph`.
     GraphSubmitted(GraphSubmitted),
+    /// The milliseconds that were skipped, in response to `SkipTime`.
+    TimeSkipped(u64),
     /// One outcome per command, in response to `Batch`.
     Batch(Vec<Outcome>),
     /// The command was rejected. Only the audit log may have changed.

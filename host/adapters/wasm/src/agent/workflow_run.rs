@@ -177,7 +177,7 @@ impl Run {
 
     pub(super) fn add(&mut self, name: String, content: EntryContent) {
         self.running.remove(&name);
-        let entry = NewEntry { name, content };
+        let entry = NewEntry::new(name, content);
         self.unwritten_bytes += cbor::length(&entry);
         self.unwritten.push(entry);
     }

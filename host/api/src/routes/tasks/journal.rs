@@ -185,11 +185,24 @@ async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskDefinition> {
 }
 
 fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> {
-    let EntryInput { name, value, error, took_ms, child, detached, signal, timeout_ms, sleep_ms } =
-        entry;
+    let EntryInput {
+        name,
+        value,
+        error,
+        took_ms,
+        began_after,
+        cause,
+        child,
+        detached,
+        signal,
+        timeout_ms,
+        sleep_ms,
+    } = entry;
     let is_step = value.is_some() || error.is_some();
     let misplaced = [
         ("took_ms", took_ms.is_some() && !is_step, "`value` or `error`"),
+        ("began_after", began_after.is_some() && !is_step, "`value` or `error`"),
+        ("cause", cause.is_some() && error.is_none(), "`error`"),
         ("detached", detached && child.is_none(), "`child`"),
         ("timeout_ms", timeout_ms.is_some() && !signal, "`\"signal\": true`"),
     ];
@@ -213,7 +226,7 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
             return Err(ApiError::invalid(format!("the entry `{name}` has no single kind"), next));
         }
     };
-    Ok(NewEntry { name, content })
+    Ok(NewEntry { name, content, began_after, cause })
 }
 
 fn child_submission(task: TaskInput, parent: &TaskDefinition) -> Result<Submission, RequestError> {

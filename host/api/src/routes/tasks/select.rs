@@ -1,7 +1,7 @@
-//! Retries, cancels and removes tasks, by id or by filter.
+//! Retries, cancels and removes tasks, by id or by filter, and skips their waiting time.
 
 use quorate_types::Request;
-use quorate_types::http::TaskCounts;
+use quorate_types::http::{TaskCounts, TimeSkipped};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::problem::Problem;
 use quorate_types::recovery::{TaskSelector, TasksChanged};
@@ -34,7 +34,18 @@ fn grace_ms(input: &Input) -> ApiResult<u64> {
 }
 
 pub(crate) async fn retry(input: &Input) -> ApiResult<NoContent> {
-    by_id(input, op::retry_tasks).await
+    let id = input.id()?;
+    match input.params.one::<String>("from")? {
+        Some(step) => by_id(input, |_selector| op::retry_from(id, step.clone())).await,
+        None => by_id(input, op::retry_tasks).await,
+    }
+}
+
+pub(crate) async fn skip_time(input: &Input) -> ApiResult<Json<TimeSkipped>> {
+    let request = op::skip_time(input.namespace(), input.params.one("ms")?.unwrap_or(0));
+    let identity = identity(input, &request);
+    let skipped_ms = input.write_as(Some(identity), request, input.deadline()).await?;
+    Ok(Json(TimeSkipped { skipped_ms }))
 }
 
 pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
@@ -63,7 +74,7 @@ fn check_filtered(input: &Input, effect_of_all: &str) -> ApiResult<()> {
 
 /// No change is idempotent, and a node proposes it again after a failover. So a request
 /// without a key gets a random one.
-fn identity(input: &Input, request: &TypedRequest<TasksChanged>) -> Idempotency {
+fn identity<T>(input: &Input, request: &TypedRequest<T>) -> Idempotency {
     let key = input.key.clone().unwrap_or_else(|| input.api.ids.key());
     idempotency::identity(&input.key_scope(), &key, &request.request)
 }

@@ -15,17 +15,17 @@ use crate::exit::{Exit, fatal};
 use crate::output::{notice, warn};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum Change<'a> {
     Cancel { grace: Duration },
-    Retry,
+    Retry { from: Option<&'a str> },
     Remove,
 }
 
-impl Change {
+impl Change<'_> {
     const fn done(self) -> &'static str {
         match self {
             Self::Cancel { .. } => "cancelled",
-            Self::Retry => "retried",
+            Self::Retry { .. } => "retried",
             Self::Remove => "removed",
         }
     }
@@ -34,7 +34,7 @@ impl Change {
 impl Session<'_> {
     pub(super) async fn change_tasks(
         &self,
-        change: Change,
+        change: Change<'_>,
         selection: &TaskSelection,
     ) -> anyhow::Result<()> {
         if selection.ids.is_empty() {
@@ -53,7 +53,7 @@ impl Session<'_> {
 
     async fn change_matching(
         &self,
-        change: Change,
+        change: Change<'_>,
         selection: &TaskSelection,
     ) -> anyhow::Result<()> {
         let filter = TaskFilter {
@@ -67,7 +67,7 @@ impl Session<'_> {
         let query = TaskQuery { labels, capabilities, ..filter.into() };
         let counts = match change {
             Change::Cancel { grace } => self.client.cancel_matching(&query, grace).await?,
-            Change::Retry => self.client.retry_matching(&query).await?,
+            Change::Retry { .. } => self.client.retry_matching(&query).await?,
             Change::Remove => self.client.remove_matching(&query).await?,
         };
         let tasks = if counts.count == 1 { "task" } else { "tasks" };
@@ -88,7 +88,7 @@ impl Session<'_> {
 
     /// Changes the tasks in order. A task that is missing or in the wrong state does not stop the
     /// others, and the first such error sets the exit code.
-    async fn change_each(&self, change: Change, ids: &[TaskId]) -> anyhow::Result<()> {
+    async fn change_each(&self, change: Change<'_>, ids: &[TaskId]) -> anyhow::Result<()> {
         let mut exits = Vec::new();
         for &id in ids {
             let Err(error) = self.change_one(change, id).await else { continue };
@@ -104,11 +104,12 @@ impl Session<'_> {
         Err(fatal(*exit, message, format!("quorate task ls{}", self.namespace_flag())))
     }
 
-    async fn change_one(&self, change: Change, id: TaskId) -> anyhow::Result<()> {
+    async fn change_one(&self, change: Change<'_>, id: TaskId) -> anyhow::Result<()> {
         self.check_task_namespace(id, false).await?;
         match change {
             Change::Cancel { grace } => self.cancel(id, grace).await?,
-            Change::Retry => self.client.retry_task(id).await?,
+            Change::Retry { from: None } => self.client.retry_task(id).await?,
+            Change::Retry { from: Some(step) } => self.client.retry_task_from(id, step).await?,
             Change::Remove => self.client.remove_task(id).await?,
         }
         let done = change.done();

@@ -56,7 +56,9 @@ impl Session<'_> {
                 self.check_task_namespace(*id, false).await?;
                 self.follow_output(*id).await
             }
-            TaskCommand::Retry(selection) => self.change_tasks(Change::Retry, selection).await,
+            TaskCommand::Retry { selection, from } => {
+                self.change_tasks(Change::Retry { from: from.as_deref() }, selection).await
+            }
             TaskCommand::Rm(selection) => self.change_tasks(Change::Remove, selection).await,
             TaskCommand::Cancel { selection, grace } => {
                 let grace = grace.unwrap_or_default();

@@ -6,8 +6,8 @@ use quorate_types::http::ExplanationResponse;
 use quorate_types::recovery::{Recovery, TaskExplanation};
 use quorate_types::service::Consistency;
 use quorate_types::view::Decision;
-use quorate_types::workflow::{EntryKind, JournalEntry};
-use quorate_types::{TaskId, Time};
+use quorate_types::workflow::{JournalEntry, note};
+use quorate_types::{Payload, TaskId, Time};
 use serde::Serialize;
 
 use super::{add_stack_trace, first_line};
@@ -25,6 +25,15 @@ struct Explanation {
     response: ExplanationResponse,
     #[serde(flatten)]
     signals: UnaskedSignals,
+    /// The warning of a replay that began new work without asking for a recorded step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    diverged: Option<String>,
+}
+
+fn divergence(journal: &[JournalEntry]) -> Option<String> {
+    let found = journal.iter().find(|entry| entry.name == note::DIVERGED)?;
+    let Some(Payload::Inline(message)) = &found.value else { return None };
+    serde_json::from_slice(message).ok()
 }
 
 /// The signals that arrived before the task asked for them. A journal does not record reads, so a
@@ -41,18 +50,15 @@ struct UnaskedSignals {
 impl UnaskedSignals {
     /// `is_idle` says that the task is suspended, or has never run.
     fn find(journal: &[JournalEntry], last_lease: Option<Time>, is_idle: bool) -> Self {
-        // A wait creates its entry first, and the signal settles it later.
-        let is_unasked = |entry: &JournalEntry| {
-            entry.kind == EntryKind::Signal
-                && entry.value.is_some()
-                && entry.settled == Some(entry.created)
-        };
+        let is_unasked = JournalEntry::is_early_signal;
         let others = journal.iter().filter(|entry| !is_unasked(entry));
         let last_activity = others.map(|entry| entry.created).chain(last_lease).max();
 
         let mut signals = Self::default();
         for entry in journal.iter().filter(|entry| is_unasked(entry)) {
-            if is_idle && last_activity.is_none_or(|last| last < entry.created) {
+            if let Some(name) = entry.name.strip_prefix(note::UNREAD) {
+                signals.unread.push(name.to_owned());
+            } else if is_idle && last_activity.is_none_or(|last| last < entry.created) {
                 signals.unread.push(entry.name.clone());
             } else {
                 signals.early.push(entry.name.clone());
@@ -102,9 +108,13 @@ impl Session<'_> {
         if u32::try_from(response.why.history.decisions.len()) == Ok(DECISIONS_MAX) {
             first += task.attempts.saturating_sub(DECISIONS_MAX);
         }
-        self.output.item(&Explanation { response, signals }, |explanation| {
+        let diverged = divergence(&journal);
+        self.output.item(&Explanation { response, signals, diverged }, |explanation| {
             let mut rows = table(&explanation.response.why, first);
             explanation.signals.add_notes(&mut rows);
+            if let Some(message) = &explanation.diverged {
+                rows.note(format!("warning: {message}"));
+            }
             rows
         })
     }
@@ -182,6 +192,8 @@ fn cells(attempt: u32, decision: &Decision) -> [String; 10] {
 
 #[cfg(test)]
 mod tests {
+    use quorate_types::workflow::EntryKind;
+
     use super::*;
 
     fn signal(name: &str, created: u64, settled: Option<u64>) -> JournalEntry {
@@ -191,7 +203,7 @@ mod tests {
             seq: 1,
             created: Time(created),
             settled: settled.map(Time),
-            value: settled.map(|_at| quorate_types::Payload::Inline(bytes::Bytes::new())),
+            value: settled.map(|_at| Payload::Inline(bytes::Bytes::new())),
             error: None,
             timed_out: false,
             task: None,

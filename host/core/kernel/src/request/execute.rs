@@ -210,6 +210,7 @@ impl Requests {
                 refused.for_each(|(index, error)| each.insert(*index, Err(error.clone())));
                 reply(Reply::Submitted(each))
             }
+            Outcome::TimeSkipped(ms) => reply(Reply::TimeSkipped(ms)),
             Outcome::Activated(epoch, _) => return cx.post(ToPlugins::Committed(id, Some(epoch))),
             Outcome::Offered(_epoch) => return cx.post(ToPlugins::Committed(id, None)),
             Outcome::Rejected(error) => reject(error),

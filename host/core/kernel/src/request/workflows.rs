@@ -2,21 +2,34 @@
 
 use quorate_ledger::{Ledger, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
+use quorate_types::feature_level::FEATURE_LEVEL_REPLAY;
 use quorate_types::queue::TaskSearch;
 use quorate_types::service::{Consistency, WorkflowRequest};
-use quorate_types::workflow::WRITE_BYTES_MAX;
-use quorate_types::{GroupId, Reply, TaskId, cbor};
+use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, WRITE_BYTES_MAX};
+use quorate_types::{GroupId, Reply, RequestError, TaskId, cbor};
 
 use super::plan::{Plan, Planned};
-use super::tasks::{list, missing, selected, shard_of};
-use crate::context::Ctx;
+use super::tasks::{check_key, list, missing, selected, shard_of};
+use crate::context::{Ctx, needs_upgrade};
+
+/// About the time that a short attempt takes.
+const SKIP_RETRY_MS: u64 = 10;
 
 pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
     let layout = cx.config.layout;
     Ok(match request {
         WorkflowRequest::Write(write) => {
             check_size("the write", cbor::length(&write), WRITE_BYTES_MAX)?;
-            Plan::propose(shard_of(cx, write.task)?, ShardCommand::WriteJournal(write))
+            Plan::propose_with(shard_of(cx, write.task)?, move |cx| {
+                if cx.supports(FEATURE_LEVEL_REPLAY) {
+                    return Ok(ShardCommand::WriteWithNotes(write).into());
+                }
+                // The node that admitted the write may know of the new level before this one does.
+                if write.level() == FEATURE_LEVEL_REPLAY {
+                    return Err(needs_upgrade("a note in a journal"));
+                }
+                Ok(ShardCommand::WriteJournal(write).into())
+            })
         }
         WorkflowRequest::Signal(signal) => {
             Plan::propose(shard_of(cx, signal.task)?, ShardCommand::Signal(signal))
@@ -26,8 +39,18 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
             let home = tasks.first().map(|first| layout.group_of_submission(&first.submission));
             // Any shard rejects an empty graph.
             let group = home.or_else(|| layout.shards().next()).unwrap_or(GroupId::SYSTEM);
-            Plan::propose(group, ShardCommand::SubmitGraph(tasks))
+            Plan::propose_with(group, move |cx| {
+                if let Some(first) = tasks.first() {
+                    check_key(cx, group, &first.submission.spec)?;
+                }
+                Ok(ShardCommand::SubmitGraph(tasks).into())
+            })
         }
+        WorkflowRequest::RetryFrom(task, entry) => {
+            check_size("the step's name", entry.len(), ENTRY_NAME_BYTES_MAX)?;
+            Plan::propose(shard_of(cx, task)?, ShardCommand::RetryFrom(task, entry))
+        }
+        WorkflowRequest::SkipTime(namespace, ms) => skip_time(cx, namespace, ms)?,
         WorkflowRequest::Cancel { selector, grace_ms } => {
             Plan::propose(selected(cx, &selector)?, ShardCommand::CancelTasks(selector, grace_ms))
         }
@@ -63,6 +86,24 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
         }
         WorkflowRequest::Search(search, consistency) => list(cx, search, consistency),
     })
+}
+
+/// Time is skipped only while nothing else can happen, or a timer would overtake running work.
+fn skip_time(cx: &Ctx<'_>, namespace: String, ms: u64) -> Planned {
+    if cx.config.layout.shard_count() > 1 {
+        let reason = "skipping time is for tests, and needs a cluster with one shard";
+        return Err(RequestError::Invalid(reason.to_owned()));
+    }
+
+    let group = GroupId::SYSTEM;
+    let plan = Plan::propose_with(group, move |cx| {
+        if cx.view.has_work_in(&namespace, cx.ledger_time(group)) {
+            let what = format!("the queue of `{namespace}`, whose tasks must end or wait first,");
+            return Err(RequestError::Busy { what, retry_after_ms: SKIP_RETRY_MS });
+        }
+        Ok(ShardCommand::SkipTime(namespace, ms).into())
+    });
+    Ok(plan.after(Consistency::Linearizable, [group]))
 }
 
 fn read(

@@ -341,6 +341,14 @@ commands! {
         RecordBlobs(blobs: Vec<Digest>) = 140 in Bypass, FEATURE_LEVEL_BLOBS;
         /// Like `SubmitBatches`, but a task conflicts with a graph that has its idempotency key.
         SubmitTasks(batches: Vec<TaskBatch>) = 134 in Shared, FEATURE_LEVEL_GRAPH_KEYS;
+        /// Like `WriteJournal`, with notes. An early signal gives way to an entry of another kind.
+        WriteWithNotes(change: JournalWrite) = 135 in Shared, FEATURE_LEVEL_REPLAY;
+        /// Retries a task without this entry, and without those that began after it. Returns
+        /// `Outcome::TasksChanged`.
+        RetryFrom(task: TaskId, entry: String) = 136 in Alone, FEATURE_LEVEL_REPLAY;
+        /// Moves a namespace's timers forward, by at most this many milliseconds and no further than
+        /// the first of them. Returns `Outcome::TimeSkipped`.
+        SkipTime(namespace: String, ms: u64) = 137 in Alone, FEATURE_LEVEL_REPLAY;
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),

@@ -7,6 +7,7 @@ use quorate_types::quota::QuotaChange;
 use quorate_types::{RequestError, Time};
 
 use super::eviction::Eviction;
+use super::journals::Notes;
 use super::submit::{self, GraphKeys};
 use super::task::Task;
 use super::{Lent, Shard, attempts, select};
@@ -84,7 +85,9 @@ impl Shard {
                 Ok(Outcome::Done)
             }
 
-            ShardOperation::WriteJournal(write) => journals.write(cx, write),
+            ShardOperation::WriteJournal(write) => journals.write(cx, write, Notes::Refused),
+            ShardOperation::WriteWithNotes(write) => journals.write(cx, write, Notes::Accepted),
+            ShardOperation::SkipTime(namespace, ms) => journals.skip_time(cx, &namespace, ms),
             ShardOperation::Signal(signal) => journals.signal(cx, signal),
             ShardOperation::Schedule(command) => schedules.change(cx, journals, caps, command),
 
@@ -93,6 +96,9 @@ impl Shard {
                 select::cancel_tasks(cx, journals, &selector, grace_ms)
             }
             ShardOperation::RetryTasks(selector) => select::retry_tasks(cx, journals, &selector),
+            ShardOperation::RetryFrom(task, entry) => {
+                select::retry_from(cx, journals, task, &entry)
+            }
             ShardOperation::RemoveTasks(selector) => {
                 let (tasks, next) = select::select_removed(cx.listing(), &selector)?;
                 Ok(self.remove_listed(at, tasks, None, next, events))

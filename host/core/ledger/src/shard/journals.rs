@@ -9,11 +9,18 @@
 
 mod cascade;
 mod graph;
+mod notes;
 mod read;
+mod records;
 mod retry;
+mod rewind;
 mod settle;
+mod signal;
+mod skip;
 mod table;
 mod write;
 
+pub(super) use self::notes::Notes;
 pub(crate) use self::read::PAGE_BYTES_MAX;
-pub(crate) use self::table::{Entry, Journals, Record};
+pub(crate) use self::records::{Entry, Record};
+pub(crate) use self::table::Journals;

@@ -114,6 +114,24 @@ pub(super) fn retry_tasks(
     Ok(Outcome::TasksChanged(changed))
 }
 
+pub(super) fn retry_from(
+    cx: &mut Ctx<'_>,
+    journals: &mut Journals,
+    id: TaskId,
+    entry: &str,
+) -> StepResult {
+    let (tasks, next) = select(cx.listing(), &TaskSelector::Id(id), &RETRY)?;
+    let task = cx.find(id)?;
+    journals.check_retry(cx, &task)?;
+    if task.finished().is_some() {
+        cx.tasks().check_capacity(journals.open_bytes())?;
+    }
+
+    journals.rewind(cx, &task, entry)?;
+    journals.requeue(cx, Task::clone(&task));
+    Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
+}
+
 /// Selects one page of a removal.
 pub(crate) fn select_removed(
     listing: Listing<'_>,

@@ -200,6 +200,9 @@ fn shard_commands() -> Samples<ShardCommand> {
         "submit" => Submit(submissions()),
         "submit-batches" => SubmitBatches(crate::TaskBatch::group(batched_submissions())),
         "submit-tasks" => SubmitTasks(crate::TaskBatch::group(batched_submissions())),
+        "write-with-notes" => WriteWithNotes(noted_write()),
+        "retry-from" => RetryFrom(task(), "upload".into()),
+        "skip-time" => SkipTime("team".into(), 86_400_000),
         "assign" => Assign(vec![assignment(Some(WITNESS)), assignment(None)]),
         "assign-if" => AssignIf(DIGEST, vec![assignment(None)]),
         "complete" => Complete { task: task(), token: TOKEN, result: inline() },
@@ -346,6 +349,7 @@ fn outcomes_match_frozen_samples() {
         "joined" => Joined(NODE),
         "batch" => Batch(vec![Outcome::Done]),
         "rejected" => Rejected(RequestError::Conflict("why".into())),
+        "time-skipped" => TimeSkipped(7),
     );
     let decode = |bytes: &[u8]| cbor::decode(bytes, bytes.len()).expect("an outcome");
     check("outcomes", &outcomes, cbor::encode, decode);

@@ -2,7 +2,8 @@
 
 use quorate_types::recovery::TaskExplanation;
 use quorate_types::view::RoutingHistory;
-use quorate_types::{Requirements, TaskId, Time};
+use quorate_types::workflow::note;
+use quorate_types::{Requirements, TaskId, TaskState, Time};
 
 use super::Views;
 use crate::ledger::Ledger;
@@ -12,7 +13,23 @@ use crate::shard::task::{Phase, Task};
 use crate::system::agents::Tag;
 use crate::system::records::Agent;
 
+/// The running steps that an explanation names.
+const RUNNING_STEPS_MAX: usize = 3;
+
 impl Views {
+    /// Whether a task of the namespace is running, or could start at `now`.
+    pub fn has_work_in(&self, namespace: &str, now: Time) -> bool {
+        let may_start = |shard: &Ledger| {
+            let mut kinds = shard.ready_queues(now).filter(|wanted| wanted.namespace == namespace);
+            kinds.any(|wanted| {
+                self.agents_for(wanted)
+                    .any(|agent| shard.first_ready_for(agent, now).next().is_some())
+            })
+        };
+        self.counts(namespace).get(&TaskState::Leased).is_some_and(|count| *count > 0)
+            || self.shards().any(|shard| may_start(shard))
+    }
+
     /// A task's routing history together with the failure policy's decisions. `now` gives the time
     /// of a shard, which is later than that of its last entry while the shard is idle.
     pub fn explanation(
@@ -47,6 +64,9 @@ impl Views {
     ) -> Option<String> {
         if task.is_suspended() {
             return Some(suspension_reason(shard, task.id, now(shard)));
+        }
+        if task.lease().is_some() {
+            return running_steps(shard, task, now(shard));
         }
         let from = task.ready_from(shard.clock_offset())?;
         if shard.shard.queues().totals().is_paused(&task.spec) {
@@ -150,6 +170,18 @@ impl Views {
     }
 }
 
+/// Names the steps that the current attempt has been running for a while.
+fn running_steps(shard: &Ledger, task: &Task, now: Time) -> Option<String> {
+    let leased = task.progress().decisions.last()?.at;
+    let notes = shard.shard.journals().running_steps(task.id);
+    let current = notes.filter(|(_step, note)| note.settled >= Some(leased));
+    let described = current.map(|(step, note)| {
+        format!("step `{step}` has been running for {} s", now.since(note.created).as_secs())
+    });
+    let described: Vec<_> = described.take(RUNNING_STEPS_MAX).collect();
+    (!described.is_empty()).then(|| described.join("; "))
+}
+
 /// Names the first entries that a suspended task waits for.
 fn suspension_reason(shard: &Ledger, task: TaskId, now: Time) -> String {
     let describe = |Entry { content, .. }: &Entry| {
@@ -160,7 +192,10 @@ fn suspension_reason(shard: &Ledger, task: TaskId, now: Time) -> String {
             }
             (None, None) => String::new(),
         };
-        format!("{} `{}`{detail}", content.kind, content.name)
+        match note::retried_step(&content.name) {
+            Some(step) => format!("the next try of step `{step}`{detail}"),
+            None => format!("{} `{}`{detail}", content.kind, content.name),
+        }
     };
     let awaited: Vec<_> = shard.shard.journals().awaited(task).map(describe).collect();
     let missing = shard.shard.journals().get(task).map_or(0, |workflow| workflow.missing);

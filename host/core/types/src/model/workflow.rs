@@ -1,5 +1,7 @@
 //! Workflows: a task's journal of named entries that each settle once, and the requests about it.
 
+pub mod note;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Not;
@@ -7,6 +9,7 @@ use std::ops::Not;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::feature_level::{FEATURE_LEVEL_REPLAY, FEATURE_LEVEL_WORKFLOWS};
 use crate::id::{TaskId, Token};
 use crate::task::{Payload, Submission, TaskState};
 use crate::time::Time;
@@ -103,6 +106,19 @@ pub struct JournalEntry {
     pub due: Option<Time>,
 }
 
+impl JournalEntry {
+    /// Whether this is a signal that arrived before any wait for it.
+    pub fn is_early_signal(&self) -> bool {
+        // A wait creates its entry first, and the signal settles it later.
+        self.kind == EntryKind::Signal && self.value.is_some() && self.settled == Some(self.created)
+    }
+
+    /// Whether the handler created this entry, as a step, a child or a wait.
+    pub fn is_from_handler(&self) -> bool {
+        !self.name.starts_with('$') && self.kind != EntryKind::Dependency && !self.is_early_signal()
+    }
+}
+
 /// The entries that changed after some `seq`, in that order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JournalPage {
@@ -144,6 +160,19 @@ pub struct NewEntry {
     pub name: String,
     /// The entry's content.
     pub content: EntryContent,
+    /// For a step that ran beside others, the highest `seq` that the writer had read at its start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub began_after: Option<u64>,
+    /// For a failed step, the facts that a replay needs. They become the entry's value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+}
+
+impl NewEntry {
+    /// Creates an entry without the optional fields.
+    pub const fn new(name: String, content: EntryContent) -> Self {
+        Self { name, content, began_after: None, cause: None }
+    }
 }
 
 /// The content of a [`NewEntry`].
@@ -204,6 +233,18 @@ pub struct JournalWrite {
     pub handled: Vec<String>,
     /// The wait that ends the lease, unless it is already met.
     pub suspend: Option<Wait>,
+}
+
+impl JournalWrite {
+    /// The feature level from which every member understands the write.
+    pub fn level(&self) -> u32 {
+        let is_new = |entry: &NewEntry| {
+            entry.began_after.is_some()
+                || entry.cause.is_some()
+                || note::writable_kind(&entry.name).is_some()
+        };
+        if self.entries.iter().any(is_new) { FEATURE_LEVEL_REPLAY } else { FEATURE_LEVEL_WORKFLOWS }
+    }
 }
 
 /// A value for a task, from outside.

@@ -35,7 +35,7 @@ pub use self::task_input::{TaskInput, agreed_namespace};
 pub use self::trace::{TraceParent, trace_of, traceparent};
 pub use self::workflow::{
     EntryInput, GraphInput, GraphTaskInput, JournalOutcome, JournalOutcomes, SendSignal,
-    WriteJournal, WriteJournals,
+    TimeSkipped, WriteJournal, WriteJournals,
 };
 
 use crate::agent::LoadSample;

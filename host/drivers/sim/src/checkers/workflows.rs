@@ -77,7 +77,7 @@ impl Workflows {
     pub(crate) fn writing(&mut self, write: &JournalWrite) {
         let Some(record) = self.records.get_mut(&write.task) else { return };
         record.requested.extend(write.suspend.clone().map(|wait| (write.token, wait)));
-        for NewEntry { name, content } in &write.entries {
+        for NewEntry { name, content, .. } in &write.entries {
             match content {
                 EntryContent::Sleep { sleep_ms: ms }
                 | EntryContent::Signal { timeout_ms: Some(ms) } => {

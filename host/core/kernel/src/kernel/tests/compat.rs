@@ -189,6 +189,9 @@ fn workflow_requests() -> Samples<WorkflowRequest> {
         "fields" => Fields(vec![task()]),
         "roots" => Roots(TaskQuery::default(), consistency),
         "search" => Search(TaskQuery::default().into(), consistency),
+        "write-with-notes" => Write(noted_write()),
+        "retry-from" => RetryFrom(task(), "upload".into()),
+        "skip-time" => SkipTime("team".into(), 86_400_000),
     )
 }
 
@@ -677,6 +680,7 @@ fn replies() -> Samples<Reply> {
         "journal" => Journal(JournalPage { entries: journal_entries(), more: true }),
         "tree" => Tree(task_tree()),
         "partial-tasks" => PartialTasks(task_page(), skipped_tasks()),
+        "time-skipped" => TimeSkipped(86_400_000),
         "partial-tree" => PartialTree(task_tree(), skipped_tasks()),
         "workflow-fields" => WorkflowFields(vec![workflow_fields()]),
         "encrypted-secret" => EncryptedSecret(encrypted_secret()),

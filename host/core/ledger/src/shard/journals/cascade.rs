@@ -5,7 +5,8 @@ use std::time::Duration;
 use quorate_types::workflow::{ENTRY_CANCEL, EntryKind};
 use quorate_types::{EventKind, TaskId, Time};
 
-use super::table::{Cascade, Entry, Journals};
+use super::records::{Cascade, Entry};
+use super::table::Journals;
 use crate::limits::SWEEP_MAX;
 use crate::shard::context::Ctx;
 use crate::shard::task::Phase;

@@ -10,7 +10,8 @@ use quorate_types::workflow::{
 };
 use quorate_types::{Digest, RequestError, Submission, TaskDefinition, TaskId, TraceId};
 
-use super::table::{Entry, Journals};
+use super::records::Entry;
+use super::table::Journals;
 use super::write::check_entry_name;
 use crate::limits::{check_task, clip};
 use crate::outcome::{Outcome, StepResult};

@@ -6,7 +6,8 @@ use quorate_types::workflow::{
     EntryKind, JournalEntry, JournalPage, Waiting, WorkflowFields, WorkflowSummary,
 };
 
-use super::table::{Entry, Journals};
+use super::records::Entry;
+use super::table::Journals;
 use crate::clock::CivilClock;
 use crate::shard::archive::Archive;
 use crate::shard::listing::Listing;

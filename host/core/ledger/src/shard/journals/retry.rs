@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use quorate_types::workflow::{ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryKind};
+use quorate_types::workflow::{ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryKind, note};
 use quorate_types::{RequestError, TaskId};
 
-use super::table::{Cascade, Entry, Journals};
+use super::records::{Cascade, Entry};
+use super::table::Journals;
 use crate::shard::blobs::Blobs;
 use crate::shard::context::Ctx;
 use crate::shard::task::{Phase, Task};
@@ -40,7 +41,7 @@ impl Journals {
     fn has_compensated(&self, id: TaskId) -> bool {
         self.entry(id, ENTRY_INTERRUPTED).is_some_and(|Entry { content: mark, .. }| {
             self.entries(id, mark.seq).any(|Entry { content, .. }| {
-                content.kind == EntryKind::Step
+                content.kind == EntryKind::Step && !note::is_note(&content.name)
                     || content.kind == EntryKind::Child && Some(content.created) >= mark.settled
             })
         })

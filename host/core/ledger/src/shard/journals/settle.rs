@@ -7,7 +7,8 @@ use std::time::Duration;
 use quorate_types::workflow::{EntryKind, JournalEntry};
 use quorate_types::{Payload, TaskDefinition, TaskId, TaskState};
 
-use super::table::{Entry, Journals, Record, Wait};
+use super::records::{Entry, Record, Wait};
+use super::table::Journals;
 use crate::limits::clip;
 use crate::shard::blobs::Blobs;
 use crate::shard::context::Ctx;

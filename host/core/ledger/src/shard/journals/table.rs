@@ -1,215 +1,15 @@
-//! The records of workflows, with their digest and indexes. They are kept apart from the task's
-//! record, so that a change costs the same however long the journal is.
+//! The table of all workflows' records, with its digest and indexes.
 
-use std::collections::BTreeSet;
-use std::ops::{Bound, Not};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use serde::{Deserialize, Serialize};
 
-use quorate_types::workflow::{EntryKind, JournalEntry};
-use quorate_types::{Digest, Payload, TaskId, Time};
+use quorate_types::{TaskId, Time};
 
-use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
+use super::records::{Entry, JournalSize, Parent, Record, Wait, Workflow};
+use crate::set_hash::SetHash;
 use crate::shard::shares::Shares;
-
-/// The memory of an entry and its index keys, apart from its name, value and error. It decides
-/// admission and purging, so it can change only with a feature level.
-const ENTRY_OVERHEAD_BYTES: usize = 320;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Parent {
-    pub(crate) task: TaskId,
-    /// The child's name in the parent's journal.
-    pub(crate) name: String,
-    pub(crate) detached: bool,
-    /// The number of the child's ancestors.
-    pub(crate) depth: u32,
-}
-
-/// Work on a task's children that is still to be done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Cascade {
-    /// The task has ended, so its attached children are cancelled.
-    End,
-    /// Attached children below this id share the task's grace period. Later ones compensate.
-    Grace(TaskId),
-    /// Failed children and dependencies are retried, and then the task is.
-    Retry,
-}
-
-/// The state of a task that has a journal or a parent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Workflow {
-    pub(crate) task: TaskId,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) parent: Option<Parent>,
-    /// The last `seq` given to an entry.
-    pub(crate) seq: u64,
-    /// The entries of the task's wait that must still settle.
-    pub(crate) missing: u32,
-    /// The time at which the task ended.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) finished: Option<Time>,
-    /// The end of the grace period, if the task is being cancelled.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) cancel_by: Option<Time>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) cascade: Option<Cascade>,
-    /// The digest of the graph whose first task this is, to recognize a repeated submission.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) graph: Option<Digest>,
-    /// The task's namespace, once it has ended. Derived.
-    #[serde(skip)]
-    pub(crate) namespace: Option<Arc<str>>,
-}
-
-impl Workflow {
-    const fn new(task: TaskId) -> Self {
-        Self {
-            task,
-            parent: None,
-            seq: 0,
-            missing: 0,
-            finished: None,
-            cancel_by: None,
-            cascade: None,
-            graph: None,
-            namespace: None,
-        }
-    }
-
-    fn grace_key(&self) -> Option<(Time, TaskId)> {
-        self.cancel_by.filter(|_time| self.finished.is_none()).map(|time| (time, self.task))
-    }
-}
-
-/// An entry of the journal of `owner`. Its times are ledger times.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Entry {
-    pub(crate) owner: TaskId,
-    pub(crate) content: JournalEntry,
-    /// Whether the handler has dealt with the entry's failure, so that a retry leaves it alone.
-    #[serde(default, skip_serializing_if = "Not::not")]
-    pub(crate) handled: bool,
-}
-
-impl Entry {
-    /// Creates a pending entry, which gets its `seq` when it is stored.
-    pub(super) const fn new(owner: TaskId, name: String, kind: EntryKind, created: Time) -> Self {
-        let content = JournalEntry {
-            name,
-            kind,
-            seq: 0,
-            created,
-            settled: None,
-            value: None,
-            error: None,
-            timed_out: false,
-            task: None,
-            due: None,
-        };
-        Self { owner, content, handled: false }
-    }
-
-    pub(crate) const fn is_pending(&self) -> bool {
-        self.content.settled.is_none()
-    }
-
-    pub(crate) fn size(&self) -> JournalSize {
-        let JournalEntry { name, kind, value, error, .. } = &self.content;
-        let content =
-            value.as_ref().map_or(0, inline_bytes) + error.as_ref().map_or(0, String::len);
-        let is_written = matches!(kind, EntryKind::Step | EntryKind::Signal);
-        let wide = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
-        JournalSize {
-            entries: 1,
-            settled: u32::from(!self.is_pending()),
-            bytes: wide(ENTRY_OVERHEAD_BYTES + name.len() + content),
-            written_bytes: if is_written { wide(content) } else { 0 },
-        }
-    }
-}
-
-pub(super) const fn inline_bytes(payload: &Payload) -> usize {
-    match payload {
-        Payload::Inline(bytes) => bytes.len(),
-        Payload::Blob { .. } => 0,
-    }
-}
-
-/// The entries that were pending when a task suspended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Wait {
-    pub(crate) task: TaskId,
-    pub(crate) on: BTreeSet<String>,
-}
-
-/// A record in a snapshot. A task's `Workflow` precedes its other records.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Record {
-    Workflow(Arc<Workflow>),
-    Entry(Arc<Entry>),
-    Wait(Arc<Wait>),
-}
-
-canonical!(Parent { task, name, detached, depth });
-canonical!(JournalEntry { name, kind, seq, created, settled, value, error, timed_out, task, due });
-canonical!(Entry { owner, content, handled });
-canonical!(Wait { task, on });
-
-impl Canonical for Workflow {
-    fn write(&self, out: &mut HashWriter) {
-        let Self { task, parent, seq, missing, finished, cancel_by, cascade, graph, namespace: _ } =
-            self;
-        task.write(out);
-        parent.write(out);
-        (*seq, *missing).write(out);
-        (*finished, *cancel_by).write(out);
-        (*cascade, *graph).write(out);
-    }
-}
-
-impl Canonical for EntryKind {
-    fn write(&self, out: &mut HashWriter) {
-        self.name().write(out);
-    }
-}
-
-impl Canonical for Cascade {
-    fn write(&self, out: &mut HashWriter) {
-        match self {
-            Self::End => 0_u8.write(out),
-            Self::Grace(before) => (1_u8, *before).write(out),
-            Self::Retry => 2_u8.write(out),
-        }
-    }
-}
-
-impl Record {
-    pub(crate) fn hash(&self) -> RecordHash {
-        match self {
-            Self::Workflow(workflow) => RecordHash::of("workflow", workflow),
-            Self::Entry(entry) => RecordHash::of("journal-entry", entry),
-            Self::Wait(wait) => RecordHash::of("wait", wait),
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct JournalSize {
-    pub(crate) entries: u32,
-    pub(crate) settled: u32,
-    /// An estimate of the memory, which counts against the shard's limits.
-    pub(crate) bytes: u64,
-    /// The content of steps and signals. A child's result cannot be refused, so it is not limited.
-    pub(crate) written_bytes: u64,
-}
 
 type EntryKey = (TaskId, Arc<str>);
 
@@ -272,6 +72,21 @@ impl Journals {
     pub(crate) fn entries(&self, task: TaskId, after: u64) -> impl Iterator<Item = &Entry> {
         let later = self.by_seq.range((Bound::Excluded((task, after)), Bound::Unbounded));
         later.map(|(_key, entry)| &**entry).take_while(move |entry| entry.owner == task)
+    }
+
+    /// A task's entries whose names start with `prefix`, by name.
+    pub(super) fn with_prefix<'a>(
+        &'a self,
+        task: TaskId,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a Entry> {
+        let later = self.entries.range((task, Arc::<str>::from(prefix))..).map(|(_key, it)| &**it);
+        later.take_while(move |entry| entry.owner == task && entry.content.name.starts_with(prefix))
+    }
+
+    /// The pending sleeps and timeouts of all tasks.
+    pub(super) fn timers(&self) -> impl Iterator<Item = &Entry> {
+        self.timers.iter().filter_map(|(_due, key)| self.entries.get(key)).map(Arc::as_ref)
     }
 
     pub(crate) fn size(&self, task: TaskId) -> JournalSize {
@@ -425,17 +240,12 @@ impl Journals {
                 present,
             );
         }
-        let (mut all, one) = (self.size(entry.owner), entry.size());
+        let mut all = self.size(entry.owner);
+        let one = entry.size();
         if present {
-            all.entries += one.entries;
-            all.settled += one.settled;
-            all.bytes += one.bytes;
-            all.written_bytes += one.written_bytes;
+            all.add(one);
         } else {
-            all.entries -= one.entries;
-            all.settled -= one.settled;
-            all.bytes -= one.bytes;
-            all.written_bytes -= one.written_bytes;
+            all.remove(one);
         }
         if all.entries == 0 {
             self.sizes.remove(&entry.owner);

@@ -1,5 +1,4 @@
-//! A lease holder's writes to its journal, and signals. Each is checked whole before it changes
-//! anything.
+//! A lease holder's writes to its journal. Each is checked whole before it changes anything.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,11 +7,13 @@ use quorate_types::error::check_size;
 use quorate_types::workflow::{
     DEPTH_MAX, ENTRY_CANCEL, ENTRY_INTERRUPTED, ENTRY_NAME_BYTES_MAX, EntryContent, EntryKind,
     JOURNAL_BYTES_MAX, JOURNAL_ENTRIES_MAX, JournalPage, JournalWrite, JournalWritten, NewEntry,
-    Signal, WAIT_NAMES_MAX, WRITE_ENTRIES_MAX, Wait,
+    WAIT_NAMES_MAX, WRITE_ENTRIES_MAX, Wait, note,
 };
-use quorate_types::{RequestError, Submission, TaskId, Time};
+use quorate_types::{Payload, RequestError, Submission, TaskId, Time};
 
-use super::table::{Entry, Journals, Parent, inline_bytes};
+use super::notes::{Notes, check_note};
+use super::records::{Entry, JournalSize, Parent, inline_bytes};
+use super::table::Journals;
 use crate::limits::{check_payload, check_task, check_timer, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::context::Ctx;
@@ -35,7 +36,8 @@ pub(super) fn check_entry_name(name: &str) -> Result<(), RequestError> {
 }
 
 /// Validates an entry, and returns the bytes that count against [`JOURNAL_BYTES_MAX`].
-fn check_entry(NewEntry { name, content }: &NewEntry) -> Result<usize, RequestError> {
+fn check_entry(new: &NewEntry) -> Result<usize, RequestError> {
+    let NewEntry { name, content, cause, began_after: _ } = new;
     if name != ENTRY_INTERRUPTED || content.kind() != EntryKind::Step {
         check_entry_name(name)?;
     }
@@ -44,7 +46,11 @@ fn check_entry(NewEntry { name, content }: &NewEntry) -> Result<usize, RequestEr
             check_payload(&format!("the value of `{name}`"), value)?;
             return Ok(inline_bytes(value));
         }
-        EntryContent::Step { result: Err(error), .. } => return Ok(clip(error.clone()).len()),
+        EntryContent::Step { result: Err(error), .. } => {
+            let cause = cause.as_ref().map_or(0, String::len);
+            check_size("the field `cause`", cause, note::VALUE_BYTES_MAX)?;
+            return Ok(clip(error.clone()).len() + cause);
+        }
         EntryContent::Child { submission, .. } => {
             check_task(&submission.spec)?;
             if submission.spec.idempotency_key.is_some() {
@@ -73,7 +79,7 @@ fn check_child_key(parent: &Task, new: &NewEntry) -> Result<(), RequestError> {
     }
 }
 
-fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
+pub(super) fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
     let (task, name, kind) = (entry.owner, &entry.content.name, entry.content.kind);
     RequestError::Conflict(format!(
         "`{name}` is a {kind} in the journal of task {task}, not a {wanted}; use another name"
@@ -81,10 +87,15 @@ fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
 }
 
 impl Journals {
-    pub(in crate::shard) fn write(&mut self, cx: &mut Ctx<'_>, write: JournalWrite) -> StepResult {
+    pub(in crate::shard) fn write(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        write: JournalWrite,
+        notes: Notes,
+    ) -> StepResult {
         let JournalWrite { task: id, after, .. } = write;
         let task = cx.find(id)?;
-        let is_stored = |new: &NewEntry| self.entry(id, &new.name).is_some();
+        let is_stored = |new: &NewEntry| notes.admit(new) || self.entry(id, &new.name).is_some();
         let is_repeat = write.suspend.is_some()
             && task.was_suspended(write.token)
             && write.entries.iter().all(is_stored);
@@ -94,8 +105,8 @@ impl Journals {
         } else {
             let unfenced = task.lease().filter(|_lease| cx.faults.injected().journal_unfenced);
             let lease = unfenced.map_or_else(|| cx.check_token(&task, write.token), Ok)?;
-            self.check_write(cx.tasks(), &task, &write)?;
-            self.apply_write(cx, &task, lease, write)
+            self.check_write(cx.tasks(), &task, &write, notes)?;
+            self.apply_write(cx, &task, lease, write, notes)
         };
 
         let JournalPage { entries, more } = self.page(id, after, cx.clock);
@@ -107,6 +118,7 @@ impl Journals {
         tasks: &Tasks,
         task: &Task,
         write: &JournalWrite,
+        notes: Notes,
     ) -> Result<(), RequestError> {
         let id = task.id;
         if task.spec.liars_max > 0 {
@@ -122,20 +134,31 @@ impl Journals {
 
         let mut names = BTreeSet::new();
         let mut added = 0;
+        let mut added_notes = 0;
         let mut children = 0;
         let mut bytes = 0;
         for new in &write.entries {
-            let size = check_entry(new)?;
+            let is_note = notes.admit(new);
+            let size = if is_note { check_note(new)? } else { check_entry(new)? };
             let kind = new.content.kind();
             check_child_key(task, new)?;
             if !names.insert(new.name.as_str()) {
                 return invalid(format!("the name `{}` is used twice in one write", new.name));
             }
-            match self.entry(id, &new.name) {
+
+            let gives_way = |stored: &&Entry| {
+                let stored = &stored.content;
+                notes == Notes::Accepted && stored.kind != kind && stored.is_early_signal()
+            };
+            match self.entry(id, &new.name).filter(|stored| !gives_way(stored)) {
                 Some(stored) if stored.content.kind != kind => {
                     return Err(other_kind(stored, kind));
                 }
                 Some(_) => {}
+                None if is_note => {
+                    added_notes += 1;
+                    bytes += size;
+                }
                 None => {
                     added += u32::from(new.name != ENTRY_INTERRUPTED);
                     children += u64::from(kind == EntryKind::Child);
@@ -160,10 +183,23 @@ impl Journals {
         }
         write.suspend.as_ref().map_or(Ok(()), check_wait)?;
 
-        if added == 0 {
+        if added + added_notes == 0 {
             return Ok(());
         }
-        self.check_journal_limits(id, added, bytes)?;
+
+        let mut size = self.size(id);
+        if notes == Notes::Accepted {
+            // Each has a limit of its own, so that no outside sender can use up the handler's.
+            check_journal_limits(
+                id,
+                JournalSize { entries: size.notes, ..JournalSize::default() },
+                added_notes,
+                0,
+            )?;
+            size.entries -= size.early_signals + size.notes;
+            size.written_bytes -= size.early_bytes;
+        }
+        check_journal_limits(id, size, added, bytes)?;
         if children > 0 {
             tasks.check_workflow_capacity(children, self.open_bytes())
         } else {
@@ -187,28 +223,6 @@ impl Journals {
         self.parent(id).map_or(0, |parent| parent.depth)
     }
 
-    fn check_journal_limits(
-        &self,
-        id: TaskId,
-        added: u32,
-        bytes: usize,
-    ) -> Result<(), RequestError> {
-        let size = self.size(id);
-        if added > 0 && size.entries + added > JOURNAL_ENTRIES_MAX {
-            return invalid(format!(
-                "the journal of task {id} would exceed {JOURNAL_ENTRIES_MAX} entries; move part of \
-                 the work into child tasks"
-            ));
-        }
-        if size.written_bytes + u64::try_from(bytes).unwrap_or(0) > JOURNAL_BYTES_MAX {
-            return invalid(format!(
-                "the journal of task {id} would exceed {JOURNAL_BYTES_MAX} bytes of inline values; \
-                 store them as blobs, or move part of the work into child tasks"
-            ));
-        }
-        Ok(())
-    }
-
     /// Applies a checked write, and returns whether the task is suspended.
     fn apply_write(
         &mut self,
@@ -216,18 +230,42 @@ impl Journals {
         task: &Task,
         lease: &TaskLease,
         write: JournalWrite,
+        notes: Notes,
     ) -> bool {
         let JournalWrite { task: id, token: _, after, entries, handled, suspend } = write;
+        let cancel = self.entry(id, ENTRY_CANCEL);
+        let is_informed = cancel.is_none_or(|cancel| cancel.content.seq <= after);
+
         let mut has_progressed = false;
-        for new in entries {
+        for mut new in entries {
             let is_repeated = match new.content {
                 EntryContent::Step { .. } => cx.faults.injected().step_overwritten,
                 EntryContent::Child { .. } => cx.faults.injected().child_doubled,
                 EntryContent::Signal { .. } | EntryContent::Sleep { .. } => false,
             };
-            if is_repeated || self.entry(id, &new.name).is_none() {
-                has_progressed |= matches!(new.content, EntryContent::Step { result: Ok(_), .. });
-                self.add_entry(cx, task, new);
+            let is_new = match notes {
+                Notes::Refused => self.entry(id, &new.name).is_none(),
+                Notes::Accepted => self.make_way(id, &new, cx.store.blobs_mut()),
+            };
+            if !(is_new || is_repeated) {
+                continue;
+            }
+
+            let is_note = notes.admit(&new);
+            let is_step = new.content.kind() == EntryKind::Step;
+            has_progressed |=
+                !is_note && matches!(new.content, EntryContent::Step { result: Ok(_), .. });
+            if notes == Notes::Accepted && (is_note || !is_step) {
+                new.began_after = Some(self.get(id).map_or(0, |workflow| workflow.seq));
+            }
+
+            let is_attached = matches!(new.content, EntryContent::Child { detached: false, .. });
+            let child = self.add_entry(cx, task, new);
+            // The writer did not know of the cancel, so this child is no part of a compensation.
+            if let Some(child) =
+                child.filter(|_| notes == Notes::Accepted && is_attached && !is_informed)
+            {
+                self.cancel_by(cx, child, cx.at.now, "its parent was cancelled");
             }
         }
 
@@ -240,12 +278,18 @@ impl Journals {
         }
 
         // The writer must learn of a graceful cancel, which has already woken the task once.
-        let cancel = self.entry(id, ENTRY_CANCEL);
-        let is_informed = cancel.is_none_or(|cancel| cancel.content.seq <= after);
-        let suspends = suspend.filter(|_wait| is_informed).is_some_and(|it| self.suspend(id, it));
+        let suspend = suspend.filter(|_wait| is_informed);
+        let mut awaited = suspend.iter().flat_map(|wait| &wait.on);
+        let is_backoff = awaited.any(|name| name.starts_with(note::RETRY));
+        let suspends = suspend.is_some_and(|wait| self.suspend(id, wait));
+        if suspends {
+            self.drop_notes(id, note::RUNNING, cx.store.blobs_mut());
+        }
+
         if suspends || has_progressed {
             let mut task = task.clone();
-            let had_failures = task.reset_failures();
+            // A step that keeps failing must use up the task's attempts in the end.
+            let had_failures = (has_progressed || !is_backoff) && task.reset_failures();
             if suspends {
                 task.attempt_ended(lease.token, SUSPENDED.to_owned());
                 cx.release(task, lease, Phase::Suspended, SUSPENDED.to_owned());
@@ -256,10 +300,12 @@ impl Journals {
         suspends
     }
 
-    fn add_entry(&mut self, cx: &mut Ctx<'_>, task: &Task, new: NewEntry) {
+    /// Returns the child, if the entry has one.
+    fn add_entry(&mut self, cx: &mut Ctx<'_>, task: &Task, new: NewEntry) -> Option<TaskId> {
         let now = cx.at.now;
         let later = |ms| now + Duration::from_millis(ms);
         let mut entry = Entry::new(task.id, new.name, new.content.kind(), now);
+        entry.began_after = new.began_after;
         let stored = &mut entry.content;
 
         match new.content {
@@ -269,7 +315,10 @@ impl Journals {
                 stored.settled = Some(now);
                 match result {
                     Ok(value) => stored.value = Some(value),
-                    Err(error) => stored.error = Some(clip(error)),
+                    Err(error) => {
+                        stored.error = Some(clip(error));
+                        stored.value = new.cause.map(|cause| Payload::Inline(cause.into()));
+                    }
                 }
             }
             EntryContent::Child { submission, detached } => {
@@ -280,7 +329,10 @@ impl Journals {
             EntryContent::Signal { timeout_ms } => stored.due = timeout_ms.map(later),
             EntryContent::Sleep { sleep_ms } => stored.due = Some(later(sleep_ms)),
         }
+
+        let child = stored.task;
         self.append_entry(entry, cx.store.blobs_mut());
+        child
     }
 
     fn spawn(
@@ -319,50 +371,27 @@ impl Journals {
         }
         missing > 0
     }
+}
 
-    pub(in crate::shard) fn signal(&mut self, cx: &mut Ctx<'_>, signal: Signal) -> StepResult {
-        let Signal { task: id, name, value } = signal;
-        let task = cx.find(id)?;
-        check_entry_name(&name)?;
-        check_payload("the signal's value", &value)?;
-
-        let conflict = |reason| Err(RequestError::Conflict(reason));
-        let stored = self.entry(id, &name);
-        match stored {
-            Some(entry) if entry.content.kind != EntryKind::Signal => {
-                return Err(other_kind(entry, EntryKind::Signal));
-            }
-            Some(entry)
-                if entry.content.value.as_ref().is_some_and(|it| it.digest() == value.digest()) =>
-            {
-                return Ok(Outcome::Done);
-            }
-            Some(entry) if entry.content.value.is_some() => {
-                return conflict(format!(
-                    "task {id} already has the signal `{name}`, with another value"
-                ));
-            }
-            _ if task.finished().is_some() => {
-                return conflict(format!("task {id} has already ended: {}", task.state()));
-            }
-            Some(entry) if entry.content.timed_out && !cx.faults.injected().timeout_ignored => {
-                return conflict(format!(
-                    "the wait of task {id} for the signal `{name}` has timed out"
-                ));
-            }
-            Some(_) | None => {}
-        }
-        self.check_journal_limits(id, u32::from(stored.is_none()), inline_bytes(&value))?;
-        if stored.is_none() {
-            cx.tasks().check_workflow_capacity(0, self.open_bytes())?;
-        }
-
-        let new = || Entry::new(id, name, EntryKind::Signal, cx.at.now);
-        let mut entry = stored.cloned().unwrap_or_else(new);
-        entry.content.value = Some(value);
-        self.settle(cx, entry);
-        Ok(Outcome::Done)
+pub(super) fn check_journal_limits(
+    id: TaskId,
+    size: JournalSize,
+    added: u32,
+    bytes: usize,
+) -> Result<(), RequestError> {
+    if added > 0 && size.entries + added > JOURNAL_ENTRIES_MAX {
+        return invalid(format!(
+            "the journal of task {id} would exceed {JOURNAL_ENTRIES_MAX} entries; move part of \
+             the work into child tasks"
+        ));
     }
+    if size.written_bytes + u64::try_from(bytes).unwrap_or(0) > JOURNAL_BYTES_MAX {
+        return invalid(format!(
+            "the journal of task {id} would exceed {JOURNAL_BYTES_MAX} bytes of inline values; \
+             store them as blobs, or move part of the work into child tasks"
+        ));
+    }
+    Ok(())
 }
 
 fn check_wait(Wait { on, need }: &Wait) -> Result<(), RequestError> {

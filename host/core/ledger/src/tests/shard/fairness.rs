@@ -235,7 +235,7 @@ fn ordered_key_runs_one_at_a_time_through_retries() {
 fn spawn_and_wait((task, token): (TaskId, Token), child: TaskDefinition) -> ShardCommand {
     let submission = Box::new(Submission::new(child, (0, 0, 0)));
     let content = EntryContent::Child { submission, detached: false };
-    let (entries, on) = (vec![NewEntry { name: "c".into(), content }], vec!["c".into()]);
+    let (entries, on) = (vec![NewEntry::new("c".into(), content)], vec!["c".into()]);
     let suspend = Some(Wait { on, need: None });
     ShardCommand::WriteJournal(JournalWrite {
         task,

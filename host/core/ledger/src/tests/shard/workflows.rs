@@ -4,6 +4,8 @@ mod archive;
 mod control;
 mod graphs;
 mod journal;
+mod notes;
+mod rewind;
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -110,15 +112,12 @@ fn awaits(lease: Lease, entries: impl IntoIterator<Item = NewEntry>) -> JournalW
 }
 
 fn step(name: &str, value: &str) -> NewEntry {
-    NewEntry {
-        name: name.into(),
-        content: EntryContent::Step { result: Ok(text(value)), took_ms: 0 },
-    }
+    NewEntry::new(name.into(), EntryContent::Step { result: Ok(text(value)), took_ms: 0 })
 }
 
 fn spawn(name: &str, spec: TaskDefinition, detached: bool) -> NewEntry {
     let submission = Box::new(Submission::new(spec, (0, 0, 0)));
-    NewEntry { name: name.into(), content: EntryContent::Child { submission, detached } }
+    NewEntry::new(name.into(), EntryContent::Child { submission, detached })
 }
 
 fn child(name: &str) -> NewEntry {
@@ -126,11 +125,11 @@ fn child(name: &str) -> NewEntry {
 }
 
 fn expect(name: &str, timeout_ms: Option<u64>) -> NewEntry {
-    NewEntry { name: name.into(), content: EntryContent::Signal { timeout_ms } }
+    NewEntry::new(name.into(), EntryContent::Signal { timeout_ms })
 }
 
 fn sleep(name: &str, sleep_ms: u64) -> NewEntry {
-    NewEntry { name: name.into(), content: EntryContent::Sleep { sleep_ms } }
+    NewEntry::new(name.into(), EntryContent::Sleep { sleep_ms })
 }
 
 fn signal(task: TaskId, name: &str, value: &str) -> ShardCommand {

@@ -22,6 +22,10 @@ pub struct EntryInput {
     pub error: Option<String>,
     /// The time that the step took, milliseconds.
     pub took_ms: Option<u64>,
+    /// For a step that ran beside others, the highest `seq` that the writer had read at its start.
+    pub began_after: Option<u64>,
+    /// For a step's error, the facts that a replay needs. They are read back as the entry's `value`.
+    pub cause: Option<String>,
     /// A task to spawn.
     pub child: Option<TaskInput>,
     /// Whether the child outlives its parent.
@@ -93,6 +97,13 @@ pub struct SendSignal {
     /// The value; empty if omitted.
     #[serde(default)]
     pub value: Payload,
+}
+
+/// The response to `POST /v1/tasks:skip-time`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TimeSkipped {
+    /// The time that was skipped, milliseconds. It ends at the next timer.
+    pub skipped_ms: u64,
 }
 
 /// One task of a [`GraphInput`].

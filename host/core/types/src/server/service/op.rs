@@ -155,6 +155,10 @@ table! {
         Request::Quota(QuotaRequest::List(namespace, read)), Reply::Quotas(it) => it;
 
     // Workflows.
+    retry_from(task: TaskId, entry: String) -> TasksChanged =
+        Request::Workflow(WorkflowRequest::RetryFrom(task, entry)), Reply::TasksChanged(it) => it;
+    skip_time(namespace: String, ms: u64) -> u64 =
+        Request::Workflow(WorkflowRequest::SkipTime(namespace, ms)), Reply::TimeSkipped(it) => it;
     write_journal(write: JournalWrite) -> JournalWritten =
         Request::Workflow(WorkflowRequest::Write(write)), Reply::JournalWritten(it) => it;
     submit_graph(tasks: Vec<GraphTask>) -> GraphSubmitted =

@@ -218,7 +218,7 @@ impl Check<'_> {
 
             // The work of servers, and requests whose role was refused above.
             Request::Cancel(_) | Request::RetryTasks(_) | Request::RemoveTasks(_)
-            | Request::Workflow(WorkflowRequest::Cancel { .. })
+            | Request::Workflow(WorkflowRequest::Cancel { .. } | WorkflowRequest::RetryFrom(..) | WorkflowRequest::SkipTime(..))
             | Request::Queue(QueueRequest::SetPaused(..) | QueueRequest::SetPausedIn(..))
             | Request::Schedule(ScheduleRequest::Add(_) | ScheduleRequest::SetPaused(..) | ScheduleRequest::Remove(_))
             | Request::Quota(QuotaRequest::Change(_) | QuotaRequest::ChangeIn(..))

@@ -387,6 +387,8 @@ pub enum Reply {
     PartialTasks(TaskInfoPage, crate::view::SkippedTasks),
     /// Instead of `Tree`, if the tree skipped any tasks. Needs feature level 26.
     PartialTree(TaskTree, crate::view::SkippedTasks),
+    /// The time that was skipped, milliseconds.
+    TimeSkipped(u64),
     /// To every other request: success.
     Done,
 }

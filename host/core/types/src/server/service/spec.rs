@@ -8,10 +8,11 @@ use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
 use crate::feature_level::{
     FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
     FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
-    FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS,
-    FEATURE_LEVEL_ROTATION as ROTATION, FEATURE_LEVEL_SECRETS as SECRETS,
-    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH,
-    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
+    FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
+    FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS, FEATURE_LEVEL_ROTATION as ROTATION,
+    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SWARMS as SWARMS,
+    FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_WORKERS as WORKERS,
+    FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
@@ -121,6 +122,12 @@ impl Request {
             Self::RemoveTasks(_) => op("removing tasks", FAILURES, OPERATOR, UNAUDITED, Command),
 
             // Workflows.
+            Self::Workflow(WorkflowRequest::Write(write)) if write.level() == REPLAY =>
+                op("a note in a journal", REPLAY, WORKER, UNAUDITED, Command),
+            Self::Workflow(WorkflowRequest::RetryFrom(..)) =>
+                op("retrying from a step", REPLAY, OPERATOR, UNAUDITED, Command),
+            Self::Workflow(WorkflowRequest::SkipTime(..)) =>
+                op("skipping time", REPLAY, ADMIN, UNAUDITED, Command),
             Self::Workflow(WorkflowRequest::Write(_) | WorkflowRequest::Signal(_)) =>
                 op("a workflow", WORKFLOWS, WORKER, UNAUDITED, Command),
             Self::Workflow(WorkflowRequest::SubmitGraph(_)) =>

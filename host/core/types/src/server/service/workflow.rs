@@ -48,4 +48,8 @@ pub enum WorkflowRequest {
     Roots(TaskQuery, Consistency),
     /// Lists the matching tasks. Requires feature level 26.
     Search(TaskSearch, Consistency),
+    /// Retries a task without this entry of its journal, and without those that began after it.
+    RetryFrom(TaskId, String),
+    /// Moves an idle namespace's timers forward by up to this many milliseconds.
+    SkipTime(String, u64),
 }

@@ -70,12 +70,12 @@ pub(super) async fn perform(api: Api, rng: Rng, LeasedTask { lease, spec }: Leas
 
 fn step(name: String, number: u64, token: Token) -> NewEntry {
     let content = EntryContent::Step { result: Ok(step_value(number, token)), took_ms: 0 };
-    NewEntry { name, content }
+    NewEntry::new(name, content)
 }
 
 fn child(name: String, program: Program, detached: bool) -> NewEntry {
     let content = EntryContent::Child { submission: Box::new(submission(program)), detached };
-    NewEntry { name, content }
+    NewEntry::new(name, content)
 }
 
 fn attached(children: Vec<(String, Program)>) -> Vec<NewEntry> {
@@ -105,11 +105,11 @@ impl Attempt {
             let entries = match op {
                 Op::Step => vec![step(name, step_number(state), self.token)],
                 Op::Sleep { sleep_ms } => {
-                    vec![NewEntry { name, content: EntryContent::Sleep { sleep_ms } }]
+                    vec![NewEntry::new(name, EntryContent::Sleep { sleep_ms })]
                 }
                 Op::Signal { timeout_ms } => {
                     let content = EntryContent::Signal { timeout_ms: Some(timeout_ms) };
-                    vec![NewEntry { name, content }]
+                    vec![NewEntry::new(name, content)]
                 }
                 Op::All(children) | Op::First(children) => attached(children),
                 Op::Spawn { child: program, detached } => vec![child(name, program, detached)],
@@ -144,7 +144,7 @@ impl Attempt {
         let size = u64::try_from(value.len()).unwrap_or(u64::MAX);
         let result = Ok(Payload::Blob { digest: Digest::of(&value), size });
         let content = EntryContent::Step { result, took_ms: 0 };
-        self.add(vec![NewEntry { name, content }], None).await?;
+        self.add(vec![NewEntry::new(name, content)], None).await?;
         self.check_cancel()
     }
 
@@ -154,7 +154,7 @@ impl Attempt {
 
     async fn compensate(&mut self) -> Result<(), Stop> {
         let content = EntryContent::Sleep { sleep_ms: COMPENSATION_MS };
-        let sleep = NewEntry { name: "undo-sleep".to_owned(), content };
+        let sleep = NewEntry::new("undo-sleep".to_owned(), content);
         let wait = Wait { on: vec![sleep.name.clone()], need: None };
         self.add(vec![step("undo".to_owned(), NO_VALUE, self.token), sleep], Some(&wait)).await
     }

@@ -1,0 +1,82 @@
+//! Takes a journal back to the time before one of its entries, so that a retry repeats that entry.
+
+use std::time::Duration;
+
+use quorate_types::workflow::{EntryKind, JournalEntry, note};
+use quorate_types::{Payload, RequestError};
+
+use super::records::Entry;
+use super::table::Journals;
+use crate::limits::clip;
+use crate::shard::context::Ctx;
+use crate::shard::task::Task;
+
+/// A step's start is derived from its duration, which the worker rounds to milliseconds.
+const ROUNDING: Duration = Duration::from_millis(1);
+
+/// Whether `entry` began once `from` had settled, so that it may depend on the outcome.
+fn began_after(entry: &Entry, from: &JournalEntry) -> bool {
+    let Some(settled) = from.settled else { return false };
+    entry.began_after.map_or_else(
+        || entry.content.seq > from.seq && entry.content.created + ROUNDING >= settled,
+        |seq| seq >= from.seq,
+    )
+}
+
+/// Whether a retry from `from` removes this entry. A signal's value came from outside, so it stays.
+fn is_forgotten(entry: &Entry, from: &JournalEntry) -> bool {
+    let JournalEntry { name, kind, value, .. } = &entry.content;
+    let is_from_outside = matches!(kind, EntryKind::Dependency | EntryKind::Cancel)
+        || (*kind == EntryKind::Signal && value.is_some());
+    !is_from_outside && (*name == from.name || began_after(entry, from))
+}
+
+/// Whether the task's last attempt ended with the failure of this step, in any client's quotes.
+fn has_failed_at(task: &Task, step: &str) -> bool {
+    let error = task.progress().error.as_deref().unwrap_or_default();
+    ['`', '"', '\'']
+        .iter()
+        .any(|quote| error.contains(&format!("step {quote}{step}{quote} failed")))
+}
+
+impl Journals {
+    /// Forgets the entry `name` and what began after it, and cancels the forgotten children.
+    pub(in crate::shard) fn rewind(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        task: &Task,
+        name: &str,
+    ) -> Result<(), RequestError> {
+        let id = task.id;
+        let stored = self.entry(id, name).map(|entry| &entry.content);
+        let Some(from) = stored.filter(|entry| entry.is_from_handler()).cloned() else {
+            // Such a failure was never recorded, so any retry starts there.
+            if has_failed_at(task, name) {
+                return Ok(());
+            }
+            return Err(RequestError::Invalid(clip(format!(
+                "the journal of task {id} has no step `{name}`; `quorate task journal {id}` lists them"
+            ))));
+        };
+
+        let forgotten = self.entries(id, 0).filter(|entry| is_forgotten(entry, &from));
+        let forgotten: Vec<_> =
+            forgotten.map(|it| (it.content.name.clone(), it.content.task)).collect();
+        for (name, child) in forgotten {
+            self.drop_entry(id, &name, cx.store.blobs_mut());
+            self.drop_entry(id, &format!("{}{name}", note::TIMER), cx.store.blobs_mut());
+            if let Some(child) = child {
+                self.cancel_by(cx, child, cx.at.now, "its parent was retried from an earlier step");
+            }
+        }
+        for prefix in [note::RUNNING, note::RETRY, note::DIVERGED] {
+            self.drop_notes(id, prefix, cx.store.blobs_mut());
+        }
+
+        let mut mark = Entry::new(id, note::REWOUND.to_owned(), EntryKind::Step, cx.at.now);
+        mark.content.value = Some(Payload::Inline(from.name.into()));
+        mark.content.settled = Some(cx.at.now);
+        self.append_entry(mark, cx.store.blobs_mut());
+        Ok(())
+    }
+}

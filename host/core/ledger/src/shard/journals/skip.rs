@@ -1,0 +1,66 @@
+//! Skips time in one namespace, so that a test need not wait for its workflows' timers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_types::{TaskState, Time};
+
+use super::records::Entry;
+use super::table::Journals;
+use crate::limits::{SWEEP_MAX, check_name, check_timer};
+use crate::outcome::{Outcome, StepResult};
+use crate::shard::context::Ctx;
+use crate::shard::task::{Phase, Task};
+
+impl Journals {
+    /// Brings sleeps, timeouts and the next attempts of tasks closer. It stops at the first of them,
+    /// because the handler that wakes then may start another.
+    pub(in crate::shard) fn skip_time(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        namespace: &str,
+        ms: u64,
+    ) -> StepResult {
+        check_name("namespace", namespace)?;
+        check_timer("ms", ms)?;
+
+        let is_open_here = |entry: &&Entry| {
+            cx.tasks().unfinished(entry.owner).is_some_and(|task| task.spec.namespace == namespace)
+        };
+        let timers: Vec<Entry> = self.timers().filter(is_open_here).cloned().collect();
+        let retrying = cx.listing().ids(namespace, Some(TaskState::Retrying), None);
+        let next_attempt = |task: &Arc<Task>| match task.progress().stage {
+            Phase::Retrying { at } if at > cx.at.now => Some((at, Task::clone(task))),
+            Phase::Retrying { .. }
+            | Phase::Queued
+            | Phase::Leased(_)
+            | Phase::Suspended
+            | Phase::Completed { .. }
+            | Phase::DeadLetter { .. }
+            | Phase::Cancelled { .. } => None,
+        };
+        let retrying: Vec<_> = retrying.filter_map(|id| next_attempt(cx.task(id)?)).collect();
+
+        let dues = timers.iter().filter_map(|entry| entry.content.due);
+        let first = dues.chain(retrying.iter().map(|(at, _task)| *at)).min();
+        let until_first = first.map(|due| due.0.saturating_sub(cx.at.now.0).div_ceil(1000));
+        let skipped_ms = until_first.map_or(ms, |until| until.min(ms));
+        let skipped = quorate_types::time::micros(Duration::from_millis(skipped_ms));
+        let earlier = |time: Time| Time(time.0.saturating_sub(skipped));
+
+        for mut entry in timers {
+            entry.content.due = entry.content.due.map(earlier);
+            self.store_entry(Arc::new(entry), cx.store.blobs_mut());
+        }
+        for (at, mut task) in retrying {
+            task.progress_mut().stage = Phase::Retrying { at: earlier(at) };
+            cx.store.replace(task);
+        }
+        for _timer in 0..SWEEP_MAX {
+            if !self.fire_timer(cx) {
+                break;
+            }
+        }
+        Ok(Outcome::TimeSkipped(skipped_ms))
+    }
+}

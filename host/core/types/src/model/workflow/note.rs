@@ -1,0 +1,43 @@
+//! Notes: the entries in which workers and the ledger record facts about a run, as opposed to the
+//! handler's own steps and waits. Their names start with `$`. They require feature level 26.
+
+use super::{ENTRY_CANCEL, ENTRY_INTERRUPTED, ENTRY_NAME_BYTES_MAX, EntryKind};
+
+/// Maximum name of a note, bytes: that of an entry, with a prefix and a number.
+pub const NAME_BYTES_MAX: usize = ENTRY_NAME_BYTES_MAX + 32;
+/// Maximum value of a note, and cause of a failed step, bytes.
+pub const VALUE_BYTES_MAX: usize = 16 << 10;
+
+/// `$running/STEP`: the step has been running for a while. Its result removes the note.
+pub const RUNNING: &str = "$running/";
+/// `$retry/N/STEP`: the sleep after the step's Nth failed try, from 0.
+pub const RETRY: &str = "$retry/";
+/// `$timer/NAME`: something outside the journal, such as a native timer, began this entry.
+pub const TIMER: &str = "$timer/";
+/// `$patch/N/NAME`: the Nth call of `patched` with this name, from 0, returned true.
+pub const PATCH: &str = "$patch/";
+/// A replay began new work without asking for a recorded step. The value is a message in JSON.
+pub const DIVERGED: &str = "$diverged";
+/// Written by the ledger: a retry has removed entries, so older copies of the journal are wrong.
+pub const REWOUND: &str = "$rewound";
+/// `$unread/NAME`, written by the ledger: a signal whose name the handler used for something else.
+pub const UNREAD: &str = "$unread/";
+
+/// Whether an entry is a note.
+pub fn is_note(name: &str) -> bool {
+    name.starts_with('$') && name != ENTRY_CANCEL && name != ENTRY_INTERRUPTED
+}
+
+/// The kind with which a worker may write this note, if it may.
+pub fn writable_kind(name: &str) -> Option<EntryKind> {
+    if name.starts_with(RETRY) {
+        return Some(EntryKind::Sleep);
+    }
+    let is_step = [RUNNING, TIMER, PATCH].iter().any(|prefix| name.starts_with(prefix));
+    (is_step || name == DIVERGED).then_some(EntryKind::Step)
+}
+
+/// The step whose next try waits for this note.
+pub fn retried_step(name: &str) -> Option<&str> {
+    name.strip_prefix(RETRY)?.split_once('/').map(|(_number, step)| step)
+}
