@@ -29,6 +29,16 @@ pub mod agent {
     });
 }
 
+pub mod replay {
+    wit_bindgen::generate!({
+        path: ["../../wit/common", "../../wit/replay"],
+        inline: "package quorate:sdk; world replaying { import quorate:replay/replay@0.1.0; }",
+        world: "quorate:sdk/replaying",
+        generate_all,
+        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+    });
+}
+
 pub mod failure {
     wit_bindgen::generate!({
         path: ["../../wit/common", "../../wit/failure-0.0.1"],

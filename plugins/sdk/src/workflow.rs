@@ -18,6 +18,7 @@
 
 use crate::Fault;
 pub use crate::bindings::agent::quorate::workflow::journal;
+pub use crate::bindings::replay::quorate::replay::replay;
 
 /// Runs `function` and records its result, unless an earlier attempt has. A fault is not recorded,
 /// so the next attempt runs the step again.

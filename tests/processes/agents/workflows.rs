@@ -1,5 +1,7 @@
 //! Hosted agents that run workflows on real nodes.
 
+use std::time::Duration;
+
 use quorate_node::builtin::testing::WORKFLOW_PROBE;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::view::TaskView;
@@ -47,7 +49,7 @@ async fn dead_letter(cluster: &TestCluster, script: &str) -> TaskView {
 async fn await_wait(cluster: &TestCluster, task: TaskId, name: &str) {
     until_async(name, async || {
         let task = cluster.client.task_with_workflow(task, Linearizable).await.ok()?;
-        (task.waiting?.on == [name]).then_some(())
+        (task.waiting?.on.join(" ") == name).then_some(())
     })
     .await;
 }
@@ -125,6 +127,118 @@ async fn graceful_cancel_interrupts_every_attempt_at_one_place() {
     let journal = cluster.client.journal(task, Linearizable).await.expect("a journal");
     let has = |name: &str| journal.iter().any(|entry| entry.name == name);
     assert_eq!([has("undo"), has("tidy"), has("b")], [true, true, false], "{journal:?}");
+}
+
+async fn send(cluster: &TestCluster, task: TaskId, signal: &str) {
+    cluster.client.signal(task, signal, signal.to_owned().into()).await.expect("signalled");
+}
+
+async fn names(cluster: &TestCluster, task: TaskId) -> Vec<String> {
+    let journal = cluster.client.journal(task, Linearizable).await.expect("a journal");
+    journal.into_iter().map(|entry| entry.name).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn race_of_signals_and_a_timer_keeps_its_first_winner() {
+    let cluster = one_slot().await;
+    let race = "expect approve; expect reject; timer late 86400000; first approve reject late";
+    let script = format!("{race}; step after-$; signal close");
+
+    let rejected = start(&cluster, &script).await;
+    await_wait(&cluster, rejected, "approve late reject").await;
+    send(&cluster, rejected, "reject").await;
+    await_wait(&cluster, rejected, "close").await;
+    send(&cluster, rejected, "approve").await;
+    send(&cluster, rejected, "close").await;
+    assert_eq!(answers(&cluster, rejected).await, "reject; after-reject@2; close");
+
+    let ignored = start(&cluster, race).await;
+    await_wait(&cluster, ignored, "approve late reject").await;
+    cluster.client.skip_time("default", Duration::from_secs(86_400)).await.expect("skipped");
+    assert_eq!(answers(&cluster, ignored).await, "late");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn spawn_that_follows_a_cancel_is_never_sent() {
+    let cluster = one_slot().await;
+    let script = "signal paid; spawn ship step sent; need ship; on-cancel; step refund";
+    let task = start(&cluster, script).await;
+    await_wait(&cluster, task, "paid").await;
+
+    cluster.run("queue pause default");
+    send(&cluster, task, "paid").await;
+    cluster.run(&format!("task cancel {task} --grace 10m"));
+    cluster.run("queue resume default");
+
+    assert_eq!(finished(&cluster.client, task).await.state, TaskState::Cancelled);
+    assert_eq!(names(&cluster, task).await, ["paid", "$cancel", "$interrupted", "refund"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn signal_with_the_name_of_a_later_step_breaks_nothing() {
+    let cluster = one_slot().await;
+    let task = start(&cluster, "signal go; step refund; sleep nap 1").await;
+    await_wait(&cluster, task, "go").await;
+
+    send(&cluster, task, "refund").await;
+    send(&cluster, task, "go").await;
+    assert_eq!(answers(&cluster, task).await, "go; refund@2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_from_a_step_repeats_it_and_what_followed() {
+    let cluster = one_slot().await;
+    let task = dead_letter(&cluster, "step a; step b; step c; fail-until 2").await;
+    cluster.run(&format!("task retry {} --from b", task.id));
+    assert_eq!(answers(&cluster, task.id).await, "a@1; b@2; c@2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patched_step_runs_only_in_the_turns_after_the_deploy() {
+    let cluster = one_slot().await;
+    let turn = |n: u32| format!("signal m{n}; step file{n}; from 4 patched mail step mail{n}");
+    let task = start(&cluster, &[0, 1, 2, 3].map(turn).join("; ")).await;
+
+    for n in 0..4 {
+        await_wait(&cluster, task, &format!("m{n}")).await;
+        send(&cluster, task, &format!("m{n}")).await;
+    }
+    let expected = "m0; file0@2; m1; file1@3; m2; file2@4; mail2@4; m3; file3@5; mail3@5";
+    assert_eq!(answers(&cluster, task).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn divergence_is_a_warning_and_stops_a_strict_agent_before_its_new_work() {
+    let cluster = one_slot().await;
+    let script = "until 2 step decline; from 2 step pay; sleep nap 1";
+    let reason = "without asking for the recorded `decline`";
+
+    let lenient = start(&cluster, script).await;
+    assert_eq!(answers(&cluster, lenient).await, "pay@2");
+    cluster.exits(&format!("task why {lenient}"), 0, &["warning", reason]);
+
+    let strict = dead_letter(&cluster, &format!("strict; {script}")).await;
+    assert_mentions(&strict.error.expect("a reason"), &[reason]);
+    assert_eq!(names(&cluster, strict.id).await, ["decline", "nap"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loop_with_short_waits_is_not_replayed_at_every_turn() {
+    let cluster = one_slot().await;
+    let task = start(&cluster, "turns 200; done").await;
+
+    assert_eq!(answers(&cluster, task).await, "done");
+    let attempts = read_task(&cluster.client, task).await.attempts;
+    assert!(attempts < 50, "{attempts} attempts");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explanation_names_a_step_that_is_still_running() {
+    let cluster = one_slot().await;
+    let task = start(&cluster, "hang render").await;
+
+    let why = || cluster.run(&format!("task why {task}"));
+    until_async("the note", async || why().find("step `render` has been running for")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

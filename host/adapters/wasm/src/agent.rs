@@ -30,6 +30,7 @@ mod message;
 mod program;
 mod rate;
 mod redact;
+mod replay_calls;
 mod resources;
 mod shape;
 mod state;
@@ -38,6 +39,7 @@ mod wasi_calls;
 mod work;
 pub mod workflow;
 mod workflow_calls;
+mod workflow_history;
 mod workflow_run;
 
 pub use console::LogLimit;

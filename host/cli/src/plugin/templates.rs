@@ -104,6 +104,7 @@ pub(super) fn wit(world: World) -> &'static [TemplateFile] {
         ),
         World::Agent => contract!(
             "workflow.wit" from "workflow/workflow.wit",
+            "deps/replay/replay.wit" from "replay/replay.wit",
             "deps/actions/actions.wit" from "actions/actions.wit",
             "deps/cluster/cluster.wit" from "cluster/cluster.wit",
             "deps/agent/working.wit" from "agent/working.wit",

@@ -4,7 +4,7 @@ use core::str::FromStr;
 
 use quorate_sdk::agent::{Agent, Payload, Work, load, log, reply};
 use quorate_sdk::workflow::journal::{self, ChildOptions, Outcome};
-use quorate_sdk::workflow::step;
+use quorate_sdk::workflow::{replay, step};
 use quorate_sdk::{Fault, invalid};
 
 const CAPABILITY: &str = "flow";
@@ -79,6 +79,33 @@ fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
             journal::signal(name, timeout)?.map_or("timed out".to_owned(), |value| text(&value))
         }
         ["sleep", name, ms] => return journal::sleep(name, number(ms)?).map(|()| None),
+        ["expect", name] => return replay::start_signal(name, None).map(|()| None),
+        ["timer", name, ms] => return replay::start_sleep(name, number(ms)?).map(|()| None),
+        ["strict"] => return replay::set_strict().map(|()| None),
+        ["patched", name, ref rest @ ..] => {
+            return if replay::patched(name)? { run(&rest.join(" "), attempt) } else { Ok(None) };
+        }
+        // These stand for a deploy between two attempts.
+        ["from", first, ref rest @ ..] if attempt >= number(first)? => {
+            return run(&rest.join(" "), attempt);
+        }
+        ["until", last, ref rest @ ..] if attempt < number(last)? => {
+            return run(&rest.join(" "), attempt);
+        }
+        ["from" | "until", ..] => return Ok(None),
+        ["turns", count] => {
+            for turn in 0..number::<u32>(count)? {
+                step(&format!("turn/{turn}"), || Ok(Vec::new()))?;
+                journal::sleep(&format!("pause/{turn}"), 1)?;
+            }
+            return Ok(None);
+        }
+        ["hang", name] => {
+            journal::begin_step(name)?;
+            loop {
+                quorate_sdk::agent::clock::sleep_ms(1_000);
+            }
+        }
         ["send", task, name, value] => {
             return journal::send_signal(task, name, value.as_bytes()).map(|()| None);
         }

@@ -1,11 +1,15 @@
-//! Bindings for `quorate:workflow/agent`, which also serve components of the smaller agent worlds.
+//! Bindings for all interfaces of agents, which serve components of every agent world.
 //! Async imports suspend the fiber; any import may trap.
 
 wasmtime::component::bindgen!({
-    world: "quorate:workflow/agent",
+    inline: "package quorate:node; world agent {
+        include quorate:workflow/agent@0.1.0;
+        import quorate:replay/replay@0.1.0;
+    }",
+    world: "quorate:node/agent",
     path: [
         "../../../wit/common", "../../../wit/host", "../../../wit/agent", "../../../wit/cluster",
-        "../../../wit/actions", "../../../wit/workflow",
+        "../../../wit/actions", "../../../wit/workflow", "../../../wit/replay",
     ],
     imports: {
         "quorate:host/clock.sleep-ms": async | trappable,
@@ -25,6 +29,8 @@ wasmtime::component::bindgen!({
         "quorate:workflow/journal.key": trappable,
         "quorate:workflow/journal.is-cancelling": trappable,
         "quorate:workflow/journal": async | trappable,
+        "quorate:replay/replay.set-strict": trappable,
+        "quorate:replay/replay": async | trappable,
         default: trappable,
     },
     exports: { default: async },

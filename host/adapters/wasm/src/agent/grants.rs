@@ -7,6 +7,7 @@ use crate::error::AdmitError;
 
 pub(crate) const WORLD: &str = "quorate:agent/agent@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
+const REPLAY: &str = "quorate:replay/replay@0.1.0";
 
 /// An interface of `quorate:host`, `quorate:cluster`, `quorate:actions` or `quorate:workflow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +72,9 @@ impl Grant {
 
     /// Returns the grant that allows an import such as `quorate:host/log@0.1.0`.
     pub fn of_import(import: &str) -> Option<Self> {
+        if same_contract(import, REPLAY) {
+            return Some(Self::Journal);
+        }
         Self::ALL.into_iter().find(|grant| same_contract(import, grant.interface()))
     }
 

@@ -3,12 +3,15 @@
 
 use std::sync::Arc;
 
+use quorate_types::feature_level::FEATURE_LEVEL_REPLAY;
 use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::text::clipped;
 use quorate_types::workflow::{
-    EntryContent, EntryKind, JournalEntry, JournalPage, Signal, TIMER_MS_MAX, Wait,
+    EntryContent, EntryKind, JournalEntry, JournalPage, JournalWrite, Signal, TIMER_MS_MAX, Wait,
+    note,
 };
-use quorate_types::{Payload, Submission};
+use quorate_types::{ErrorCode, Payload, Submission};
+use tokio::task::JoinSet;
 
 use super::action_calls::{fault, submission};
 use super::blobs::OnOutage;
@@ -17,10 +20,15 @@ use super::env::AgentEnv;
 use super::host_calls::{self, HostResult};
 use super::state::AgentState;
 use super::workflow::JournalEnv;
-use super::workflow_run::{Need, Run};
+use super::workflow_run::{Need, Run, Settings, note_step};
 use crate::agent::bindings::quorate::actions::tasks;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::workflow::journal::{self, ChildOptions, Ended, Outcome};
+
+/// The time after which a running step is noted in the journal, milliseconds.
+const NOTICE_MS: u64 = 1_000;
+/// The pauses between reads of a timer that is due, milliseconds. After them, the task suspends.
+const TIMER_POLLS_MS: [u64; 5] = [1, 2, 4, 8, 16];
 
 fn journals(env: &dyn AgentEnv) -> Result<&dyn JournalEnv, Fault> {
     let reason = "a workflow needs a cluster; deploy the agent, for example to `quorate dev`";
@@ -32,19 +40,24 @@ fn missing(name: &str) -> Fault {
 }
 
 impl AgentState {
-    fn run(&mut self) -> Result<&mut Run, Fault> {
+    pub(super) fn run(&mut self) -> Result<&mut Run, Fault> {
         journals(&*self.env)?;
         let reason = "a call has no journal; submit a task instead";
         self.workflow.as_deref_mut().ok_or_else(|| Fault::Invalid(reason.to_owned()))
     }
 
     /// Even a first attempt reads the journal, because one attempt can be delivered twice.
-    async fn loaded_run(&mut self) -> Result<&mut Run, Fault> {
-        if !self.run()?.is_loaded {
-            self.merge_pages(JournalPage { entries: Vec::new(), more: true }).await?;
-            self.run()?.is_loaded = true;
+    pub(super) async fn loaded_run(&mut self) -> Result<&mut Run, Fault> {
+        if self.run()?.loaded_ms.is_none() {
+            self.read_changes().await?;
+            let now_ms = self.env.now_ms();
+            self.run()?.loaded_ms = Some(now_ms);
         }
         self.run()
+    }
+
+    async fn read_changes(&mut self) -> Result<(), Fault> {
+        self.merge_pages(JournalPage { entries: Vec::new(), more: true }).await
     }
 
     /// Adds a page to the run's copy of the journal, and then the pages that follow it.
@@ -64,13 +77,22 @@ impl AgentState {
     }
 
     /// Commits the run's changes. Never returns if `wait` suspends the task.
-    async fn write_changes(&mut self, wait: Option<Wait>) -> Result<(), Fault> {
+    pub(super) async fn write_changes(&mut self, wait: Option<Wait>) -> Result<(), Fault> {
         let (env, mut wait) = (Arc::clone(&self.env), wait);
         while wait.is_some() || self.run()?.has_changes() {
             let write = self.run()?.next_write(wait.as_ref());
-            wait = wait.filter(|_wait| write.suspend.is_none());
-            // A conflict is a lost lease, or a signal that the next attempt will find.
-            let written = journals(&*env)?.write(write).await.map_err(host_calls::fault)?;
+            let has_wait = write.suspend.is_some();
+            let has_notes = write.level() == FEATURE_LEVEL_REPLAY;
+            let written = match journals(&*env)?.write(write).await {
+                Err(error) if has_notes && error.code() == ErrorCode::NeedsUpgrade => {
+                    self.run()?.drop_notes();
+                    continue;
+                }
+                // A conflict is a lost lease, or a signal that the next attempt will find.
+                written => written.map_err(host_calls::fault)?,
+            };
+
+            wait = wait.filter(|_wait| !has_wait);
             if written.suspended {
                 // The node drops this work once it sees that the lease has ended.
                 self.console.lock().flush();
@@ -85,14 +107,16 @@ impl AgentState {
     /// Ends the run after `handle` has returned, and commits the changes that are left.
     pub(super) async fn finish_workflow(&mut self, has_succeeded: bool) -> Result<(), Fault> {
         let Some(run) = &mut self.workflow else { return Ok(()) };
-        if has_succeeded {
+        let verdict = if has_succeeded { run.check_success() } else { Ok(()) };
+        if has_succeeded && verdict.is_ok() {
             run.go_on();
         }
+
         let written =
             if run.has_changes() { Box::pin(self.write_changes(None)).await } else { Ok(()) };
         let held = self.workflow.take().map_or(0, |run| run.held_bytes);
         self.release_bytes(held);
-        written
+        verdict.and(written)
     }
 
     /// Takes a name, and makes space for its entry. Returns whether the journal already has it.
@@ -110,25 +134,95 @@ impl AgentState {
         Ok(())
     }
 
-    /// Adds a signal or a sleep, and waits for it.
-    async fn wait_for_new(&mut self, name: &str, content: EntryContent) -> Result<(), Fault> {
+    /// Adds a signal or a sleep, unless the journal has it. Returns whether it is new.
+    pub(super) async fn start_wait(
+        &mut self,
+        name: &str,
+        content: EntryContent,
+    ) -> Result<bool, Fault> {
         if let EntryContent::Sleep { sleep_ms: ms } | EntryContent::Signal { timeout_ms: Some(ms) } =
             content
             && ms > TIMER_MS_MAX
         {
             return Err(Fault::Invalid(format!("a wait of {ms} ms exceeds {TIMER_MS_MAX} ms")));
         }
-        if !self.claim(name, content.kind()).await? {
-            let run = self.run()?;
-            run.interrupt(&[name])?;
-            run.add(name.to_owned(), content);
+        if self.claim(name, content.kind()).await? {
+            return Ok(false);
+        }
+
+        let run = self.run()?;
+        run.interrupt(&[name])?;
+        run.add(name.to_owned(), content);
+        Ok(true)
+    }
+
+    /// Adds a signal or a sleep, and waits for it.
+    async fn wait_for_new(&mut self, name: &str, content: EntryContent) -> Result<(), Fault> {
+        let timer_ms = match content {
+            EntryContent::Sleep { sleep_ms } => Some(sleep_ms),
+            EntryContent::Signal { timeout_ms } => timeout_ms,
+            EntryContent::Step { .. } | EntryContent::Child { .. } => None,
+        };
+        if self.start_wait(name, content).await?
+            && let Some(ms) = timer_ms
+        {
+            self.stay_for_timer(name, ms).await?;
         }
         self.wait(&[name.to_owned()], Need::All).await
     }
 
+    /// Waits for a short timer in the instance, so that a loop of them is not replayed at each turn.
+    async fn stay_for_timer(&mut self, name: &str, ms: u64) -> Result<(), Fault> {
+        let env = Arc::clone(&self.env);
+        if !self.run()?.may_stay_for(ms, env.now_ms()) {
+            return Ok(());
+        }
+        // The task's run timeout may rule it out.
+        self.settings().await?;
+        if !self.run()?.may_stay_for(ms, env.now_ms()) {
+            return Ok(());
+        }
+
+        self.write_changes(None).await?;
+        env.sleep(ms).await;
+        for pause_ms in TIMER_POLLS_MS {
+            env.sleep(pause_ms).await;
+            self.read_changes().await?;
+            if self.stored(name)?.settled.is_some() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes in the journal that a step is running, unless the returned set is dropped soon.
+    fn notice_of(&mut self, step: &str) -> Result<JoinSet<()>, Fault> {
+        let env = Arc::clone(&self.env);
+        let run = self.run()?;
+        let entry = note_step(format!("{}{step}", note::RUNNING), &true.into(), NOTICE_MS);
+        let write = JournalWrite {
+            task: run.task,
+            token: run.token,
+            after: run.seq(),
+            entries: vec![entry],
+            handled: Vec::new(),
+            suspend: None,
+        };
+
+        let mut notice = JoinSet::new();
+        notice.spawn(async move {
+            env.sleep(NOTICE_MS).await;
+            if let Some(journals) = env.journals() {
+                // Only `task why` misses a note that is refused.
+                journals.write(write).await.ok();
+            }
+        });
+        Ok(notice)
+    }
+
     async fn join_tasks(&mut self, names: &[String], need: Need) -> Result<(), Fault> {
         let run = self.loaded_run().await?;
-        names.iter().try_for_each(|name| run.check_is_task(name))?;
+        names.iter().try_for_each(|name| run.check_is_awaitable(name))?;
         run.go_on();
         self.wait(names, need).await
     }
@@ -170,7 +264,13 @@ impl AgentState {
     }
 
     async fn held_outcome(&mut self, name: &str) -> Result<Outcome, Fault> {
-        let JournalEntry { kind, value, error, .. } = self.whole_entry(name).await?;
+        if self.run()?.is_withheld(name) {
+            return Ok(Outcome::Failed("it was cancelled".to_owned()));
+        }
+        let JournalEntry { kind, value, error, timed_out, .. } = self.whole_entry(name).await?;
+        if timed_out {
+            return Ok(Outcome::Failed("it timed out".to_owned()));
+        }
         if let Some(error) = error {
             self.hold_bytes(error.len() as u64)?;
             if kind == EntryKind::Child {
@@ -189,14 +289,17 @@ impl AgentState {
         Ok(self.outcomes(&[name]).await?.swap_remove(0))
     }
 
-    async fn inherited(&mut self) -> Result<(String, u8), Fault> {
+    async fn settings(&mut self) -> Result<Settings, Fault> {
         let env = Arc::clone(&self.env);
         let run = self.run()?;
-        if let Some(inherited) = &run.inherited {
-            return Ok(inherited.clone());
+        if let Some(settings) = &run.settings {
+            return Ok(settings.clone());
         }
+
         let spec = journals(&*env)?.spec(run.task).await.map_err(fault)?;
-        Ok(run.inherited.insert((spec.queue, spec.priority)).clone())
+        let run_timeout_ms = spec.timeouts.run_ms;
+        let settings = Settings { queue: spec.queue, priority: spec.priority, run_timeout_ms };
+        Ok(run.settings.insert(settings).clone())
     }
 
     async fn child(
@@ -205,7 +308,7 @@ impl AgentState {
         input: Vec<u8>,
         options: ChildOptions,
     ) -> Result<Submission, Fault> {
-        let (queue, priority) = self.inherited().await?;
+        let Settings { queue, priority, .. } = self.settings().await?;
         let spec = tasks::Spec {
             capabilities: vec![capability],
             input: tasks::Content::Inline(Vec::new()),
@@ -245,9 +348,9 @@ impl journal::Host for AgentState {
         // The step's side effect may depend on the children and decisions before it.
         or_fault!(self.write_changes(None).await);
         let now_ms = self.env.now_ms();
-        let run = or_fault!(self.run());
-        or_fault!(run.interrupt(&[&name]));
-        run.start_step(name, now_ms);
+        or_fault!(or_fault!(self.run()).interrupt(&[&name]));
+        let notice = or_fault!(self.notice_of(&name));
+        or_fault!(self.run()).start_step(name, now_ms, notice);
         Ok(Ok(None))
     }
 
@@ -278,7 +381,7 @@ impl journal::Host for AgentState {
         input: Vec<u8>,
         options: Option<ChildOptions>,
     ) -> HostResult<()> {
-        if or_fault!(self.loaded_run().await).entry(&name).is_some() {
+        if or_fault!(self.loaded_run().await).stored_kind(&name, EntryKind::Child).is_some() {
             return Ok(self.claim(&name, EntryKind::Child).await.map(drop));
         }
         let options = options.unwrap_or(DEFAULT_OPTIONS);
@@ -287,12 +390,29 @@ impl journal::Host for AgentState {
         // A child that is refused leaves its name free.
         or_fault!(self.claim(&name, EntryKind::Child).await);
         let run = or_fault!(self.run());
+        // A program's end is not seen here, so it cannot be interrupted later.
+        if !run.batches_children {
+            or_fault!(run.interrupt(&[&name]));
+        }
+        if run.is_cancel_pending() {
+            run.withhold(name);
+            return Ok(Ok(()));
+        }
+
         run.add(name, EntryContent::Child { submission, detached });
         Ok(if run.batches_children { Ok(()) } else { self.write_changes(None).await })
     }
 
     async fn task_id(&mut self, name: String) -> HostResult<String> {
         or_fault!(or_fault!(self.loaded_run().await).check_is_task(&name));
+        let run = or_fault!(self.run());
+        if run.is_withheld(&name) {
+            or_fault!(run.interrupt(&[&name]));
+            return Ok(Err(Fault::Invalid(format!(
+                "the child `{name}` was cancelled before it began"
+            ))));
+        }
+
         or_fault!(self.write_changes(None).await);
         Ok(self.stored(&name).map(|entry| entry.task.unwrap_or_default().to_string()))
     }
@@ -307,7 +427,10 @@ impl journal::Host for AgentState {
         let run = or_fault!(self.run());
         let entries = names.iter().filter_map(|name| run.entry(name));
         let first = entries.filter(|entry| entry.settled.is_some()).min_by_key(|entry| entry.seq);
-        let Some(name) = first.map(|entry| entry.name.clone()) else {
+        // A withheld child has been cancelled since the interruption, before anything later settled.
+        let withheld =
+            names.iter().find(|name| run.is_withheld(name)).filter(|_| run.was_interrupted());
+        let Some(name) = withheld.or(first.map(|entry| &entry.name)).cloned() else {
             return Ok(Err(Fault::Invalid("`first` needs at least one child".to_owned())));
         };
         Ok(self.outcome(name.clone()).await.map(|outcome| Ended { name, outcome }))

@@ -8,10 +8,12 @@ use quorate_types::worker::Deferral;
 use quorate_types::workflow::{
     ENTRY_CANCEL, ENTRY_INTERRUPTED, ENTRY_NAME_BYTES_MAX, EntryContent, EntryKind,
     JOURNAL_ENTRIES_MAX, JournalEntry, JournalWrite, NewEntry, WAIT_NAMES_MAX, WRITE_BYTES_MAX,
-    WRITE_ENTRIES_MAX, Wait,
+    WRITE_ENTRIES_MAX, Wait, note,
 };
 use quorate_types::{Payload, TaskId, Token, cbor};
+use tokio::task::JoinSet;
 
+use super::workflow_history::History;
 use crate::agent::bindings::quorate::common::types::Fault;
 
 /// A write has three parts of this size: its entries, its handled names and its wait. The last
@@ -22,6 +24,12 @@ const PART_BYTES: usize = WRITE_BYTES_MAX / 3;
 /// Children's results can make a journal far larger than an instance's memory.
 const COPY_BYTES_MAX: usize = 4 << 20;
 
+/// From this many entries, a replay costs more than waiting for a short timer in the instance.
+const KEPT_ALIVE_ENTRIES_MIN: usize = 16;
+/// An attempt waits in its instance only until it is this old, milliseconds, so that other tasks get
+/// the slot in turn.
+const KEPT_ALIVE_MS_MAX: u64 = 1_000;
+
 /// The number of a wait's entries that must settle.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
@@ -29,30 +37,53 @@ pub(super) enum Need {
     All,
 }
 
+#[derive(Clone)]
+pub(super) struct Settings {
+    pub(super) queue: String,
+    pub(super) priority: u8,
+    pub(super) run_timeout_ms: Option<u64>,
+}
+
+struct RunningStep {
+    started_ms: u64,
+    /// The journal's `seq` at the start.
+    began_after: u64,
+    /// Writes the note that the step is still running, unless it is dropped first.
+    _notice: JoinSet<()>,
+}
+
 /// The workflow state of one delivery of a task.
 pub(crate) struct Run {
     pub(super) task: TaskId,
-    token: Token,
-    /// Whether the stored journal has been read.
-    pub(super) is_loaded: bool,
+    pub(super) token: Token,
+    /// The time at which the stored journal was read, milliseconds.
+    pub(super) loaded_ms: Option<u64>,
+    pub(super) is_strict: bool,
+    history: History,
+    /// The divergence that has stopped a strict attempt.
+    divergence: Option<String>,
+    /// The children that were spawned between a graceful cancel and the interruption.
+    withheld: BTreeSet<String>,
     /// Whether `spawn` may leave its child to a later write.
     pub(crate) batches_children: bool,
-    /// The task's queue and priority, once a child has needed them.
-    pub(super) inherited: Option<(String, u8)>,
+    /// The parts of the task's definition that matter here, once they have been needed.
+    pub(super) settings: Option<Settings>,
     /// The memory that is reserved for `entries`.
     pub(super) held_bytes: u64,
     entries: BTreeMap<String, JournalEntry>,
     entries_bytes: usize,
     /// The entries whose value or error the copy leaves out.
     abridged: BTreeSet<String>,
+    /// The signals that arrived before any wait for them. An abridged entry does not show that.
+    early_signals: BTreeSet<String>,
     /// The page that was last read for an abridged entry.
     pub(super) reread: Vec<JournalEntry>,
     /// The highest `seq` read. The copy has no gap below it.
     seq: u64,
     /// The names that this attempt has used.
     claimed: BTreeMap<String, EntryKind>,
-    /// The steps that have begun and not ended, with their start in milliseconds.
-    running: BTreeMap<String, u64>,
+    /// The steps that have begun and not ended.
+    running: BTreeMap<String, RunningStep>,
     /// At most one write's worth. Entries stay here if their write fails, so later ones fail too.
     unwritten: Vec<NewEntry>,
     unwritten_bytes: usize,
@@ -61,6 +92,11 @@ pub(crate) struct Run {
     /// Failed children that it has gone on after, which the journal does not know yet.
     handled: BTreeSet<String>,
     was_interrupted: bool,
+}
+
+pub(super) fn note_step(name: String, value: &serde_json::Value, took_ms: u64) -> NewEntry {
+    let result = Ok(Payload::Inline(value.to_string().into()));
+    NewEntry::new(name, EntryContent::Step { result, took_ms })
 }
 
 fn invalid<T>(name: &str, defect: &str) -> Result<T, Fault> {
@@ -73,13 +109,18 @@ impl Run {
         Self {
             task,
             token,
-            is_loaded: false,
+            loaded_ms: None,
+            is_strict: false,
+            history: History::default(),
+            divergence: None,
+            withheld: BTreeSet::new(),
             batches_children: true,
-            inherited: None,
+            settings: None,
             held_bytes: 0,
             entries: BTreeMap::new(),
             entries_bytes: 0,
             abridged: BTreeSet::new(),
+            early_signals: BTreeSet::new(),
             reread: Vec::new(),
             seq: 0,
             claimed: BTreeMap::new(),
@@ -122,6 +163,15 @@ impl Run {
     pub(super) fn merge(&mut self, changed: Vec<JournalEntry>) -> u64 {
         for mut entry in changed {
             self.seq = self.seq.max(entry.seq);
+            if entry.is_early_signal() {
+                self.early_signals.insert(entry.name.clone());
+            } else {
+                self.early_signals.remove(&entry.name);
+            }
+            if self.loaded_ms.is_none() {
+                self.history.on_recorded(&entry);
+            }
+
             let has_content = entry.value.is_some() || entry.error.is_some();
             if has_content && self.entries_bytes > COPY_BYTES_MAX && entry.name != ENTRY_INTERRUPTED
             {
@@ -137,7 +187,8 @@ impl Run {
 
     /// Takes a name for a step, a child or a wait. Returns whether the journal has its entry.
     pub(super) fn claim(&mut self, name: &str, kind: EntryKind) -> Result<bool, Fault> {
-        let stored = self.entry(name).map(|entry| entry.kind);
+        self.check_divergence()?;
+        let stored = self.stored_kind(name, kind);
         if name.is_empty() || name.len() > ENTRY_NAME_BYTES_MAX {
             return invalid(name, &format!("must have 1 to {ENTRY_NAME_BYTES_MAX} bytes"));
         } else if name.starts_with('$') {
@@ -150,8 +201,80 @@ impl Run {
             return invalid(name, &format!("exceeds the limit of {JOURNAL_ENTRIES_MAX} entries"));
         }
         self.claimed.insert(name.to_owned(), kind);
+        self.history.on_asked(name);
+        if stored.is_none() {
+            self.judge(name)?;
+        }
         self.go_on();
         Ok(stored.is_some())
+    }
+
+    /// The kind of a stored entry. An early signal gives way to an entry of another kind.
+    pub(super) fn stored_kind(&self, name: &str, wanted: EntryKind) -> Option<EntryKind> {
+        let gives_way = wanted != EntryKind::Signal && self.early_signals.contains(name);
+        self.entry(name).map(|entry| entry.kind).filter(|_kind| !gives_way)
+    }
+
+    /// Warns or fails if beginning `new` skips recorded work.
+    fn judge(&mut self, new: &str) -> Result<(), Fault> {
+        let Some(message) = self.history.divergence(new) else { return Ok(()) };
+        if self.is_strict {
+            self.divergence = Some(message);
+        } else if self.entry(note::DIVERGED).is_none() {
+            tracing::warn!(task = %self.task, "{message}");
+            self.push(note_step(note::DIVERGED.to_owned(), &message.into(), 0));
+        }
+        self.check_divergence()
+    }
+
+    fn check_divergence(&self) -> Result<(), Fault> {
+        self.divergence.clone().map_or(Ok(()), |message| Err(Fault::Invalid(message)))
+    }
+
+    /// Returns whether this call of `patched` is true, and the name of the note that records it.
+    pub(super) fn patched(&mut self, name: &str) -> Result<(bool, String), Fault> {
+        self.check_divergence()?;
+        if name.is_empty() || name.len() > ENTRY_NAME_BYTES_MAX {
+            return invalid(name, &format!("must have 1 to {ENTRY_NAME_BYTES_MAX} bytes"));
+        }
+
+        let note = format!("{}{}/{name}", note::PATCH, self.history.count_patch(name));
+        let is_recorded = self.entry(&note).is_some();
+        let is_true = is_recorded || !self.history.is_in_past();
+        if is_true && !is_recorded {
+            self.push(note_step(note.clone(), &true.into(), 0));
+        }
+        Ok((is_true, note))
+    }
+
+    /// Whether a graceful cancel has arrived, and has yet to interrupt the agent.
+    pub(super) fn is_cancel_pending(&self) -> bool {
+        !self.was_interrupted && self.entries.contains_key(ENTRY_CANCEL)
+    }
+
+    pub(super) fn withhold(&mut self, child: String) {
+        self.withheld.insert(child);
+    }
+
+    pub(super) fn is_withheld(&self, child: &str) -> bool {
+        self.withheld.contains(child)
+    }
+
+    /// Fails if the agent's success would hide a divergence, or a child that was never created.
+    pub(super) fn check_success(&self) -> Result<(), Fault> {
+        self.check_divergence()?;
+        let withheld = self.withheld.first().filter(|_child| !self.was_interrupted);
+        withheld.map_or(Ok(()), |name| {
+            Err(Fault::Invalid(format!("the task was cancelled at `{name}`")))
+        })
+    }
+
+    /// Whether the journal is long enough, and the attempt young enough, to wait in the instance.
+    pub(super) fn may_stay_for(&self, ms: u64, now_ms: u64) -> bool {
+        let age_ms = now_ms.saturating_sub(self.loaded_ms.unwrap_or(now_ms));
+        let run_timeout_ms = self.settings.as_ref().and_then(|settings| settings.run_timeout_ms);
+        let limit_ms = run_timeout_ms.map_or(KEPT_ALIVE_MS_MAX, |ms| KEPT_ALIVE_MS_MAX.min(ms / 2));
+        self.entries.len() >= KEPT_ALIVE_ENTRIES_MIN && age_ms + ms <= limit_ms
     }
 
     /// Notes that the agent has dealt with the failures that it has seen so far.
@@ -163,28 +286,43 @@ impl Run {
         self.seen_failures.insert(name.to_owned());
     }
 
-    pub(super) fn start_step(&mut self, name: String, now_ms: u64) {
-        self.running.insert(name, now_ms);
+    pub(super) fn start_step(&mut self, name: String, now_ms: u64, notice: JoinSet<()>) {
+        let step = RunningStep { started_ms: now_ms, began_after: self.seq, _notice: notice };
+        self.running.insert(name, step);
     }
 
     /// Returns the time that a running step has taken, milliseconds.
     pub(super) fn step_time(&self, name: &str, now_ms: u64) -> Result<u64, Fault> {
         match self.running.get(name) {
-            Some(started) => Ok(now_ms.saturating_sub(*started)),
+            Some(step) => Ok(now_ms.saturating_sub(step.started_ms)),
             None => invalid(name, "is no running step; `begin-step` must return none first"),
         }
     }
 
     pub(super) fn add(&mut self, name: String, content: EntryContent) {
-        self.running.remove(&name);
-        let entry = NewEntry::new(name, content);
+        let began_after = self.running.remove(&name).map(|step| step.began_after);
+        let began_after = began_after.filter(|seq| *seq < self.seq);
+        if content.kind() != EntryKind::Signal && self.early_signals.remove(&name) {
+            self.entries.remove(&name);
+            self.abridged.remove(&name);
+        }
+        self.push(NewEntry { began_after, ..NewEntry::new(name, content) });
+    }
+
+    fn push(&mut self, entry: NewEntry) {
         self.unwritten_bytes += cbor::length(&entry);
         self.unwritten.push(entry);
     }
 
+    /// Leaves out what a cluster below feature level 26 refuses.
+    pub(super) fn drop_notes(&mut self) {
+        self.unwritten.retain(|entry| !note::is_note(&entry.name));
+        self.unwritten.iter_mut().for_each(|entry| entry.began_after = None);
+    }
+
     pub(super) fn has_full_write(&self) -> bool {
-        // One place is left for the record of an interruption.
-        self.unwritten.len() >= WRITE_ENTRIES_MAX - 1 || self.unwritten_bytes >= PART_BYTES
+        // Places are left for the records of a divergence and an interruption.
+        self.unwritten.len() >= WRITE_ENTRIES_MAX - 2 || self.unwritten_bytes >= PART_BYTES
     }
 
     pub(super) fn has_changes(&self) -> bool {
@@ -211,11 +349,20 @@ impl Run {
     }
 
     pub(super) fn check_is_task(&self, name: &str) -> Result<(), Fault> {
-        let kind = self.entry(name).map(|entry| entry.kind).or(self.claimed.get(name).copied());
+        let kind = self.claimed.get(name).copied().or(self.entry(name).map(|entry| entry.kind));
         if matches!(kind, Some(EntryKind::Child | EntryKind::Dependency)) {
             return Ok(());
         }
         invalid(name, "is neither a child nor a dependency of this task; call `spawn` first")
+    }
+
+    /// Checks a name of `all` or `first`, which may also be that of a signal or a sleep.
+    pub(super) fn check_is_awaitable(&self, name: &str) -> Result<(), Fault> {
+        self.check_divergence()?;
+        match self.claimed.get(name) {
+            Some(EntryKind::Signal | EntryKind::Sleep) => Ok(()),
+            Some(_) | None => self.check_is_task(name),
+        }
     }
 
     /// Returns the wait on which to suspend, or `None` if enough entries have settled. Those that
@@ -229,7 +376,7 @@ impl Run {
             if settled.is_none_or(|entry| entry.seq > cancel) {
                 late.push(name.as_str());
             }
-            if settled.is_none() {
+            if settled.is_none() && !(self.was_interrupted && self.is_withheld(name)) {
                 pending.push(name);
             }
         }
@@ -258,8 +405,9 @@ impl Run {
     /// Fails if a graceful cancel applies here. `unmet` has the name of a new entry, or the names
     /// that a wait lacked at the cancel. The first of them identifies the place for later attempts.
     pub(super) fn interrupt(&mut self, unmet: &[&str]) -> Result<(), Fault> {
-        let is_due = !self.was_interrupted && self.entries.contains_key(ENTRY_CANCEL);
-        let Some(first) = unmet.first().filter(|_first| is_due) else { return Ok(()) };
+        let Some(first) = unmet.first().filter(|_first| self.is_cancel_pending()) else {
+            return Ok(());
+        };
         if let Some(recorded) = self.entry(ENTRY_INTERRUPTED) {
             let Some(Payload::Inline(place)) = &recorded.value else { return Ok(()) };
             let place: String = serde_json::from_slice(place).unwrap_or_default();

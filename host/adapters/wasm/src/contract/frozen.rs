@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
 /// In dependency order.
-const PACKAGES: [&str; 9] = [
+const PACKAGES: [&str; 10] = [
     "common",
     "host",
     "balancer",
@@ -19,6 +19,7 @@ const PACKAGES: [&str; 9] = [
     "cluster",
     "actions",
     "workflow",
+    "replay",
     "failure-0.0.1",
     "failure",
 ];

@@ -1,0 +1,59 @@
+//! Compares what an agent asks for with what earlier attempts recorded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_types::Time;
+use quorate_types::workflow::{EntryKind, JournalEntry};
+
+#[derive(Default)]
+pub(super) struct History {
+    /// The recorded steps and children that this attempt has not asked for.
+    unasked: BTreeSet<String>,
+    /// The entry that the agent created last, until this attempt asks for it.
+    last: Option<(Time, String)>,
+    /// The number of calls of `patched`, by name.
+    patches: BTreeMap<String, u32>,
+}
+
+impl History {
+    /// Takes the entries of the stored journal, in the order of their `seq`.
+    pub(super) fn on_recorded(&mut self, entry: &JournalEntry) {
+        if !entry.is_from_handler() {
+            return;
+        }
+
+        if matches!(entry.kind, EntryKind::Step | EntryKind::Child) {
+            self.unasked.insert(entry.name.clone());
+        }
+        if self.last.as_ref().is_none_or(|(created, _name)| *created <= entry.created) {
+            self.last = Some((entry.created, entry.name.clone()));
+        }
+    }
+
+    pub(super) fn on_asked(&mut self, name: &str) {
+        self.unasked.remove(name);
+        self.last.take_if(|(_created, last)| last == name);
+    }
+
+    /// Whether an earlier attempt got further than this one has.
+    pub(super) const fn is_in_past(&self) -> bool {
+        self.last.is_some()
+    }
+
+    /// Returns the number of earlier calls of `patched` with this name.
+    pub(super) fn count_patch(&mut self, name: &str) -> u32 {
+        let calls = self.patches.entry(name.to_owned()).or_default();
+        *calls += 1;
+        *calls - 1
+    }
+
+    /// Describes the divergence, if beginning `new` is one. Only the first is reported.
+    pub(super) fn divergence(&mut self, new: &str) -> Option<String> {
+        let skipped = std::mem::take(&mut self.unasked).pop_first()?;
+        Some(format!(
+            "the replay diverged: it began `{new}` without asking for the recorded `{skipped}`; \
+             guard changed code with `patched`, and move whatever can differ between attempts \
+             into a step"
+        ))
+    }
+}
