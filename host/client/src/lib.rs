@@ -42,4 +42,6 @@ pub use stream::{
 pub use tasks::output::{OutputEvent, TaskOutput};
 pub use tasks::watch::TaskStream;
 pub use tasks::workflows::{GraphTask, WithWorkflow, WorkflowPage, WorkflowTree};
-pub use worker_loop::{Child, EntryValue, Job, JobError, Worker, WorkflowFailure};
+pub use worker_loop::{
+    Child, EntryValue, Job, JobError, ReplayProblem, StepOptions, Worker, WorkflowFailure,
+};

@@ -3,32 +3,35 @@
 mod attempt;
 mod failure;
 mod feed;
+mod functions;
 mod job;
 mod persist;
 mod poll;
+mod replay_check;
 mod results;
 mod slots;
 mod threads;
 mod workflow;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 #[cfg(unix)]
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, stream};
 use quorate_types::http::Registration;
+use quorate_types::task::NAMESPACE_DEFAULT;
 
 use self::attempt::Attempts;
 pub use self::failure::{JobError, WorkflowFailure};
+use self::functions::{Function, Functions};
 pub use self::job::Job;
 use self::poll::Poller;
-pub use self::workflow::{Child, EntryValue};
+pub use self::replay_check::ReplayProblem;
+use self::workflow::Mode;
+pub use self::workflow::{Child, EntryValue, StepOptions};
 use crate::client::Client;
 use crate::error::ClientError;
 
@@ -37,8 +40,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 /// A signal within this time of the first is a copy, as when a parent process forwards a Ctrl-C.
 #[cfg(unix)]
 const SIGNAL_REPEAT: Duration = Duration::from_secs(1);
-
-type Function = Arc<dyn Fn(Job) -> BoxFuture<'static, Result<Bytes, JobError>> + Send + Sync>;
 
 /// An external agent. It registers, polls, renews leases, fetches and stores blobs, reports
 /// outcomes, fails over between nodes and drains when it stops.
@@ -57,7 +58,7 @@ type Function = Arc<dyn Fn(Job) -> BoxFuture<'static, Result<Bytes, JobError>> +
 pub struct Worker {
     client: Client,
     registration: Registration,
-    functions: BTreeMap<String, Function>,
+    functions: Functions,
     drain_timeout: Duration,
 }
 
@@ -74,7 +75,7 @@ impl Worker {
         let name = format!("worker-{:012x}", (unique >> 64) & 0xffff_ffff_ffff);
         let registration =
             Registration { calls: true, ..Registration::new(name, Vec::<String>::new(), 1) };
-        Self { client, registration, functions: BTreeMap::new(), drain_timeout: DRAIN_TIMEOUT }
+        Self { client, registration, functions: Functions::default(), drain_timeout: DRAIN_TIMEOUT }
     }
 
     /// Sets the agent's name. Two processes with one name evict each other.
@@ -137,11 +138,29 @@ impl Worker {
         Fut: Future<Output = Result<T, JobError>> + Send + 'static,
         T: Into<Bytes> + 'static,
     {
-        let erased: Function = Arc::new(move |job: Job| {
-            function(job).map(|outcome| outcome.map(Into::<Bytes>::into)).boxed()
-        });
-        self.functions.insert(capability.into(), erased);
+        self.functions.insert(capability.into(), Mode::Lenient, function);
         self
+    }
+
+    /// Like [`Self::task`], for a workflow that must not go on once a replay has diverged: the task
+    /// becomes a dead letter before it begins new work without having asked for a recorded step.
+    pub fn strict_task<F, Fut, T>(mut self, capability: impl Into<String>, function: F) -> Self
+    where
+        F: Fn(Job) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, JobError>> + Send + 'static,
+        T: Into<Bytes> + 'static,
+    {
+        self.functions.insert(capability.into(), Mode::Strict, function);
+        self
+    }
+
+    /// Replays the waiting runs of the worker's namespace against its functions, and returns those
+    /// that would diverge or begin new steps in their past. Call it before deploying changed code.
+    ///
+    /// It runs no step and writes nothing. Code outside steps does run.
+    pub async fn check_replay(&self) -> Result<Vec<ReplayProblem>, ClientError> {
+        let namespace = self.registration.namespace.as_deref().unwrap_or(NAMESPACE_DEFAULT);
+        replay_check::check(&self.client, namespace, &self.functions).await
     }
 
     /// Serves until SIGTERM or SIGINT, and then drains. Another signal ends the drain, unless it
@@ -177,7 +196,7 @@ impl Worker {
 
     async fn serve(self, stops: impl Stream<Item = ()>) -> Result<(), ClientError> {
         let Self { client, mut registration, functions, drain_timeout } = self;
-        registration.capabilities = functions.keys().cloned().collect();
+        registration.capabilities = functions.capabilities().into_iter().collect();
         let attempts = Attempts::new(client.clone(), functions, registration.slots);
         let mut poller = Poller::new(client, registration, attempts);
         let mut stops = pin!(stops);

@@ -1,115 +1,16 @@
 //! The workflow methods of the Rust client's worker against a real node.
 
 use std::collections::BTreeMap;
-use std::future::pending;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use parking_lot::Mutex;
-use quorate_client::{CallRequest, Client, GraphTask, Job, JobError, Worker, WorkflowFailure};
+use quorate_client::{CallRequest, GraphTask, JobError, WorkflowFailure};
+use quorate_types::TaskState;
 use quorate_types::service::Consistency::Linearizable;
-use quorate_types::view::TaskView;
-use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
-use tokio::task::JoinSet;
 
-use crate::harness::{TIMEOUT, TestCluster, assert_mentions, finished, until_async};
-
-const DAY: Duration = Duration::from_secs(86_400);
-
-/// The side effects of a test's functions.
-#[derive(Clone, Default)]
-struct Effects(Arc<Mutex<Vec<String>>>);
-
-impl Effects {
-    /// Notes an effect, and returns how often it has happened.
-    fn note(&self, effect: &str) -> usize {
-        let mut effects = self.0.lock();
-        effects.push(effect.to_owned());
-        effects.iter().filter(|noted| *noted == effect).count()
-    }
-
-    /// A step that has its name as its effect and its result.
-    async fn step(&self, job: &Job, name: &str) -> Result<String, JobError> {
-        job.step(name, || async {
-            self.note(name);
-            Ok(name.to_owned())
-        })
-        .await
-    }
-
-    fn list(&self) -> String {
-        self.0.lock().join(" ")
-    }
-}
-
-/// A node, and a worker with one slot that serves `flow` and the children's capabilities.
-struct Setup {
-    client: Client,
-    effects: Effects,
-    _worker: JoinSet<()>,
-    _cluster: TestCluster,
-}
-
-impl Setup {
-    async fn start<F>(flow: fn(Job, Effects) -> F) -> Self
-    where
-        F: Future<Output = Result<String, JobError>> + Send + 'static,
-    {
-        let (cluster, effects) = (TestCluster::of(1).await, Effects::default());
-        let (of_flow, of_child) = (effects.clone(), effects.clone());
-        let worker = Worker::new(cluster.connect())
-            .task("flow", move |job: Job| flow(job, of_flow.clone()))
-            .task("copy", |job: Job| async move { Ok(job.data) })
-            .task("fail-once", move |job: Job| {
-                let effects = of_child.clone();
-                async move {
-                    match effects.note(job.text()?) {
-                        1 => Err(JobError::permanent("broken")),
-                        _ => Ok("repaired"),
-                    }
-                }
-            });
-        let mut running = JoinSet::new();
-        running.spawn(async { worker.run_until(pending()).await.expect("a valid token") });
-        Self { client: cluster.connect(), effects, _worker: running, _cluster: cluster }
-    }
-
-    async fn submit(&self, input: &'static str) -> TaskId {
-        self.client.submit(spec("flow", input)).await.expect("submitted").id
-    }
-
-    async fn suspended_on(&self, id: TaskId, name: &str) {
-        until_async(name, async || {
-            let read = self.client.task_with_workflow(id, Linearizable).await.expect("the task");
-            assert!(read.task.task.finished.is_none(), "{read:?}");
-            read.waiting.filter(|waiting| waiting.on == [name])
-        })
-        .await;
-    }
-
-    async fn signal(&self, id: TaskId, name: &str, value: &'static str) {
-        self.client.signal(id, name, value.into()).await.expect("signalled");
-    }
-
-    async fn completed(&self, id: TaskId, result: &'static str) -> TaskView {
-        let task = finished(&self.client, id).await;
-        assert_eq!(task.result, Some(Payload::Inline(result.into())), "{task:?}");
-        task
-    }
-
-    async fn dead(&self, id: TaskId, reason: &str) {
-        let task = finished(&self.client, id).await;
-        assert_eq!((task.state, task.failures), (TaskState::DeadLetter, 1), "{task:?}");
-        assert_mentions(&task.error.expect("a reason"), &[reason]);
-    }
-}
-
-fn spec(capability: &str, input: &'static str) -> TaskSpec {
-    let (capabilities, input) = (vec![capability.to_owned()], Payload::Inline(input.into()));
-    TaskSpec { capabilities, input, ..TaskSpec::default() }
-}
+use super::flow::{DAY, Setup, spec};
+use crate::harness::{TIMEOUT, assert_mentions, finished};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn order_is_charged_once_and_waits_without_a_slot() {
@@ -249,10 +150,10 @@ async fn task_suspends_only_when_every_branch_waits() {
     .await;
     let id = setup.submit("").await;
     setup.suspended_on(id, "go").await;
-    assert_eq!(setup.effects.0.lock().len(), 40);
+    assert_eq!(setup.effects.count(), 40);
     setup.signal(id, "go", "").await;
     setup.completed(id, "40 fast").await;
-    assert_eq!(setup.effects.0.lock().len(), 40);
+    assert_eq!(setup.effects.count(), 40);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,5 @@
 //! Runs one attempt at a task or call: fetch the input, run the function, report the outcome.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
@@ -18,14 +17,14 @@ use quorate_types::{Payload, TaskId, TraceId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Function;
+use super::Functions;
 use super::failure::JobError;
 use super::feed::{CHUNK_BYTES_MAX, Feed};
 use super::job::Job;
 use super::persist::{OnOutage, has_ended, is_transient, load, persist, persist_upload};
 use super::results::Results;
 use super::slots::{Slot, Slots};
-use super::workflow::{OpenRun, Run};
+use super::workflow::{Attempt, Link, Mode, OpenRun, Run};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
@@ -42,7 +41,8 @@ const FLUSH_WAIT: Duration = Duration::from_secs(1);
 /// The state that a worker's attempts share.
 pub(super) struct Attempts {
     client: Client,
-    functions: BTreeMap<String, Function>,
+    functions: Functions,
+    link: Arc<Link>,
     pub(super) task_slots: Slots,
     pub(super) call_slots: Slots,
     /// Makes every task renew its lease now.
@@ -60,9 +60,10 @@ impl Drop for OpenFeed {
 }
 
 impl Attempts {
-    pub(super) fn new(client: Client, functions: BTreeMap<String, Function>, slots: u32) -> Self {
+    pub(super) fn new(client: Client, functions: Functions, slots: u32) -> Self {
         let (task_slots, call_slots) = (Slots::new(slots), Slots::new(slots));
         Self {
+            link: Arc::new(Link::new(client.clone())),
             client,
             functions,
             task_slots,
@@ -103,7 +104,7 @@ impl Attempts {
         let report = |progress: Progress| async move {
             client.report_progress(task, token, &progress).await
         };
-        let run = Run::open(client.clone(), grant);
+        let run = self.open_run(grant);
         let outcome = tokio::select! {
             biased;
             outcome = self.run_task(slot, grant, &feed.0, &run) => outcome,
@@ -137,6 +138,13 @@ impl Attempts {
         persist("fail a task", || client.fail(task, token, reason, retry)).await
     }
 
+    fn open_run(&self, LeaseGrant { lease, spec }: &LeaseGrant) -> OpenRun {
+        let handler = self.functions.find(&spec.capabilities);
+        let mode = handler.map_or(Mode::Lenient, |(_capability, handler)| handler.mode);
+        let LeaseView { task, token, attempt: number, .. } = *lease;
+        Run::open(&self.link, &Attempt { task, spec, token, number, mode })
+    }
+
     /// Returns the task's whole result.
     async fn run_task(
         &self,
@@ -160,7 +168,7 @@ impl Attempts {
         // The ledger refuses to defer a task whose results are compared among nodes.
         let on_outage = if spec.liars_max > 0 { OnOutage::Wait } else { OnOutage::Defer };
         let outcome = self.run(slot, &spec.capabilities, &spec.input, on_outage, job).await;
-        run.finish(outcome.is_ok()).await?;
+        let outcome = run.finish(outcome).await;
         if outcome.is_err() {
             timeout(FLUSH_WAIT, feed.flush(0)).await.ok();
         }
@@ -318,21 +326,10 @@ impl Attempts {
         on_outage: OnOutage,
         mut job: Job,
     ) -> Result<Bytes, JobError> {
-        let (capability, function) = self.function_for(wanted)?;
-        job.capability = capability;
+        let (capability, handler) = self.functions.find(wanted)?;
+        job.capability = capability.clone();
         job.data = load(&self.client, input.clone(), on_outage).await?;
-        slot.run(function, job).await
-    }
-
-    fn function_for(&self, wanted: &[String]) -> Result<(String, Function), JobError> {
-        // Any agent may get a task that names no capability.
-        let found = if wanted.is_empty() {
-            self.functions.first_key_value()
-        } else {
-            wanted.iter().find_map(|name| self.functions.get_key_value(name))
-        };
-        let missing = || JobError::retryable(format!("this worker has no function for {wanted:?}"));
-        found.map(|(name, function)| (name.clone(), Arc::clone(function))).ok_or_else(missing)
+        slot.run(Arc::clone(&handler.function), job).await
     }
 
     async fn store(&self, data: Bytes) -> Result<Payload, JobError> {

@@ -51,8 +51,8 @@ pub enum WorkflowFailure {
         /// The reason why the child ended.
         error: String,
     },
-    /// The task was cancelled with a grace period. The function gets this once, at the same place in
-    /// every attempt. Returning the error ends the task as cancelled.
+    /// The task was cancelled with a grace period. Every waiting branch gets this once, at the same
+    /// place in every attempt. Returning the error ends the task as cancelled.
     Cancelled,
 }
 
@@ -99,6 +99,14 @@ impl JobError {
         let (reason, summary) = (named(&self.reason), named(&self.summary));
         let workflow = Some(Box::new(WorkflowFailure::Step { name, message: self.summary }));
         Self { reason, summary, retry: self.retry, delay: self.delay, workflow }
+    }
+
+    /// Makes the error permanent, and adds advice to its first line.
+    pub(super) fn with_advice(self, advice: &str) -> Self {
+        let (message, trace) = self.reason.split_once('\n').unwrap_or((&self.reason, ""));
+        let message = clipped(message.to_owned(), MESSAGE_BYTES_MIN);
+        let reason = format!("{message} ({advice})\n{trace}").trim_end().to_owned();
+        Self { reason: clipped(reason, REASON_BYTES_MAX), retry: false, ..self }
     }
 
     pub(super) fn child_failed(name: String, id: TaskId, error: String) -> Self {

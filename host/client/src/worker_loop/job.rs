@@ -1,6 +1,7 @@
 //! The argument of a worker's function.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::str::Utf8Error;
 use std::sync::Arc;
 
@@ -43,7 +44,11 @@ pub struct Job {
 }
 
 pub(super) fn parse_json<T: DeserializeOwned>(data: &[u8]) -> Result<T, serde_json::Error> {
-    serde_json::from_slice(data.strip_prefix(b"\xef\xbb\xbf").unwrap_or(data))
+    serde_json::from_slice(without_mark(data))
+}
+
+fn without_mark(data: &[u8]) -> &[u8] {
+    data.strip_prefix(b"\xef\xbb\xbf").unwrap_or(data)
 }
 
 impl Job {
@@ -55,6 +60,16 @@ impl Job {
     /// The input, parsed as JSON. A leading byte order mark is ignored.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         parse_json(&self.data)
+    }
+
+    /// Like [`Self::json`], with a permanent error that names the field, since input that does not
+    /// parse would fail every attempt.
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, JobError> {
+        let unfit = |error: &dyn Display| JobError::permanent(format!("invalid input: {error}"));
+        let mut reader = serde_json::Deserializer::from_slice(without_mark(&self.data));
+        let value = serde_path_to_error::deserialize(&mut reader).map_err(|error| unfit(&error))?;
+        reader.end().map_err(|error| unfit(&error))?;
+        Ok(value)
     }
 
     /// Reports a task's progress, and fails only if `done` is not from 0 to 1. The worker sends the
@@ -112,6 +127,18 @@ mod tests {
     fn json_ignores_a_byte_order_mark() {
         let job = Job { data: "\u{feff}[1]".into(), ..Job::default() };
         assert_eq!(job.json::<Vec<u8>>().expect("JSON"), [1]);
+    }
+
+    #[test]
+    fn input_that_does_not_parse_fails_once_and_names_the_field() {
+        let parse = |data: &'static str| {
+            Job { data: data.into(), ..Job::default() }.parse::<BTreeMap<String, Vec<u8>>>()
+        };
+        assert_eq!(parse(r#"{"items": [1]}"#).expect("fits")["items"], [1]);
+        parse("{} {}").expect_err("two values");
+
+        let error = parse(r#"{"items": [1, "two"]}"#).expect_err("a string");
+        assert!(!error.retry && error.reason.starts_with("invalid input: items[1]: "), "{error}");
     }
 
     #[test]

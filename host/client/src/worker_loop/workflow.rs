@@ -1,11 +1,21 @@
 //! The workflow methods of a [`Job`]. The contract is `docs/reference/workflow-protocol.md`.
 //!
-//! The methods only change the attempt's shared state, in `run`. The attempt itself sends the
-//! journal's requests, in `writer`, and drops the function's future once the task has suspended.
+//! The methods only ask the attempt's `scheduler` for entries, and wait for their turn. The attempt
+//! itself sends the journal's requests, in `writer`, and drops the function's future once the task
+//! has suspended.
 
 mod activity;
+mod cache;
+mod cancellation;
+mod history;
 mod journal;
+mod link;
+mod operation;
 mod run;
+mod scheduler;
+mod step;
+mod suspension;
+mod timers;
 mod waits;
 mod writer;
 
@@ -21,13 +31,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::journal::Content;
-pub(super) use self::run::{OpenRun, Run};
+pub(super) use self::link::Link;
+use self::operation::{OperationId, Request};
+pub(super) use self::run::{Attempt, OpenRun, Run};
+use self::scheduler::Delivery;
+pub(super) use self::scheduler::Mode;
+use self::step::Step;
+pub use self::step::StepOptions;
 use self::waits::Need;
 use super::failure::JobError;
 use super::job::{Job, parse_json};
-
-/// The pause between a step's retries doubles up to this, as it does between a task's attempts.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The result of a child or a dependency, or the value of a signal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +71,7 @@ impl EntryValue {
 #[derive(Clone, Debug)]
 pub struct Child {
     name: String,
+    id: OperationId,
     run: Arc<Run>,
 }
 
@@ -73,7 +87,7 @@ impl IntoFuture for Child {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        async move { self.run.first(vec![self.name]).await }.boxed()
+        async move { first(&self.run, &[self.id]).await }.boxed()
     }
 }
 
@@ -82,8 +96,12 @@ impl IntoFuture for Child {
 /// the function's future and frees its slot. The next attempt starts from the top, and each method
 /// returns what the journal has under its name.
 ///
-/// Work outside a step runs again in every attempt, and does not keep the task from suspending. For
-/// concurrency, use `join!` and the like instead of `tokio::spawn`. In a call, the methods fail.
+/// The function gets its results one at a time, and in the same order in every attempt. So `select!`,
+/// `join!` and the combinators of `futures` decide alike each time, for any mix of steps, children,
+/// signals and sleeps. That order does not cover `tokio::spawn`, or timers other than the job's own.
+///
+/// Work outside a step runs again in every attempt, and does not keep the task from suspending.
+/// Whatever can differ between attempts belongs in a step. In a call, the methods fail.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -102,7 +120,11 @@ impl Job {
     ///
     /// An error is recorded only if the job goes on to a further step, spawn or wait, in any of its
     /// branches. If the job returns the error instead, the next attempt runs the step again.
-    /// A step that is dropped while it runs, as by `try_join!` or `select!`, is not recorded either.
+    /// A step that is dropped while it runs, as by `select!`, is not recorded either. So that
+    /// `try_join!` drops none, an error waits for the running steps, for up to 10 s.
+    ///
+    /// [`JobError::retry_later`] defers the task, and a result that cannot be stored as JSON ends
+    /// it. The job sees neither.
     pub async fn step<T, F>(
         &self,
         name: impl Into<String>,
@@ -112,37 +134,49 @@ impl Job {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        self.workflow()?.step(name.into(), function).await
+        Step::ask(self.workflow()?, name.into())?.once(function).await
     }
 
-    /// Like [`Self::step`], and repeats `function` after up to `retries` retryable errors, within the
-    /// attempt. The pause starts at `backoff`, and doubles up to 30 s.
-    pub async fn step_with_retries<T, F>(
+    /// Like [`Self::step`], with retries or a timeout.
+    pub async fn step_with<T, F>(
         &self,
         name: impl Into<String>,
-        retries: u32,
-        backoff: Duration,
-        mut function: impl FnMut() -> F,
+        options: StepOptions,
+        function: impl FnMut() -> F,
     ) -> Result<T, JobError>
     where
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        let repeated = async move {
-            let mut pause = backoff;
-            for _retry in 0..retries {
-                match function().await {
-                    Err(error) if error.retry && error.delay.is_none() => {
-                        tracing::info!(task = %self.id, %error, "retrying a step");
-                    }
-                    outcome => return outcome,
-                }
-                tokio::time::sleep(pause).await;
-                pause = pause.saturating_mul(2).min(BACKOFF_MAX.max(backoff));
-            }
-            function().await
-        };
-        self.step(name, move || repeated).await
+        Step::ask(self.workflow()?, name.into())?.repeated(options, function).await
+    }
+
+    /// Like [`Self::step_with`], for [`StepOptions::retries`] and [`StepOptions::backoff`].
+    pub async fn step_with_retries<T, F>(
+        &self,
+        name: impl Into<String>,
+        retries: u32,
+        backoff: Duration,
+        function: impl FnMut() -> F,
+    ) -> Result<T, JobError>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, JobError>>,
+    {
+        let options = StepOptions::default().retries(retries).backoff(backoff);
+        self.step_with(name, options, function).await
+    }
+
+    /// Guards changed code. It is false while a replay is in a part of its journal that was written
+    /// without the change, and true otherwise. Each call keeps its answer in later attempts.
+    pub async fn patched(&self, name: impl Into<String>) -> Result<bool, JobError> {
+        Ok(self.workflow()?.one(name.into(), Request::Patch).await?.is_some())
+    }
+
+    /// Whether a graceful cancel has interrupted the function. A branch that was not waiting at the
+    /// time, as behind a semaphore, learns of the cancel only here.
+    pub fn is_cancelling(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.state().scheduler.cancellation.has_interrupted)
     }
 
     /// An idempotency key for the side effect of the step `name`. It is the same in every attempt,
@@ -196,20 +230,19 @@ impl Job {
         &self,
         children: &[Child],
     ) -> Result<Vec<Result<EntryValue, JobError>>, JobError> {
-        let names = self.names_of(children)?;
-        self.workflow()?.join(names, Need::All).await
+        let deliveries = self.workflow()?.join(&self.ids_of(children)?, Need::All).await?;
+        Ok(deliveries.into_iter().map(value_of).collect())
     }
 
     /// Returns the result or failure of the child that ends first, which is the same in every attempt.
     pub async fn first(&self, children: &[Child]) -> Result<EntryValue, JobError> {
-        let names = self.names_of(children)?;
-        self.workflow()?.first(names).await
+        first(self.workflow()?, &self.ids_of(children)?).await
     }
 
     /// Waits for a signal, which may already have arrived.
     pub async fn signal(&self, name: impl Into<String>) -> Result<EntryValue, JobError> {
         let name: String = name.into();
-        let value = self.workflow()?.await_entry(&name, Content::Signal { timeout: None }).await?;
+        let value = self.await_entry(name.clone(), Content::Signal { timeout: None }).await?;
         // Earlier code may have given the entry a timeout.
         value.ok_or_else(|| JobError::permanent(format!("the signal `{name}` has timed out")))
     }
@@ -220,19 +253,21 @@ impl Job {
         name: impl Into<String>,
         timeout: Duration,
     ) -> Result<Option<EntryValue>, JobError> {
-        let name: String = name.into();
-        self.workflow()?.await_entry(&name, Content::Signal { timeout: Some(timeout) }).await
+        self.await_entry(name.into(), Content::Signal { timeout: Some(timeout) }).await
     }
 
     /// Waits until `duration` has passed since the first attempt that got here.
     pub async fn sleep(&self, name: impl Into<String>, duration: Duration) -> Result<(), JobError> {
-        let name: String = name.into();
-        self.workflow()?.await_entry(&name, Content::Sleep(duration)).await.map(drop)
+        self.await_entry(name.into(), Content::Sleep(duration)).await.map(drop)
     }
 
     /// The result of a task that this one runs after, in a graph.
     pub async fn result(&self, name: &str) -> Result<EntryValue, JobError> {
-        self.workflow()?.dependency(name).await
+        value_of(self.workflow()?.one(name.to_owned(), Request::Dependency).await)
+    }
+
+    async fn await_entry(&self, name: String, content: Content) -> Delivery {
+        self.workflow()?.one(name, Request::Entry(content)).await
     }
 
     fn workflow(&self) -> Result<&Arc<Run>, JobError> {
@@ -242,17 +277,27 @@ impl Job {
 
     fn add_child(&self, name: String, child: Content) -> Result<Child, JobError> {
         let run = self.workflow()?;
-        run.spawn(&name, child)?;
-        Ok(Child { name, run: Arc::clone(run) })
+        let id = run.ask(name.clone(), Request::Entry(child))?;
+        Ok(Child { name, id, run: Arc::clone(run) })
     }
 
-    fn names_of(&self, children: &[Child]) -> Result<Vec<String>, JobError> {
+    fn ids_of(&self, children: &[Child]) -> Result<Vec<OperationId>, JobError> {
         let run = self.workflow()?;
         match children.iter().find(|child| !Arc::ptr_eq(&child.run, run)) {
             Some(other) => {
                 Err(JobError::permanent(format!("`{}` is a child of another job", other.name)))
             }
-            None => Ok(children.iter().map(|child| child.name.clone()).collect()),
+            None => Ok(children.iter().map(|child| child.id).collect()),
         }
     }
+}
+
+async fn first(run: &Run, children: &[OperationId]) -> Result<EntryValue, JobError> {
+    let first = run.join(children, Need::One).await?.pop();
+    first.map_or_else(|| Err(JobError::permanent("`first` needs at least one child")), value_of)
+}
+
+/// The value of a child or a dependency, neither of which can time out.
+fn value_of(delivery: Delivery) -> Result<EntryValue, JobError> {
+    delivery?.ok_or_else(|| JobError::permanent("the entry has no value"))
 }

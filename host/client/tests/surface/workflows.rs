@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::{
-    Child, Client, ClientError, EntryValue, GraphTask, Job, JobError, WithWorkflow,
-    WorkflowFailure, WorkflowPage,
+    Child, Client, ClientError, EntryValue, GraphTask, Job, JobError, ReplayProblem, StepOptions,
+    WithWorkflow, Worker, WorkflowFailure, WorkflowPage,
 };
 use quorate_types::http::{TaskCounts, TaskResponse};
 use quorate_types::query::Consistency;
@@ -27,8 +27,9 @@ type StepFunction = fn() -> Ready<Result<u8, JobError>>;
 
 traits! {
     [Clone + Debug + IntoFuture<Output = Result<EntryValue, JobError>> + Send + Sync] Child;
-    [Display] JobError;
-    [Clone + Debug + Eq + Send + Sync] EntryValue, GraphTask, WorkflowFailure;
+    [Display] JobError, ReplayProblem;
+    [Clone + Debug + Eq + Send + Sync] EntryValue, GraphTask, ReplayProblem, WorkflowFailure;
+    [Copy + Debug + Default + Eq + Send + Sync] StepOptions;
     [Clone + Debug + Eq + Serde + Send + Sync]
         EntryKind, GraphSubmitted, JournalEntry, JournalPage, TaskTree, TreeTask, Waiting,
         WithWorkflow<TaskView>, WorkflowPage, WorkflowSummary;
@@ -59,6 +60,7 @@ fields! {
     GraphTask {
         name: String, spec: TaskSpec, after: Vec<String>, counts_lost: bool, delay: Duration
     }
+    ReplayProblem { id: TaskId, capability: String, reason: String }
     WithWorkflow<TaskView> {
         task: TaskView, workflow: Option<WorkflowSummary>, waiting: Option<Waiting>
     }
@@ -82,16 +84,21 @@ functions! {
     fn GraphTask::after(GraphTask, &str) -> GraphTask;
     fn GraphTask::new(&str, TaskSpec) -> GraphTask;
     fn Job::child_spec(&Job, &str, Bytes) -> Result<TaskSpec, JobError>;
+    fn Job::is_cancelling(&Job) -> bool;
     fn Job::key(&Job, &str) -> Result<String, JobError>;
     fn Job::spawn(&Job, &str, &str, Bytes) -> Result<Child, JobError>;
     fn Job::spawn_detached(&Job, &str, TaskSpec) -> Result<Child, JobError>;
     fn Job::spawn_spec(&Job, &str, TaskSpec) -> Result<Child, JobError>;
     fn JobError::is_cancelled(&JobError) -> bool;
     fn JobError::workflow_failure(&JobError) -> Option<&WorkflowFailure>;
+    fn Worker::strict_task(Worker, &str, fn(Job) -> Ready<Result<String, JobError>>) -> Worker;
 }
 
 functions! {
     const fn EntryKind::name(EntryKind) -> &'static str;
+    const fn StepOptions::backoff(StepOptions, Duration) -> StepOptions;
+    const fn StepOptions::retries(StepOptions, u32) -> StepOptions;
+    const fn StepOptions::timeout(StepOptions, Duration) -> StepOptions;
 }
 
 functions! {
@@ -106,7 +113,9 @@ functions! {
         -> Result<Vec<JournalEntry>, ClientError>;
     async fn Client::journal_page(&Client, TaskId, u64, Consistency)
         -> Result<JournalPage, ClientError>;
+    async fn Client::retry_task_from(&Client, TaskId, &str) -> Result<(), ClientError>;
     async fn Client::signal(&Client, TaskId, &str, Bytes) -> Result<(), ClientError>;
+    async fn Client::skip_time(&Client, &str, Duration) -> Result<(), ClientError>;
     async fn Client::submit_graph(&Client, Vec<GraphTask>) -> Result<GraphSubmitted, ClientError>;
     async fn Client::task_with_workflow(&Client, TaskId, Consistency)
         -> Result<WithWorkflow<TaskResponse>, ClientError>;
@@ -115,13 +124,17 @@ functions! {
     async fn Job::all_settled(&Job, &[Child])
         -> Result<Vec<Result<EntryValue, JobError>>, JobError>;
     async fn Job::first(&Job, &[Child]) -> Result<EntryValue, JobError>;
+    async fn Job::patched(&Job, &str) -> Result<bool, JobError>;
     async fn Job::result(&Job, &str) -> Result<EntryValue, JobError>;
     async fn Job::signal(&Job, &str) -> Result<EntryValue, JobError>;
     async fn Job::signal_within(&Job, &str, Duration) -> Result<Option<EntryValue>, JobError>;
     async fn Job::sleep(&Job, &str, Duration) -> Result<(), JobError>;
     async fn Job::step(&Job, &str, StepFunction) -> Result<u8, JobError>;
+    async fn Job::step_with(&Job, &str, StepOptions, StepFunction) -> Result<u8, JobError>;
     async fn Job::step_with_retries(&Job, &str, u32, Duration, StepFunction)
         -> Result<u8, JobError>;
+    async fn Worker::check_replay(&Worker) -> Result<Vec<ReplayProblem>, ClientError>;
 }
 
 const _: fn(&EntryValue) -> Result<Vec<u8>, serde_json::Error> = |value| value.json();
+const _: fn(&Job) -> Result<Vec<u8>, JobError> = |job| job.parse();

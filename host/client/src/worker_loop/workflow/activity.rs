@@ -1,10 +1,11 @@
-//! Tells whether a function can go on by itself, in which case its task must not suspend.
+//! Tells whether a function can go on by itself, in which case it gets no result and its task does
+//! not suspend.
 
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU8, AtomicU64};
 use std::task::{Context, Wake, Waker};
 
 use futures::task::AtomicWaker;
@@ -15,9 +16,19 @@ const WOKEN: u8 = 0;
 const POLLING: u8 = 1;
 const IDLE: u8 = 2;
 
+/// A function that has yielded this often in a row counts as quiet, since one of its branches may
+/// be spinning until another gets a result.
+const YIELDS_MAX: u32 = 1000;
+
+tokio::task_local! {
+    /// The activity of the function that is being polled.
+    static POLLED: Arc<Activity>;
+}
+
 #[derive(Default)]
 pub(super) struct Activity {
     phase: AtomicU8,
+    polls: AtomicU64,
     waker: AtomicWaker,
 }
 
@@ -34,21 +45,39 @@ impl Activity {
         self.phase.load(SeqCst) == IDLE
     }
 
-    /// Runs the function, and calls `on_idle` whenever it becomes idle.
+    /// The number of the function's latest poll.
+    pub(super) fn polls(&self) -> u64 {
+        self.polls.load(SeqCst)
+    }
+
+    /// Whether the caller runs within the function's own future, and not in a task that it spawned.
+    pub(super) fn is_caller(self: &Arc<Self>) -> bool {
+        POLLED.try_with(|polled| Arc::ptr_eq(polled, self)).unwrap_or(false)
+    }
+
+    /// Runs the function, and calls `on_quiet` between two polls whenever it has become quiet. The
+    /// argument says whether the function is spinning, and so has not become idle.
     pub(super) async fn observe<F: Future>(
         self: Arc<Self>,
         function: F,
-        on_idle: impl Fn(),
+        on_quiet: impl Fn(bool),
     ) -> F::Output {
-        let (mut function, waker) = (pin!(function), Waker::from(Arc::clone(&self)));
+        let mut function = pin!(POLLED.scope(Arc::clone(&self), function));
+        let waker = Waker::from(Arc::clone(&self));
+        let mut yields = 0;
+
         poll_fn(move |context| {
             self.waker.register(context.waker());
+            self.polls.fetch_add(1, SeqCst);
             self.phase.store(POLLING, SeqCst);
             let polled = function.as_mut().poll(&mut Context::from_waker(&waker));
-            if polled.is_pending()
-                && self.phase.compare_exchange(POLLING, IDLE, SeqCst, SeqCst).is_ok()
-            {
-                on_idle();
+            if polled.is_pending() {
+                let is_idle = self.phase.compare_exchange(POLLING, IDLE, SeqCst, SeqCst).is_ok();
+                yields += 1;
+                if is_idle || yields == YIELDS_MAX {
+                    yields = 0;
+                    on_quiet(!is_idle);
+                }
             }
             polled
         })
@@ -65,8 +94,9 @@ mod tests {
 
     #[tokio::test]
     async fn function_is_idle_only_while_nothing_has_woken_it() {
-        let (activity, (send, receive)) = (Arc::<Activity>::default(), oneshot::channel());
-        let mut function = pin!(Arc::clone(&activity).observe(receive, || ()));
+        let activity = Arc::<Activity>::default();
+        let (send, receive) = oneshot::channel();
+        let mut function = pin!(Arc::clone(&activity).observe(receive, |_is_spinning| ()));
         assert!(!activity.is_idle());
         assert!(poll!(&mut function).is_pending() && activity.is_idle());
         send.send(()).expect("open");

@@ -1,29 +1,36 @@
 //! One attempt's copy of its task's journal, and the additions that it has yet to write.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::text::clipped;
-use quorate_types::workflow::{
-    ENTRY_CANCEL, ENTRY_INTERRUPTED, ENTRY_NAME_BYTES_MAX, EntryKind, JournalEntry,
-};
-use quorate_types::{Payload, TaskSpec};
-use serde_json::json;
+use quorate_types::TaskSpec;
+use quorate_types::workflow::{EntryKind, JournalEntry, note};
+use serde_json::Value;
 
-use super::waits::Need;
 use crate::worker_loop::failure::JobError;
+
+/// The entries of a journal, by name.
+pub(super) type Entries = BTreeMap<String, JournalEntry>;
 
 /// A part of a write.
 pub(super) struct Addition {
     pub(super) name: String,
     pub(super) content: Content,
+    /// The journal's `seq` when the step or the child began.
+    pub(super) began_after: Option<u64>,
 }
 
 pub(super) enum Content {
     Step {
-        result: Result<Bytes, String>,
+        data: Bytes,
         took: Duration,
+    },
+    Failure {
+        error: String,
+        took: Duration,
+        /// The journal's `seq` when the step failed.
+        after: u64,
     },
     Child {
         spec: Box<TaskSpec>,
@@ -37,35 +44,43 @@ pub(super) enum Content {
     Handled,
 }
 
+impl Addition {
+    pub(super) fn new(name: &str, content: Content) -> Self {
+        Self { name: name.to_owned(), content, began_after: None }
+    }
+
+    pub(super) fn note(name: &str, value: &Value) -> Self {
+        Self::new(name, Content::Step { data: value.to_string().into(), took: Duration::ZERO })
+    }
+}
+
 impl Content {
     pub(super) const fn kind(&self) -> EntryKind {
         match self {
-            Self::Step { .. } => EntryKind::Step,
+            Self::Step { .. } | Self::Failure { .. } => EntryKind::Step,
             Self::Child { .. } | Self::Handled => EntryKind::Child,
             Self::Signal { .. } => EntryKind::Signal,
             Self::Sleep(_) => EntryKind::Sleep,
         }
     }
-}
 
-/// The state of a wait.
-pub(super) enum Checked {
-    /// The settled entries, in the order of the wait's names.
-    Met(Vec<JournalEntry>),
-    /// The names that have not settled.
-    Pending(Vec<String>),
+    pub(super) const fn timer(&self) -> Option<Duration> {
+        match self {
+            Self::Signal { timeout } => *timeout,
+            Self::Sleep(duration) => Some(*duration),
+            Self::Step { .. } | Self::Failure { .. } | Self::Child { .. } | Self::Handled => None,
+        }
+    }
 }
 
 #[derive(Default)]
 pub(super) struct Journal {
-    entries: BTreeMap<String, JournalEntry>,
+    entries: Entries,
     /// The highest `seq` read. The copy has no gap below it.
     seq: u64,
-    /// The names that this attempt has used.
-    claimed: BTreeSet<String>,
-    /// Failures that the function has got, and may yet return.
-    raised: Vec<Addition>,
-    /// Each workflow call adds one item, so the limit on a journal's entries bounds the length.
+    /// Whether the node has sent the journal.
+    is_loaded: bool,
+    /// Each workflow call adds a few items, so the limit on a journal's entries bounds the length.
     buffer: VecDeque<Addition>,
     /// The number of additions so far.
     added: usize,
@@ -73,12 +88,24 @@ pub(super) struct Journal {
     committed: usize,
     /// The number of additions that must be committed before a step may start.
     barrier: usize,
-    was_interrupted: bool,
 }
 
 impl Journal {
+    pub(super) const fn entries(&self) -> &Entries {
+        &self.entries
+    }
+
+    /// Empties the copy, for an attempt that has ended.
+    pub(super) fn take_entries(&mut self) -> Entries {
+        std::mem::take(&mut self.entries)
+    }
+
     pub(super) const fn seq(&self) -> u64 {
         self.seq
+    }
+
+    pub(super) const fn is_loaded(&self) -> bool {
+        self.is_loaded
     }
 
     pub(super) const fn added(&self) -> usize {
@@ -89,26 +116,13 @@ impl Journal {
         self.committed
     }
 
-    pub(super) const fn barrier(&self) -> usize {
-        self.barrier
+    /// Whether an addition has to be committed before a step may start.
+    pub(super) const fn holds_up_steps(&self) -> bool {
+        self.committed < self.barrier
     }
 
     pub(super) fn has_buffered(&self) -> bool {
         !self.buffer.is_empty()
-    }
-
-    pub(super) fn claim(&mut self, name: &str) -> Result<(), JobError> {
-        let defect = if name.is_empty() || name.len() > ENTRY_NAME_BYTES_MAX {
-            format!("must have 1 to {ENTRY_NAME_BYTES_MAX} bytes")
-        } else if name.starts_with('$') {
-            "starts with `$`, which is reserved".to_owned()
-        } else if self.claimed.insert(name.to_owned()) {
-            return Ok(());
-        } else {
-            "is used twice in one attempt; in a loop, add the index".to_owned()
-        };
-        let name = clipped(name.to_owned(), ENTRY_NAME_BYTES_MAX);
-        Err(JobError::permanent(format!("the name `{name}` {defect}")))
     }
 
     pub(super) fn entry(
@@ -117,6 +131,8 @@ impl Journal {
         kind: EntryKind,
     ) -> Result<Option<&JournalEntry>, JobError> {
         match self.entries.get(name) {
+            // The cluster sets such a signal aside, so that no outside sender can break a run.
+            Some(entry) if entry.kind != kind && entry.is_early_signal() => Ok(None),
             Some(entry) if entry.kind != kind => Err(JobError::permanent(format!(
                 "`{name}` is a {} in the journal, not a {kind}; use another name",
                 entry.kind
@@ -125,92 +141,46 @@ impl Journal {
         }
     }
 
-    /// Buffers an addition, and returns the number of additions up to it.
-    pub(super) fn add(&mut self, name: &str, content: Content) -> usize {
+    /// Buffers a child, a wait or a decision, on which the side effects of later steps may depend.
+    pub(super) fn add(&mut self, addition: Addition) {
+        self.add_beside_steps(addition);
+        self.barrier = self.added;
+    }
+
+    /// Buffers an addition that holds up no step, such as the result of another step.
+    pub(super) fn add_beside_steps(&mut self, addition: Addition) {
         self.added += 1;
-        // Concurrent steps need not wait for each other's results.
-        if name == ENTRY_INTERRUPTED || !matches!(content, Content::Step { result: Ok(_), .. }) {
-            self.barrier = self.added;
-        }
-        self.buffer.push_back(Addition { name: name.to_owned(), content });
-        self.added
-    }
-
-    /// Notes a failure that is about to be returned to the function.
-    pub(super) fn raise(&mut self, name: &str, content: Content) {
-        self.raised.push(Addition { name: name.to_owned(), content });
-    }
-
-    /// Buffers the raised failures, because the function has gone on after them.
-    pub(super) fn keep_failures(&mut self) {
-        for Addition { name, content } in std::mem::take(&mut self.raised) {
-            self.add(&name, content);
-        }
+        self.buffer.push_back(addition);
     }
 
     /// Takes the next addition that the journal lacks.
     pub(super) fn take(&mut self) -> Result<Option<Addition>, JobError> {
         while let Some(next) = self.buffer.pop_front() {
             let is_stored = self.entry(&next.name, next.content.kind())?.is_some();
-            if !is_stored || matches!(next.content, Content::Handled) {
+            let is_update =
+                matches!(next.content, Content::Handled) || next.name.starts_with(note::RUNNING);
+            if !is_stored || is_update {
                 return Ok(Some(next));
             }
         }
         Ok(None)
     }
 
-    /// Applies the node's answer, if any, after which all additions that were taken are committed.
-    pub(super) fn merge(&mut self, changed: Vec<JournalEntry>) {
-        self.committed = self.added - self.buffer.len();
+    /// The number of additions that have been taken.
+    pub(super) fn taken(&self) -> usize {
+        self.added - self.buffer.len()
+    }
+
+    /// Notes that the first `count` additions are committed.
+    pub(super) const fn commit(&mut self, count: usize) {
+        self.committed = count;
+    }
+
+    pub(super) fn merge(&mut self, changed: &[JournalEntry]) {
+        self.is_loaded = true;
         for entry in changed {
             self.seq = self.seq.max(entry.seq);
-            self.entries.insert(entry.name.clone(), entry);
+            self.entries.insert(entry.name.clone(), entry.clone());
         }
-    }
-
-    /// Checks a wait. Entries that settled after a graceful cancel do not avert the interruption,
-    /// because an earlier attempt may not have seen them.
-    pub(super) fn check(
-        &mut self,
-        names: &[String],
-        kind: EntryKind,
-        need: Need,
-    ) -> Result<Checked, JobError> {
-        let cancel = self.entries.get(ENTRY_CANCEL).map_or(u64::MAX, |cancel| cancel.seq);
-        let (mut settled, mut pending, mut late) = (Vec::new(), Vec::new(), Vec::new());
-        for name in names {
-            let entry = self.entry(name, kind)?.filter(|entry| entry.settled.is_some());
-            if entry.is_none_or(|entry| entry.seq > cancel) {
-                late.push(name.as_str());
-            }
-            match entry {
-                Some(entry) => settled.push(entry.clone()),
-                None => pending.push(name.clone()),
-            }
-        }
-        if need == Need::All || late.len() == names.len() {
-            self.interrupt(&late)?;
-        }
-        let is_met = pending.is_empty() || (need == Need::One && !settled.is_empty());
-        Ok(if is_met { Checked::Met(settled) } else { Checked::Pending(pending) })
-    }
-
-    /// Fails if a graceful cancel applies here. `unmet` has the name of a new entry, or the names
-    /// that a wait lacked at the cancel. The first of them identifies the place for later attempts.
-    pub(super) fn interrupt(&mut self, unmet: &[&str]) -> Result<(), JobError> {
-        let is_due = !self.was_interrupted && self.entries.contains_key(ENTRY_CANCEL);
-        let Some(first) = unmet.first().filter(|_first| is_due) else { return Ok(()) };
-        if let Some(recorded) = self.entries.get(ENTRY_INTERRUPTED) {
-            let Some(Payload::Inline(place)) = &recorded.value else { return Ok(()) };
-            let place: String = serde_json::from_slice(place).unwrap_or_default();
-            if !unmet.contains(&place.as_str()) {
-                return Ok(());
-            }
-        } else {
-            let result = Ok(json!(first).to_string().into());
-            self.add(ENTRY_INTERRUPTED, Content::Step { result, took: Duration::ZERO });
-        }
-        self.was_interrupted = true;
-        Err(JobError::cancelled(first))
     }
 }

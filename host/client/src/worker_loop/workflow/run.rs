@@ -1,45 +1,45 @@
-//! The workflow state of one attempt: replays what the journal has, and buffers the rest.
+//! The workflow state of one attempt, which the function's methods share with the attempt's writer.
 
 use std::fmt;
-use std::future::pending;
+use std::future::poll_fn;
 use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::task::{Context, Poll};
+use std::time::Duration;
 
-use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use quorate_types::view::LeaseGrant;
-use quorate_types::workflow::{EntryKind, JournalEntry};
 use quorate_types::{TaskId, TaskSpec, Token};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use super::EntryValue;
 use super::activity::Activity;
-use super::journal::{Checked, Content, Journal};
-use super::waits::{Need, Waits};
-use crate::client::Client;
+use super::link::Link;
+use super::operation::{OperationId, Request};
+use super::scheduler::{Delivery, Mode, Scheduler, Turn};
+use super::step::current_step;
+use super::suspension::stay_deadline;
+use super::waits::{Need, WaitId};
 use crate::worker_loop::failure::JobError;
-use crate::worker_loop::persist::{OnOutage, load};
 
-/// The blobs that one join fetches at a time.
-const FETCHES_MAX: usize = 8;
+/// The probes that a wait must answer within one poll of the function to count as blocked on.
+const PROBES_MIN: u32 = 3;
 
-tokio::task_local! {
-    /// The name of the step whose function is being polled.
-    static STEP: String;
+/// The attempt whose state a run holds.
+pub(in crate::worker_loop) struct Attempt<'a> {
+    pub(in crate::worker_loop) task: TaskId,
+    pub(in crate::worker_loop) spec: &'a TaskSpec,
+    pub(in crate::worker_loop) token: Token,
+    pub(in crate::worker_loop) number: u32,
+    pub(in crate::worker_loop) mode: Mode,
 }
 
 /// The state that a task's function shares with its attempt.
 pub(in crate::worker_loop) struct Run {
-    pub(super) client: Client,
+    pub(super) link: Arc<Link>,
     pub(super) task: TaskId,
     pub(super) token: Token,
     /// The fields that a child has from its parent.
     inherited: TaskSpec,
-    /// Whether an earlier attempt may have written to the journal.
-    is_replay: bool,
+    pub(super) stay_deadline: Instant,
     state: Mutex<State>,
     pub(super) activity: Arc<Activity>,
     /// Wakes the writer, which may have a request to send.
@@ -51,21 +51,12 @@ pub(in crate::worker_loop) struct Run {
 /// A [`crate::Job`] is unwind safe. No code of the function runs while the state is locked.
 impl RefUnwindSafe for Run {}
 
-#[derive(Default)]
 pub(super) struct State {
-    pub(super) journal: Journal,
-    pub(super) waits: Waits,
-    /// The workflow methods in progress, including the parked ones.
-    pub(super) operations: usize,
-    /// One for each method in progress that lacks an unavailable blob.
-    pub(super) deferrals: Vec<JobError>,
-    /// Whether the node has sent the journal.
-    pub(super) is_loaded: bool,
-    pub(super) needs_load: bool,
-    /// The number of additions for whose commit a method waits.
+    pub(super) scheduler: Scheduler,
+    /// The number of additions that are to be written even while the function runs on.
     pub(super) needs_committed: usize,
-    /// Whether a write that may suspend the task is in flight.
-    pub(super) is_suspending: bool,
+    /// The number of times that the writer has woken the waits of a function which stays in a poll.
+    pub(super) probes: u64,
     has_ended: bool,
 }
 
@@ -76,29 +67,8 @@ impl Drop for OpenRun {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.has_ended = true;
-        state.waits.wake_all();
+        state.scheduler.waits.wake_all();
         self.0.answered.notify_waiters();
-    }
-}
-
-/// A workflow method in progress. It keeps the task from suspending, except while it is parked.
-struct Operation<'a> {
-    run: &'a Run,
-    wait: Option<u64>,
-    has_deferral: bool,
-}
-
-impl Drop for Operation<'_> {
-    fn drop(&mut self) {
-        let mut state = self.run.state();
-        state.operations -= 1;
-        if let Some(wait) = self.wait {
-            state.waits.wake(wait);
-        }
-        if self.has_deferral {
-            state.deferrals.pop();
-        }
-        self.run.has_work.notify_one();
     }
 }
 
@@ -109,8 +79,8 @@ impl fmt::Debug for Run {
 }
 
 impl Run {
-    pub(in crate::worker_loop) fn open(client: Client, grant: &LeaseGrant) -> OpenRun {
-        let LeaseGrant { lease, spec } = grant;
+    pub(in crate::worker_loop) fn open(link: &Arc<Link>, attempt: &Attempt<'_>) -> OpenRun {
+        let Attempt { task, spec, token, number, mode } = *attempt;
         let inherited = TaskSpec {
             namespace: spec.namespace.clone(),
             queue: spec.queue.clone(),
@@ -118,31 +88,72 @@ impl Run {
             trace: spec.trace,
             ..TaskSpec::default()
         };
+        let scheduler = Scheduler::new(task, mode, number > 1);
+
         OpenRun(Arc::new(Self {
-            client,
-            task: lease.task,
-            token: lease.token,
+            link: Arc::clone(link),
+            task,
+            token,
             inherited,
-            is_replay: lease.attempt > 1,
-            state: Mutex::default(),
+            stay_deadline: stay_deadline(spec.timeouts.run_ms.map(Duration::from_millis)),
+            state: Mutex::new(State { scheduler, needs_committed: 0, probes: 0, has_ended: false }),
             activity: Arc::default(),
             has_work: Notify::new(),
             answered: Notify::new(),
         }))
     }
 
-    /// Runs the task's function, and lets the task suspend only while the function is idle.
+    /// Runs the task's function, and gives it its next result whenever it is quiet.
     pub(in crate::worker_loop) async fn observe<F: Future>(&self, function: F) -> F::Output {
-        Arc::clone(&self.activity).observe(function, || self.has_work.notify_one()).await
+        let on_quiet = |is_spinning: bool| {
+            let mut state = self.state();
+            if is_spinning {
+                state.scheduler.advance();
+                state.needs_committed = state.scheduler.journal.added();
+            } else if self.advance(&mut state).is_none() {
+                return;
+            }
+            self.has_work.notify_one();
+        };
+        Arc::clone(&self.activity).observe(function, on_quiet).await
     }
 
-    /// Waits for the commit of what the function has buffered before it ended.
-    pub(in crate::worker_loop) async fn finish(&self, has_succeeded: bool) -> Result<(), JobError> {
-        if has_succeeded {
-            self.state().journal.keep_failures();
+    /// Lets the scheduler move until it wakes the function or has to wait. Returns whether it has
+    /// work left, or `None` if the function is not quiet.
+    pub(super) fn advance(&self, state: &mut State) -> Option<bool> {
+        let scheduler = &mut state.scheduler;
+        while !state.has_ended && (scheduler.has_threads || self.activity.is_idle()) {
+            let had_offers = scheduler.waits.offers();
+            let has_work = scheduler.advance();
+            // An offer that wakes nobody is for a future which the function has set aside.
+            if scheduler.waits.offers() == had_offers {
+                return Some(has_work);
+            }
         }
-        let added = self.state().journal.added();
-        self.sync(added).await
+        None
+    }
+
+    /// Commits what the function has left behind. Returns the outcome of the attempt.
+    pub(in crate::worker_loop) async fn finish<T>(
+        &self,
+        outcome: Result<T, JobError>,
+    ) -> Result<T, JobError> {
+        self.state().scheduler.on_returned();
+        self.sync(0).await?;
+
+        let added = {
+            let scheduler = &mut self.state().scheduler;
+            scheduler.wind_up(outcome.as_ref().err());
+            if scheduler.mode == Mode::Check { 0 } else { scheduler.journal.added() }
+        };
+        self.sync(added).await?;
+
+        if self.state().scheduler.ending().is_some() {
+            // The writer ends the attempt.
+            self.has_work.notify_one();
+            return std::future::pending().await;
+        }
+        outcome.map_err(|error| self.state().scheduler.explain(error))
     }
 
     pub(super) const fn inherited(&self) -> &TaskSpec {
@@ -154,114 +165,42 @@ impl Run {
         format!("{}-{}/{name}", self.inherited.trace, self.task)
     }
 
-    pub(super) async fn step<T, F>(
-        &self,
-        name: String,
-        function: impl FnOnce() -> F,
-    ) -> Result<T, JobError>
-    where
-        T: Serialize + DeserializeOwned,
-        F: Future<Output = Result<T, JobError>>,
-    {
-        let mut operation = self.begin(Some(&name))?;
-        self.sync(0).await?;
-        let recorded = self.state().journal.entry(&name, EntryKind::Step)?.cloned();
-        if let Some(entry) = recorded {
-            if let Some(error) = entry.error {
-                return Err(JobError::permanent(error).of_step(name));
-            }
-            let value = operation.fetch(self.value(entry)).await?;
-            return serde_json::from_slice(&value.data).map_err(|error| {
-                JobError::permanent(format!(
-                    "the recorded result of the step `{name}` has another type: {error}"
-                ))
-            });
+    pub(super) fn ask(&self, name: String, request: Request) -> Result<OperationId, JobError> {
+        let mut state = self.enter()?;
+        let id = state.scheduler.ask(name, request)?;
+        if state.scheduler.has_threads {
+            self.has_work.notify_one();
         }
-        // The other steps of a join begin first, or they would count as going on after a failure.
-        tokio::task::yield_now().await;
-        let barrier = self.state().journal.barrier();
-        self.sync(barrier).await?;
-        self.state().journal.interrupt(&[&name])?;
-        let started = Instant::now();
-        let outcome = STEP.scope(name.clone(), async move { encode(&function().await?) }).await;
-        let took = started.elapsed();
-        let (data, value) = outcome.map_err(|error: JobError| {
-            let result = Err(error.summary.clone());
-            self.state().journal.raise(&name, Content::Step { result, took });
-            error.of_step(name.clone())
-        })?;
-        let added = self.state().journal.add(&name, Content::Step { result: Ok(data), took });
-        self.sync(added).await?;
-        Ok(value)
+        Ok(id)
     }
 
-    pub(super) fn spawn(&self, name: &str, child: Content) -> Result<(), JobError> {
-        let _operation = self.begin(Some(name))?;
-        self.state().journal.add(name, child);
-        Ok(())
+    /// Asks for an entry other than a step, and waits for its outcome.
+    pub(super) async fn one(&self, name: String, request: Request) -> Delivery {
+        let id = self.ask(name, request)?;
+        self.join(&[id], Need::All).await?.pop().unwrap_or(Ok(None))
     }
 
-    /// Returns the outcomes of all children in order, or that of the one that ended first.
+    /// Returns the outcomes of all operations in order, or that of the one that ended first.
     pub(super) async fn join(
         &self,
-        names: Vec<String>,
+        operations: &[OperationId],
         need: Need,
-    ) -> Result<Vec<Result<EntryValue, JobError>>, JobError> {
-        let mut operation = self.begin(None)?;
-        let mut entries = operation.wait(&names, EntryKind::Child, need).await?;
-        if need == Need::One {
-            entries.sort_by_key(|entry| entry.seq);
-            entries.truncate(1);
+    ) -> Result<Vec<Delivery>, JobError> {
+        match self.wait(operations, need)?.turn().await? {
+            Turn::End(deliveries) => Ok(deliveries),
+            Turn::Start => unreachable!("only a step starts, and it has a wait of its own"),
         }
-        let fetches: Vec<_> = entries.iter().cloned().map(|entry| self.value(entry)).collect();
-        let values: Vec<EntryValue> =
-            operation.fetch(stream::iter(fetches).buffered(FETCHES_MAX).try_collect()).await?;
-        let outcome = |(entry, value): (JournalEntry, EntryValue)| {
-            let Some(error) = entry.error else { return Ok(value) };
-            self.state().journal.raise(&entry.name, Content::Handled);
-            Err(JobError::child_failed(entry.name, entry.task.unwrap_or_default(), error))
-        };
-        Ok(entries.into_iter().zip(values).map(outcome).collect())
     }
 
-    pub(super) async fn first(&self, names: Vec<String>) -> Result<EntryValue, JobError> {
-        let first = self.join(names, Need::One).await?.pop();
-        first.unwrap_or_else(|| Err(JobError::permanent("`first` needs at least one child")))
-    }
-
-    /// Adds a signal or a sleep, and waits for it. Returns `None` if it timed out.
-    pub(super) async fn await_entry(
+    pub(super) fn wait(
         &self,
-        name: &str,
-        content: Content,
-    ) -> Result<Option<EntryValue>, JobError> {
-        let (mut operation, kind) = (self.begin(Some(name))?, content.kind());
-        self.sync(0).await?;
-        {
-            let journal = &mut self.state().journal;
-            if journal.entry(name, kind)?.is_none() {
-                journal.interrupt(&[name])?;
-                journal.add(name, content);
-            }
-        }
-        let entry = operation.wait(&[name.to_owned()], kind, Need::All).await?.pop();
-        match entry.filter(|entry| !entry.timed_out) {
-            Some(entry) => operation.fetch(self.value(entry)).await.map(Some),
-            None => Ok(None),
-        }
-    }
-
-    pub(super) async fn dependency(&self, name: &str) -> Result<EntryValue, JobError> {
-        let mut operation = self.enter()?;
-        self.state().needs_load = true;
-        self.sync(0).await?;
-        let entry = self.state().journal.entry(name, EntryKind::Dependency)?.cloned();
-        let Some(entry) = entry.filter(|entry| entry.value.is_some()) else {
-            return Err(JobError::permanent(format!(
-                "the task has no completed dependency `{name}`; list it in the task's `after`"
-            )));
-        };
-        operation.fetch(self.value(entry)).await
+        operations: &[OperationId],
+        need: Need,
+    ) -> Result<Waiter<'_>, JobError> {
+        let id = self.enter()?.scheduler.add_wait(operations, need);
+        // The writer watches for a function that blocks on this wait.
+        self.has_work.notify_one();
+        Ok(Waiter { run: self, id, poll: 0, probe: 0, probes_answered: 0 })
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -273,38 +212,29 @@ impl Run {
         state.ok_or_else(|| JobError::retryable("the attempt has ended, or its task has suspended"))
     }
 
-    fn enter(&self) -> Result<Operation<'_>, JobError> {
-        if let Ok(step) = STEP.try_with(String::clone) {
+    fn enter(&self) -> Result<MutexGuard<'_, State>, JobError> {
+        if let Some(step) = current_step() {
             return Err(JobError::permanent(format!(
                 "the step `{step}` calls a workflow method, which a replay would skip; call it \
                  outside the step"
             )));
         }
-        let mut state = self.open_state()?;
-        state.needs_load |= self.is_replay;
-        state.operations += 1;
-        Ok(Operation { run: self, wait: None, has_deferral: false })
-    }
 
-    /// Begins a step, spawn or wait. That shows that the function has caught its earlier failures.
-    fn begin(&self, name: Option<&str>) -> Result<Operation<'_>, JobError> {
-        let operation = self.enter()?;
-        if let Some(name) = name {
-            self.state().journal.claim(name)?;
-        }
-        self.state().journal.keep_failures();
-        Ok(operation)
+        let mut state = self.open_state()?;
+        state.scheduler.has_threads |= !self.activity.is_caller();
+        Ok(state)
     }
 
     /// Waits until the journal is loaded if need be, this many additions are committed, and no
     /// suspension is in flight.
-    async fn sync(&self, additions: usize) -> Result<(), JobError> {
+    pub(super) async fn sync(&self, additions: usize) -> Result<(), JobError> {
         loop {
             let answered = self.answered.notified();
             {
                 let mut state = self.open_state()?;
-                let is_readable = (state.is_loaded || !state.needs_load) && !state.is_suspending;
-                if is_readable && state.journal.committed() >= additions {
+                let Scheduler { journal, needs_journal, is_suspending, .. } = &state.scheduler;
+                let is_readable = (journal.is_loaded() || !needs_journal) && !is_suspending;
+                if is_readable && journal.committed() >= additions {
                     return Ok(());
                 }
                 state.needs_committed = state.needs_committed.max(additions);
@@ -313,61 +243,67 @@ impl Run {
             answered.await;
         }
     }
+}
 
-    async fn value(&self, entry: JournalEntry) -> Result<EntryValue, JobError> {
-        let data = load(&self.client, entry.value.unwrap_or_default(), OnOutage::Defer).await?;
-        Ok(EntryValue { name: entry.name, task: entry.task, data })
+/// One branch's wait. Dropping it abandons the wait.
+pub(super) struct Waiter<'a> {
+    run: &'a Run,
+    id: WaitId,
+    /// The function's poll and the writer's probe at which this was last polled.
+    poll: u64,
+    probe: u64,
+    probes_answered: u32,
+}
+
+impl Waiter<'_> {
+    /// Waits for the branch's next turn. It is never ready at once, so a replay reaches the function
+    /// in the same portions as the first run did.
+    pub(super) async fn turn(&mut self) -> Result<Turn, JobError> {
+        poll_fn(|context| match self.run.open_state() {
+            Ok(mut state) => self.poll_turn(&mut state, context),
+            Err(ended) => Poll::Ready(Err(ended)),
+        })
+        .await
+    }
+
+    /// Returns only if a graceful cancel interrupts the step that is running.
+    pub(super) async fn interruption(&mut self) -> JobError {
+        poll_fn(|context| match self.poll_turn(&mut self.run.state(), context) {
+            Poll::Ready(Err(cancelled)) => Poll::Ready(cancelled),
+            Poll::Ready(Ok(_)) | Poll::Pending => Poll::Pending,
+        })
+        .await
+    }
+
+    fn poll_turn(
+        &mut self,
+        state: &mut State,
+        context: &Context<'_>,
+    ) -> Poll<Result<Turn, JobError>> {
+        // A function that calls `block_on` never becomes quiet, but its wait answers the probes.
+        let poll = self.run.activity.polls();
+        let is_probed = std::mem::replace(&mut self.probe, state.probes) != state.probes;
+        let is_same_poll = std::mem::replace(&mut self.poll, poll) == poll;
+        self.probes_answered =
+            if is_same_poll { self.probes_answered + u32::from(is_probed) } else { 0 };
+
+        let scheduler = &mut state.scheduler;
+        scheduler.has_threads |=
+            self.probes_answered >= PROBES_MIN || !self.run.activity.is_caller();
+        let turn = scheduler.poll_wait(self.id, context.waker());
+        if scheduler.has_threads {
+            self.run.has_work.notify_one();
+        }
+        turn.map_or(Poll::Pending, Poll::Ready)
     }
 }
 
-impl Operation<'_> {
-    /// Awaits values. If a blob is unavailable, this never returns, so that the function cannot take
-    /// the outage for a failure. The writer defers the task once the other branches wait too.
-    async fn fetch<T>(
-        &mut self,
-        values: impl Future<Output = Result<T, JobError>>,
-    ) -> Result<T, JobError> {
-        let deferral = match values.await {
-            Err(error) if error.delay.is_some() => error,
-            fetched => return fetched,
-        };
-
-        self.run.state().deferrals.push(deferral);
-        self.has_deferral = true;
-        self.run.has_work.notify_one();
-        pending().await
-    }
-
-    /// Returns the settled entries among `names`, in that order, once they meet `need`.
-    async fn wait(
-        &mut self,
-        names: &[String],
-        kind: EntryKind,
-        need: Need,
-    ) -> Result<Vec<JournalEntry>, JobError> {
-        loop {
-            self.run.sync(0).await?;
-            let woken = {
-                let mut state = self.run.open_state()?;
-                let (id, woken) = match state.journal.check(names, kind, need)? {
-                    Checked::Met(entries) => return Ok(entries),
-                    Checked::Pending(pending) => state.waits.park(pending, need),
-                };
-                self.wait = Some(id);
-                woken
-            };
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        let scheduler = &mut self.run.state().scheduler;
+        scheduler.abandon(self.id);
+        if scheduler.has_threads {
             self.run.has_work.notify_one();
-            woken.await.ok();
         }
     }
-}
-
-/// Returns a step's JSON, and the value that later attempts will decode from it.
-fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<(Bytes, T), JobError> {
-    let unfit = |error: serde_json::Error| {
-        JobError::permanent(format!("its result cannot be stored as JSON: {error}"))
-    };
-    let data = serde_json::to_vec(value).map_err(unfit)?;
-    let decoded = serde_json::from_slice(&data).map_err(unfit)?;
-    Ok((data.into(), decoded))
 }

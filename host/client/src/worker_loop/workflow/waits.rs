@@ -1,145 +1,197 @@
-//! The branches of a function that wait for entries, and the one wait on which their task suspends.
+//! The branches of a function that wait for operations, and the order in which they go on.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::task::Waker;
 
-use quorate_types::workflow::{ENTRY_CANCEL, JournalEntry, WAIT_NAMES_MAX, Wait};
-use serde_json::json;
-use tokio::sync::oneshot;
+use bytes::Bytes;
 
-/// The encoded names of a suspension, bytes. With a small write, a request stays below 1 MiB.
-const NAMES_BYTES_MAX: usize = 768 << 10;
+use super::operation::{Operation, OperationId, Phase, Position};
 
-/// The number of a wait's entries that must settle.
+/// The number of a wait. An attempt numbers them in the order in which they were first polled.
+pub(super) type WaitId = u64;
+
+/// The number of a wait's operations that must settle.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     One,
     All,
 }
 
-struct Parked {
-    /// The names in the function's order, including those that have settled since.
-    names: Vec<String>,
-    pending: BTreeSet<String>,
-    need: Need,
-    /// Dropping this wakes the branch.
-    _waker: oneshot::Sender<()>,
+/// What a branch finds when it is next polled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Offer {
+    /// The step is to run.
+    Start,
+    Outcome,
+    /// A graceful cancel.
+    Interruption,
+}
+
+pub(super) struct Wait {
+    pub(super) operations: Vec<OperationId>,
+    pub(super) need: Need,
+    pub(super) pending: BTreeSet<OperationId>,
+    /// The operations whose outcomes the branch gets, once the wait is met.
+    pub(super) met: Option<Vec<OperationId>>,
+    /// The values of those operations, once they are at hand.
+    pub(super) values: Option<Vec<Bytes>>,
+    /// Whether the outcome is the interruption that a worker of an earlier release recorded.
+    pub(super) is_interrupted: bool,
+    pub(super) offer: Option<Offer>,
+    /// Whether the function holds the future, but does not poll it at present.
+    pub(super) is_dormant: bool,
+    position: Position,
+    waker: Waker,
 }
 
 #[derive(Default)]
 pub(super) struct Waits {
-    parked: BTreeMap<u64, Parked>,
-    /// Each pending name, with the id of each wait for it.
-    by_name: BTreeSet<(String, u64)>,
-    last_id: u64,
+    all: BTreeMap<WaitId, Wait>,
+    /// The waits that are met, and are neither dormant nor have an offer.
+    ready: BTreeSet<(Position, WaitId)>,
+    /// The waits that have an offer.
+    offered: BTreeSet<WaitId>,
+    /// The number of offers so far.
+    offers: u64,
+    last_id: WaitId,
 }
 
 impl Waits {
-    pub(super) fn count(&self) -> usize {
-        self.parked.len()
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
     }
 
-    /// Returns the wait's id, and a channel that closes when the wait should be checked again.
-    pub(super) fn park(
-        &mut self,
-        mut names: Vec<String>,
-        need: Need,
-    ) -> (u64, oneshot::Receiver<()>) {
+    pub(super) fn has_offers(&self) -> bool {
+        !self.offered.is_empty()
+    }
+
+    pub(super) const fn offers(&self) -> u64 {
+        self.offers
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (WaitId, &Wait)> {
+        self.all.iter().map(|(id, wait)| (*id, wait))
+    }
+
+    pub(super) fn get(&self, id: WaitId) -> Option<&Wait> {
+        self.all.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: WaitId) -> Option<&mut Wait> {
+        self.all.get_mut(&id)
+    }
+
+    pub(super) fn add(&mut self, operations: Vec<OperationId>, need: Need) -> WaitId {
+        let wait = Wait {
+            operations,
+            need,
+            pending: BTreeSet::new(),
+            met: None,
+            values: None,
+            is_interrupted: false,
+            offer: None,
+            is_dormant: false,
+            position: Position::default(),
+            waker: Waker::noop().clone(),
+        };
         self.last_id += 1;
-        let (id, mut pending, (waker, woken)) = (self.last_id, BTreeSet::new(), oneshot::channel());
-        names.retain(|name| pending.insert(name.clone()));
-        self.by_name.extend(names.iter().map(|name| (name.clone(), id)));
-        self.parked.insert(id, Parked { names, pending, need, _waker: waker });
-        (id, woken)
+        self.all.insert(self.last_id, wait);
+        self.last_id
     }
 
-    pub(super) fn wake(&mut self, id: u64) {
-        for name in self.parked.remove(&id).into_iter().flat_map(|wait| wait.pending) {
-            self.by_name.remove(&(name, id));
+    pub(super) fn remove(&mut self, id: WaitId) -> Option<Wait> {
+        let wait = self.all.remove(&id)?;
+        self.ready.remove(&(wait.position, id));
+        self.offered.remove(&id);
+        Some(wait)
+    }
+
+    /// Compares a new wait with the operations, which have been looked up.
+    pub(super) fn register(&mut self, id: WaitId, operations: &[Operation]) {
+        let Some(wait) = self.all.get_mut(&id) else { return };
+        let (settled, pending): (Vec<_>, Vec<_>) =
+            wait.operations.iter().partition(|one| operations[**one].phase == Phase::Settled);
+        wait.pending = pending.into_iter().collect();
+
+        let first = settled.iter().copied().min_by_key(|one| operations[*one].outcome.position);
+        if wait.is_interrupted {
+            self.meet(id, Vec::new(), operations);
+        } else if let Some(first) = first.filter(|_first| wait.need == Need::One) {
+            self.meet(id, vec![first], operations);
+        } else if wait.pending.is_empty() {
+            self.meet(id, settled, operations);
         }
     }
 
-    pub(super) fn wake_all(&mut self) {
-        self.parked.clear();
-        self.by_name.clear();
-    }
-
-    /// Wakes the waits that these changes meet. A graceful cancel wakes all.
-    pub(super) fn settle(&mut self, changed: &[JournalEntry]) {
-        for JournalEntry { name, .. } in changed.iter().filter(|entry| entry.settled.is_some()) {
-            if name == ENTRY_CANCEL {
-                self.wake_all();
+    /// Meets the waits that lacked only this operation.
+    pub(super) fn settle(&mut self, settled: OperationId, operations: &[Operation]) {
+        for id in &operations[settled].waits {
+            let Some(wait) = self.all.get_mut(id) else { continue };
+            if !wait.pending.remove(&settled) || wait.met.is_some() {
+                continue;
             }
-            let waits = self.by_name.range((name.clone(), 0)..=(name.clone(), u64::MAX));
-            let ids: Vec<u64> = waits.map(|(_name, id)| *id).collect();
-            for id in ids {
-                self.by_name.remove(&(name.clone(), id));
-                let Some(wait) = self.parked.get_mut(&id) else { continue };
-                wait.pending.remove(name);
-                if wait.need == Need::One || wait.pending.is_empty() {
-                    self.wake(id);
-                }
+            if wait.need == Need::One {
+                self.meet(*id, vec![settled], operations);
+            } else if wait.pending.is_empty() {
+                let all = wait.operations.clone();
+                self.meet(*id, all, operations);
             }
         }
     }
 
-    /// One wait that is met no later than any of the parked ones, as far as the limits allow.
-    pub(super) fn union(&self) -> Option<Wait> {
-        let missing = |wait: &Parked| if wait.need == Need::All { wait.pending.len() } else { 1 };
-        let need = self.parked.values().map(missing).min()?;
-        // A join is not met before any `need` of its names have settled. The last ones tend to settle
-        // last, which saves waking for each of the others.
-        let mut parts: Vec<Vec<&String>> = Vec::new();
-        for wait in self.parked.values() {
-            let pending = wait.names.iter().rev().filter(|name| wait.pending.contains(*name));
-            let count = if wait.need == Need::All { need } else { usize::MAX };
-            parts.push(pending.take(count).collect());
+    fn meet(&mut self, id: WaitId, met: Vec<OperationId>, operations: &[Operation]) {
+        let Some(wait) = self.all.get_mut(&id) else { return };
+        let positions = met.iter().map(|one| operations[*one].outcome.position);
+        wait.position = positions.max().unwrap_or_default();
+        wait.met = Some(met);
+        if wait.offer.is_none() && !wait.is_dormant {
+            self.ready.insert((wait.position, id));
         }
-        parts.sort_by_key(Vec::len);
-        let (mut on, mut size) = (BTreeSet::new(), 0);
-        for name in parts.into_iter().flatten() {
-            size += json!(name).to_string().len() + 1;
-            if on.len() == WAIT_NAMES_MAX || size > NAMES_BYTES_MAX {
-                break;
-            }
-            on.insert(name.clone());
+    }
+
+    /// The met wait with the lowest position.
+    pub(super) fn first_ready(&self) -> Option<(WaitId, &Wait)> {
+        let (_position, id) = self.ready.first()?;
+        self.all.get(id).map(|wait| (*id, wait))
+    }
+
+    /// Leaves out the first met wait, whose branch is going to be interrupted.
+    pub(super) fn skip_first_ready(&mut self) {
+        self.ready.pop_first();
+    }
+
+    pub(super) fn offer(&mut self, id: WaitId, offer: Offer) {
+        let Some(wait) = self.all.get_mut(&id) else { return };
+        self.ready.remove(&(wait.position, id));
+        self.offered.insert(id);
+        self.offers += 1;
+        wait.offer = Some(offer);
+        wait.waker.wake_by_ref();
+    }
+
+    /// Takes back the offers that a quiet function has left, since it does not await them now.
+    /// Otherwise a later `select!` could find two branches ready, and would choose at random.
+    pub(super) fn withdraw_offers(&mut self) {
+        for id in std::mem::take(&mut self.offered) {
+            let Some(wait) = self.all.get_mut(&id) else { continue };
+            wait.is_dormant = true;
+            wait.offer.take_if(|offer| *offer != Offer::Interruption);
         }
-        let need = u32::try_from(need.min(on.len())).ok();
-        Some(Wait { on: on.into_iter().collect(), need })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn park(waits: &mut Waits, names: &str, need: Need) -> u64 {
-        waits.park(names.split(' ').map(str::to_owned).collect(), need).0
     }
 
-    fn union(waits: &Waits) -> (String, u32) {
-        let Wait { on, need } = waits.union().expect("a wait");
-        (on.join(" "), need.expect("a number"))
-    }
-
-    #[test]
-    fn union_has_the_least_need_and_the_last_names_of_a_join() {
-        let mut waits = Waits::default();
-        assert_eq!(waits.union(), None);
-        park(&mut waits, "a b c a", Need::All);
-        assert_eq!(union(&waits), ("a b c".to_owned(), 3));
-        let race = park(&mut waits, "x y", Need::One);
-        assert_eq!(union(&waits), ("c x y".to_owned(), 1));
-        waits.wake(race);
-        assert_eq!((union(&waits).1, waits.by_name.len()), (3, 3));
-    }
-
-    #[test]
-    fn wide_join_waits_for_a_part() {
-        for (width, count) in [(8, WAIT_NAMES_MAX), (253, NAMES_BYTES_MAX / 256)] {
-            let mut waits = Waits::default();
-            waits.park((0..=WAIT_NAMES_MAX).map(|n| format!("{n:0width$}")).collect(), Need::All);
-            let Wait { on, need } = waits.union().expect("a wait");
-            assert_eq!((on.len(), need), (count, u32::try_from(count).ok()));
+    /// Takes the offer of a wait that is being polled.
+    pub(super) fn poll(&mut self, id: WaitId, waker: &Waker) -> Option<Offer> {
+        let wait = self.all.get_mut(&id)?;
+        wait.waker.clone_from(waker);
+        if std::mem::take(&mut wait.is_dormant) && wait.met.is_some() && wait.offer.is_none() {
+            self.ready.insert((wait.position, id));
         }
+
+        self.offered.remove(&id);
+        wait.offer.take()
+    }
+
+    pub(super) fn wake_all(&self) {
+        self.all.values().for_each(|wait| wait.waker.wake_by_ref());
     }
 }

@@ -3,145 +3,253 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_types::Payload;
-use quorate_types::query::Consistency;
-use quorate_types::text::error_chain;
-use quorate_types::workflow::{JournalEntry, JournalWritten, WRITE_ENTRIES_MAX};
+use quorate_types::workflow::{ENTRY_CANCEL, EntryKind, JournalEntry, WRITE_ENTRIES_MAX};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
 use super::journal::{Addition, Content};
+use super::link::failure;
 use super::run::{Run, State};
-use crate::error::ClientError;
-use crate::http::retry::HttpRequest;
+use super::scheduler::Mode;
+use super::waits::WaitId;
 use crate::tasks::{millis, task_body};
 use crate::worker_loop::failure::JobError;
-use crate::worker_loop::persist::{persist, persist_upload};
+use crate::worker_loop::persist::{OnOutage, load, persist_upload};
 
 /// With one more entry, a request stays below the 1 MiB to which proxies commonly limit a body.
 const WRITE_BYTES: usize = 768 << 10;
 /// The time between reads of the journal while a step keeps a waiting task from suspending.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time after which a function that stays in one poll has its waits woken.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// The blobs that one join fetches at a time.
+const FETCHES_MAX: usize = 8;
 
 enum Next {
+    Load,
     Read,
     Write,
-    /// End the attempt, because a branch lacks a blob and no other can go on.
-    Defer(JobError),
-    /// Nothing, but a branch waits for entries that only a read would show.
-    Poll,
-    Nothing,
+    Fetch(WaitId, Vec<Payload>),
+    End(Result<(), JobError>),
+    /// Nothing until the function acts, or until this time.
+    Rest(Option<Instant>),
+}
+
+/// The facts of the past on which the next request depends.
+struct Pace {
+    /// The time of the last answer.
+    answered: Instant,
+    /// The function's latest poll, and the time at which it was noticed or last probed.
+    poll: (u64, Instant),
+}
+
+/// Whether a function that is blocked gives up its slot.
+enum Leave {
+    Now,
+    /// It stays, and the journal is read again after this pause.
+    NotYet(Duration),
 }
 
 impl Run {
-    /// Serves the function's workflow methods until the task has suspended. An error ends the attempt,
-    /// because later entries may depend on those that were refused.
+    /// Serves the function's workflow methods until the task has suspended, or a checked replay has
+    /// passed. An error ends the attempt, because later entries may depend on those that were refused.
     pub(in crate::worker_loop) async fn write_until_suspended(&self) -> Result<(), JobError> {
-        let mut last = Instant::now();
+        let mut pace = Pace { answered: Instant::now(), poll: (0, Instant::now()) };
         loop {
-            match self.next_request() {
+            match self.next_request(&mut pace) {
+                Next::Load => self.merge(self.link.load(self.task).await?, None),
+                Next::Read => {
+                    let seq = self.state().scheduler.journal.seq();
+                    self.merge(self.link.changes(self.task, seq).await?, None);
+                }
                 Next::Write => {
                     if self.write().await? {
+                        let entries = self.state().scheduler.journal.take_entries();
+                        self.link.remember(self.task, entries);
                         return Ok(());
                     }
                 }
-                Next::Defer(deferral) => return Err(deferral),
-                Next::Read => self.merge(Vec::new(), true).await?,
-                Next::Poll if last.elapsed() >= POLL_INTERVAL => {
-                    self.merge(Vec::new(), true).await?;
-                }
-                Next::Poll => {
-                    timeout_at(last + POLL_INTERVAL, self.has_work.notified()).await.ok();
+                Next::Fetch(wait, payloads) => self.fetch(wait, payloads).await,
+                Next::End(ending) => return ending,
+                Next::Rest(Some(until)) => {
+                    timeout_at(until, self.has_work.notified()).await.ok();
                     continue;
                 }
-                Next::Nothing => {
+                Next::Rest(None) => {
                     self.has_work.notified().await;
                     continue;
                 }
             }
-            last = Instant::now();
+            pace.answered = Instant::now();
         }
     }
 
-    fn next_request(&self) -> Next {
-        let state = self.state();
-        let is_awaited = state.journal.committed() < state.needs_committed;
+    fn next_request(&self, pace: &mut Pace) -> Next {
+        let state = &mut *self.state();
+        if state.scheduler.needs_journal && !state.scheduler.journal.is_loaded() {
+            return Next::Load;
+        }
+        let has_work = self.advance(state);
+        let notice = state.scheduler.note_running_steps();
+        let scheduler = &state.scheduler;
+
         // While the function runs on, its additions collect into one write.
-        let is_due = state.journal.has_buffered() && (is_awaited || self.activity.is_idle());
-        if state.needs_load && !state.is_loaded {
-            Next::Read
-        } else if is_due || self.may_suspend(&state) {
-            Next::Write
-        } else if let Some(deferral) = state.deferrals.first().filter(|_| self.is_blocked(&state)) {
-            Next::Defer(deferral.clone())
-        } else if state.waits.count() > 0 {
-            Next::Poll
-        } else {
-            Next::Nothing
+        let ending = scheduler.ending();
+        let is_awaited = scheduler.journal.committed() < state.needs_committed;
+        let is_due = is_awaited || has_work.is_some() || ending.is_some();
+        if is_due && scheduler.journal.has_buffered() && scheduler.mode != Mode::Check {
+            return Next::Write;
         }
+        if let Some((ending, deadline)) = ending {
+            return deadline.map_or(Next::End(ending), |deadline| Next::Rest(Some(deadline)));
+        }
+        if let Some((wait, payloads)) = scheduler.fetch.clone() {
+            return Next::Fetch(wait, payloads);
+        }
+
+        let read_pause = match self.leave(state, has_work) {
+            Some(Leave::Now) => return Next::Write,
+            Some(Leave::NotYet(pause)) => Some(pause),
+            None => state.scheduler.blocked().awaits_entries().then_some(POLL_INTERVAL),
+        };
+        let read = read_pause.map(|pause| pace.answered + pause);
+        if read.is_some_and(|read| read <= Instant::now()) {
+            return Next::Read;
+        }
+
+        let alarm = has_work.and(state.scheduler.alarm);
+        let probe = has_work.is_none().then(|| self.probe(state, pace)).flatten();
+        Next::Rest([read, notice, alarm, probe].into_iter().flatten().min())
     }
 
-    fn may_suspend(&self, state: &State) -> bool {
-        state.deferrals.is_empty() && self.is_blocked(state)
+    /// Returns `None` unless every branch waits for the journal to change.
+    fn leave(&self, state: &State, has_work: Option<bool>) -> Option<Leave> {
+        let scheduler = &state.scheduler;
+        let blocked = scheduler.blocked();
+        if has_work != Some(false) || !self.activity.is_idle() || !blocked.awaits_entries() {
+            return None;
+        }
+
+        let entries = scheduler.journal.entries().len();
+        let pause = blocked.stay(entries, scheduler.active_at, self.stay_deadline);
+        Some(pause.map_or(Leave::Now, Leave::NotYet))
     }
 
-    /// Whether every branch waits, and all that the function has done is recorded.
-    fn is_blocked(&self, state: &State) -> bool {
-        state.operations > 0
-            && state.operations == state.waits.count() + state.deferrals.len()
-            && !state.journal.has_buffered()
-            && self.activity.is_idle()
+    /// Wakes the waits of a function that stays in one poll, in case it is blocked on one of them.
+    /// Returns the time of the next probe.
+    fn probe(&self, state: &mut State, pace: &mut Pace) -> Option<Instant> {
+        if state.scheduler.waits.is_empty() {
+            return None;
+        }
+
+        let (poll, since) = pace.poll;
+        if poll != self.activity.polls() {
+            pace.poll = (self.activity.polls(), Instant::now());
+        } else if since.elapsed() >= PROBE_INTERVAL {
+            pace.poll = (poll, Instant::now());
+            state.probes += 1;
+            state.scheduler.waits.wake_all();
+        }
+        Some(pace.poll.1 + PROBE_INTERVAL)
+    }
+
+    /// If a blob is unavailable, the attempt ends, so that the function cannot take the outage for
+    /// a failure.
+    async fn fetch(&self, wait: WaitId, payloads: Vec<Payload>) {
+        let load = |payload| load(&self.link.client, payload, OnOutage::Defer);
+        let loads: Vec<_> = payloads.into_iter().map(load).collect();
+        let fetched = stream::iter(loads).buffered(FETCHES_MAX).try_collect().await;
+
+        let scheduler = &mut self.state().scheduler;
+        scheduler.fetch = None;
+        match (fetched, scheduler.waits.get_mut(wait)) {
+            (Ok(values), Some(wait)) => wait.values = Some(values),
+            (Err(error), Some(_wait)) => scheduler.stop(Err(error)),
+            (_fetched, None) => {}
+        }
     }
 
     /// Sends the buffered additions that fit into one write. Returns whether the task has suspended.
     async fn write(&self) -> Result<bool, JobError> {
-        let (mut entries, mut handled, mut size) = (Vec::new(), Vec::new(), 0);
+        let seq = self.state().scheduler.journal.seq();
+        let knows_cancel = self.state().scheduler.journal.entries().contains_key(ENTRY_CANCEL);
+        let mut entries = Vec::new();
+        let mut handled = Vec::new();
+        let mut after = seq;
+        let mut size = 0;
+
         while entries.len() < WRITE_ENTRIES_MAX && size < WRITE_BYTES {
-            let next = self.state().journal.take()?;
+            let next = self.state().scheduler.journal.take()?;
             let Some(addition) = next else { break };
-            let encoded = self.encode(addition).await?;
+            let kind = addition.content.kind();
+            let began_after = addition.began_after.unwrap_or(u64::MAX);
+            let is_late = addition.began_after.is_some() && (began_after < seq || size > 0);
+
+            let mut encoded = self.encode(addition).await?;
+            if kind == EntryKind::Step && is_late {
+                encoded["began_after"] = json!(began_after);
+            } else if kind == EntryKind::Child && knows_cancel {
+                // The cluster cancels a child whose writer did not know of a graceful cancel.
+                after = after.min(began_after);
+            }
             size += encoded.to_string().len();
-            if encoded.is_string() {
-                handled.push(encoded);
-            } else {
-                entries.push(encoded);
-            }
+            if encoded.is_string() { &mut handled } else { &mut entries }.push(encoded);
         }
-        let (after, suspend) = {
-            let mut state = self.state();
-            // A wait may be as large as a write, so it does not go with a large one.
-            state.is_suspending = size < WRITE_BYTES / 4 && self.may_suspend(&state);
-            if size == 0 && !state.is_suspending {
-                state.journal.merge(Vec::new());
-                self.answered.notify_waiters();
-                return Ok(false);
-            }
-            (state.journal.seq(), state.is_suspending.then(|| state.waits.union()).flatten())
-        };
+
         let mut body =
             json!({ "token": self.token, "after": after, "entries": entries, "handled": handled });
+        let (taken, suspend) = self.close_write(size);
         if let Some(wait) = suspend {
-            body["suspend"] = json!(wait);
+            body["suspend"] = wait;
+        } else if size == 0 {
+            self.state().scheduler.journal.commit(taken);
+            self.answered.notify_waiters();
+            return Ok(false);
         }
-        let request = HttpRequest::post(&["v1", "tasks", &self.task.to_string(), "journal"]);
-        let request = request.json(&body).map_err(refused)?;
-        let send = || self.client.send::<JournalWritten>(request.clone());
-        let written = persist_upload("write to a journal", send).await.map_err(refused)?;
-        if !written.suspended {
-            self.merge(written.entries, written.more).await?;
+
+        let mut written = self.link.write(self.task, body).await?;
+        if written.suspended {
+            return Ok(true);
         }
-        Ok(written.suspended)
+        if written.more {
+            let after = written.entries.last().map_or(seq, |last| last.seq);
+            written.entries.extend(self.link.changes(self.task, after).await?);
+        }
+        self.merge(written.entries, Some(taken));
+        Ok(false)
+    }
+
+    /// Returns the number of additions up to this write, and the wait to suspend on with it, if any.
+    fn close_write(&self, size: usize) -> (usize, Option<Value>) {
+        let state = &mut *self.state();
+        let taken = state.scheduler.journal.taken();
+        let has_work = self.advance(state);
+        if !matches!(self.leave(state, has_work), Some(Leave::Now)) {
+            return (taken, None);
+        }
+
+        let scheduler = &mut state.scheduler;
+        scheduler.keep_failures();
+        // A wait may be as large as a write, so it does not go with a large one.
+        scheduler.is_suspending = size < WRITE_BYTES / 4 && !scheduler.journal.has_buffered();
+        let wait = scheduler.is_suspending.then(|| scheduler.blocked().union()).flatten();
+        scheduler.is_suspending = wait.is_some();
+        (taken, wait.map(|wait| json!(wait)))
     }
 
     /// An entry as JSON, or the name of a handled failure.
-    async fn encode(&self, Addition { name, content }: Addition) -> Result<Value, JobError> {
+    async fn encode(&self, Addition { name, content, .. }: Addition) -> Result<Value, JobError> {
         Ok(match content {
-            Content::Step { result: Ok(data), took } => {
+            Content::Step { data, took } => {
                 let value = self.store(&name, data).await?;
-                json!({ "name": name, "value": value, "took_ms": millis(took) })
+                json!({ "name": name, "value": value, "took_ms": whole_millis(took) })
             }
-            Content::Step { result: Err(error), took } => {
-                json!({ "name": name, "error": error, "took_ms": millis(took) })
+            Content::Failure { error, took, after } => {
+                let cause = json!({ "after": after }).to_string();
+                let took_ms = whole_millis(took);
+                json!({ "name": name, "error": error, "took_ms": took_ms, "cause": cause })
             }
             Content::Child { mut spec, detached } => {
                 if let Payload::Inline(data) = spec.input.clone() {
@@ -159,36 +267,24 @@ impl Run {
     }
 
     async fn store(&self, name: &str, data: Bytes) -> Result<Payload, JobError> {
-        let stored = persist_upload("store a value", || self.client.payload(data.clone())).await;
+        let client = &self.link.client;
+        let stored = persist_upload("store a value", || client.payload(data.clone())).await;
         stored.map_err(|error| failure(&format!("cannot store the value of `{name}`"), &error))
     }
 
-    /// Reads the remaining pages first, so that the function never sees a part of the changes.
-    async fn merge(&self, mut changed: Vec<JournalEntry>, mut more: bool) -> Result<(), JobError> {
-        let seq = self.state().journal.seq();
-        while more {
-            let after = changed.last().map_or(seq, |last| last.seq);
-            let read = || self.client.journal_page(self.task, after, Consistency::Linearizable);
-            let page = persist("read a journal", read).await.map_err(refused)?;
-            changed.extend(page.entries);
-            more = page.more;
+    /// Applies the node's answer. After a write, the first `committed` additions are committed.
+    fn merge(&self, changed: Vec<JournalEntry>, committed: Option<usize>) {
+        let scheduler = &mut self.state().scheduler;
+        scheduler.merge(changed);
+        scheduler.is_suspending = false;
+        if let Some(count) = committed {
+            scheduler.journal.commit(count);
         }
-        let mut state = self.state();
-        state.waits.settle(&changed);
-        state.journal.merge(changed);
-        (state.is_loaded, state.is_suspending) = (true, false);
         self.answered.notify_waiters();
-        Ok(())
     }
 }
 
-/// A stale token needs no case of its own: the node refuses the report of this failure too.
-fn refused(error: ClientError) -> JobError {
-    failure("cannot use the journal", &error)
-}
-
-fn failure(what: &str, error: &ClientError) -> JobError {
-    let reason = format!("{what}: {}", error_chain(error));
-    let may_pass = matches!(error, ClientError::Refused(problem) if problem.status >= 500);
-    if may_pass { JobError::retryable(reason) } else { JobError::permanent(reason) }
+/// Rounding up could date a step's start before the result that it followed.
+fn whole_millis(took: Duration) -> u64 {
+    u64::try_from(took.as_millis()).unwrap_or(u64::MAX)
 }

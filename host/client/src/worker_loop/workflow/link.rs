@@ -1,0 +1,152 @@
+//! The journal requests of a worker, and what its attempts remember between them.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_types::problem::ProblemKind;
+use quorate_types::query::Consistency;
+use quorate_types::text::error_chain;
+use quorate_types::workflow::{JournalEntry, JournalWritten, note};
+use quorate_types::{ErrorCode, TaskId};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::cache::Cache;
+use super::journal::Entries;
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::http::retry::HttpRequest;
+use crate::worker_loop::failure::JobError;
+use crate::worker_loop::persist::{persist, persist_upload};
+
+/// The time for which no notes are sent to a cluster that has refused them.
+const WITHOUT_NOTES: Duration = Duration::from_secs(60);
+
+pub(in crate::worker_loop) struct Link {
+    pub(super) client: Client,
+    memory: Mutex<Memory>,
+}
+
+#[derive(Default)]
+struct Memory {
+    cache: Cache,
+    notes_refused_at: Option<Instant>,
+}
+
+impl Link {
+    pub(in crate::worker_loop) fn new(client: Client) -> Self {
+        Self { client, memory: Mutex::default() }
+    }
+
+    /// Keeps the journal of a task that has suspended.
+    pub(super) fn remember(&self, task: TaskId, entries: Entries) {
+        self.memory().cache.put(task, entries);
+    }
+
+    /// Reads a whole journal, or only the changes since this worker last had the task.
+    pub(super) async fn load(&self, task: TaskId) -> Result<Vec<JournalEntry>, JobError> {
+        let cached = self.memory().cache.take(task);
+        if let Some(cached) = cached {
+            let changed = self.changes(task, cached.anchor.seq.saturating_sub(1)).await?;
+            let is_rewound = changed.iter().any(|entry| entry.name == note::REWOUND);
+            // A restored backup may have an earlier journal, or another task with this id.
+            if changed.first() == Some(&cached.anchor) && !is_rewound {
+                return Ok(cached.entries.into_values().chain(changed).collect());
+            }
+        }
+        self.changes(task, 0).await
+    }
+
+    /// Reads all pages, so that the function never sees a part of the changes.
+    pub(super) async fn changes(
+        &self,
+        task: TaskId,
+        after: u64,
+    ) -> Result<Vec<JournalEntry>, JobError> {
+        let mut changed: Vec<JournalEntry> = Vec::new();
+        loop {
+            let after = changed.last().map_or(after, |last| last.seq);
+            let read = || self.client.journal_page(task, after, Consistency::Linearizable);
+            let page = persist("read a journal", read).await.map_err(refused)?;
+            changed.extend(page.entries);
+            if !page.more {
+                return Ok(changed);
+            }
+        }
+    }
+
+    /// A cluster below feature level 26 refuses notes, so it gets the write without them.
+    pub(super) async fn write(
+        &self,
+        task: TaskId,
+        mut body: Value,
+    ) -> Result<JournalWritten, JobError> {
+        let mut entries = body["entries"].as_array().into_iter().flatten();
+        let has_patch = entries.any(|entry| name_of(entry).starts_with(note::PATCH));
+        let refused_at = self.memory().notes_refused_at;
+        let takes_notes = refused_at.is_none_or(|at| at.elapsed() >= WITHOUT_NOTES);
+
+        if takes_notes || has_patch {
+            let error = match self.send(task, &body).await {
+                Ok(written) => return Ok(written),
+                Err(error) => error,
+            };
+            let is_unknown = error.kind() == Some(ProblemKind::Invalid)
+                || error.code() == Some(ErrorCode::NeedsUpgrade);
+            if !(is_unknown && remove_notes(&mut body)) {
+                return Err(refused(error));
+            }
+            if has_patch {
+                let cause = error_chain(&error);
+                let reason = format!("`job.patched` needs feature level 26: {cause}");
+                return Err(JobError::retryable(reason));
+            }
+        } else {
+            remove_notes(&mut body);
+        }
+
+        let written = self.send(task, &body).await.map_err(refused)?;
+        if takes_notes {
+            self.memory().notes_refused_at = Some(Instant::now());
+        }
+        Ok(written)
+    }
+
+    async fn send(&self, task: TaskId, body: &Value) -> Result<JournalWritten, ClientError> {
+        let request =
+            HttpRequest::post(&["v1", "tasks", &task.to_string(), "journal"]).json(body)?;
+        persist_upload("write to a journal", || self.client.send(request.clone())).await
+    }
+
+    fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn name_of(entry: &Value) -> &str {
+    entry["name"].as_str().unwrap_or_default()
+}
+
+/// Takes from a write what needs feature level 26. Returns whether it had any of that.
+fn remove_notes(body: &mut Value) -> bool {
+    let Some(entries) = body["entries"].as_array_mut() else { return false };
+    let count = entries.len();
+    entries.retain(|entry| !note::is_note(name_of(entry)));
+
+    let mut has_changed = entries.len() < count;
+    for fields in entries.iter_mut().filter_map(Value::as_object_mut) {
+        has_changed |= fields.remove("began_after").is_some() | fields.remove("cause").is_some();
+    }
+    has_changed
+}
+
+/// A stale token needs no case of its own: the node refuses the report of this failure too.
+fn refused(error: ClientError) -> JobError {
+    failure("cannot use the journal", &error)
+}
+
+pub(super) fn failure(what: &str, error: &ClientError) -> JobError {
+    let reason = format!("{what}: {}", error_chain(error));
+    let may_pass = matches!(error, ClientError::Refused(problem) if problem.status >= 500);
+    if may_pass { JobError::retryable(reason) } else { JobError::permanent(reason) }
+}

@@ -1,0 +1,178 @@
+//! The entries that a function has asked for, and their outcomes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_types::Payload;
+use quorate_types::workflow::{EntryKind, JournalEntry};
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::journal::{Addition, Content};
+use super::waits::WaitId;
+use crate::worker_loop::failure::JobError;
+
+/// The index of an operation. An attempt numbers them in the order in which they were asked for.
+pub(super) type OperationId = usize;
+
+/// The place of an outcome in the order of delivery. The default depends on no entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pub(super) seq: u64,
+    /// A step's failure is recorded late, so it has the `seq` that preceded it, and a number that
+    /// orders it among the other failures there.
+    pub(super) failure: Option<u64>,
+}
+
+/// The thing that a function asks for.
+pub(super) enum Request {
+    Step,
+    /// A child, signal or sleep, with the entry that begins it.
+    Entry(Content),
+    Dependency,
+    Patch,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The journal lacks the entry, and nothing has been done about that.
+    New,
+    Running,
+    /// A step waits for the sleep of this name before its next try.
+    BackingOff(String),
+    /// Only a change of the journal can settle it.
+    Pending,
+    Settled,
+}
+
+pub(super) struct Operation {
+    pub(super) name: String,
+    /// Absent from a call of `patched`.
+    pub(super) kind: Option<EntryKind>,
+    /// The entry of a child, signal or sleep, until it is added to a write.
+    pub(super) content: Option<Content>,
+    pub(super) phase: Phase,
+    pub(super) waits: BTreeSet<WaitId>,
+    /// Whether the function had got a failure that is not recorded when it asked for this.
+    pub(super) follows_failure: bool,
+    /// The note that something outside the journal began it, which is written with its entry.
+    pub(super) mark: Option<Addition>,
+    /// For a sleep or a timeout, the latest time at which it is due.
+    pub(super) due: Option<Instant>,
+    /// A step's failed tries, in all attempts.
+    pub(super) tries: u32,
+    pub(super) has_backed_off: bool,
+    /// Whether the step's future has the result, which therefore need not be fetched.
+    pub(super) has_result: bool,
+    pub(super) outcome: Outcome,
+}
+
+/// The end of an operation. It means nothing before that has settled.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) position: Position,
+    pub(super) entry: Option<JournalEntry>,
+    pub(super) error: Option<JobError>,
+    /// Records the failure, if the function goes on after it.
+    pub(super) record: Option<Addition>,
+    /// The answer to a call of `patched`.
+    pub(super) is_patched: bool,
+}
+
+/// The part of a failed step's recorded cause that every client writes.
+#[derive(Deserialize)]
+struct Cause {
+    after: u64,
+}
+
+impl Operation {
+    pub(super) fn new(name: String, request: Request) -> Self {
+        let (kind, content) = match request {
+            Request::Step => (Some(EntryKind::Step), None),
+            Request::Entry(content) => (Some(content.kind()), Some(content)),
+            Request::Dependency => (Some(EntryKind::Dependency), None),
+            Request::Patch => (None, None),
+        };
+        Self {
+            name,
+            kind,
+            content,
+            phase: Phase::New,
+            waits: BTreeSet::new(),
+            follows_failure: false,
+            mark: None,
+            due: None,
+            tries: 0,
+            has_backed_off: false,
+            has_result: false,
+            outcome: Outcome::default(),
+        }
+    }
+
+    pub(super) fn is_step(&self) -> bool {
+        self.kind == Some(EntryKind::Step)
+    }
+
+    pub(super) fn is_child(&self) -> bool {
+        self.kind == Some(EntryKind::Child)
+    }
+
+    /// Whether the operation names an entry that the function itself creates.
+    pub(super) fn creates_entry(&self) -> bool {
+        self.kind.is_some_and(|kind| kind != EntryKind::Dependency)
+    }
+
+    /// The entry whose change the operation waits for.
+    pub(super) fn awaited_name(&self) -> Option<&str> {
+        match &self.phase {
+            Phase::BackingOff(timer) => Some(timer),
+            Phase::Pending => Some(&self.name),
+            Phase::New | Phase::Running | Phase::Settled => None,
+        }
+    }
+
+    pub(super) fn start_timer(&mut self, duration: Option<Duration>) {
+        self.due = duration.and_then(|duration| Instant::now().checked_add(duration));
+    }
+
+    /// The value that the function needs from the journal.
+    pub(super) fn payload(&self) -> Payload {
+        let is_needed = !self.has_result && self.outcome.error.is_none();
+        let entry = self.outcome.entry.as_ref().filter(|_entry| is_needed);
+        entry.and_then(|entry| entry.value.clone()).unwrap_or_default()
+    }
+}
+
+impl Outcome {
+    /// An error that is not in the journal, and never will be.
+    pub(super) fn refused(error: JobError) -> Self {
+        Self { error: Some(error), ..Self::default() }
+    }
+
+    pub(super) fn of_entry(entry: JournalEntry) -> Self {
+        let mut outcome = Self::default();
+        outcome.position.seq = entry.seq;
+        let name = entry.name.clone();
+
+        if let Some(error) = entry.error.clone() {
+            if entry.kind == EntryKind::Step {
+                if let Some(Cause { after }) = cause_of(&entry) {
+                    outcome.position = Position { seq: after, failure: Some(entry.seq) };
+                }
+                outcome.error = Some(JobError::permanent(error).of_step(name));
+            } else {
+                outcome.record = Some(Addition::new(&name, Content::Handled));
+                let id = entry.task.unwrap_or_default();
+                outcome.error = Some(JobError::child_failed(name, id, error));
+            }
+        }
+
+        Self { entry: Some(entry), ..outcome }
+    }
+}
+
+/// Earlier releases recorded no cause, and a worker that uses HTTP may have recorded anything.
+fn cause_of(entry: &JournalEntry) -> Option<Cause> {
+    let Some(Payload::Inline(data)) = &entry.value else { return None };
+    serde_json::from_slice(data).ok()
+}

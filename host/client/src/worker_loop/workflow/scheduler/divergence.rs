@@ -1,0 +1,90 @@
+//! Holds new work back, or stops the attempt, if a replay has left the journal's path.
+
+use std::time::Duration;
+
+use quorate_types::workflow::note;
+use serde_json::json;
+
+use super::{Mode, Scheduler};
+use crate::worker_loop::workflow::journal::Addition;
+use crate::worker_loop::workflow::operation::Outcome;
+
+/// The time that a branch which is busy outside a step gets to ask for a recorded entry, before that
+/// counts as a divergence.
+const DOUBT: Duration = Duration::from_millis(100);
+/// A wrong verdict costs more if it stops the task.
+pub(super) const DOUBT_STRICT: Duration = Duration::from_secs(1);
+
+impl Scheduler {
+    /// Returns whether there is new work, and it may begin.
+    pub(super) fn may_begin(&mut self) -> bool {
+        let new = self.first_new();
+        if new.is_none() && self.waits.is_empty() {
+            return false;
+        }
+        if !self.has_passed_timers(new.as_deref()) {
+            return false;
+        }
+
+        if self.mode == Mode::Check {
+            if !(self.history.is_behind() && self.holds_until(self.active_at + DOUBT_STRICT)) {
+                self.stop(self.history.verdict(new.as_deref(), None));
+            }
+            return false;
+        }
+
+        let Some(new) = new else { return false };
+        if self.history.skipped().is_none() || self.is_judged || self.has_threads {
+            return true;
+        }
+        let doubt = if self.mode == Mode::Strict { DOUBT_STRICT } else { DOUBT };
+        !self.holds_until(self.active_at + doubt) && self.judge(Some(&new))
+    }
+
+    /// Gives the native timers that steered an earlier attempt the time to do so again.
+    fn has_passed_timers(&mut self, new: Option<&str>) -> bool {
+        let Some(hold) = self.history.timer_hold() else { return true };
+        if self.holds_until(self.active_at + hold) {
+            return false;
+        }
+
+        if !self.withheld.is_empty() {
+            for id in std::mem::take(&mut self.withheld) {
+                if let Some(entry) = self.journal.entries().get(&self.operations[id].name) {
+                    self.settle(id, Outcome::of_entry(entry.clone()));
+                }
+            }
+            self.alarm = Some(self.active_at);
+            return false;
+        }
+
+        let Some(new) = new else { return true };
+        // Work that also follows events outside the journal may only have changed its order.
+        if !(self.native.has_begun_work || self.has_threads)
+            && let Some(missed) = self.history.missed_timer(new)
+        {
+            self.stop(Err(missed));
+            return false;
+        }
+        self.history.forget_marks();
+        true
+    }
+
+    /// Returns whether the function may begin `new`, or end.
+    pub(super) fn judge(&mut self, new: Option<&str>) -> bool {
+        if std::mem::replace(&mut self.is_judged, true) || self.has_threads {
+            return true;
+        }
+        let Some(divergence) = self.history.divergence(new) else { return true };
+        if self.mode == Mode::Strict {
+            self.stop(Err(divergence));
+            return false;
+        }
+
+        if !self.journal.entries().contains_key(note::DIVERGED) {
+            tracing::warn!(task = %self.task, "{divergence}");
+            self.journal.add(Addition::note(note::DIVERGED, &json!(divergence.to_string())));
+        }
+        true
+    }
+}

@@ -1,0 +1,136 @@
+//! The steps whose functions are running, and the ways in which they end.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_types::workflow::note;
+use tokio::time::Instant;
+
+use super::Scheduler;
+use crate::worker_loop::failure::JobError;
+use crate::worker_loop::workflow::history::retry_timer;
+use crate::worker_loop::workflow::journal::{Addition, Content};
+use crate::worker_loop::workflow::operation::{OperationId, Outcome, Phase, Position};
+
+/// The time after which a running step is noted in the journal, for `task why`.
+const NOTICE_AFTER: Duration = Duration::from_secs(1);
+/// Orders the failures of this attempt behind the recorded ones, whose number is a `seq`.
+const FAILURE_NUMBER_MIN: u64 = 1 << 32;
+
+pub(super) struct Running {
+    started: Instant,
+    /// The journal's `seq` at the start.
+    began_after: u64,
+    is_noted: bool,
+    pub(super) is_recording: bool,
+}
+
+impl Scheduler {
+    pub(super) fn start_step(&mut self, id: OperationId) {
+        let step = Running {
+            started: Instant::now(),
+            began_after: self.journal.seq(),
+            is_noted: false,
+            is_recording: false,
+        };
+        self.operations[id].phase = Phase::Running;
+        self.running.insert(id, step);
+    }
+
+    /// Notes the steps that have been running for a while. Returns when the next one is due.
+    pub(in crate::worker_loop::workflow) fn note_running_steps(&mut self) -> Option<Instant> {
+        let mut next: Option<Instant> = None;
+        let unnoted = self.running.iter_mut().filter(|(_id, it)| !it.is_noted && !it.is_recording);
+        for (id, step) in unnoted {
+            let took = step.started.elapsed();
+            if took < NOTICE_AFTER {
+                let due = step.started + NOTICE_AFTER;
+                next = Some(next.map_or(due, |next| next.min(due)));
+                continue;
+            }
+
+            step.is_noted = true;
+            let name = format!("{}{}", note::RUNNING, self.operations[*id].name);
+            let content = Content::Step { data: Bytes::from_static(b"true"), took };
+            self.journal.add_beside_steps(Addition::new(&name, content));
+        }
+        next
+    }
+
+    /// Counts a failed try. Returns the number of those before it, unless the attempt is ending.
+    pub(in crate::worker_loop::workflow) fn count_try(&mut self, id: OperationId) -> Option<u32> {
+        let tries = &mut self.operations[id].tries;
+        let before = *tries;
+        *tries = before.saturating_add(1);
+        self.ending.is_none().then_some(before)
+    }
+
+    /// Buffers the sleep before a step's next try, and returns its name.
+    pub(in crate::worker_loop::workflow) fn add_retry_timer(
+        &mut self,
+        id: OperationId,
+        pause: Duration,
+    ) -> String {
+        let timer = retry_timer(&self.operations[id].name, self.operations[id].tries);
+        self.journal.add_beside_steps(Addition::new(&timer, Content::Sleep(pause)));
+        timer
+    }
+
+    /// Makes a step wait for a sleep that is in the journal.
+    pub(in crate::worker_loop::workflow) fn back_off(&mut self, id: OperationId, timer: String) {
+        self.running.remove(&id);
+        self.operations[id].has_backed_off = true;
+        if self.journal.entries().get(&timer).is_some_and(|entry| entry.settled.is_none()) {
+            self.operations[id].phase = Phase::BackingOff(timer);
+        } else {
+            self.renew(id);
+        }
+    }
+
+    /// Buffers a step's result. The function gets it once it is in the journal.
+    pub(in crate::worker_loop::workflow) fn record_step(&mut self, id: OperationId, data: Bytes) {
+        let Some(step) = self.running.get_mut(&id) else { return };
+        let operation = &mut self.operations[id];
+        step.is_recording = true;
+        operation.has_result = true;
+
+        if let Some(mark) = operation.mark.take() {
+            self.journal.add_beside_steps(mark);
+        }
+        let result = Content::Step { data, took: step.started.elapsed() };
+        let began_after = Some(step.began_after);
+        self.journal
+            .add_beside_steps(Addition { began_after, ..Addition::new(&operation.name, result) });
+    }
+
+    /// Gives a failure its position. It is recorded only if the function goes on after it.
+    pub(in crate::worker_loop::workflow) fn fail_step(&mut self, id: OperationId, error: JobError) {
+        let Some(step) = self.running.remove(&id) else { return };
+        if self.operations[id].has_backed_off {
+            // If another attempt follows, this tells it to start the retries over.
+            self.add_retry_timer(id, Duration::ZERO);
+        }
+
+        let name = self.operations[id].name.clone();
+        let after = self.journal.seq();
+        let took = step.started.elapsed();
+        let failure = Content::Failure { error: error.summary.clone(), took, after };
+        let began_after = Some(step.began_after);
+        let record = Some(Addition { began_after, ..Addition::new(&name, failure) });
+
+        self.failure_count += 1;
+        let failure = Some(FAILURE_NUMBER_MIN + self.failure_count);
+        let position = Position { seq: after, failure };
+        self.settle(id, Outcome { position, record, ..Outcome::refused(error.of_step(name)) });
+    }
+
+    /// Ends the attempt from within a step, so that the function cannot take `error` for a failure.
+    pub(in crate::worker_loop::workflow) fn stop_at_step(
+        &mut self,
+        id: OperationId,
+        error: JobError,
+    ) {
+        self.running.remove(&id);
+        self.stop(Err(error.of_step(self.operations[id].name.clone())));
+    }
+}

@@ -1,0 +1,229 @@
+//! Runs a step's function, with its timeout and retries, and hands the outcome to the scheduler.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::{sleep, timeout};
+
+use super::operation::{OperationId, Request};
+use super::run::{Run, Waiter};
+use super::scheduler::Turn;
+use super::waits::Need;
+use crate::worker_loop::failure::JobError;
+
+/// The pause between a step's retries doubles up to this, as it does between a task's attempts.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_DEFAULT: Duration = Duration::from_millis(100);
+/// A longer pause is a sleep in the journal, so that it holds no slot.
+const PAUSE_IN_SLOT_MAX: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    /// The name of the step whose function is being polled.
+    static STEP: String;
+}
+
+pub(super) fn current_step() -> Option<String> {
+    STEP.try_with(String::clone).ok()
+}
+
+/// The retries and the timeout of [`Job::step_with`](crate::Job::step_with). The default has neither.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub struct StepOptions {
+    retries: u32,
+    backoff: Duration,
+    timeout: Option<Duration>,
+}
+
+impl Default for StepOptions {
+    fn default() -> Self {
+        Self { retries: 0, backoff: BACKOFF_DEFAULT, timeout: None }
+    }
+}
+
+impl StepOptions {
+    /// Repeats the function after up to this many retryable errors.
+    pub const fn retries(self, retries: u32) -> Self {
+        Self { retries, ..self }
+    }
+
+    /// Sets the first pause, which doubles up to 30 s. The default is 100 ms. During a pause of more
+    /// than a second, the task may suspend.
+    pub const fn backoff(self, backoff: Duration) -> Self {
+        Self { backoff, ..self }
+    }
+
+    /// Drops a try that takes longer than this, and counts it as a retryable error.
+    pub const fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
+    }
+
+    /// The pause after a failed try, unless it is the last of its round. Each attempt has a round.
+    fn pause(&self, earlier_tries: u32) -> Option<Duration> {
+        let number = earlier_tries % self.retries.saturating_add(1);
+        let doubled = self.backoff.saturating_mul(2_u32.saturating_pow(number));
+        (number < self.retries).then(|| doubled.min(BACKOFF_MAX).max(self.backoff))
+    }
+}
+
+pub(super) struct Step<'a> {
+    run: &'a Run,
+    name: String,
+    id: OperationId,
+    waiter: Waiter<'a>,
+}
+
+impl<'a> Step<'a> {
+    pub(super) fn ask(run: &'a Run, name: String) -> Result<Self, JobError> {
+        let id = run.ask(name.clone(), Request::Step)?;
+        Ok(Self { run, name, id, waiter: run.wait(&[id], Need::All)? })
+    }
+
+    pub(super) async fn once<T, F>(mut self, function: impl FnOnce() -> F) -> Result<T, JobError>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, JobError>>,
+    {
+        if let Some(recorded) = self.turn().await? {
+            return self.decode(&recorded);
+        }
+        let outcome = self.call(async move { function().await }).await?;
+        self.end(outcome).await
+    }
+
+    pub(super) async fn repeated<T, F>(
+        mut self,
+        options: StepOptions,
+        mut function: impl FnMut() -> F,
+    ) -> Result<T, JobError>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, JobError>>,
+    {
+        let mut needs_turn = true;
+        loop {
+            if needs_turn && let Some(recorded) = self.turn().await? {
+                return self.decode(&recorded);
+            }
+            let error = match self.call(within(options.timeout, &mut function)).await? {
+                Err(error) if error.delay.is_none() => error,
+                outcome => return self.end(outcome).await,
+            };
+
+            let earlier_tries = self.run.state().scheduler.count_try(self.id);
+            let pause = earlier_tries.and_then(|tries| options.pause(tries));
+            let Some(pause) = pause.filter(|_pause| error.retry) else {
+                return self.end(Err(error)).await;
+            };
+            tracing::info!(task = %self.run.task, step = self.name, %error, "retrying a step");
+
+            needs_turn = pause > PAUSE_IN_SLOT_MAX && self.hand_over(pause).await?;
+            if !needs_turn {
+                self.call(sleep(pause)).await?;
+            }
+        }
+    }
+
+    /// Returns the step's result from the journal, or `None` if the function is to run.
+    async fn turn(&mut self) -> Result<Option<Bytes>, JobError> {
+        let Turn::End(mut deliveries) = self.waiter.turn().await? else { return Ok(None) };
+        let value = deliveries.pop().transpose()?.flatten();
+        Ok(Some(value.map(|value| value.data).unwrap_or_default()))
+    }
+
+    /// Runs a part of the step. Fails if a graceful cancel can wait for it no longer.
+    async fn call<F: Future>(&mut self, part: F) -> Result<F::Output, JobError> {
+        tokio::select! {
+            biased;
+            cancelled = self.waiter.interruption() => Err(cancelled),
+            output = STEP.scope(self.name.clone(), part) => Ok(output),
+        }
+    }
+
+    /// Leaves the pause to the cluster. Returns false if the cluster is too old for that.
+    async fn hand_over(&mut self, pause: Duration) -> Result<bool, JobError> {
+        let run = self.run;
+        let timer = run.state().scheduler.add_retry_timer(self.id, pause);
+        let added = run.state().scheduler.journal.added();
+        self.call(run.sync(added)).await??;
+
+        let scheduler = &mut run.state().scheduler;
+        let is_recorded = scheduler.journal.entries().contains_key(&timer);
+        if is_recorded {
+            scheduler.back_off(self.id, timer);
+        }
+        Ok(is_recorded)
+    }
+
+    /// Returns the outcome once it is the step's turn.
+    async fn end<T>(mut self, outcome: Result<T, JobError>) -> Result<T, JobError>
+    where
+        T: Serialize + DeserializeOwned,
+    {
+        let encoded = outcome.map(|value| encode(&value));
+        let mut result = None;
+        {
+            let mut state = self.run.state();
+            match encoded {
+                Ok(Ok((data, value))) => {
+                    result = Some(value);
+                    state.scheduler.record_step(self.id, data);
+                    state.needs_committed = state.scheduler.journal.added();
+                }
+                // The side effect has happened, so this must not look like a failed step.
+                Ok(Err(unfit)) => state.scheduler.stop_at_step(self.id, unfit),
+                Err(later) if later.delay.is_some() => state.scheduler.stop_at_step(self.id, later),
+                Err(error) => state.scheduler.fail_step(self.id, error),
+            }
+        }
+        self.run.has_work.notify_one();
+
+        let recorded = self.turn().await?.unwrap_or_default();
+        result.map_or_else(|| self.decode(&recorded), Ok)
+    }
+
+    fn decode<T: DeserializeOwned>(&self, data: &[u8]) -> Result<T, JobError> {
+        serde_json::from_slice(data).map_err(|error| {
+            JobError::permanent(format!(
+                "the recorded result of the step `{}` has another type: {error}",
+                self.name
+            ))
+        })
+    }
+}
+
+async fn within<T, F>(limit: Option<Duration>, function: impl FnOnce() -> F) -> Result<T, JobError>
+where
+    F: Future<Output = Result<T, JobError>>,
+{
+    let Some(limit) = limit else { return function().await };
+    timeout(limit, function()).await.unwrap_or_else(|_elapsed| {
+        Err(JobError::retryable(format!("the step took longer than {limit:?}")))
+    })
+}
+
+/// Returns a step's JSON, and the value that later attempts will decode from it.
+fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<(Bytes, T), JobError> {
+    let unfit = |error: serde_json::Error| {
+        JobError::permanent(format!("its result cannot be stored as JSON: {error}"))
+    };
+    let data = serde_json::to_vec(value).map_err(unfit)?;
+    let decoded = serde_json::from_slice(&data).map_err(unfit)?;
+    Ok((data.into(), decoded))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_doubles_up_to_its_limit_and_starts_over_after_a_round() {
+        let options = StepOptions::default().retries(3).backoff(Duration::from_secs(10));
+        let seconds = [0, 1, 2, 3, 4].map(|tries| options.pause(tries).map(|it| it.as_secs()));
+        assert_eq!(seconds, [Some(10), Some(20), Some(30), None, Some(10)]);
+        assert_eq!(options.retries(u32::MAX).pause(99), Some(BACKOFF_MAX));
+        assert_eq!(StepOptions::default().pause(0), None);
+    }
+}
