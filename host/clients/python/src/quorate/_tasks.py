@@ -147,6 +147,7 @@ class Tasks(Connection):
         roots: bool = False,
         waiting: bool | None = None,
         newest: bool = False,
+        key: str | None = None,
         limit: int | None = None,
     ) -> AsyncGenerator[Task, None]:
         """Iterates over the tasks that match all filters, by id or the `newest` first.
@@ -155,7 +156,8 @@ class Tasks(Connection):
         bounds the total; pages are fetched as they are needed.
 
         `waiting=True` selects the tasks that wait for a signal, child, sleep or dependency, whose
-        `state` is `queued`. `waiting=False` leaves them out.
+        `state` is `queued`. `waiting=False` leaves them out. `key` finds the task that was submitted
+        with this idempotency key.
         """
         if limit is not None and (not isinstance(limit, int) or limit < 0):
             raise invalid("limit", "an integer of at least 0", limit)
@@ -165,6 +167,7 @@ class Tasks(Connection):
         query = _filters(state, queue, labels, capability) | {"order": "newest" if newest else None}
         query["roots"] = True if roots else None
         query["waiting"] = waiting
+        query["idempotency_key"] = key
         return self._pages("/v1/tasks", "tasks", Task.parse, limit, **query)
 
     async def cancel(self, id: str, *, grace: Duration | None = None) -> None:
@@ -199,9 +202,13 @@ class Tasks(Connection):
             wait=_BULK_WAIT,
         )
 
-    async def retry(self, id: str) -> None:
-        """Queues a dead-lettered, cancelled or retrying task again. A workflow keeps its journal."""
-        await self._http.command("POST", f"/v1/tasks/{segment(id)}/retry", once=True)
+    async def retry(self, id: str, *, from_step: str | None = None) -> None:
+        """Queues a dead-lettered, cancelled or retrying task again. A workflow keeps its journal.
+
+        With `from_step`, it forgets that step and whatever began after it, so that they run again.
+        """
+        path = f"/v1/tasks/{segment(id)}/retry"
+        await self._http.command("POST", path, query={"from": from_step}, once=True)
 
     async def retry_all(
         self,

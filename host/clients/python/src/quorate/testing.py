@@ -14,7 +14,7 @@ from typing import Any, Self
 from . import _loops
 from ._blocking import Client
 from ._client import AsyncClient
-from ._durations import Duration, seconds
+from ._durations import Duration, milliseconds, seconds
 from ._errors import MALFORMED, QuorateError, TimedOutError
 from ._fork_server import kill_group
 from ._worker import Worker
@@ -117,6 +117,22 @@ class LocalCluster:
                     raise TimedOutError(f"the worker {worker.name} has not registered", "timeout")
             if not ended.done():
                 cleanup.push(stack.pop_all())
+
+    def skip_time(self, duration: Duration, *, namespace: str = "default") -> None:
+        """Lets `duration` pass at once for workflows' sleeps, signal timeouts and retries.
+
+        Each timer fires in its turn, once no task is running or could start, and this returns once
+        that is so again. It blocks, so call it on another thread than that of the handlers.
+        """
+        left_ms = milliseconds("duration", duration) or 0
+        with Client(**self._settings(), timeout=self._timeout) as client:
+            while True:
+                skipped = client.request(
+                    "POST", "/v1/tasks:skip-time", namespace=namespace, ms=left_ms
+                )
+                if left_ms == 0:
+                    return
+                left_ms -= skipped["skipped_ms"]
 
     def _running(self) -> ExitStack:
         if not self._cleanup:
