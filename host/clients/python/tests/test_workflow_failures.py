@@ -46,8 +46,8 @@ class Failures(Case):
         self.suspended(id, "go")
         self.client.signal(id, "go")
         self.result(id)
-        facts = "pay", "ValueError: declined"
-        self.assertEqual(self.ran, ["declined", (*facts, "ValueError"), (*facts, "NoneType")])
+        facts = "pay", "ValueError: declined", "ValueError"
+        self.assertEqual(self.ran, ["declined", facts, facts])
 
     def test_retry_continues_at_the_failed_step(self):
         errors = [RetryLater(0), ValueError("once"), PermanentError("broken")]
@@ -164,16 +164,8 @@ class Failures(Case):
             "at least one child": lambda job: job.first([]),
             "this job's children": lambda job: job.all(["a"]),
             "no completed dependency 'a'": lambda job: job.result("a"),
+            "`timeout` must be": lambda job: job.step("a", int, timeout="soon"),
             "'a' calls a workflow method": lambda job: job.step("a", job.sleep, "b", 1),
-            "`early` is a signal": lambda job: [
-                self.client.signal(job.id, "early"),
-                job.step("early", int),
-            ],
-            "'early' is a signal": lambda job: [
-                self.client.signal(job.id, "early"),
-                job.step("a", int),
-                job.step("early", int),
-            ],
         }
 
         def misuse(job):
@@ -187,6 +179,23 @@ class Failures(Case):
                 self.assertRegex(task.error.splitlines()[0], message)
         with self.assertRaisesRegex(QuorateError, "a call has none"):
             self.client.call("misuse", "at least one child", timeout=WAIT)
+
+    def test_early_signal_cannot_take_the_name_of_a_step(self):
+        def refunding(job):
+            if job.text == "read first":
+                job.step("read", int)
+            refund = job.step("refund", self.note, "refunded")
+            job.signal("go")
+            return refund
+
+        ids = [self.submit("refunding", case) for case in ("unread", "read first")]
+        for id in ids:
+            self.client.signal(id, "refund", "from outside")
+        self.serve(refunding)
+        for id in ids:
+            self.wake(id, "go")
+            self.assertEqual(self.result(id).text, "refunded")
+        self.assertEqual(self.ran, ["refunded", "refunded"])
 
     def test_signal_keeps_its_first_value(self):
         id = self.submit("nobody")

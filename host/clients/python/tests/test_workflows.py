@@ -45,10 +45,10 @@ class Case(unittest.TestCase):
         # Many handlers here fail on purpose.
         self.enterContext(mock.patch.object(logging.getLogger("quorate"), "disabled", True))
 
-    def serve(self, *handlers, concurrency=1):
+    def serve(self, *handlers, concurrency=1, **settings):
         worker = cluster.worker(namespace=self.namespace, concurrency=concurrency)
         for handler in (shout, *handlers):
-            worker.task(handler)
+            worker.task(handler, **settings)
         cluster.start(worker)
         self.addCleanup(worker.stop)
 
@@ -81,6 +81,14 @@ class Case(unittest.TestCase):
             return task.waiting and sorted(task.waiting.on) == sorted(names) and task
 
         return until(is_suspended)
+
+    def wake(self, id, signal):
+        """Sends a signal once the task has suspended for it, which forces a replay."""
+        self.suspended(id, signal)
+        self.client.signal(id, signal)
+
+    def skip_time(self, duration):
+        cluster.skip_time(duration, namespace=self.namespace)
 
     def journal(self, id):
         return {entry.name: entry for entry in self.client.journal(id)}

@@ -16,10 +16,12 @@ from ._errors import (
     UnavailableError,
 )
 from ._gossip import GossipEntry, GossipWritten
-from ._job import Job, RetryLater
+from ._job import Job
 from ._lease import Lease, Lock
 from ._queues import Queue
 from ._quotas import Quota, QuotaUsage, Stored
+from ._replay_check import ReplayProblem
+from ._retry_later import RetryLater
 from ._schedules import Schedule
 from ._streams import AsyncStream, Stream
 from ._swarms import Swarm, SwarmLeader, SwarmMember
@@ -37,7 +39,7 @@ from ._values import (
     WorkflowSummary,
 )
 from ._worker import Worker
-from ._workflow.run import Child, ChildResult
+from ._workflow.results import Child, ChildResult, Handle, Winner
 from ._workflows import GraphTask, JournalEntry, TaskTree, TreeTask
 
 __all__ = [
@@ -56,6 +58,7 @@ __all__ = [
     "GossipEntry",
     "GossipWritten",
     "GraphTask",
+    "Handle",
     "Job",
     "JournalEntry",
     "Lease",
@@ -70,6 +73,7 @@ __all__ = [
     "QuorateError",
     "Quota",
     "QuotaUsage",
+    "ReplayProblem",
     "Reply",
     "Retried",
     "RetryLater",
@@ -88,6 +92,7 @@ __all__ = [
     "TreeTask",
     "UnavailableError",
     "Waiting",
+    "Winner",
     "Worker",
     "WorkflowSummary",
     "use_traceparent",

@@ -5,6 +5,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any, TypeVar
 
@@ -24,6 +25,7 @@ from ._values import fairness_key_of, shaped, to_inline
 from ._workflow.journal import Journal
 from ._workflow.link import Link
 from ._workflow.run import Run
+from ._workflow.scheduler import Settings
 
 T = TypeVar("T")
 Json = dict[str, Any]
@@ -38,10 +40,16 @@ _FLUSH_WAIT = 2.0
 
 class Attempts:
     def __init__(
-        self, client: AsyncClient, executors: Mapping[str, Executor], slots: int, stalls: Stalls
+        self,
+        client: AsyncClient,
+        executors: Mapping[str, Executor],
+        settings: Mapping[str, Settings],
+        slots: int,
+        stalls: Stalls,
     ) -> None:
         self._client, self._http = client, client._http
         self._executors, self._stalls = executors, stalls
+        self._settings = settings
         self.task_slots, self.call_slots = Slots("task", slots), Slots("call", slots)
 
     async def persist(self, action: str, request: Callable[[], Awaitable[T]]) -> T:
@@ -73,7 +81,7 @@ class Attempts:
         progress = ProgressSender(send_progress)
         output = Output(lambda offset, chunk: post("output", offset=offset, chunk=to_inline(chunk)))
         link = self.link
-        run = Run(Journal(id, token, lambda: link, lost), lease["attempt"])
+        run = Run(Journal(id, token, lambda: link, lost), self._settings_of(grant))
         renewing = asyncio.create_task(self._renew(id, token, term, lost))
         try:
             with self._stalls.watching(id, term), closing(progress), closing(output), closing(run):
@@ -115,6 +123,20 @@ class Attempts:
             return False
         finally:
             renewing.cancel()
+
+    def _settings_of(self, grant: Json) -> Settings:
+        spec = grant["spec"]
+        run_ms = spec.get("timeouts", {}).get("run_ms")
+        return replace(
+            self._settings.get(self._capability_of(spec) or "", Settings()),
+            is_replay=grant["lease"]["attempt"] > 1,
+            run_timeout=None if run_ms is None else run_ms / 1000,
+        )
+
+    def _capability_of(self, work: Json) -> str | None:
+        # Any agent may get a task that names no capability.
+        wanted = work.get("capabilities") or self._executors
+        return next((name for name in wanted if name in self._executors), None)
 
     async def _store(self, result: bytes) -> Json:
         return await within_size_limit(self._client._store(result))
@@ -209,11 +231,8 @@ class Attempts:
     async def _execute(
         self, work: Json, slots: Slots, output: Output, patient: bool = False, **facts: Any
     ) -> Outcome:
-        # Any agent may get a task that names no capability.
-        wanted = work.get("capabilities") or list(self._executors)
-        capability = next((name for name in wanted if name in self._executors), None)
-        if capability is None:
-            return Failure.of(LookupError(f"this worker has no handler for {wanted}"))
+        if (capability := self._capability_of(work)) is None:
+            return Failure.of(LookupError(f"this worker has no handler for {work['capabilities']}"))
         async with slots.hold(patient=patient):
             try:
                 data = await self._fetch_input(work, may_defer="token" in facts)

@@ -5,7 +5,7 @@ from typing import Any
 
 from ._client import AsyncClient
 from ._errors import QuorateError
-from ._job import RetryLater
+from ._retry_later import RetryLater
 from ._transport import OUTAGE_STATUSES
 from ._values import from_inline
 

@@ -82,8 +82,8 @@ class StepFailed(Exception):
     """The step `name` has failed, after its own retries. `message` describes the error.
 
     If the handler catches this and goes on, the failure is recorded, and later attempts raise it
-    again, without a `__cause__`. Otherwise the attempt fails as it would have for the cause, and
-    the next attempt runs the step again.
+    again. Its `__cause__` is then a copy with the same class, message and JSON fields. Otherwise
+    the attempt fails as it would have for the cause, and the next attempt runs the step again.
     """
 
     def __init__(self, name: str, message: str) -> None:
@@ -91,6 +91,7 @@ class StepFailed(Exception):
         self.name = name
         self.message = message
         self._original: Exception | None = None
+        self._is_recorded = False
 
     @classmethod
     def _of(cls, name: str, message: str, original: Exception) -> Self:
@@ -98,12 +99,22 @@ class StepFailed(Exception):
         error.__cause__ = error._original = original
         return error
 
+    @classmethod
+    def _recorded(cls, name: str, message: str, copy: Exception | None) -> Self:
+        error = cls(name, message)
+        error.__cause__ = copy
+        error._is_recorded = True
+        return error
+
     def __str__(self) -> str:
         return f"the step {self.name!r} failed: {self.message}"
 
 
 class ChildFailed(PermanentError):
-    """The child task `id`, which was spawned as `name`, is a dead letter or was cancelled."""
+    """The child task `id`, which was spawned as `name`, is a dead letter or was cancelled.
+
+    `id` is empty if a graceful cancel kept the child from being created.
+    """
 
     def __init__(self, name: str, id: str, error: str) -> None:
         super().__init__(name, id, error)
@@ -113,7 +124,8 @@ class ChildFailed(PermanentError):
 
     def __str__(self) -> str:
         summary = self.error.partition("\n")[0]
-        return f"the child {self.name!r} (task {self.id}) failed: {summary}"
+        task = f" (task {self.id})" if self.id else ""
+        return f"the child {self.name!r}{task} failed: {summary}"
 
 
 class Cancelled(PermanentError):

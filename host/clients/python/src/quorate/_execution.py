@@ -69,11 +69,15 @@ def _enter(job: Job) -> None:
 
 async def _leave(job: Job, outcome: Outcome) -> Outcome:
     """Completes a workflow's journal, which has to precede the report of the outcome."""
+    if not (run := job._run):
+        return outcome
     try:
-        if job._run and not job.cancelled:
-            await job._run.finish(succeeded=not isinstance(outcome, Failure))
+        if not job.cancelled:
+            await run.finish(outcome.error if isinstance(outcome, Failure) else None)
     except BaseException as error:  # noqa: BLE001 - any ending fails only the attempt
         return Failure.of(error)
+    finally:
+        run.leave()
     return outcome
 
 

@@ -1,12 +1,13 @@
 """Turns whatever a handler raised into the reason that the cluster stores."""
 
 import os
+import shlex
 import traceback
 from dataclasses import dataclass
 from typing import Self
 
-from ._errors import PermanentError, StepFailed
-from ._job import RetryLater
+from ._errors import Cancelled, PermanentError, StepFailed
+from ._retry_later import RetryLater
 from ._values import clip
 
 # The API's limit on a reason.
@@ -42,23 +43,34 @@ class Failure:
         if isinstance(sole, RetryLater) and hasattr(sole, "delay"):
             deferral = max(sole.delay, _DELAY_MIN), clip(sole.reason, _REASON_BYTES_MAX)
         summary = summarize(error)
+        if isinstance(sole, StepFailed) and sole._is_recorded:
+            summary = _with_advice(summarize(sole), sole.name)
         reason = details = _with_trace(summary, _entries(error))
         if _is_deliberate(error):
             # Programs parse this message, so it keeps its lines and gets nothing appended.
             summary = reason = _headed(error, _message(error))
 
-        # A step's failure that has no original is in the journal, so every attempt would raise it.
+        # A step's failure that is left here is in the journal, so every attempt would raise it.
         retry = not isinstance(sole, PermanentError | StepFailed)
         return cls(summary, reason, details, retry, deferral, error)
 
 
 def _unwrapped(error: BaseException) -> BaseException:
-    """Looks through a task group with only one failed task, and through a failed step."""
-    if isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-        return _unwrapped(error.exceptions[0])
-    if isinstance(error, StepFailed) and error._original is not None:
+    """Looks through a task group with only one kind of end, and through a failed step."""
+    if isinstance(error, BaseExceptionGroup):
+        if len(error.exceptions) == 1 or error.split(Cancelled)[1] is None:
+            return _unwrapped(error.exceptions[0])
+    elif isinstance(error, StepFailed) and error._original is not None and not error._is_recorded:
         return _unwrapped(error._original)
     return error
+
+
+def _with_advice(summary: str, step: str) -> str:
+    advice = (
+        " (the workflow went on after this failure, so it is recorded and the step is not repeated;"
+        f" to run it again, use `quorate task retry ID --from {shlex.quote(step)}`)"
+    )
+    return clip(summary, _REASON_BYTES_MAX // 4) + advice
 
 
 def _is_deliberate(error: BaseException) -> bool:

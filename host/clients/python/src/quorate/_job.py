@@ -1,21 +1,34 @@
-"""A handler's argument, and the exception with which it postpones its job."""
+"""A handler's argument."""
 
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Unpack
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 from ._durations import Duration, invalid, number, seconds
 from ._errors import PermanentError
 from ._task_fields import SubmitOptions
+from ._typed import Mismatch, decoder
 from ._values import LABEL_FAIRNESS_KEY, Payload, clip
+from ._workflow import arguments
 from ._workflow.dual import perform
+from ._workflow.operations import Operation
+from ._workflow.results import Child, Handle
 
 if TYPE_CHECKING:
-    from ._workflow.run import Child, Run
+    from ._workflow.run import Run
+
+T = TypeVar("T")
 
 _NOTE_BYTES_MAX = 256
-_DELAY_MAX = 30 * 24 * 3600
+
+
+class _Default(int):
+    """The `retries` of a step that does not set them, which the handler's `step_retries` replace."""
+
+
+_RETRIES = _Default(0)
 
 
 @dataclass(frozen=True)
@@ -24,10 +37,11 @@ class Job(Payload):
 
     `token` is a task's fencing token, and `None` for a call. `swarm` is set for a broadcast.
 
-    `step`, `spawn`, `all`, `first`, `signal`, `sleep` and `result` make a task a workflow. Await them
-    in an `async` handler, except `spawn`; in any other handler they block. A task that has to wait
-    is suspended: its handler is cancelled, and later starts again from the top, where the methods
-    return what the journal has under their `name`. Each name may be used once in an attempt.
+    `step`, `spawn`, `all`, `first`, `signal`, `sleep`, `patched` and `result` make a task a workflow.
+    Await them in an `async` handler, except `spawn`; in any other handler they block. A task that
+    has to wait is suspended: its handler is cancelled, and later starts again from the top, where
+    the methods return what the journal has under their `name`, in the order of the first run. Each
+    name may be used once in an attempt.
     """
 
     id: str
@@ -54,6 +68,30 @@ class Job(Payload):
         """Whether the outcome is no longer wanted. A long blocking handler should check this."""
         return self._cancelled.is_set()
 
+    @property
+    def cancelling(self) -> bool:
+        """Whether a graceful cancel has interrupted the handler, so that it is compensating."""
+        return bool(self._run and self._run.is_cancelling)
+
+    @overload
+    def parse(self, type: type[T], /) -> T: ...
+
+    @overload
+    def parse(self, type: object, /) -> Any: ...
+
+    def parse(self, type: object, /) -> Any:
+        """The input as a dataclass, a pydantic model or another type that JSON can describe.
+
+        Raises a `PermanentError` that names the field if the input does not fit.
+        """
+        decode = decoder(type)
+        try:
+            return decode(self.json())
+        except Mismatch as error:
+            raise PermanentError(f"the input is invalid: {error}") from None
+        except (ValueError, RecursionError) as error:
+            raise PermanentError(f"the input is not JSON: {error}") from None
+
     def wait_cancelled(self, timeout: Duration | None = None) -> bool:
         """Blocks until the job is cancelled or `timeout` passes. Returns `cancelled`."""
         if timeout is None:
@@ -79,16 +117,37 @@ class Job(Payload):
         function: Callable[..., object],
         /,
         *args: object,
-        retries: int = 0,
+        retries: int = _RETRIES,
         backoff: Duration = 1,
+        timeout: Duration | None = None,
+        returns: object = None,
     ) -> Any:
         """Calls `function(*args)` and records its result, unless the journal already has it.
 
-        Returns the result as decoded from JSON. After an exception, the function is called up to
-        `retries` more times, with a pause that doubles from `backoff`; then `StepFailed` is raised.
-        The function may be `async`. An `async` handler runs any other function on a thread.
+        Returns the result as decoded from JSON, into the type `returns`, or into the dataclass or
+        model that the function's annotation names. After an exception or the `timeout`, the function
+        is called up to `retries` more times, with a pause that doubles from `backoff`; then
+        `StepFailed` is raised. The function may be `async`. An `async` handler runs any other
+        function on a thread, which a timeout cannot stop.
         """
-        return perform(self._workflow("step").step(name, function, args, retries, backoff))
+        run = self._workflow("step")
+        retries = run.settings.step_retries if retries is _RETRIES else retries
+        return run.call(
+            partial(arguments.step, name, function, args, retries, backoff, timeout, returns)
+        )
+
+    @property
+    def start(self) -> "Starter":
+        """`step`, `signal` and `sleep` in a form that does not wait, for `all` and `first`."""
+        return Starter(self._workflow("start"))
+
+    def patched(self, name: str) -> Any:
+        """Tells whether to run code that is newer than the task.
+
+        It is false in the part of the run that older code has already been through, and true from
+        there on. Every replay gets the same answers, also in a loop.
+        """
+        return self._workflow("patched").call(partial(arguments.patch, name))
 
     def key(self, name: str) -> str:
         """Returns an idempotency key for the step `name`, which is the same in every attempt."""
@@ -105,37 +164,46 @@ class Job(Payload):
         *,
         detached: bool = False,
         **options: Unpack[SubmitOptions],
-    ) -> "Child":
+    ) -> Child:
         """Adds a child task, with the options of `submit` except `key`, and returns at once.
 
         The child is created before the next step, at the next wait, or when the handler ends. It
         is cancelled when this task ends, unless it is `detached`.
         """
-        return self._workflow("spawn").spawn(name, capability, input, detached, options)
+        run = self._workflow("spawn")
+        child = arguments.child(name, capability, input, detached, options)
+        run.start(child)
+        return Child(name, run, child)
 
-    def all(self, children: Iterable["Child"], *, return_exceptions: bool = False) -> Any:
-        """Waits until all children have ended, and returns a `ChildResult` for each, in order.
+    def all(self, children: Iterable[object], *, return_exceptions: bool = False) -> Any:
+        """Waits for all of these children, steps, signals and sleeps, and returns their results.
 
-        Raises the first `ChildFailed` in that order. With `return_exceptions`, the list has each
-        failure in place of a result.
+        Raises the first `ChildFailed` or `StepFailed` in the order of the list. With
+        `return_exceptions`, the list has each failure in place of a result. If a step fails and the
+        task then suspends for the others, the failure is recorded, and the step is not repeated.
         """
         return perform(self._workflow("all").all(children, return_exceptions))
 
-    def first(self, children: Iterable["Child"]) -> Any:
-        """Returns the `ChildResult` of the child that ends first, or raises its `ChildFailed`."""
+    def first(self, children: Iterable[object]) -> Any:
+        """Waits for the first of these children, steps, signals and sleeps. The others go on.
+
+        Returns a `ChildResult` or a `Winner`, each of which has `name` and `value`. Raises the
+        failure of a child or step that ends first. A step that loses is tried again only if the
+        handler waits for it again.
+        """
         return perform(self._workflow("first").first(children))
 
     def signal(self, name: str, timeout: Duration | None = None) -> Any:
         """Waits for a signal, and returns its `Payload`, or `None` if `timeout` passes first."""
-        return perform(self._workflow("signal").signal(name, timeout))
+        return self._workflow("signal").call(partial(arguments.signal, name, timeout))
 
     def sleep(self, name: str, duration: Duration) -> Any:
         """Waits until `duration` has passed since an attempt first got here."""
-        return perform(self._workflow("sleep").sleep(name, duration))
+        return self._workflow("sleep").call(partial(arguments.sleep, name, duration))
 
     def result(self, name: str) -> Any:
         """Returns the `Payload` of a task that this one was submitted `after`, in a graph."""
-        return perform(self._workflow("result").result(name))
+        return self._workflow("result").call(partial(arguments.dependency, name))
 
     def _workflow(self, method: str) -> "Run":
         if self._run is None:
@@ -145,22 +213,40 @@ class Job(Payload):
         return self._run
 
 
-class RetryLater(Exception):
-    """Raise this in a handler to run the job again after `delay`, which may be up to 30 days.
+class Starter:
+    """Each method is like that of the job, but returns a handle. It begins at the job's next wait.
 
-    The slot is freed, no attempt is used up, and the worker is not blamed. The deadline of the
-    task or call still applies. Below feature level 18, the attempt fails like any other.
+    A handler that returns without having waited for a step does so then, and fails if the step has.
     """
 
-    def __init__(self, delay: Duration, reason: str = "") -> None:
-        super().__init__(delay, reason)
-        self.delay = seconds("delay", delay)
-        self.reason = str(reason)
-        if not 0 <= self.delay <= _DELAY_MAX:
-            raise invalid("delay", "from 0 to 30 days", delay)
+    def __init__(self, run: "Run") -> None:
+        self._run = run
 
-    def __str__(self) -> str:
-        return f"retry in {self.delay:g} s" + (f": {self.reason}" if self.reason else "")
+    def step(
+        self,
+        name: str,
+        function: Callable[..., object],
+        /,
+        *args: object,
+        retries: int = _RETRIES,
+        backoff: Duration = 1,
+        timeout: Duration | None = None,
+        returns: object = None,
+    ) -> Handle:
+        retries = self._run.settings.step_retries if retries is _RETRIES else retries
+        return self._handle(
+            arguments.step(name, function, args, retries, backoff, timeout, returns)
+        )
+
+    def signal(self, name: str, timeout: Duration | None = None) -> Handle:
+        return self._handle(arguments.signal(name, timeout))
+
+    def sleep(self, name: str, duration: Duration) -> Handle:
+        return self._handle(arguments.sleep(name, duration))
+
+    def _handle(self, operation: Operation) -> Handle:
+        self._run.start(operation)
+        return Handle(operation.name, self._run, operation)
 
 
 Handler = Callable[[Job], object]

@@ -59,7 +59,7 @@ class InChild:
         job = self._job
         self._pid = channel.recv()
         facts = {one.name: getattr(job, one.name) for one in fields(job) if one.name[0] != "_"}
-        channel.send(facts | {"_fairness_key": job.fairness_key})
+        channel.send((facts | {"_fairness_key": job.fairness_key}, job._run and job._run.settings))
         # A process that has left the child's group may keep the channel open after a crash.
         while channel in wait([channel, self._lifeline]) or channel.poll():
             match channel.recv():
@@ -125,9 +125,9 @@ def run_child(
 
     with suppress(EOFError, ConnectionError):  # the worker has gone
         channel.send(child)
-        facts = channel.recv()
+        facts, settings = channel.recv()
         if facts["token"] is not None:
-            run = Run(Journal(facts["id"], facts["token"], link, release), facts["attempt"])
+            run = Run(Journal(facts["id"], facts["token"], link, release), settings)
             facts |= {"_report": report, "_run": run}
         job = Job(**facts)
         handler = handlers[job.capability]

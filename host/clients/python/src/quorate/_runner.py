@@ -18,6 +18,7 @@ from ._execution import Executor
 from ._reports import Reports
 from ._stalls import Stalls
 from ._values import shaped
+from ._workflow.scheduler import Settings
 
 K = TypeVar("K")
 
@@ -45,6 +46,7 @@ class Runner:
         client: AsyncClient,
         registration: Json,
         executors: Mapping[str, Executor],
+        settings: Mapping[str, Settings],
         drain_timeout: float,
         handler_loop: asyncio.AbstractEventLoop,
     ) -> None:
@@ -54,7 +56,7 @@ class Runner:
         self._drain_started: float | None = None
         self._slots: int = registration["slots"]
         self._stalls = Stalls(handler_loop)
-        self._attempts = Attempts(client, executors, self._slots, self._stalls)
+        self._attempts = Attempts(client, executors, settings, self._slots, self._stalls)
         self._agent: Json | None = None
         self._jobs: set[asyncio.Task[object]] = set()
         # The jobs that have not been cancelled.
@@ -107,7 +109,7 @@ class Runner:
             await asyncio.wait([*chores, *self._jobs], timeout=_BEAT)
             for job in self._jobs:  # handlers that ignore the cancellation
                 job.cancel()
-            await self._attempts.link.close()
+            await self._attempts.link.aclose()
             async with self._client:
                 await self._deregister()
 

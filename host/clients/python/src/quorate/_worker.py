@@ -8,18 +8,21 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TypeVar, overload
+from typing import Any, TypeVar, overload
 
 from . import _loops, _signals
 from ._client import AsyncClient
-from ._durations import Duration, invalid, limit
+from ._durations import Duration, invalid, limit, seconds
 from ._errors import QuorateError
 from ._execution import Executor, InProcess
 from ._fork_server import ForkServer
 from ._job import Handler
 from ._process import InChild, run_child
+from ._replay_check import check
 from ._runner import Runner
 from ._values import without_none
+from ._workflow.dual import running_loop
+from ._workflow.scheduler import Settings
 
 H = TypeVar("H", bound=Handler)
 
@@ -57,6 +60,7 @@ class Worker:
         )
         self._drain_timeout = limit("drain_timeout", drain_timeout)
         self._handlers: dict[str, Handler] = {}
+        self._settings: dict[str, Settings] = {}
         self._isolated: set[str] = set()
         self._registered = threading.Event()
         self._stop_requested = False
@@ -64,15 +68,35 @@ class Worker:
         self._drain_left: Callable[[], float] = lambda: 0
 
     @overload
-    def task(self, capability: H, /, *, process: bool = False) -> H: ...
+    def task(
+        self,
+        capability: H,
+        /,
+        *,
+        process: bool = False,
+        strict: bool = False,
+        step_retries: int = 0,
+    ) -> H: ...
 
     @overload
     def task(
-        self, capability: str | None = None, /, *, process: bool = False
+        self,
+        capability: str | None = None,
+        /,
+        *,
+        process: bool = False,
+        strict: bool = False,
+        step_retries: int = 0,
     ) -> Callable[[H], H]: ...
 
     def task(
-        self, capability: H | str | None = None, /, *, process: bool = False
+        self,
+        capability: H | str | None = None,
+        /,
+        *,
+        process: bool = False,
+        strict: bool = False,
+        step_retries: int = 0,
     ) -> H | Callable[[H], H]:
         """Makes a function the handler of a capability, which defaults to the function's name.
 
@@ -85,7 +109,12 @@ class Worker:
         With `process`, each job runs in a new child process, which suits a handler that holds the
         GIL or may crash. A cancellation kills the child and its process group. The child is a fork
         of the program as it was when the worker started, and its changes to variables are lost.
+
+        With `strict`, a workflow whose replay diverges from its journal fails before it does any new
+        work, instead of getting a warning. `step_retries` is the default `retries` of its steps.
         """
+        if not isinstance(step_retries, int) or step_retries < 0:
+            raise invalid("step_retries", "an integer of at least 0", step_retries)
         if process and not hasattr(os, "fork"):
             raise QuorateError("`process` needs a system that has fork()", "invalid")
 
@@ -94,6 +123,7 @@ class Worker:
             if name in self._handlers:
                 raise QuorateError(f"the capability {name!r} already has a handler", "invalid")
             self._handlers[name] = handler
+            self._settings[name] = Settings(is_strict=bool(strict), step_retries=step_retries)
             if process:
                 self._isolated.add(name)
             return handler
@@ -125,7 +155,9 @@ class Worker:
                 executors |= dict.fromkeys(self._isolated, partial(InChild, server))
             if handle_signals and is_main:
                 await stack.enter_async_context(_signals.handled_by(self.stop))
-            runner = Runner(client, self._registration, executors, self._drain_timeout, loop)
+            runner = Runner(
+                client, self._registration, executors, self._settings, self._drain_timeout, loop
+            )
             self._stop_runner = runner.stop
             self._drain_left = runner.drain_left
             if self._stop_requested:
@@ -136,6 +168,18 @@ class Worker:
             finally:
                 self._stop_runner, self._stop_requested = None, False
                 self._registered.clear()
+
+    def check_replay(self, *, timeout: Duration = 60) -> Any:
+        """Replays the cluster's waiting runs against this worker's handlers, which need not serve.
+
+        Returns a `ReplayProblem` for each run that would diverge, or start new steps in its past.
+        No step runs and nothing is written, but code outside steps does run. `timeout` limits each
+        replay. In a running event loop, await the result.
+        """
+        if not self._handlers:
+            raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
+        checking = check(self._connect(), self._handlers, seconds("timeout", timeout))
+        return checking if running_loop() else _loops.run(checking)
 
     def stop(self) -> None:
         """Starts the drain, from any thread. A second call cancels the jobs that still run."""

@@ -1,4 +1,5 @@
 """The worker's side of workflows. The contract is docs/reference/workflow-protocol.md.
 
-Each module uses only those before it: `dual`, `link`, `journal`, `waits`, `steps`, `run`.
+`run` has the methods of a job, and `scheduler` the order in which they end. `journal` and `link`
+talk to the cluster. The other modules are parts of the scheduler.
 """

@@ -6,17 +6,20 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NoReturn, TypeVar
 
 from .. import _loops
-from .._blobs import BlobUnavailable
 from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
 from .._values import from_inline
 from . import dual
 from .link import REQUEST_BYTES, Json, Link
 
 T = TypeVar("T")
+
+CANCEL = "$cancel"
+_INTERRUPTED = "$interrupted"
+_REWOUND = "$rewound"
 
 # The API's limit on the entries of a write.
 _WRITE_ENTRIES_MAX = 1024
@@ -39,6 +42,15 @@ class Addition:
     kind: str
     fields: Json
     data: bytes | None = None
+    # The journal's `seq` when the step began, or when the addition was made.
+    began_after: int | None = None
+    # Whether the attempt cannot do without this note.
+    is_required: bool = False
+
+
+def is_early_signal(entry: Json) -> bool:
+    """A wait creates its entry first, and the signal settles it later."""
+    return entry["kind"] == "signal" and "value" in entry and entry["settled"] == entry["created"]
 
 
 class Journal:
@@ -55,18 +67,20 @@ class Journal:
         self.lock = threading.RLock()
         self.task, self._token, self._link, self._release = task, token, link, release
         self.is_loaded = False
-        # Gets the entries that have just settled, under the lock.
-        self.on_settled: Callable[[list[Json]], None] = lambda _: None
+        # Gets the entries that have just changed, under the lock.
+        self.on_merged: Callable[[list[Json]], None] = lambda _: None
         # Resolves once `check` raises.
         self.stopped: Future[None] = _loops.promise()
         self._error: Exception | None = None
-        self._entries: dict[str, Json] = {}
-        self._seq = 0
+        self.entries: dict[str, Json] = {}
+        self.seq = 0
         self._buffer: deque[Addition] = deque()
         # Counts of additions: all, those committed, and those that must precede the next step.
         self._added = self._committed = self._barrier = 0
-        # One request at a time, so that the copy never has a gap below `_seq`.
+        # One request at a time, so that the copy never has a gap below `seq`.
         self._turn = asyncio.Lock()
+        self._has_required_note = False
+        self._tick: Callable[[], None] | None = None
         self._requests: dict[Future[Any], asyncio.Task[None] | None] = {}
 
     def check(self) -> None:
@@ -88,8 +102,11 @@ class Journal:
         self._stop(None)
 
     def entry(self, name: str, kind: str) -> Json | None:
-        entry = self._entries.get(name)
+        entry = self.entries.get(name)
         if entry and entry["kind"] != kind:
+            # The cluster sets such a signal aside, so that no outside sender can break a run.
+            if is_early_signal(entry):
+                return None
             raise PermanentError(
                 f"{name!r} is a {entry['kind']} in the journal, not a {kind}; use another name"
             )
@@ -97,6 +114,8 @@ class Journal:
 
     def add(self, addition: Addition, *, precedes_steps: bool = True) -> None:
         with self.lock:
+            if addition.kind == "child":
+                addition = replace(addition, began_after=self.seq)
             self._buffer.append(addition)
             self._added += 1
             if precedes_steps:
@@ -106,6 +125,23 @@ class Journal:
     def holds_up_steps(self) -> bool:
         """Whether an addition has to be committed before a step may start."""
         return self._committed < self._barrier
+
+    def each_second(self, callback: Callable[[], bool]) -> None:
+        """Calls back under the lock, until the callback returns false or the journal stops."""
+
+        def tick() -> None:
+            with self.lock:
+                if not callback():
+                    self._end_ticks()
+
+        if not (self._tick or self.stopped.done()):
+            self._tick = tick
+            self._link().add_tick(tick)
+
+    def _end_ticks(self) -> None:
+        if tick := self._tick:
+            self._tick = None
+            self._link().remove_tick(tick)
 
     def start(self, request: Callable[[], Awaitable[T]]) -> Future[T | None]:
         """Runs a request on the link's loop. Its result is `None` if the journal stops first."""
@@ -140,36 +176,56 @@ class Journal:
         self.check()
         return value
 
-    async def values(self, entries: list[Json]) -> list[bytes]:
-        """Returns the values of settled entries, and fetches those in blobs.
+    async def commit(self) -> None:
+        """For a handler that has ended. Also waits for the answer to a suspension in flight."""
+        if self.holds_up_steps or self._turn.locked():
+            await self.request(self.flush)
+        self.check()
 
-        `BlobUnavailable` leaves the journal usable, so that running steps are still recorded.
-        """
-        payloads = [entry.get("value", {"text": ""}) for entry in entries]
+    async def values(self, payloads: list[Json]) -> list[bytes]:
+        """Returns the bytes of payloads, and fetches those in blobs. May raise `BlobUnavailable`."""
         blobs = {payload["blob"]: payload for payload in payloads if "blob" in payload}
         fetched: dict[str, bytes] = {}
-        outages: list[BlobUnavailable] = []
 
         async def fetch() -> None:
-            while blobs and not (outages or self.stopped.done()):
-                digest, payload = blobs.popitem()
-                try:
+            try:
+                while blobs:
+                    digest, payload = blobs.popitem()
                     fetched[digest] = await self._link().load(payload)
-                except BlobUnavailable as outage:
-                    outages.append(outage)
+            finally:
+                blobs.clear()
 
-        if blobs:
-            await self.request(lambda: asyncio.gather(*(fetch() for _ in range(_FETCHES_MAX))))
-        if outages:
-            raise outages[0]
+        await asyncio.gather(*(fetch() for _ in range(_FETCHES_MAX)))
         return [fetched[one["blob"]] if "blob" in one else from_inline(one) for one in payloads]
 
     async def read(self, *, again: bool = False) -> None:
         async with self._turn:
-            if again or not self.is_loaded:
-                await self._merge({"entries": [], "more": True})
+            if not self.is_loaded:
+                self._merge(await self._load())
+            elif again:
+                self._merge(await self._changes(self.seq))
 
-    async def flush(self, suspend: Callable[[], Json | None] = lambda: None) -> None:
+    async def _load(self) -> list[Json]:
+        """Reads the whole journal, or only the changes since this worker last had the task."""
+        if not (cached := self._link().cache.take(self.task)):
+            return await self._changes(0)
+
+        start = cached.anchor["seq"]
+        changes = await self._changes(start - 1)
+        changed = {entry["name"] for entry in changes}
+        # A restored backup may have an earlier journal, or another task with this id.
+        if changes[:1] != [cached.anchor] or _REWOUND in changed:
+            return await self._changes(0)
+
+        # A retry removes a child that failed meanwhile and cannot be retried, and leaves no trace.
+        kept = [entry for name, entry in cached.entries.items() if name not in changed]
+        children = (one["seq"] for one in kept if one["kind"] == "child" and "settled" not in one)
+        if (first_child := min(children, default=start)) < start:
+            start = first_child
+            changes = await self._changes(start - 1)
+        return [entry for entry in kept if entry["seq"] < start] + changes
+
+    async def flush(self, suspend: Callable[[], Json | None] | None = None) -> None:
         """Commits what was added before. `suspend` may give a wait for the last write."""
         wanted = self._added
         async with self._turn:
@@ -177,33 +233,52 @@ class Journal:
                 count, body, size = await self._next_write(wanted)
                 is_last = self._committed + count >= wanted
                 # A wait may be as large as a write, so it does not go with a large one.
-                is_last &= size < REQUEST_BYTES // 4
-                if is_last and (wait := suspend()):
+                is_last &= not suspend or size < REQUEST_BYTES // 4
+                if is_last and suspend and self._added == wanted and (wait := suspend()):
                     body["suspend"] = wait
                     size += len(json.dumps(wait))
-                if size:
-                    await self._write(body, size)
-                self._committed += count
+                changes = await self._write(body, size) if size else None
+
+                with self.lock:
+                    self._committed += count
+                    if changes is not None:
+                        self._merge(changes)
                 if is_last:
                     return
 
     async def _next_write(self, wanted: int) -> tuple[int, Json, int]:
         """Takes additions from the buffer. Returns their number, the write and its size."""
-        body: Json = {"entries": [], "handled": []}
+        body: Json = {"entries": [], "handled": [], "after": self.seq}
         count = size = 0
         while self._committed < wanted and self._buffer:
             if count == _WRITE_ENTRIES_MAX or size >= REQUEST_BYTES:
                 break
             addition = self._buffer.popleft()
             count += 1
-            stored = self._entries.get(addition.name)
+            stored = self.entries.get(addition.name)
             if addition.kind == "handled":
                 body["handled"].append(addition.name)
                 size += len(json.dumps(addition.name))
-            elif not (stored and stored["kind"] == addition.kind):
-                body["entries"].append(await self._encode(addition))
-                size += len(json.dumps(body["entries"][-1]))
+            elif not (stored and stored["kind"] == addition.kind) or _is_running_note(
+                addition.name
+            ):
+                entry = await self._encode(addition)
+                self._note_start(addition, entry, body)
+                self._has_required_note |= addition.is_required
+                body["entries"].append(entry)
+                size += len(json.dumps(entry))
         return count, body, size
+
+    def _note_start(self, addition: Addition, entry: Json, body: Json) -> None:
+        """Says what had happened when the entry began, if something has happened since."""
+        began_after = addition.began_after
+        if began_after is None:
+            return
+        if addition.kind == "step" and (began_after < self.seq or body["entries"]):
+            entry["began_after"] = began_after
+        elif addition.kind == "child" and CANCEL in self.entries:
+            # The cluster cancels a child whose writer did not know of a graceful cancel.
+            body["after"] = min(body["after"], began_after)
 
     async def _encode(self, addition: Addition) -> Json:
         entry = {"name": addition.name, **addition.fields}
@@ -219,18 +294,47 @@ class Journal:
                 entry["value"] = payload
         return entry
 
-    async def _write(self, body: Json, size: int) -> None:
-        body |= {"task": self.task, "token": self._token, "after": self._seq}
+    async def _write(self, body: Json, size: int) -> list[Json]:
+        """Returns the entries that have changed."""
+        body |= {"task": self.task, "token": self._token}
         try:
-            written = await self._link().write(body, size)
+            written = await self._send(body, size)
         except (ConflictError, NotFoundError):
             # A name of another kind is a conflict too.
             if await self._link().holds_lease(self.task, self._token):
                 raise
             await self._end_lease()
+
         if written["suspended"]:
+            self._link().cache.put(self.task, self.entries)
             await self._end_lease()
-        await self._merge(written)
+        entries: list[Json] = written["entries"]
+        if written["more"]:
+            entries += await self._changes(entries[-1]["seq"] if entries else self.seq)
+        return entries
+
+    async def _send(self, body: Json, size: int) -> Json:
+        """A cluster below feature level 26 refuses notes, so it gets the write without them."""
+        link = self._link()
+        plain = body | {
+            "entries": [_plain(one) for one in body["entries"] if not _is_note(one["name"])]
+        }
+        is_required = self._has_required_note
+        self._has_required_note = False
+        if link.takes_notes or is_required:
+            try:
+                return await link.write(body, size)
+            except QuorateError as error:
+                if plain == body or not (error.kind == "invalid" or error.code == "needs-upgrade"):
+                    raise
+                if is_required:
+                    detail = f"`job.patched` needs feature level 26: {error}"
+                    raise QuorateError(detail, "unsupported", 501) from None
+
+        written = await link.write(plain, size)
+        if link.takes_notes:
+            link.on_notes_refused()
+        return written
 
     async def _end_lease(self) -> NoReturn:
         """Keeps the turn until `close` cancels it, so nothing resumes before the cancellation."""
@@ -238,26 +342,44 @@ class Journal:
         while True:
             await asyncio.Event().wait()
 
-    async def _merge(self, page: Json) -> None:
-        """Reads the remaining pages first, so that the handler never sees a part of the changes."""
-        entries = list(page["entries"])
-        while page["more"]:
-            page = await self._link().read(self.task, entries[-1]["seq"] if entries else self._seq)
+    async def _changes(self, after: int) -> list[Json]:
+        """Reads all pages, so that the handler never sees a part of the changes."""
+        entries: list[Json] = []
+        while True:
+            page = await self._link().read(self.task, entries[-1]["seq"] if entries else after)
             entries += page["entries"]
+            if not page["more"]:
+                return entries
+
+    def _merge(self, entries: list[Json]) -> None:
         with self.lock:
-            self._entries.update((entry["name"], entry) for entry in entries)
-            self._seq = entries[-1]["seq"] if entries else self._seq
+            self.entries.update((entry["name"], entry) for entry in entries)
+            self.seq = max(self.seq, entries[-1]["seq"] if entries else 0)
             self.is_loaded = True
-            self.on_settled([entry for entry in entries if "settled" in entry])
+            self.on_merged(entries)
 
     def _stop(self, error: Exception | None) -> None:
         with self.lock:
             if self.stopped.done():
                 return
             self._error = error
+            self._end_ticks()
             self.stopped.set_result(None)
             for done, task in self._requests.items():
                 done.set_result(None)
                 if task:
                     _loops.post(task.get_loop(), task.cancel)
             self._requests.clear()
+
+
+def _is_note(name: str) -> bool:
+    return name.startswith("$") and name != _INTERRUPTED
+
+
+def _is_running_note(name: str) -> bool:
+    """Each attempt writes this note anew."""
+    return name.startswith("$running/")
+
+
+def _plain(entry: Json) -> Json:
+    return {name: value for name, value in entry.items() if name not in ("began_after", "cause")}

@@ -2,17 +2,21 @@
 
 import asyncio
 import contextvars
+import time
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from .. import _loops
 from .._blobs import load_or_defer
 from .._client import AsyncClient
 from .._errors import ConflictError, NotFoundError, QuorateError, from_problem
 from .._retry import persist, within_size_limit
 from .._values import shaped
 from .._workflows import journal_page
+from .cache import JournalCache
 
 Json = dict[str, Any]
 
@@ -22,6 +26,8 @@ REQUEST_BYTES = 768 << 10
 _WRITES_MAX = 256
 # Seconds for which a request holds back the next, whose writes may be for a healthier shard.
 _HOLD_BACK = 0.1
+# Seconds for which no notes are sent to a cluster that has refused them.
+_WITHOUT_NOTES = 60.0
 
 
 @dataclass(frozen=True)
@@ -32,7 +38,7 @@ class _Write:
 
 
 class Link:
-    """Every method runs on `loop`, and repeats its request until the answer is final."""
+    """The `async` methods run on `loop`, and repeat their request until the answer is final."""
 
     def __init__(self, client: AsyncClient, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -41,6 +47,31 @@ class Link:
         self._queue: deque[_Write] = deque()
         self._sender: asyncio.Task[None] | None = None
         self._requests: set[asyncio.Task[None]] = set()
+        self.cache = JournalCache()
+        self._notes_refused_until = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self._ticks: set[Callable[[], None]] = set()
+        _loops.post(loop, self._tick)
+
+    @property
+    def takes_notes(self) -> bool:
+        """False for a cluster below feature level 26."""
+        return time.monotonic() >= self._notes_refused_until
+
+    def on_notes_refused(self) -> None:
+        self._notes_refused_until = time.monotonic() + _WITHOUT_NOTES
+
+    def add_tick(self, callback: Callable[[], None]) -> None:
+        """Calls back on the loop once a second. Any thread may call this, without waking the loop."""
+        self._ticks.add(callback)
+
+    def remove_tick(self, callback: Callable[[], None]) -> None:
+        self._ticks.discard(callback)
+
+    def _tick(self) -> None:
+        self._timer = self.loop.call_later(1, self._tick, context=contextvars.Context())
+        for callback in self._ticks.copy():
+            callback()
 
     async def read(self, task: str, after: int) -> Json:
         return await persist("read a journal", partial(self._client._journal_page, task, after))
@@ -74,7 +105,9 @@ class Link:
 
         return await persist("write to a journal", enqueue)
 
-    async def close(self) -> None:
+    async def aclose(self) -> None:
+        if self._timer:
+            self._timer.cancel()
         tasks = [*self._requests, *filter(None, [self._sender])]
         for task in tasks:
             task.cancel()

@@ -1,81 +1,58 @@
-"""The workflow methods of one attempt: replays what the journal has, and records the rest."""
+"""The workflow methods of one attempt. They check their arguments, and wait for the scheduler."""
 
-import json
-import time
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar
-from dataclasses import dataclass, field
+import asyncio
+import contextvars
+import inspect
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from typing import Any, NoReturn
 
-from .._blobs import BlobUnavailable, in_task
-from .._durations import Duration, invalid, milliseconds
+from .. import _loops
+from .._blobs import in_task
 from .._errors import Cancelled, ChildFailed, PermanentError, QuorateError, StepFailed
-from .._task_fields import task_fields
-from .._values import Payload, encode, from_inline, without_none
-from . import dual, steps
-from .journal import Addition, AttemptEnded, Journal
-from .link import Json
-from .waits import CANCEL, Waits
-
-_INTERRUPTED = "$interrupted"
-# The API's limit on a name.
-_NAME_BYTES_MAX = 256
-
-# The workflow and the name of the step whose function is running.
-_step: ContextVar[tuple["Run", str] | None] = ContextVar("quorate_step", default=None)
-
-
-@dataclass(frozen=True)
-class ChildResult(Payload):
-    """The result of the child task `id`, which was spawned as `name`."""
-
-    name: str
-    id: str
-
-
-@dataclass(frozen=True, eq=False)
-class Child:
-    """A child task. Await it, or pass it to `job.all` or `job.first`."""
-
-    name: str
-    _run: "Run" = field(repr=False)
-
-    def result(self) -> Any:
-        """Waits for the `ChildResult`. Raises `ChildFailed` if the child ends without one."""
-        return dual.perform(self._run.first([self]))
-
-    def __await__(self) -> Generator[Any, None, ChildResult]:
-        return self._run.first([self]).__await__()
+from . import dual, quiet, steps
+from .journal import AttemptEnded, Journal
+from .operations import Operation, Wait
+from .results import Handle, Winner, failure_of, value_of
+from .scheduler import Replayed, Scheduler, Settings
 
 
 class Run:
     """Any thread or task of the handler may call the methods. See `dual` for their form."""
 
-    def __init__(self, journal: Journal, attempt: int) -> None:
-        self._journal, self._lock, self._waits = journal, journal.lock, Waits(journal)
-        self._is_replay = attempt > 1
+    def __init__(self, journal: Journal, settings: Settings) -> None:
+        self._journal = journal
+        self._lock = journal.lock
+        self.settings = settings
+        # Created by the first workflow method, so that other tasks pay nothing for it.
+        self._scheduler: Scheduler | None = None
+        # The branch in which the handler started.
+        self._root: object = None
+        self._has_ended = False
         self._names: set[str] = set()
-        # By branch, the failures that were raised to the handler, which may not have caught them.
-        self._raised: dict[object, list[Addition]] = {}
-        self._is_used = self._was_interrupted = self._has_ended = False
-        self._deferral: BlobUnavailable | None = None
+        # The coroutines that the handler has got, which it may pass to `all` or `first`.
+        self._coroutines: dict[Coroutine[Any, Any, Any], Operation] = {}
 
     def enter(self) -> None:
         """Marks the caller as the handler's main branch."""
-        self._waits.root = dual.branch()
+        self._root = dual.branch()
+        quiet.owner.set(self._journal)
         in_task.set(True)
 
-    def defer(self, outage: BlobUnavailable) -> NoReturn:
-        """Unwinds the handler as a suspension does, so that it cannot take an outage for a failure.
+    @property
+    def is_cancelling(self) -> bool:
+        return bool(self._scheduler and self._scheduler.cancellation.has_interrupted)
 
-        Whatever the handler then returns or raises, `finish` raises `outage`.
-        """
+    async def is_cancel_requested(self) -> bool:
+        """For a long step that can stop early."""
+        await self._journal.request(lambda: self._journal.read(again=True))
         with self._lock:
-            if not self._has_ended:
-                self._has_ended = True
-                self._deferral = outage
-            self._waits.wake_all()
+            return self._started().cancellation.is_requested
+
+    def defer(self, outage: Exception) -> NoReturn:
+        """Whatever the handler then returns or raises, `finish` raises `outage`."""
+        with self._lock:
+            self._started().stop(outage)
         raise AttemptEnded
 
     def release(self) -> None:
@@ -85,253 +62,268 @@ class Run:
     def close(self) -> None:
         self._journal.close()
 
-    async def finish(self, *, succeeded: bool) -> None:
-        """Records the steps that still run, and what is buffered, after the handler has ended."""
-        self._has_ended = True
-        if not self._is_used:
-            return
-        succeeded = succeeded and not self._deferral
-        await self._waits.drain()
-        # The handler's error says more than a failure to write.
-        with suppress(*[] if succeeded else [PermanentError, QuorateError]):
-            await self._waits.confirm_lease()
-            if succeeded:
-                self._keep_failures(list(self._raised))
-            if self._journal.holds_up_steps:
-                await self._journal.request(self._journal.flush)
-        if self._deferral:
-            raise self._deferral
-
-    async def step(
-        self,
-        name: str,
-        function: Callable[..., object],
-        args: Sequence[object],
-        retries: int,
-        backoff: Duration,
-    ) -> Any:
-        with _permanent("step", name):
-            pauses = steps.pauses(function, retries, backoff)
-        with self._waits.operation():
-            await self._begin(name)
-            if entry := self._journal.entry(name, "step"):
-                if "error" in entry:
-                    raise StepFailed(name, entry["error"])
-                return steps.decode(name, (await self._values([entry]))[0])
-            if self._journal.holds_up_steps:
-                await self._journal.request(self._journal.flush)
-            self._interrupt([name])
-            self._check()
-            started, outer = time.monotonic(), _step.set((self, name))
-            try:
-                outcome = await steps.run(name, function, args, pauses, self._journal)
-            finally:
-                _step.reset(outer)
-            fields: Json = {"took_ms": round((time.monotonic() - started) * 1000)}
-            if isinstance(outcome, StepFailed):
-                self._journal.check()
-                if isinstance(outcome._original, BlobUnavailable):
-                    self.defer(outcome._original)
-                self._hand_over(Addition(name, "step", fields | {"error": outcome.message}))
-                raise outcome
-            self._journal.add(Addition(name, "step", fields, outcome), precedes_steps=False)
-            await self._journal.request(self._journal.flush)
-            return json.loads(outcome)
-
-    def spawn(
-        self,
-        name: str,
-        capability: str | Sequence[str],
-        input: object,
-        detached: bool,
-        options: Mapping[str, Any],
-    ) -> Child:
-        with _permanent("child", name):
-            data, content_type = encode(input)
-            child = {"content_type": content_type} | task_fields(capability, options)
-        with self._waits.operation():
-            self._claim(name)
-            self._keep_own_failures()
-            if not self._journal.entry(name, "child"):
-                fields = {"child": child, "detached": bool(detached)}
-                self._journal.add(Addition(name, "child", fields, data))
-        return Child(name, self)
-
-    async def all(self, children: Iterable[Child], return_exceptions: bool) -> list[Any]:
-        names = self._names_of(children)
-        with self._waits.operation():
-            await self._begin(None)
-            entries = await self._wait(names, "child", needs_all=True)
-            return await self._outcomes(entries, return_exceptions)
-
-    async def first(self, children: Iterable[Child]) -> ChildResult:
-        if not (names := self._names_of(children)):
-            raise PermanentError("`first` needs at least one child")
-        with self._waits.operation():
-            await self._begin(None)
-            entries = await self._wait(names, "child", needs_all=False)
-            earliest = min(entries, key=lambda entry: entry["seq"])
-            result: ChildResult = (await self._outcomes([earliest], False))[0]
-            return result
-
-    async def signal(self, name: str, timeout: Duration | None) -> Payload | None:
-        with _permanent("signal", name):
-            fields = without_none(signal=True, timeout_ms=milliseconds("timeout", timeout))
-        with self._waits.operation():
-            entry = await self._add_and_wait(Addition(name, "signal", fields))
-            if entry.get("timed_out"):
-                return None
-            return Payload((await self._values([entry]))[0])
-
-    async def sleep(self, name: str, duration: Duration) -> None:
-        with _permanent("sleep", name):
-            if (sleep_ms := milliseconds("duration", duration)) is None:
-                raise invalid("duration", "a number of seconds or a timedelta", duration)
-        with self._waits.operation():
-            await self._add_and_wait(Addition(name, "sleep", {"sleep_ms": sleep_ms}))
-
-    async def result(self, name: str) -> Payload:
-        with self._waits.operation():
-            self._claim(None)
-            if not self._journal.is_loaded:
-                await self._journal.request(self._journal.read)
-            entry = self._journal.entry(name, "dependency")
-            if not (entry and "value" in entry):
-                raise PermanentError(
-                    f"the task has no completed dependency {name!r}; list it in the task's `after`"
-                )
-            return Payload((await self._values([entry]))[0])
-
-    async def _values(self, entries: list[Json]) -> list[bytes]:
+    def call(self, operation: Callable[[], Operation]) -> Any:
+        """Returns the outcome to a blocking caller, and a coroutine to any other."""
+        if not dual.running_loop():
+            return dual.perform(self.one(operation()))
         try:
-            return await self._journal.values(entries)
-        except BlobUnavailable as outage:
-            self.defer(outage)
+            made = operation()
+        except PermanentError as error:
+            return _raising(error)
 
-    def _check(self) -> None:
+        coroutine = self.one(made)
+        self._coroutines[coroutine] = made
+        return coroutine
+
+    def start(self, operation: Operation) -> None:
+        """Asks for an entry, which begins when the handler next waits."""
+        with self._lock:
+            operation.is_eager = True
+            self._claim(self._enter(), operation)
+
+    async def one(self, operation: Operation) -> Any:
+        wait = await self._wait(Wait([operation]))
+        return _results(wait)[0]
+
+    async def all(self, awaited: Iterable[object], return_exceptions: bool) -> list[Any]:
+        operations = self._operations_of(awaited)
+        return _results(await self._wait(Wait(operations, takes_failures=return_exceptions)))
+
+    async def first(self, awaited: Iterable[object]) -> Any:
+        if not (operations := self._operations_of(awaited)):
+            raise PermanentError("`first` needs at least one child, step, signal or sleep")
+        wait = await self._wait(Wait(operations, needs_all=False))
+
+        [value] = _results(wait)
+        assert wait.met and wait.values
+        [winner] = wait.met
+        return value if winner.kind == "child" else Winner(wait.values[0], winner.name, value)
+
+    async def finish(self, error: BaseException | None) -> None:
+        """Records the steps that still run, and what is buffered, after the handler has ended."""
+        try:
+            is_judged = self.settings.is_replay and (
+                self.settings.is_check or self.settings.is_strict
+            )
+            if self._scheduler or is_judged:
+                await self._finish(error)
+        finally:
+            self._has_ended = True
+
+    def leave(self) -> None:
+        """Closes the coroutines that `all` or `first` took, which Python would call never awaited."""
+        for coroutine, operation in list(self._coroutines.items()):
+            if operation.is_claimed and _is_unstarted(coroutine):
+                coroutine.close()
+
+    async def _finish(self, error: BaseException | None) -> None:
+        with self._lock:
+            scheduler = self._started()
+        try:
+            if error is None:
+                await self._await_started_steps(scheduler)
+            await self._let_branches_compensate(scheduler, has_succeeded=error is None)
+            if scheduler.needs_journal and not (scheduler.has_ended or self._journal.is_loaded):
+                await self._journal.request(self._journal.read)
+            with self._lock:
+                if not scheduler.has_ended:
+                    self._stage_the_rest(scheduler, error)
+        finally:
+            with self._lock:
+                scheduler.end(error)
+            await self._until(lambda: not scheduler.steps.are_running)
+
+        # The handler's error says more than a failure to write.
+        has_failed = error is not None and not isinstance(error, AttemptEnded)
+        with suppress(*[PermanentError, QuorateError] if has_failed or scheduler.ending else []):
+            if not self.settings.is_check:
+                await self._journal.commit()
+        if scheduler.ending:
+            raise scheduler.ending
+
+    async def _await_started_steps(self, scheduler: Scheduler) -> None:
+        with self._lock:
+            unawaited = [] if scheduler.has_ended else scheduler.unawaited()
+        if unawaited:
+            _results(await self._wait(Wait(unawaited)))
+
+    async def _let_branches_compensate(self, scheduler: Scheduler, *, has_succeeded: bool) -> None:
+        """`gather` raises its first `Cancelled` while the other branches still compensate."""
+
+        def is_awaited(operation: Operation) -> bool:
+            return not has_succeeded or operation.kind == "step"
+
+        def is_done() -> bool:
+            operations = (one for wait in scheduler.waits for one in wait.operations)
+            return scheduler.has_ended or (
+                scheduler.is_quiet and not any(map(is_awaited, operations))
+            )
+
+        if scheduler.cancellation.has_interrupted and dual.running_loop():
+            with self._lock:
+                scheduler.poke()
+            await self._until(is_done)
+
+    def _stage_the_rest(self, scheduler: Scheduler, error: BaseException | None) -> None:
+        children = scheduler.unspawned()
+        if self.settings.is_check:
+            return scheduler.stop(scheduler.history.verdict(None, error) or Replayed())
+        if children and scheduler.cancellation.is_pending:
+            # Completing the task would report a success although these children never existed.
+            cancelled = Cancelled(f"the task was cancelled at {children[0].name!r}")
+            return scheduler.stop(cancelled) if error is None else None
+        if (children or error is None) and not scheduler.judge(
+            children[0].name if children else None
+        ):
+            return
+
+        branches = [child.branch for child in children]
+        if error is None or any(
+            it is self._root or scheduler.failures.has_raised_in(it) for it in branches
+        ):
+            scheduler.failures.keep_all()
+        for child in children:
+            scheduler.stage(child)
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while True:
+            with self._lock:
+                if self._journal.stopped.done() or condition():
+                    return
+                changed = self._started().changed()
+            await dual.result(changed)
+
+    def _started(self) -> Scheduler:
+        self._scheduler = self._scheduler or Scheduler(self._journal, self.settings)
+        return self._scheduler
+
+    def _enter(self) -> Scheduler:
+        """Checks that the calling branch may use a workflow method."""
+        scheduler = self._started()
         self._journal.check()
-        if self._has_ended:
+        if self._has_ended or scheduler.has_ended:
             raise AttemptEnded
-
-    def _claim(self, name: str | None) -> None:
-        self._check()
-        if (step := _step.get()) and step[0] is self:
+        if (step := steps.current.get()) and step[0] is self._journal:
             raise PermanentError(
                 f"the step {step[1]!r} calls a workflow method, which a replay would skip;"
                 " call it in the handler"
             )
-        with self._lock:
-            self._is_used = True
-            if name in self._names:
+
+        branch = dual.branch()
+        scheduler.has_branches |= branch is not self._root
+        if dual.running_loop():
+            quiet.owner.set(self._journal)
+            scheduler.cancellation.check_branch(branch)
+        elif branch is self._root:
+            # A thread that goes on has caught its failures, and the main one those of all.
+            scheduler.failures.keep_all()
+        else:
+            scheduler.has_threads = True
+            scheduler.failures.keep_those_of(branch)
+        return scheduler
+
+    def _claim(self, scheduler: Scheduler, operation: Operation) -> None:
+        if operation.is_claimed:
+            return
+        if operation.kind == "dependency":
+            scheduler.needs_journal = True
+        elif operation.kind != "patch":
+            if operation.name in self._names:
                 raise PermanentError(
-                    f"the name {name!r} is used twice in one attempt; in a loop, add the index"
+                    f"the name {operation.name!r} is used twice in one attempt;"
+                    " in a loop, add the index"
                 )
-            if name is not None:
-                self._names.add(name)
+            self._names.add(operation.name)
 
-    async def _begin(self, name: str | None) -> None:
-        self._claim(name)
-        self._keep_own_failures()
-        if self._raised and dual.running_loop():
-            # Another task's failure may be on its way out of the handler.
-            raised = list(self._raised)
-            await dual.let_others_run()
-            self._check()
-            self._keep_failures(raised)
-        await self._waits.confirm_lease()
-        if self._is_replay and not self._journal.is_loaded:
-            await self._journal.request(self._journal.read)
+        operation.is_claimed = True
+        operation.branch = dual.branch()
+        operation.loop = dual.running_loop()
+        operation.context = contextvars.copy_context()
+        scheduler.add(operation)
 
-    def _hand_over(self, failure: Addition) -> None:
+    def _operations_of(self, awaited: Iterable[object]) -> list[Operation]:
+        def operation_of(one: object) -> Operation | None:
+            if isinstance(one, Handle):
+                return one._operation if one._run is self else None
+            return self._coroutines.get(one) if inspect.iscoroutine(one) else None
+
+        listed = list(awaited) if isinstance(awaited, Iterable) else [None]
+        operations = [operation for one in listed if (operation := operation_of(one))]
+        if len(operations) < len(listed):
+            advice = "" if dual.running_loop() else "; get those that would block from `job.start`"
+            raise PermanentError(
+                "expected a list of this job's children, steps, signals and sleeps,"
+                f" not {awaited!r:.80}{advice}"
+            )
+        return operations
+
+    async def _wait(self, wait: Wait) -> Wait:
         with self._lock:
-            self._raised.setdefault(dual.branch(), []).append(failure)
+            scheduler = self._enter()
+            for operation in wait.operations:
+                self._claim(scheduler, operation)
+            scheduler.add_wait(wait)
 
-    def _keep_own_failures(self) -> None:
-        """A branch that goes on has caught its failures, and the main branch those of all."""
-        if self._raised:
+        try:
+            while not await self._park(scheduler, wait):
+                pass
+        finally:
             with self._lock:
-                branch = dual.branch()
-                self._keep_failures(list(self._raised) if branch is self._waits.root else [branch])
+                scheduler.abandon(wait)
 
-    def _keep_failures(self, branches: list[object]) -> None:
+        if isinstance(wait.error, AttemptEnded):
+            self._journal.check()
+        if wait.error:
+            raise wait.error
+        return wait
+
+    async def _park(self, scheduler: Scheduler, wait: Wait) -> bool:
+        """Returns whether the wait is over."""
         with self._lock:
-            for branch in branches:
-                for failure in self._raised.pop(branch, []):
-                    self._journal.add(failure)
+            step = wait.to_run
+            wait.to_run = None
+            if wait.is_over and not step:
+                return True
+            woken = wait.woken = wait.loop.create_future() if wait.loop else _loops.promise()
 
-    def _names_of(self, children: Iterable[Child]) -> list[str]:
-        listed = list(children) if isinstance(children, Iterable) else [None]
-        names = [one.name for one in listed if isinstance(one, Child) and one._run is self]
-        if len(names) < len(listed):
-            raise PermanentError(f"expected a list of this job's children, not {children!r:.80}")
-        return names
-
-    async def _add_and_wait(self, addition: Addition) -> Json:
-        await self._begin(addition.name)
-        if not self._journal.entry(addition.name, addition.kind):
-            self._interrupt([addition.name])
-            self._journal.add(addition)
-        return (await self._wait([addition.name], addition.kind, needs_all=True))[0]
-
-    async def _wait(self, names: list[str], kind: str, *, needs_all: bool) -> list[Json]:
-        """Returns the settled entries among `names`, in that order."""
-        while True:
-            with self._lock:
-                self._check()
-                entries = (self._journal.entry(name, kind) for name in names)
-                settled = {one["name"]: one for one in entries if one and "settled" in one}
-                if cancel := self._journal.entry(CANCEL, "cancel"):
-                    early = {name for name, one in settled.items() if one["seq"] < cancel["seq"]}
-                    if needs_all or not early:
-                        self._interrupt([name for name in names if name not in early])
-                pending = [name for name in names if name not in settled]
-                if not pending or (settled and not needs_all):
-                    return [settled[name] for name in names if name in settled]
-                wait = self._waits.park(pending, needs_all)
-            await self._waits.until_woken(wait)
-
-    def _interrupt(self, unmet: list[str]) -> None:
-        """Raises `Cancelled` if a graceful cancel applies here.
-
-        `unmet` has a new step's name, or the names that kept a wait from being met before the
-        cancel. The first of them identifies the place for later attempts.
-        """
-        with self._lock:
-            if self._was_interrupted or not (unmet and self._journal.entry(CANCEL, "cancel")):
-                return
-            if recorded := self._journal.entry(_INTERRUPTED, "step"):
-                if json.loads(from_inline(recorded["value"])) not in unmet:
-                    return
-            else:
-                self._journal.add(Addition(_INTERRUPTED, "step", {}, json.dumps(unmet[0]).encode()))
-            self._was_interrupted = True
-        raise Cancelled(f"the task was cancelled at {unmet[0]!r}")
-
-    async def _outcomes(self, entries: list[Json], return_exceptions: bool) -> list[Any]:
-        failures = {
-            entry["name"]: ChildFailed(entry["name"], entry["task"], entry["error"])
-            for entry in entries
-            if "error" in entry
-        }
-        values = await self._values(entries) if return_exceptions or not failures else []
-        for name in failures:
-            self._hand_over(Addition(name, "handled", {}))
-        if failures and not return_exceptions:
-            raise next(iter(failures.values()))
-        return [
-            failures.get(entry["name"]) or ChildResult(value, entry["name"], entry["task"])
-            for entry, value in zip(entries, values, strict=True)
-        ]
+        if step:
+            await scheduler.steps.execute(step)
+        elif not isinstance(woken, asyncio.Future):
+            woken.result()
+        else:
+            try:
+                await woken
+            except asyncio.CancelledError:
+                with self._lock:
+                    if not _is_shielded(scheduler, wait):
+                        raise
+        return False
 
 
-@contextmanager
-def _permanent(kind: str, name: str) -> Iterator[None]:
-    """Checks a name, and makes bad arguments permanent: the next attempt would repeat them."""
-    try:
-        if not (isinstance(name, str) and 0 < len(name.encode()) <= _NAME_BYTES_MAX):
-            raise invalid("name", f"a string of 1 to {_NAME_BYTES_MAX} bytes", name)
-        if name.startswith("$"):
-            raise invalid("name", "a string that does not start with `$`", name)
-        yield
-    except (QuorateError, TypeError, ValueError) as error:
-        raise PermanentError(f"the {kind} {name!r:.80} is invalid: {error}") from None
+def _is_shielded(scheduler: Scheduler, wait: Wait) -> bool:
+    """A task group must not cancel a compensation because a sibling has raised `Cancelled`."""
+    native = scheduler.native
+    is_interrupted = native.follows_interruption or scheduler.cancellation.was_interrupted(
+        wait.branch
+    )
+    is_compensation = all(operation.is_compensation for operation in wait.operations)
+    return is_compensation and is_interrupted and native.is_reacting and not scheduler.has_ended
+
+
+def _is_unstarted(coroutine: Any) -> bool:
+    return inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
+
+
+async def _raising(error: Exception) -> NoReturn:
+    raise error
+
+
+def _results(wait: Wait) -> list[Any]:
+    assert wait.met is not None and wait.values is not None
+    failures = [failure_of(operation) for operation in wait.met]
+    for failure in failures:
+        if failure and not (wait.takes_failures and isinstance(failure, StepFailed | ChildFailed)):
+            raise failure
+
+    outcomes = zip(wait.met, wait.values, failures, strict=True)
+    return [failure or value_of(operation, data) for operation, data, failure in outcomes]

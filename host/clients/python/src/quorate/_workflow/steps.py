@@ -1,62 +1,339 @@
-"""Runs a step's function, with the step's own retries."""
+"""Runs the functions of steps, with their timeouts and retries, and records their results."""
 
-import json
+import asyncio
+import inspect
+import itertools
 import logging
-from collections.abc import Callable, Iterator, Sequence
+import math
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from concurrent import futures
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, Protocol
 
-from .._durations import Duration, invalid, milliseconds
-from .._errors import PermanentError, StepFailed
+from .. import _loops
+from .._errors import PermanentError, StepFailed, TimedOutError
 from .._failure import summarize
-from .._job import RetryLater
+from .._retry_later import RetryLater
 from .._values import to_json
-from . import dual
-from .journal import Journal
+from . import causes, dual, quiet
+from .history import RETRY, note
+from .journal import Addition, Journal
+from .operations import Operation, State, StepPlan
 
 log = logging.getLogger("quorate")
 
 # Seconds up to which the pause doubles, as it does between a task's attempts.
 _BACKOFF_MAX = 30.0
+# A longer pause is a timer in the journal, so that it holds no slot.
+_PAUSE_IN_SLOT_MAX = 1.0
+# Seconds after which a running step is noted in the journal.
+_NOTICE_AFTER = 1.0
+# Seconds for which a step that no branch waits for any more may still hold up the attempt.
+_PATIENCE = 10.0
+
+# The journal and the name of the step whose function is running.
+current: ContextVar[tuple[Journal, str] | None] = ContextVar("quorate_step", default=None)
+
+# Orders the failures that have the same `seq` before them, behind any that are recorded.
+_failures = itertools.count(1 << 32)
 
 
-def pauses(function: object, retries: int, backoff: Duration) -> Iterator[float]:
-    """Checks a step's arguments, and returns the seconds to pause before each retry."""
-    if not callable(function):
-        raise invalid("function", "a function, followed by its arguments", function)
-    if not isinstance(retries, int) or retries < 0:
-        raise invalid("retries", "an integer of at least 0", retries)
-    first = (milliseconds("backoff", backoff) or 0) / 1000
-    return (max(first, min(first * 2 ** min(n, 32), _BACKOFF_MAX)) for n in range(retries))
+class Listener(Protocol):
+    """Each method is called under the journal's lock."""
+
+    def settle(self, operation: Operation) -> None: ...
+
+    def back_off(self, operation: Operation, timer: str) -> None: ...
+
+    def renew(self, operation: Operation) -> None: ...
+
+    def stop(self, error: Exception) -> None: ...
+
+    def on_steps_changed(self) -> None: ...
 
 
-async def run(
-    name: str,
-    function: Callable[..., object],
-    args: Sequence[object],
-    pauses: Iterator[float],
-    journal: Journal,
-) -> bytes | StepFailed:
-    """Returns the result as JSON, or the failure."""
-    while True:
+@dataclass(eq=False)
+class _Running:
+    # The journal's `seq` at the start.
+    began_after: int
+    started: float = field(default_factory=time.monotonic)
+    task: asyncio.Task[None] | None = None
+    # A thread cannot be cancelled, so its result is still recorded.
+    is_on_thread: bool = False
+    is_cancelled: bool = False
+    is_noted: bool = False
+    is_recording: bool = False
+    given_up_at: float = math.inf
+
+
+class Steps:
+    """The running steps. All methods but `execute` need the journal's lock."""
+
+    def __init__(self, journal: Journal, listener: Listener) -> None:
+        self._journal = journal
+        self._listener = listener
+        self._running: dict[Operation, _Running] = {}
+        self._is_draining = False
+
+    @property
+    def are_running(self) -> bool:
+        now = time.monotonic()
+        return any(now < step.given_up_at for step in self._running.values())
+
+    @property
+    def are_recording(self) -> bool:
+        return any(step.is_recording for step in self._running.values())
+
+    def start(self, operation: Operation) -> None:
+        assert operation.plan
+        if not self._running:
+            self._journal.each_second(self._tick)
+        operation.state = State.RUNNING
+        step = self._running[operation] = _Running(self._journal.seq)
+
+        context = operation.context.copy()
+        waiter = next(iter(operation.waits), None)
+        if loop := operation.loop:
+            context.run(quiet.owner.set, None)
+
+            def create_task() -> None:
+                step.task = loop.create_task(self.execute(operation), context=context)
+
+            if loop is dual.running_loop():
+                create_task()
+            else:
+                _loops.post(loop, create_task)
+        elif waiter and not waiter.loop and waiter.operations == [operation]:
+            # The function may need the calling thread, as for an SQLite connection.
+            waiter.to_run = operation
+            waiter.wake()
+        else:
+            _loops.start_thread(lambda: context.run(lambda: dual.perform(self.execute(operation))))
+
+    def abandon(self, operation: Operation, *, for_failure: bool) -> None:
+        """The handler has stopped waiting for a step, because of a timer, a race or a failure.
+
+        After a failure, the next attempt would repeat the step, so it gets time to finish.
+        """
+        if not (step := self._running.get(operation)) or step.is_recording:
+            return
+        if not (for_failure or step.is_on_thread):
+            _cancel(step)
+        if not (for_failure and step.is_on_thread):
+            step.given_up_at = min(step.given_up_at, time.monotonic() + _PATIENCE)
+
+    def give_up_unwanted(self) -> None:
+        """No attempt follows a success, so none needs the results of these steps."""
+        for operation, step in self._running.items():
+            if not (operation.is_wanted or step.is_recording):
+                step.given_up_at = 0
+
+    def drain(self) -> None:
+        """Lets the running tries end, and starts no further one."""
+        self._is_draining = True
+
+    def cancel_all(self) -> None:
+        for step in self._running.values():
+            _cancel(step)
+
+    def _tick(self) -> bool:
+        now = time.monotonic()
+        has_notes = False
+        for operation, step in self._running.items():
+            if now >= step.given_up_at and not step.is_on_thread:
+                _cancel(step)
+            elif now - step.started >= _NOTICE_AFTER and not (step.is_noted or step.is_recording):
+                running = note(f"$running/{operation.name}", True, took_ms=_took_ms(step))
+                self._journal.add(running, precedes_steps=False)
+                step.is_noted = has_notes = True
+
+        if has_notes:
+            self._journal.start(self._journal.flush)
+        self._listener.on_steps_changed()
+        return bool(self._running)
+
+    async def execute(self, operation: Operation) -> None:
+        """Runs a step that `start` has been called for. The outcome goes to the listener."""
+        step = self._running[operation]
+        outer = current.set((self._journal, operation.name))
         try:
-            return _encode(await dual.call(function, *args))
-        except Exception as error:  # noqa: BLE001 - the handler gets it as the cause
-            if isinstance(error, PermanentError | RetryLater) or (pause := next(pauses, -1)) < 0:
-                return StepFailed._of(name, summarize(error), error)
-            log.info("retrying step %r of task %s: %s", name, journal.task, summarize(error))
-        await dual.pause(pause, journal.stopped)
-        journal.check()
+            await self._try_until_done(operation, step)
+        except BaseException as error:  # noqa: BLE001 - the handler gets it
+            with self._journal.lock:
+                if step.is_cancelled and operation.state is State.RUNNING:
+                    self._listener.renew(operation)
+                else:
+                    self._settle_unrecorded(operation, error)
+        finally:
+            current.reset(outer)
+            with self._journal.lock:
+                if self._running.get(operation) is step:
+                    del self._running[operation]
+                self._listener.on_steps_changed()
+
+    async def _try_until_done(self, operation: Operation, step: _Running) -> None:
+        plan = operation.plan
+        assert plan
+        while True:
+            self._journal.check()
+            if step.is_cancelled:
+                raise asyncio.CancelledError
+            try:
+                value = await _call(plan, step)
+            except RetryLater as deferral:
+                return self._stop(deferral)
+            except Exception as error:  # noqa: BLE001 - the handler gets it as the cause
+                pause = _pause(plan, operation.tries)
+                operation.tries += 1
+                if pause is None or isinstance(error, PermanentError) or self._is_draining:
+                    return self._fail(operation, step, error)
+                cause = summarize(error)
+                log.info(
+                    "retrying step %r of task %s: %s", operation.name, self._journal.task, cause
+                )
+            else:
+                return await self._record(operation, step, value)
+
+            if pause > _PAUSE_IN_SLOT_MAX and await self._hand_over(operation, pause):
+                return None
+            await dual.pause(pause, self._journal.stopped)
+
+    async def _hand_over(self, operation: Operation, pause: float) -> bool:
+        """Leaves the pause to the cluster. Returns false if the cluster is too old for that."""
+        timer = _timer(operation, pause)
+        self._journal.add(timer, precedes_steps=False)
+        await self._journal.request(self._journal.flush)
+
+        with self._journal.lock:
+            if not self._journal.entry(timer.name, "sleep"):
+                return False
+            del self._running[operation]
+            self._listener.back_off(operation, timer.name)
+            return True
+
+    async def _record(self, operation: Operation, step: _Running, value: object) -> None:
+        try:
+            data = to_json(value, separators=(",", ":")).encode()
+        except (TypeError, ValueError, RecursionError) as error:
+            # The side effect has happened, so the handler must not take this for a failed step.
+            reason = f"the step {operation.name!r} failed: its result cannot be stored: {error}"
+            return self._stop(PermanentError(reason))
+
+        with self._journal.lock:
+            step.is_recording = True
+            step.given_up_at = math.inf
+            if operation.mark:
+                self._journal.add(operation.mark, precedes_steps=False)
+            fields = {"took_ms": _took_ms(step)}
+            result = Addition(operation.name, "step", fields, data, step.began_after)
+            self._journal.add(result, precedes_steps=False)
+        await self._journal.request(self._journal.flush)
+
+    def _fail(self, operation: Operation, step: _Running, error: Exception) -> None:
+        message = summarize(error)
+        fields = {"took_ms": _took_ms(step), "error": message}
+        with self._journal.lock:
+            if operation.backoff:
+                # If another attempt follows, this tells it to start the retries over.
+                self._journal.add(_timer(operation, 0))
+            if operation.state is State.RUNNING:
+                fields["cause"] = causes.describe(error, self._journal.seq)
+                operation.failure = Addition(operation.name, "step", fields, None, step.began_after)
+                self._settle_unrecorded(operation, StepFailed._of(operation.name, message, error))
+
+    def _settle_unrecorded(self, operation: Operation, error: BaseException) -> None:
+        if operation.state is State.RUNNING:
+            operation.error = error
+            operation.position = self._journal.seq, 1, next(_failures)
+            self._listener.settle(operation)
+
+    def _stop(self, error: Exception) -> None:
+        with self._journal.lock:
+            self._listener.stop(error)
 
 
-def decode(name: str, recorded: bytes) -> object:
-    """A worker that uses the HTTP protocol may have recorded any bytes."""
+def _took_ms(step: _Running) -> int:
+    # Rounding up could date the step's start before the result that it followed.
+    return math.floor((time.monotonic() - step.started) * 1000)
+
+
+def _timer(operation: Operation, pause: float) -> Addition:
+    name = f"{RETRY}{operation.tries - 1}/{operation.name}"
+    return Addition(name, "sleep", {"sleep_ms": round(pause * 1000)})
+
+
+def _pause(plan: StepPlan, tries: int) -> float | None:
+    """The pause after a failed try, unless it is the last of its round. Each attempt has a round."""
+    number = tries % (plan.retries + 1)
+    if number == plan.retries:
+        return None
+    return max(plan.backoff, min(plan.backoff * 2.0 ** min(number, 32), _BACKOFF_MAX))
+
+
+def _cancel(step: _Running) -> None:
+    if not (step.is_cancelled or step.is_recording):
+        step.is_cancelled = True
+        if task := step.task:
+            # Posting lets the task start first. Otherwise `execute` would not run at all.
+            _loops.post(task.get_loop(), task.cancel)
+
+
+async def _call(plan: StepPlan, step: _Running) -> object:
+    """Calls a plain or an `async` function, without blocking an event loop."""
+    deadline = None if plan.timeout is None else time.monotonic() + plan.timeout
+    is_async = inspect.iscoroutinefunction(plan.function)
+    if is_async or not (dual.running_loop() or plan.timeout is not None):
+        step.is_on_thread = not is_async
+        value = plan.function(*plan.args)
+    else:
+        step.is_on_thread = True
+        value = await _on_thread(lambda: plan.function(*plan.args), plan)
+    if not inspect.isawaitable(value):
+        return value
+
+    if not dual.running_loop():
+        return _loops.run(_within(value, deadline, plan))
+    step.is_on_thread = False
+    return await _within(value, deadline, plan)
+
+
+async def _on_thread(function: Callable[[], object], plan: StepPlan) -> object:
+    ended: futures.Future[Any] = _loops.promise()
+
+    def target() -> None:
+        try:
+            ended.set_result((function(), None))
+        except BaseException as error:  # noqa: BLE001 - the caller raises it
+            ended.set_result((None, error))
+
+    _loops.start_thread(target)
+    if plan.timeout is None:
+        await dual.result(ended)
+    else:
+        await dual.pause(min(plan.timeout, threading.TIMEOUT_MAX), ended)
+    if not ended.done():
+        raise _timed_out(plan)
+
+    value, error = ended.result()
+    if error is not None:
+        raise error
+    return value
+
+
+async def _within(value: Awaitable[object], deadline: float | None, plan: StepPlan) -> object:
+    if deadline is None:
+        return await value
     try:
-        return json.loads(recorded)
-    except ValueError as error:
-        raise PermanentError(f"the recorded result of the step {name!r} is not JSON") from error
+        async with asyncio.timeout(deadline - time.monotonic()) as limit:
+            return await value
+    except TimeoutError:
+        if limit.expired():
+            raise _timed_out(plan) from None
+        raise
 
 
-def _encode(value: object) -> bytes:
-    try:
-        return to_json(value, separators=(",", ":")).encode()
-    except (TypeError, ValueError, RecursionError) as error:
-        raise PermanentError(f"its result cannot be stored: {error}") from None
+def _timed_out(plan: StepPlan) -> TimedOutError:
+    return TimedOutError(f"the step took longer than {plan.timeout:g} s", "timeout")

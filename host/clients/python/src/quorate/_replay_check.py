@@ -1,0 +1,95 @@
+"""Replays the cluster's waiting runs against a worker's handlers, without any step or write."""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import aclosing, closing, suppress
+from dataclasses import dataclass
+
+from . import _trace
+from ._client import AsyncClient
+from ._errors import NotFoundError
+from ._execution import InProcess
+from ._failure import Failure
+from ._job import Handler, Job
+from ._values import Task, fairness_key_of
+from ._workflow.journal import Journal
+from ._workflow.link import Link
+from ._workflow.run import Run
+from ._workflow.scheduler import Replayed, Settings
+
+# The runs that are replayed at a time.
+_RUNS_MAX = 16
+
+
+@dataclass(frozen=True)
+class ReplayProblem:
+    """The run of the task `id` would not continue faithfully. `reason` names the entries."""
+
+    id: str
+    capability: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"task {self.id} ({self.capability}): {self.reason}"
+
+
+async def check(
+    client: AsyncClient, handlers: Mapping[str, Handler], timeout: float
+) -> list[ReplayProblem]:
+    async with client, aclosing(Link(client, asyncio.get_running_loop())) as link:
+        runs: dict[str, tuple[Task, str]] = {}
+        for state in ("queued", "retrying"):
+            for capability in handlers:
+                async for task in client.tasks(state=state, capability=capability):
+                    wanted = task.record["spec"]["capabilities"]
+                    if task.attempts and task.workflow and task.workflow.entries:
+                        runs[task.id] = task, next(name for name in wanted if name in handlers)
+
+        turns = asyncio.Semaphore(_RUNS_MAX)
+
+        async def check_one(task: Task, capability: str) -> ReplayProblem | None:
+            async with turns:
+                reason = await _replay(
+                    client, link, task, capability, handlers[capability], timeout
+                )
+            return ReplayProblem(task.id, capability, reason) if reason else None
+
+        found = await asyncio.gather(*(check_one(*run) for run in runs.values()))
+    return [problem for problem in found if problem]
+
+
+async def _replay(
+    client: AsyncClient, link: Link, task: Task, capability: str, handler: Handler, timeout: float
+) -> str | None:
+    spec = task.record["spec"]
+    # No lease has the token 0, so the cluster would refuse any write.
+    journal = Journal(task.id, 0, lambda: link, lambda: None)
+    run = Run(journal, Settings(is_replay=True, is_check=True))
+    job = Job(
+        await client._load(spec["input"]),
+        id=task.id,
+        capability=capability,
+        content_type=spec["content_type"],
+        attempt=task.attempts + 1,
+        traceparent=_trace.of_task(spec.get("trace", ""), task.id, 0),
+        token=0,
+        labels=spec.get("labels", {}),
+        _fairness_key=fairness_key_of(spec),
+        _run=run,
+    )
+
+    execution = InProcess(handler, asyncio.get_running_loop(), job, lambda _: None)
+    with closing(run):
+        await asyncio.wait([asyncio.wrap_future(execution.ended)], timeout=timeout)
+        if not execution.ended.done():
+            execution.cancel()
+            return f"the replay did not reach the end of the journal within {timeout:g} s"
+
+    outcome = execution.ended.result()
+    if not isinstance(outcome, Failure) or isinstance(outcome.error, Replayed):
+        return None
+    # The task may have been removed meanwhile.
+    with suppress(NotFoundError):
+        await client.task(task.id)
+        return str(outcome.error)
+    return None

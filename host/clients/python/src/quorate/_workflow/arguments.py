@@ -1,0 +1,112 @@
+"""Turns the arguments of a workflow method into an operation, or into a permanent error."""
+
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+from .. import _typed
+from .._durations import Duration, invalid, milliseconds
+from .._errors import PermanentError, QuorateError
+from .._task_fields import task_fields
+from .._values import encode, without_none
+from .journal import Addition
+from .operations import Operation, StepPlan
+
+log = logging.getLogger("quorate")
+
+# The API's limit on a name.
+_NAME_BYTES_MAX = 256
+
+
+def step(
+    name: str,
+    function: Callable[..., object],
+    args: Sequence[object],
+    retries: int,
+    backoff: Duration,
+    timeout: Duration | None,
+    returns: object,
+) -> Operation:
+    with _permanent("step", name):
+        if not callable(function):
+            raise invalid("function", "a function, followed by its arguments", function)
+        if not isinstance(retries, int) or retries < 0:
+            raise invalid("retries", "an integer of at least 0", retries)
+        pause = (milliseconds("backoff", backoff) or 0) / 1000
+        timeout_ms = milliseconds("timeout", timeout)
+        limit = None if timeout_ms is None else timeout_ms / 1000
+
+        if returns is None:
+            decode = partial(_decode_if_possible, name, _typed.result_decoder(function))
+        else:
+            decode = partial(_decode, name, _typed.decoder(returns))
+    return Operation(name, "step", plan=StepPlan(function, args, retries, pause, limit, decode))
+
+
+def child(
+    name: str,
+    capability: str | Sequence[str],
+    input: object,
+    detached: bool,
+    options: Mapping[str, Any],
+) -> Operation:
+    with _permanent("child", name):
+        data, content_type = encode(input)
+        task = {"content_type": content_type} | task_fields(capability, options)
+    fields = {"child": task, "detached": bool(detached)}
+    return Operation(name, "child", Addition(name, "child", fields, data))
+
+
+def signal(name: str, timeout: Duration | None) -> Operation:
+    with _permanent("signal", name):
+        fields = without_none(signal=True, timeout_ms=milliseconds("timeout", timeout))
+    return Operation(name, "signal", Addition(name, "signal", fields))
+
+
+def sleep(name: str, duration: Duration) -> Operation:
+    with _permanent("sleep", name):
+        if (sleep_ms := milliseconds("duration", duration)) is None:
+            raise invalid("duration", "a number of seconds or a timedelta", duration)
+    return Operation(name, "sleep", Addition(name, "sleep", {"sleep_ms": sleep_ms}))
+
+
+def patch(name: str) -> Operation:
+    with _permanent("patch", name):
+        return Operation(name, "patch")
+
+
+def dependency(name: str) -> Operation:
+    return Operation(name, "dependency")
+
+
+def _decode(name: str, decoder: Callable[[Any], Any], parsed: Any) -> Any:
+    try:
+        return decoder(parsed)
+    except _typed.Mismatch as error:
+        raise PermanentError(
+            f"the result of the step {name!r} does not fit `returns`: {error}"
+        ) from None
+
+
+def _decode_if_possible(name: str, decoder: Callable[[Any], Any] | None, parsed: Any) -> Any:
+    """A function may return something else than its annotation says, and rely on getting that."""
+    try:
+        return decoder(parsed) if decoder else parsed
+    except _typed.Mismatch as error:
+        log.warning("the step %r returns JSON, which does not fit its annotation: %s", name, error)
+        return parsed
+
+
+@contextmanager
+def _permanent(kind: str, name: str) -> Iterator[None]:
+    """Checks a name, and makes bad arguments permanent: the next attempt would repeat them."""
+    try:
+        if not (isinstance(name, str) and 0 < len(name.encode()) <= _NAME_BYTES_MAX):
+            raise invalid("name", f"a string of 1 to {_NAME_BYTES_MAX} bytes", name)
+        if name.startswith("$"):
+            raise invalid("name", "a string that does not start with `$`", name)
+        yield
+    except (QuorateError, TypeError, ValueError) as error:
+        raise PermanentError(f"the {kind} {name!r:.80} is invalid: {error}") from None

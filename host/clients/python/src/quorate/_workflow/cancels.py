@@ -1,0 +1,141 @@
+"""Decides when a graceful cancel interrupts a handler, and which branches are compensating."""
+
+import asyncio
+import json
+import sys
+import time
+import weakref
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from .._errors import Cancelled
+from .._values import from_inline
+from .journal import CANCEL, Addition, Journal
+from .link import Json
+from .operations import Operation, State, Wait
+
+INTERRUPTED = "$interrupted"
+
+# The coroutines in which a task waits for other tasks.
+_JOINS = {"_wait", "wait_for", "TaskGroup.__aexit__", "TaskGroup._aexit"}
+
+
+class Cancellation:
+    """All methods need the journal's lock."""
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self._request: Json | None = None
+        self._checked = time.monotonic()
+        # Until then, running steps delay the interruption.
+        self.steps_deadline = 0.0
+        # The entry at which the handler was interrupted, in this or an earlier attempt.
+        self.place: str | None = None
+        # Earlier releases interrupted one branch, at `place` and nowhere else.
+        self._is_single = False
+        self._recorded_seq: int | None = None
+        self.has_interrupted = False
+        # The tasks that existed at the interruption, and those of them that it did not reach.
+        self._survivors: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
+        self._missed: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
+
+    def refresh(self) -> None:
+        """Call this after each change of the journal."""
+        now = time.monotonic()
+        if not self._request and (request := self._journal.entry(CANCEL, "cancel")):
+            self._request = request
+            half = (request.get("due", request["created"]) - request["created"]) / 2e6
+            # This machine's clock may be wrong, but the cancel came after the previous read.
+            age = time.time() - request["created"] / 1e6
+            self.steps_deadline = now - min(max(age, 0), now - self._checked) + half
+        self._checked = now
+
+        if self.place is None and (recorded := self._journal.entry(INTERRUPTED, "step")):
+            value = from_inline(recorded["value"])
+            self._recorded_seq = recorded["seq"]
+            self._is_single = not value.endswith(b"\n")
+            with suppress(ValueError):
+                self.place = str(json.loads(value))
+
+    @property
+    def is_requested(self) -> bool:
+        return self._request is not None
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the handler may begin nothing until it has been interrupted."""
+        return self.is_requested and not (self.has_interrupted or self._is_single)
+
+    def is_late(self, operation: Operation) -> bool:
+        """Whether an outcome came too late to be delivered before the interruption."""
+        if not (self._request and self.is_pending):
+            return False
+        seq: int = operation.entry.get("seq", 0)
+        if operation.kind == "step":
+            return self._recorded_seq is not None and seq > self._recorded_seq
+        return seq > int(self._request["seq"])
+
+    def interrupts_alone(self, wait: Wait) -> Cancelled | None:
+        """Repeats an interruption that a worker of an earlier release recorded."""
+        is_due = self._request and self._is_single and not self.has_interrupted
+        if not (is_due and any(one.name == self.place for one in wait.operations)):
+            return None
+        self.has_interrupted = True
+        return self.error()
+
+    def has_reached_place(self, waits: Iterable[Wait]) -> bool:
+        names = (operation.name for wait in waits for operation in wait.operations)
+        return self.place is None or self.place in names
+
+    def interrupt(self, waits: list[Wait]) -> None:
+        """Notes that these waits are being interrupted."""
+        self.has_interrupted = True
+        if self.place is None:
+            operations = waits[0].operations
+            unmet = (
+                one for one in operations if one.state is not State.SETTLED or self.is_late(one)
+            )
+            self.place = next(unmet, operations[0]).name
+            # The newline says that every branch was interrupted. Older workers ignore it.
+            self._journal.add(
+                Addition(INTERRUPTED, "step", {}, f"{json.dumps(self.place)}\n".encode())
+            )
+
+        reached = {wait.branch for wait in waits}
+        for loop in {wait.loop for wait in waits if wait.loop}:
+            for task in asyncio.all_tasks(loop):
+                self._survivors.add(task)
+                if task not in reached and not _awaits_tasks(task):
+                    self._missed.add(task)
+
+    def error(self) -> Cancelled:
+        return Cancelled(f"the task was cancelled at {self.place!r}")
+
+    def check_branch(self, branch: object) -> None:
+        """Interrupts a task that was busy with something else, such as a semaphore, at the time."""
+        if isinstance(branch, asyncio.Task) and branch in self._missed:
+            self._missed.discard(branch)
+            if not _is_handling_cancel():
+                raise self.error()
+
+    def was_interrupted(self, branch: object) -> bool:
+        return isinstance(branch, asyncio.Task) and branch in self._survivors
+
+
+def _awaits_tasks(task: asyncio.Task[Any]) -> bool:
+    """Such a task learns of the cancel from the tasks that it waits for."""
+    waiter = getattr(task, "_fut_waiter", None)
+    if isinstance(waiter, asyncio.Task) or hasattr(waiter, "_children"):
+        return True
+
+    coroutine: Any = task.get_coro()
+    while hasattr(getattr(coroutine, "cr_await", None), "cr_await"):
+        coroutine = coroutine.cr_await
+    return getattr(coroutine, "__qualname__", "") in _JOINS
+
+
+def _is_handling_cancel() -> bool:
+    error = sys.exception()
+    is_group = isinstance(error, BaseExceptionGroup) and error.subgroup(Cancelled)
+    return bool(is_group) or isinstance(error, Cancelled)

@@ -1,0 +1,91 @@
+"""Records the exception of a failed step, and makes a copy of it for a replay."""
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+from .._values import clip
+
+# With the message, the fields stay below the API's limit of 16 KiB.
+_FIELDS_BYTES_MAX = 8 << 10
+_MESSAGE_BYTES_MAX = 1 << 10
+# The fields of built-in exceptions, which `vars` does not list.
+_BUILT_IN_FIELDS = ("args", "errno", "strerror", "filename")
+
+
+def describe(error: Exception, after: int) -> str:
+    """`after` is the journal's `seq` when the step failed, which orders the failure in a replay."""
+    fields: dict[str, object] = {}
+    space = _FIELDS_BYTES_MAX
+    for name, value in _fields(error):
+        with suppress(TypeError, ValueError, RecursionError):
+            size = len(json.dumps({name: value}, allow_nan=False))
+            if size <= space:
+                fields[name] = value
+                space -= size
+
+    message = "<str() failed>"
+    with suppress(Exception):
+        message = clip(str(error), _MESSAGE_BYTES_MAX)
+    cls = type(error)
+    facts = {"type": cls.__name__, "module": cls.__module__, "message": message, "fields": fields}
+    return json.dumps(facts | {"after": after}, separators=(",", ":"))
+
+
+def _fields(error: Exception) -> Iterator[tuple[str, object]]:
+    for name in (*vars(error), *_BUILT_IN_FIELDS):
+        with suppress(Exception):
+            value = getattr(error, name)
+            if not name.startswith("_") and (value is not None or name in vars(error)):
+                yield name, value
+
+
+def parse(data: bytes) -> dict[str, Any]:
+    """A worker that uses the HTTP protocol may have recorded anything, or nothing."""
+    with suppress(ValueError):
+        if isinstance(facts := json.loads(data), dict):
+            return facts
+    return {}
+
+
+def restore(facts: dict[str, Any]) -> Exception | None:
+    """Nothing is imported and no constructor runs, because the journal is not trusted that far."""
+    name = facts.get("type")
+    message = str(facts.get("message", ""))
+    if not isinstance(name, str):
+        return None
+
+    error = None
+    if cls := _loaded_class(facts.get("module"), name):
+        with suppress(Exception):
+            error = _filled(cls, facts)
+            if str(error) != message:
+                error = _filled(_with_message(cls, name, message), facts)
+    return error or _filled(_with_message(Exception, name, message), facts)
+
+
+def _loaded_class(module: object, name: str) -> type[Exception] | None:
+    classes = [Exception]
+    for cls in classes:
+        if cls.__name__ == name and cls.__module__ == module:
+            return cls
+        classes += type.__subclasses__(cls)
+    return None
+
+
+def _with_message(base: type[Exception], name: str, message: str) -> type[Exception]:
+    return type(name.replace("\0", ""), (base,), {"__str__": lambda _: message})
+
+
+def _filled(cls: type[Exception], facts: dict[str, Any]) -> Exception:
+    built_in: Any = next(base for base in cls.__mro__ if base.__module__ == "builtins")
+    error: Exception = built_in.__new__(cls)
+    fields = facts.get("fields")
+    for name, value in fields.items() if isinstance(fields, dict) else ():
+        if name in _BUILT_IN_FIELDS:
+            with suppress(Exception):
+                setattr(error, name, value)
+        elif not name.startswith("_"):
+            vars(error)[name] = value
+    return error

@@ -1,0 +1,147 @@
+"""Compares what a handler asks for with what earlier attempts recorded."""
+
+import json
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from .._errors import PermanentError
+from .._values import from_inline
+from . import causes
+from .journal import Addition, is_early_signal
+from .link import Json
+
+RETRY = "$retry/"
+_TIMER = "$timer/"
+_PATCH = "$patch/"
+_DIVERGED = "$diverged"
+
+# A handler that does much outside its steps would otherwise get a mark for each of them.
+_MARKS_MAX = 100
+
+
+class Diverged(PermanentError):
+    """A replay has taken another path than the journal shows."""
+
+
+@dataclass(frozen=True)
+class _Mark:
+    """An entry that began without a result having arrived, as after a native timer."""
+
+    waited: float
+    # The steps that the handler stopped waiting for at that time.
+    abandoned: list[str]
+
+
+def note(name: str, value: Any, **fields: Any) -> Addition:
+    return Addition(name, "step", fields, json.dumps(value).encode())
+
+
+class History:
+    def __init__(self, entries: Iterable[Json] = ()) -> None:
+        recorded = {entry["name"]: entry for entry in entries}
+        own = [entry for entry in recorded.values() if _is_from_handler(entry)]
+        last = max(own, key=lambda entry: (entry["created"], entry["seq"]), default=None)
+
+        self._notes = {name: entry for name, entry in recorded.items() if name.startswith("$")}
+        # The steps and children that this attempt has not asked for.
+        self._unasked = {one["name"]: None for one in own if one["kind"] in ("step", "child")}
+        # The entry that the handler created last, until this attempt asks for it.
+        self._last: str | None = last["name"] if last else None
+        self._patches: Counter[str] = Counter()
+        self._tries: dict[str, int] = {}
+        self._marks: dict[str, _Mark] = {}
+        for name, entry in self._notes.items():
+            number, _, step = name.removeprefix(RETRY).partition("/")
+            if name.startswith(RETRY) and number.isdecimal():
+                self._tries[step] = max(self._tries.get(step, 0), int(number) + 1)
+            elif name.startswith(_TIMER) and name.removeprefix(_TIMER) in recorded:
+                facts = causes.parse(from_inline(entry["value"]))
+                mark = _Mark(facts.get("waited_ms", 0) / 1000, facts.get("abandoned", []))
+                self._marks[name.removeprefix(_TIMER)] = mark
+        self._mark_count = len(self._marks)
+
+    def on_asked(self, name: str) -> None:
+        self._unasked.pop(name, None)
+        self._marks.pop(name, None)
+        if name == self._last:
+            self._last = None
+
+    @property
+    def skipped(self) -> str | None:
+        """A recorded step or child that the handler has not asked for."""
+        return next(iter(self._unasked), None)
+
+    @property
+    def ahead(self) -> str | None:
+        """An entry which shows that an earlier attempt got further than this one has."""
+        return self._last
+
+    def tries(self, step: str) -> int:
+        return self._tries.get(step, 0)
+
+    def patched(self, name: str) -> tuple[bool, Addition | None]:
+        """Returns the answer to one call, and the note that has to record it."""
+        key = f"{_PATCH}{self._patches[name]}/{name}"
+        self._patches[name] += 1
+        if key in self._notes or self.ahead:
+            return key in self._notes, None
+        return True, Addition(key, "step", {}, b"true", is_required=True)
+
+    def mark(self, name: str, waited: float, abandoned: list[str]) -> Addition | None:
+        self._mark_count += 1
+        facts = {"waited_ms": round(waited * 1000), "abandoned": abandoned[:32]}
+        return note(_TIMER + name, facts) if self._mark_count <= _MARKS_MAX else None
+
+    @property
+    def timer_hold(self) -> float | None:
+        """The seconds that a native timer may need to begin a marked entry again, if one is left."""
+        return max((1.25 * mark.waited + 1 for mark in self._marks.values()), default=None)
+
+    def forget_marks(self) -> None:
+        self._marks.clear()
+
+    def was_abandoned(self, step: str) -> bool:
+        return any(step in mark.abandoned for mark in self._marks.values())
+
+    def missed_timer(self, new: str) -> Diverged | None:
+        if not (marked := next(iter(self._marks), None)):
+            return None
+        return Diverged(
+            f"the replay diverged: it would begin {new!r}, but never asked for {marked!r}, which an"
+            " earlier attempt began after a timer or other event outside the journal; replace"
+            " native timers with `timeout=`, or with `job.sleep` in `job.first`"
+        )
+
+    def divergence(self, new: str | None) -> Diverged | None:
+        """`new` is the entry that the handler is about to begin."""
+        if not (skipped := self.skipped):
+            return None
+        action = f"began {new!r}" if new else "ended"
+        return Diverged(
+            f"the replay diverged: it {action} without asking for the recorded {skipped!r}; guard"
+            " changed code with `job.patched`, and move whatever can differ between attempts into"
+            " a step"
+        )
+
+    def verdict(self, new: str | None, error: BaseException | None = None) -> Diverged | None:
+        """Judges a checked replay, which can go no further, or has ended with `error`."""
+        if not (missing := self.ahead or self.skipped):
+            return None
+        if new:
+            return Diverged(
+                f"it would begin {new!r} in its past, before it asks for the recorded {missing!r};"
+                " guard the change with `job.patched`"
+            )
+        cause = f", and raises {error!r:.200}" if error else ""
+        return Diverged(f"it no longer asks for the recorded {missing!r}{cause}")
+
+    def warning(self, divergence: Diverged) -> Addition | None:
+        """The note for `task why`, unless an earlier attempt has written one."""
+        return None if _DIVERGED in self._notes else note(_DIVERGED, str(divergence))
+
+
+def _is_from_handler(entry: Json) -> bool:
+    is_note = entry["name"].startswith("$")
+    return not (is_note or entry["kind"] == "dependency" or is_early_signal(entry))

@@ -1,0 +1,140 @@
+"""What a handler has asked for, and the branches that wait for it."""
+
+import asyncio
+import contextvars
+import enum
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from typing import Any
+
+from .. import _loops
+from .._errors import StepFailed
+from .._values import from_inline
+from . import causes, dual
+from .journal import Addition
+from .link import Json
+
+# The place of an outcome in the order of delivery. An entry has `(seq, 0, 0)`. A step's failure is
+# recorded late, so it has the `seq` that preceded it, 1, and a number that breaks ties.
+Position = tuple[int, int, int]
+# The position of an outcome that depends on no entry.
+AT_ONCE: Position = 0, 0, 0
+
+
+class State(enum.Enum):
+    # The journal lacks the entry, and nothing has been done about that.
+    NEW = enum.auto()
+    RUNNING = enum.auto()
+    # A step waits for the timer of its next try.
+    BACKING_OFF = enum.auto()
+    # Only a change of the journal can settle it.
+    PENDING = enum.auto()
+    SETTLED = enum.auto()
+
+
+@dataclass(frozen=True)
+class StepPlan:
+    """Durations are in seconds."""
+
+    function: Callable[..., object]
+    args: Sequence[object]
+    retries: int
+    backoff: float
+    timeout: float | None
+    decode: Callable[[Any], Any]
+
+
+@dataclass(eq=False)
+class Operation:
+    """`kind` is that of an entry, or `patch`. A step has a `plan`, and a wait an `addition`."""
+
+    name: str
+    kind: str
+    addition: Addition | None = None
+    plan: StepPlan | None = None
+    state: State = State.NEW
+    is_claimed: bool = False
+    # Whether it begins even if no branch waits for it.
+    is_eager: bool = False
+    # Whether a graceful cancel had interrupted the handler when it was asked for.
+    is_compensation: bool = False
+    branch: object = field(default_factory=dual.branch)
+    loop: asyncio.AbstractEventLoop | None = field(default_factory=dual.running_loop)
+    context: contextvars.Context = field(default_factory=contextvars.copy_context)
+    waits: dict["Wait", None] = field(default_factory=dict)
+    # The note that something outside the journal began it, which is written with its entry.
+    mark: Addition | None = None
+    # For a sleep or a timeout, the latest time at which it is due, by `time.monotonic`.
+    due: float | None = None
+    # A step's failed tries, in all attempts, and the note that its next try waits for.
+    tries: int = 0
+    backoff: str | None = None
+
+    position: Position = AT_ONCE
+    entry: Json = field(default_factory=dict)
+    # An outcome that is not in the journal.
+    error: BaseException | None = None
+    # Records the failure, if the handler goes on after it.
+    failure: Addition | None = None
+
+    @property
+    def is_wanted(self) -> bool:
+        return self.is_eager or bool(self.waits)
+
+    @property
+    def has_failed(self) -> bool:
+        return self.error is not None or "error" in self.entry
+
+    def start_timer(self, milliseconds: float | None) -> None:
+        self.due = None if milliseconds is None else time.monotonic() + milliseconds / 1000
+
+    def take_entry(self, entry: Json) -> None:
+        self.entry = entry
+        self.position = entry["seq"], 0, 0
+        if "error" not in entry:
+            return
+        if self.kind != "step":
+            self.failure = Addition(self.name, "handled", {})
+            return
+
+        value = entry.get("value", {"blob": ""})
+        facts = {} if "blob" in value else causes.parse(from_inline(value))
+        if isinstance(after := facts.get("after"), int):
+            self.position = after, 1, entry["seq"]
+        self.error = StepFailed._recorded(self.name, entry["error"], causes.restore(facts))
+
+
+@dataclass(eq=False)
+class Wait:
+    """One branch's wait for all of its operations, or for the first of them."""
+
+    operations: list[Operation]
+    needs_all: bool = True
+    # Whether the branch gets the other values beside a failure.
+    takes_failures: bool = False
+    branch: object = field(default_factory=dual.branch)
+    loop: asyncio.AbstractEventLoop | None = field(default_factory=dual.running_loop)
+    pending: dict[Operation, None] = field(default_factory=dict)
+    # The operations whose outcomes the branch gets, once the wait is met, and their values.
+    met: list[Operation] | None = None
+    values: list[bytes] | None = None
+    is_over: bool = False
+    error: BaseException | None = None
+    # A step that the waiting thread is to run itself.
+    to_run: Operation | None = None
+    woken: asyncio.Future[None] | Future[None] | None = None
+
+    def wake(self) -> None:
+        woken = self.woken
+        self.woken = None
+
+        def resolve() -> None:
+            if woken and not woken.done():
+                woken.set_result(None)
+
+        if self.loop and self.loop is not dual.running_loop():
+            _loops.post(self.loop, resolve)
+        else:
+            resolve()

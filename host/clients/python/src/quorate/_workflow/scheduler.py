@@ -1,0 +1,578 @@
+"""Gives a handler its results one at a time, in an order that every replay can repeat.
+
+Whenever the handler is quiet, the scheduler does the first of these that applies:
+
+1. It delivers the outcome with the lowest position among those that the handler waits for.
+2. It interrupts the handler, if a graceful cancel is pending.
+3. It begins the entries that the journal lacks, unless the handler has diverged.
+
+A first run follows the same rules, so a replay is a run that happens to find more in its journal.
+"""
+
+import asyncio
+import heapq
+import itertools
+import logging
+import time
+from collections.abc import Collection
+from concurrent.futures import Future
+from dataclasses import dataclass
+
+from .. import _loops
+from .._blobs import BlobUnavailable
+from .._errors import ChildFailed, PermanentError
+from .._values import from_inline
+from . import dual, quiet
+from .cancels import Cancellation
+from .failures import Failures
+from .history import RETRY, Diverged, History
+from .journal import AttemptEnded, Journal
+from .link import Json
+from .operations import AT_ONCE, Operation, Position, State, Wait
+from .steps import Steps
+from .suspension import Suspension
+from .timers import NativeEvents
+
+log = logging.getLogger("quorate")
+
+# Seconds that a branch which is busy outside a step gets to ask for a recorded entry, before that
+# counts as a divergence. A wrong verdict costs more if it stops the task.
+_DOUBT = 0.1
+_DOUBT_STRICT = 1.0
+
+
+@dataclass(frozen=True)
+class Settings:
+    is_replay: bool = False
+    is_strict: bool = False
+    step_retries: int = 0
+    run_timeout: float | None = None
+    # Whether the attempt ends, with `Replayed`, where it would write or wait.
+    is_check: bool = False
+
+
+class Replayed(Exception):
+    """A checked replay has reached the end of the journal without diverging."""
+
+
+class Scheduler:
+    """Any thread may call the methods, under the journal's lock."""
+
+    def __init__(self, journal: Journal, settings: Settings) -> None:
+        self._journal = journal
+        self._settings = settings
+        self.history = History()
+        self.steps = Steps(journal, self)
+        self.cancellation = Cancellation(journal)
+        self.failures = Failures(journal)
+        self.native = NativeEvents()
+        self._suspension = Suspension(journal, self, settings.run_timeout)
+
+        self.has_branches = False
+        # The order of threads cannot be repeated, so they are not judged.
+        self.has_threads = False
+        self.active_at = time.monotonic()
+        # The error that ends the attempt, whatever the handler makes of it.
+        self.ending: Exception | None = None
+        self.has_ended = False
+        self.needs_journal = settings.is_replay
+
+        self._operations: dict[str, Operation] = {}
+        # The operations and waits that have yet to be compared with the journal.
+        self._unresolved: list[Operation] = []
+        self._arrived: list[Wait] = []
+        self._waits: dict[Wait, int] = {}
+        self._numbers = itertools.count()
+        self._met: list[tuple[Position, int, Wait]] = []
+        # The operations that may have to begin, and those that wait for a native timer first.
+        self._new: dict[Operation, None] = {}
+        self._withheld: list[Operation] = []
+        self._abandoned: list[Operation] = []
+        # The steps from `job.start`, which go on although no branch may wait for them.
+        self._started: list[Operation] = []
+
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._is_poked = False
+        self._is_advancing = False
+        self._is_loaded = False
+        self._is_judged = False
+        # Whether a request is in flight without which nothing may be delivered.
+        self._is_paused = False
+        self._is_held = False
+        self._alarm = 0.0
+        # Resolves whenever the handler is quiet or a step has ended.
+        self._changed: Future[None] | None = None
+        journal.on_merged = self._on_merged
+        journal.stopped.add_done_callback(lambda _: self._on_stopped())
+
+    # The handler's side.
+
+    def add(self, operation: Operation) -> None:
+        operation.is_compensation = self.cancellation.has_interrupted
+        self.native.on_asked(operation, is_beside_others=bool(self._waits))
+        self._unresolved.append(operation)
+        if operation.is_eager and operation.kind == "step":
+            self._started.append(operation)
+
+    def add_wait(self, wait: Wait) -> None:
+        self._waits[wait] = next(self._numbers)
+        self._arrived.append(wait)
+        for operation in wait.operations:
+            operation.waits[wait] = None
+        self._loop = wait.loop or self._loop
+        self.active_at = time.monotonic()
+        self.poke()
+
+    def abandon(self, wait: Wait) -> None:
+        """The branch has been cancelled."""
+        if wait.is_over:
+            return
+        self._end_wait(wait)
+        self.native.on_abandoned(wait)
+        self._abandoned += [one for one in wait.operations if one.state is State.RUNNING]
+        self.poke()
+
+    def end(self, error: BaseException | None) -> None:
+        """The handler has returned, or has raised `error`."""
+        # A timeout is the handler's own way to be rid of a step.
+        self._release_abandoned(for_failure=not isinstance(error, TimeoutError | None))
+        if error is None:
+            self.steps.give_up_unwanted()
+        self._close()
+
+    def unspawned(self) -> list[Operation]:
+        """The children that have to be created although no branch waits for them."""
+        if self._journal.is_loaded or not self.needs_journal:
+            self._resolve()
+        asked = (*self._new, *self._unresolved)
+        return [
+            one for one in asked if one.kind == "child" and one.is_eager and one.state is State.NEW
+        ]
+
+    def unawaited(self) -> list[Operation]:
+        """The started steps that have not succeeded, and that the handler has not dealt with."""
+        self._started = [
+            one
+            for one in self._started
+            if one.is_eager and (one.state is not State.SETTLED or one.has_failed)
+        ]
+        return list(self._started)
+
+    def changed(self) -> Future[None]:
+        self._changed = self._changed or _loops.promise()
+        return self._changed
+
+    # The state, for `Suspension` and `Run`.
+
+    @property
+    def waits(self) -> Collection[Wait]:
+        return self._waits
+
+    @property
+    def is_quiet(self) -> bool:
+        return not self._is_poked
+
+    def is_blocked(self) -> bool:
+        is_busy = self._is_poked or self._is_paused or self._is_held or self.steps.are_running
+        has_work = self._met or self._arrived or any(one.is_wanted for one in self._new)
+        return bool(self._waits) and not (is_busy or has_work or self.cancellation.is_pending)
+
+    def keep_failures(self) -> None:
+        if not self.has_threads:
+            self.failures.keep_all()
+        self.failures.keep_undelivered()
+
+    # The side of the steps and the journal.
+
+    def settle(self, operation: Operation) -> None:
+        operation.state = State.SETTLED
+        self.failures.on_settled(operation)
+        for wait in operation.waits:
+            if operation in wait.pending and wait.met is None:
+                del wait.pending[operation]
+                if not (wait.needs_all and wait.pending):
+                    self._meet(wait, wait.operations if wait.needs_all else [operation])
+
+    def back_off(self, operation: Operation, timer: str) -> None:
+        operation.backoff = timer
+        entry = self._journal.entry(timer, "sleep")
+        if entry and "settled" not in entry:
+            operation.state = State.BACKING_OFF
+        else:
+            self.renew(operation)
+
+    def renew(self, operation: Operation) -> None:
+        operation.state = State.NEW
+        self._new[operation] = None
+
+    def stop(self, error: Exception) -> None:
+        """Unwinds the handler as a suspension does, so that it cannot take this for a failure."""
+        if not (self.ending or self._journal.stopped.done()):
+            self.ending = error
+            self._close()
+
+    def on_steps_changed(self) -> None:
+        self._notify()
+        self.poke()
+
+    def _on_merged(self, entries: list[Json]) -> None:
+        self.cancellation.refresh()
+        for entry in entries:
+            name = entry["name"]
+            step = name.split("/", 2)[-1] if name.startswith(RETRY) else name
+            if not ("settled" in entry and (operation := self._operations.get(step))):
+                continue
+            if operation.state is State.BACKING_OFF and operation.backoff == name:
+                self.renew(operation)
+            elif step == name and entry["kind"] == operation.kind:
+                self._take(operation, entry)
+        if entries:
+            self.poke()
+
+    def _on_stopped(self) -> None:
+        self._close()
+        self.steps.cancel_all()
+
+    def _close(self) -> None:
+        self.has_ended = True
+        self.steps.drain()
+        for wait in list(self._waits):
+            self._end_wait(wait, AttemptEnded())
+        self._notify()
+
+    def _notify(self) -> None:
+        if changed := self._changed:
+            self._changed = None
+            changed.set_result(None)
+
+    # The order.
+
+    def poke(self) -> None:
+        """Goes on once the handler is quiet."""
+        loop = self._loop
+        if self.has_ended:
+            return
+        if not (loop and loop.is_running()):
+            return self._advance_now()
+
+        self._is_poked = True
+        if loop is dual.running_loop():
+            quiet.when_quiet(self._journal, self._on_quiet)
+        else:
+            _loops.post(loop, lambda: quiet.when_quiet(self._journal, self._on_quiet))
+
+    def _on_quiet(self) -> None:
+        with self._journal.lock:
+            self._advance()
+
+    def _advance_now(self) -> None:
+        """Threads are never known to be quiet. A poke during `_advance` repeats it afterwards."""
+        self._is_poked = True
+        if self._is_advancing:
+            return
+        self._is_advancing = True
+        try:
+            while self._is_poked:
+                self._advance()
+        finally:
+            self._is_advancing = False
+
+    def _advance(self) -> None:
+        self._is_poked = self._is_held = False
+        self._notify()
+        self._release_abandoned(for_failure=self.native.follows_failure)
+        if self._is_paused or self._suspension.is_in_flight or self.has_ended:
+            return
+        if not self._waits:
+            return self.native.on_quiet()
+        if self.needs_journal and not self._journal.is_loaded:
+            return self._pause_for(self._journal.start(self._journal.read))
+
+        self._resolve()
+        if self._deliver() or not self._waits:
+            return
+
+        self.native.on_quiet()
+        if self.cancellation.is_pending:
+            self._interrupt()
+        elif self._may_begin():
+            self._begin()
+        if not (self.has_ended or self._settings.is_check):
+            self._suspension.watch()
+
+    def _pause_for(self, request: Future[object]) -> None:
+        def resume(_: object) -> None:
+            with self._journal.lock:
+                self._is_paused = False
+                self.poke()
+
+        self._is_paused = True
+        request.add_done_callback(resume)
+
+    def _holds_until(self, deadline: float) -> bool:
+        """Returns whether the deadline lies ahead. If so, the scheduler goes on then."""
+        seconds = deadline - time.monotonic()
+        if seconds <= 0:
+            return False
+
+        async def ring() -> None:
+            await asyncio.sleep(seconds)
+            with self._journal.lock:
+                self._alarm = 0
+                self.poke()
+
+        if not 0 < self._alarm <= deadline:
+            self._alarm = deadline
+            self._journal.start(ring)
+        self._is_held = True
+        return True
+
+    def _release_abandoned(self, *, for_failure: bool) -> None:
+        for operation in self._abandoned:
+            if not operation.is_wanted:
+                self.steps.abandon(operation, for_failure=for_failure)
+        self._abandoned.clear()
+
+    def _resolve(self) -> None:
+        """Looks up what the handler has asked for since it was last quiet."""
+        if not self._is_loaded:
+            self._is_loaded = True
+            self.history = History(self._journal.entries.values())
+
+        unresolved = self._unresolved
+        self._unresolved = []
+        for operation in unresolved:
+            self._look_up(operation)
+        for operation in unresolved:
+            if operation.kind == "patch":
+                self._answer_patch(operation)
+
+        for wait in self._arrived:
+            if not wait.is_over:
+                self._register(wait)
+        self._arrived.clear()
+
+    def _look_up(self, operation: Operation) -> None:
+        name = operation.name
+        if operation.kind == "patch":
+            return
+        try:
+            entry = self._journal.entry(name, operation.kind)
+            if operation.kind == "dependency" and not (entry and "value" in entry):
+                advice = "list it in the task's `after`"
+                raise PermanentError(f"the task has no completed dependency {name!r}; {advice}")
+        except PermanentError as error:
+            operation.error = error
+            operation.state = State.SETTLED
+            return self.stop(error) if operation.kind == "child" else None
+
+        self._operations[name] = operation
+        self.history.on_asked(name)
+        self.native.on_looked_up(operation, None if entry else self.history)
+        if entry and operation.kind == "step" and self.history.was_abandoned(name):
+            self._withheld.append(operation)
+            operation.state = State.PENDING
+        elif entry:
+            operation.state = State.PENDING
+            if "settled" in entry:
+                self._take(operation, entry)
+            elif "due" in entry:
+                operation.start_timer((entry["due"] - entry["created"]) / 1000)
+        elif operation.plan and (tries := self.history.tries(name)):
+            operation.tries = tries
+            self.back_off(operation, f"{RETRY}{tries - 1}/{name}")
+        else:
+            self.renew(operation)
+
+    def _answer_patch(self, operation: Operation) -> None:
+        is_true, record = self.history.patched(operation.name)
+        if record:
+            self.failures.keep_all()
+            self._journal.add(record)
+        operation.entry = {"value": {"text": "true" if is_true else "false"}}
+        operation.state = State.SETTLED
+
+    def _take(self, operation: Operation, entry: Json) -> None:
+        if operation.state is not State.SETTLED:
+            operation.take_entry(entry)
+            self._new.pop(operation, None)
+            self.settle(operation)
+
+    def _register(self, wait: Wait) -> None:
+        if error := self.cancellation.interrupts_alone(wait):
+            wait.error = error
+            return self._meet(wait, [])
+
+        settled = [one for one in wait.operations if one.state is State.SETTLED]
+        wait.pending = {one: None for one in wait.operations if one.state is not State.SETTLED}
+        self._new.update((one, None) for one in wait.pending if one.state is State.NEW)
+        if not wait.needs_all and settled:
+            self._meet(wait, [min(settled, key=lambda operation: operation.position)])
+        elif not wait.pending:
+            self._meet(wait, wait.operations)
+
+    def _meet(self, wait: Wait, operations: list[Operation]) -> None:
+        wait.met = operations
+        position = max((operation.position for operation in operations), default=AT_ONCE)
+        heapq.heappush(self._met, (position, self._waits[wait], wait))
+
+    def _deliver(self) -> bool:
+        """Returns whether the handler has to become quiet again before anything else happens."""
+        while self._met:
+            wait = self._met[0][2]
+            met = wait.met or []
+            if wait.is_over or any(map(self.cancellation.is_late, met)):
+                heapq.heappop(self._met)
+                continue
+            if not self._has_values(wait, met):
+                return True
+
+            heapq.heappop(self._met)
+            for operation in wait.operations:
+                operation.is_eager &= operation.kind == "child"
+            self.failures.on_delivered(wait.branch, met)
+            self.native.on_delivered(is_failure=any(one.has_failed for one in met))
+            self._end_wait(wait, wait.error)
+            if wait.loop:
+                self.poke()
+                return True
+        return False
+
+    def _has_values(self, wait: Wait, met: list[Operation]) -> bool:
+        """Fetches the values that are blobs. Later outcomes must not overtake them meanwhile."""
+        if wait.values is not None:
+            return True
+        is_needed = wait.takes_failures or not any(one.has_failed for one in met)
+        entries = [one.entry if is_needed and not one.has_failed else {} for one in met]
+        payloads = [entry.get("value", {"text": ""}) for entry in entries]
+        if not any("blob" in payload for payload in payloads):
+            wait.values = [from_inline(payload) for payload in payloads]
+            return True
+
+        async def fetch() -> None:
+            try:
+                wait.values = await self._journal.values(payloads)
+            except BlobUnavailable as outage:
+                with self._journal.lock:
+                    self.stop(outage)
+
+        self._pause_for(self._journal.start(fetch))
+        return False
+
+    def _end_wait(self, wait: Wait, error: BaseException | None = None) -> None:
+        del self._waits[wait]
+        for operation in wait.operations:
+            operation.waits.pop(wait, None)
+        wait.is_over = True
+        wait.error = error
+        self.active_at = time.monotonic()
+        wait.wake()
+
+    def _interrupt(self) -> None:
+        waits = list(self._waits)
+        if self.steps.are_running:
+            states = ({one.state for one in wait.pending} for wait in waits)
+            is_any_idle = any(pending != {State.RUNNING} for pending in states)
+            if self.steps.are_recording or not is_any_idle:
+                return
+            if self._holds_until(self.cancellation.steps_deadline):
+                return
+        if not self.cancellation.has_reached_place(waits):
+            if self._holds_until(self.active_at + _DOUBT_STRICT):
+                return
+        elif self.has_threads and self._holds_until(self.active_at + _DOUBT):
+            return
+
+        self.failures.keep_all()
+        self.cancellation.interrupt(waits)
+        for operation in self._started:
+            operation.is_eager = False
+        for operation in self._new:
+            operation.is_eager = False
+            if operation.kind == "child":
+                operation.error = ChildFailed(operation.name, "", "it was cancelled")
+                operation.state = State.SETTLED
+        self._new.clear()
+
+        self.native.on_delivered(is_failure=True, is_interruption=True)
+        for wait in waits:
+            self._abandoned += [one for one in wait.pending if one.state is State.RUNNING]
+            self._end_wait(wait, self.cancellation.error())
+        self.poke()
+
+    def _may_begin(self) -> bool:
+        """Holds new work back, or stops the attempt, if the handler has left the journal's path."""
+        self._new = {one: None for one in self._new if one.is_wanted and one.state is State.NEW}
+        new = next((operation.name for operation in self._new), None)
+
+        if (hold := self.history.timer_hold) is not None:
+            if self._holds_until(self.active_at + hold):
+                return False
+            if self._release_withheld():
+                return False
+            # Work that also follows events outside the journal may only have changed its order.
+            if new and not self.native.has_begun_work:
+                return self._diverge(self.history.missed_timer(new), is_fatal=True)
+            if new:
+                self.history.forget_marks()
+
+        if self._settings.is_check:
+            if self.history.ahead and self._holds_until(self.active_at + _DOUBT_STRICT):
+                return False
+            self.stop(self.history.verdict(new) or Replayed())
+            return False
+        if new and self.history.skipped and not (self._is_judged or self.has_threads):
+            doubt = _DOUBT_STRICT if self._settings.is_strict else _DOUBT
+            return not self._holds_until(self.active_at + doubt) and self.judge(new)
+        return new is not None
+
+    def _release_withheld(self) -> bool:
+        withheld = self._withheld
+        self._withheld = []
+        for operation in withheld:
+            self._take(operation, self._journal.entries[operation.name])
+        if withheld:
+            self.poke()
+        return bool(withheld)
+
+    def judge(self, new: str | None) -> bool:
+        """Returns whether the handler may begin `new`, or end."""
+        if self._is_judged or self.has_threads or not self._is_loaded:
+            return True
+        self._is_judged = True
+        return self._diverge(self.history.divergence(new), is_fatal=self._settings.is_strict)
+
+    def _diverge(self, divergence: Diverged | None, *, is_fatal: bool) -> bool:
+        if divergence and is_fatal:
+            self.stop(divergence)
+            return False
+        if divergence and (warning := self.history.warning(divergence)):
+            log.warning("task %s: %s", self._journal.task, divergence)
+            self._journal.add(warning)
+        return True
+
+    def _begin(self) -> None:
+        if any(operation.loop for operation in self._new):
+            self.failures.keep_all()
+        for operation in self._new:
+            if operation.addition:
+                self.stage(operation)
+        self._new = {one: None for one in self._new if one.state is State.NEW}
+
+        if self._new and self._journal.holds_up_steps:
+            # A step's side effect may depend on the children and decisions before it.
+            return self._pause_for(self._journal.start(self._journal.flush))
+        for operation in self._new:
+            self.steps.start(operation)
+        self._new.clear()
+
+    def stage(self, operation: Operation) -> None:
+        """Adds the entry of a child or a wait to the next write."""
+        assert operation.addition
+        if operation.mark:
+            self._journal.add(operation.mark)
+        self._journal.add(operation.addition)
+        operation.state = State.PENDING
+
+        fields = operation.addition.fields
+        operation.start_timer(fields.get("sleep_ms", fields.get("timeout_ms")))
