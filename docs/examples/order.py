@@ -10,13 +10,18 @@ from quorate import AsyncClient, Cancelled, ChildFailed, Job, PermanentError, Wo
 worker = Worker()
 
 
-@worker.task("order")
+@worker.task("order", strict=True)
 async def order(job: Job) -> str:
     item = job.text
     await job.step("charge", pay, job.key("charge"), f"charged for the {item}")
     try:
         await job.signal("packed")
-        await job.spawn("ship", "ship", item)
+        shipment = job.spawn("ship", "ship", item)
+        try:
+            await shipment
+        except Cancelled:
+            # The cancel reaches the child too, but it may be too late. Its outcome decides.
+            await shipment
     except (ChildFailed, Cancelled):
         await job.step("refund", pay, job.key("refund"), f"refunded the {item}")
         raise
