@@ -4,6 +4,7 @@ import { timeLimit } from "./checks.js";
 import { resolve } from "./config.js";
 import { UnavailableError } from "./errors.js";
 import * as gossip from "./gossip.js";
+import { holding } from "./held.js";
 import * as keys from "./keys.js";
 import { Lease, Lock } from "./lease.js";
 import type * as options from "./options.js";
@@ -187,9 +188,14 @@ export class Client {
     return workflows.tree(this.http, id, limit);
   }
 
-  /** Queues a dead letter, a cancelled task or a retrying one again, with all its attempts. */
-  async retry(id: string): Promise<void> {
-    await this.#command("POST", `/v1/tasks/${segment(id)}/retry`);
+  /**
+   * Queues a dead letter, a cancelled task or a retrying one again, with all its attempts. With
+   * `from`, a workflow forgets that step and whatever began after it, so that they run again.
+   */
+  async retry(id: string, settings: { from?: string }): Promise<void>;
+  async retry(id: string): Promise<void>;
+  async retry(id: string, settings?: { from?: string }): Promise<void> {
+    await this.#command("POST", `/v1/tasks/${segment(id)}/retry`, { from: settings?.from });
   }
 
   /** Retries the tasks that match all filters. The default `state` is `dead-letter`. */
@@ -503,7 +509,7 @@ export class Client {
     return Lock.acquire(this.http, name, settings);
   }
 
-  /** Holds a lock while `body` runs. */
+  /** Holds a lock while `body` runs, or until a workflow's wait in it suspends the task. */
   async withLock<T>(
     name: string,
     body: (lock: Lock) => T | Promise<T>,
@@ -511,7 +517,10 @@ export class Client {
   ): Promise<T> {
     const lock = await this.lock(name, settings);
     try {
-      return await body(lock);
+      return await holding(
+        () => lock.release(),
+        () => body(lock),
+      );
     } finally {
       await lock.release();
     }

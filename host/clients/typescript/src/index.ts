@@ -8,6 +8,7 @@ export { fairnessKeyOf, overlapOf } from "./labels.js";
 export { Lease, Lock } from "./lease.js";
 export type * from "./records.js";
 export { ReplyStream } from "./reply-stream.js";
+export type { Schema } from "./schema.js";
 export { withTraceparent } from "./trace.js";
 export { Entry, Payload } from "./values.js";
 export type { Broadcast, Change, Listing, Reply, Task, TaskState } from "./values.js";

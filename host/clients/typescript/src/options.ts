@@ -56,10 +56,20 @@ export interface SubmitOptions {
 }
 
 export interface StepOptions {
-  /** Further runs within this attempt if the step throws. The default is 0. */
+  /** Further runs if the step throws. The default is the handler's `stepRetries`. */
   retries?: number;
   /** The pause before the first retry, which then doubles. The default is 1 second. */
   backoffMs?: number;
+  /** Fails a run that takes longer. The function gets an `AbortSignal` that aborts at that time. */
+  timeoutMs?: number;
+}
+
+/** The options of a handler. */
+export interface TaskOptions {
+  /** Fails a workflow whose replay diverges from its journal, instead of warning of that. */
+  strict?: boolean;
+  /** The `retries` of the steps that set none. The default is 0. */
+  stepRetries?: number;
 }
 
 /**
@@ -138,6 +148,8 @@ export interface TaskFilters {
 }
 
 export interface TaskListOptions extends TaskFilters {
+  /** Finds the task that was submitted with this idempotency key. */
+  key?: string;
   /** Leaves out the children of other tasks. */
   roots?: boolean;
   /**

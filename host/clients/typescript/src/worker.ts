@@ -3,19 +3,21 @@
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 
-import { invalid } from "./checks.js";
+import { invalid, noOtherOptions, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
 import { QuorateError } from "./errors.js";
-import type { WorkerOptions } from "./options.js";
+import type { TaskOptions, WorkerOptions } from "./options.js";
+import type { Registered } from "./worker/handlers.js";
+import { checkReplay } from "./worker/replay-check.js";
 import { Runner } from "./worker/runner.js";
 import { StopSignals } from "./worker/signals.js";
-import type { WorkflowJob } from "./workflow/api.js";
+import type { ReplayProblem, TaskJob } from "./workflow/api.js";
 
 /** An agent that serves tasks, calls and broadcasts with the functions given to `task`. */
 export class Worker {
   readonly name: string;
   readonly #options: WorkerOptions;
-  readonly #handlers = new Map<string, (job: WorkflowJob) => unknown>();
+  readonly #handlers = new Map<string, Registered>();
   #runner?: Runner;
 
   constructor(options: WorkerOptions = {}) {
@@ -29,13 +31,40 @@ export class Worker {
   }
 
   /** Makes a function the handler of a capability. The type `Handler` says what it may return. */
-  task(capability: string, handler: (job: WorkflowJob) => unknown): this {
+  task(capability: string, handler: (job: TaskJob) => unknown, options: TaskOptions = {}): this {
+    // A caller such as `forEach` may pass a further argument that is no options.
+    const { strict = false, stepRetries = 0 } = Object(options) as TaskOptions;
+    if (!Number.isInteger(stepRetries) || stepRetries < 0) {
+      throw invalid("stepRetries", "a whole number", stepRetries);
+    }
     if (typeof handler !== "function") throw invalid("handler", "a function", handler);
     if (this.#handlers.has(capability)) {
       throw new QuorateError(`the capability "${capability}" already has a handler`, "invalid");
     }
-    this.#handlers.set(capability, handler);
+    this.#handlers.set(capability, { handler, strict, stepRetries });
     return this;
+  }
+
+  /**
+   * Replays the cluster's waiting runs against this worker's handlers, which need not serve.
+   * Returns each run that would diverge, or start new steps in its past. No step runs and nothing
+   * is written, but code outside steps does run. `timeoutMs` limits each replay, by default to a
+   * minute.
+   */
+  async checkReplay(options: { timeoutMs?: number } = {}): Promise<ReplayProblem[]> {
+    const { timeoutMs, ...others } = options;
+    noOtherOptions("checkReplay", others);
+    if (this.#handlers.size === 0) {
+      throw new QuorateError("the worker has no handler; add one with `task`", "invalid");
+    }
+
+    const limitMs = timeLimit("timeoutMs", timeoutMs) ?? 60_000;
+    const client = new Client(this.#options);
+    try {
+      return await checkReplay(client, this.#handlers, this.#options.logger ?? console, limitMs);
+    } finally {
+      client.close();
+    }
   }
 
   /**

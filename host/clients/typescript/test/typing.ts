@@ -1,5 +1,5 @@
 // Compiled against the installed package, to check how handlers, jobs and streams are typed.
-import { type Handler, Job, type Payload, RetryLater } from "quorate";
+import { type Handler, Job, type Payload, RetryLater, type Schema } from "quorate";
 import { LocalCluster } from "quorate/testing";
 
 const cluster = await LocalCluster.start({ binary: "quorate" });
@@ -32,6 +32,25 @@ worker.task("workflow", async (job) => {
   (await job.waitForSignal("approval", { timeoutMs: 1 })).json();
   return (await job.waitForSignal(name)).text;
 });
+declare const receipt: Schema<{ at: Date }>;
+worker.task(
+  "typed",
+  async (job) => {
+    const { at } = await job.step("charge", () => job.parse(receipt), { schema: receipt });
+    await job.step("poll", (signal) => signal.throwIfAborted(), { timeoutMs: at.getTime() });
+    // @ts-expect-error Only a step with a timeout gets a signal.
+    await job.step("plain", (signal: AbortSignal) => signal.aborted);
+
+    const [count, child] = await job.all([job.step("count", () => 1), job.spawn("a", "a")]);
+    const [settled] = await job.allSettled([job.step("b", () => 1), job.waitForSignal("c")]);
+    const counts = await job.all([1, 2].map((n) => job.step(`count/${n}`, () => n)));
+    const won = await job.first([job.waitForSignal("approve"), job.sleep("late", 1)]);
+    // @ts-expect-error The sleep has no value.
+    won.value.json();
+    return [count.toFixed(), child.id, settled?.status, counts[0]?.toFixed(), won.name];
+  },
+  { strict: true, stepRetries: 8 },
+);
 const graph = await client.submitGraph({
   a: { capability: "a" },
   b: { capability: "b", after: "a" },

@@ -89,7 +89,8 @@ export class Attempts {
       const fairnessKey = fairnessKeyIn(grant.spec);
       const facts = { id, token, attempt, traceparent, signal, labels, fairnessKey, progress };
       const lose = (reason: unknown) => job.abort(reason);
-      const lease = { task: id, token, attempt, trace: grant.spec.trace, lose };
+      const runTimeoutMs = grant.spec.timeouts?.run_ms;
+      const lease = { task: id, token, attempt, trace: grant.spec.trace, lose, runTimeoutMs };
       return await this.handlers.run(grant.spec, facts, output, lease);
     } finally {
       this.taskSlots.release(signal);

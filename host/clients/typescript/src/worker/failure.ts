@@ -13,6 +13,9 @@ const CAUSES_MAX = 3;
 // In a bundle, this library's frames cannot be told from the handler's, so all are kept.
 const LIBRARY = /^file:\/\/(.*\/)worker\/failure\.js$/.exec(import.meta.url)?.[1];
 
+/** The failures of steps that the journal has, so that every further attempt would get them. */
+export const recordedFailures = new WeakSet<Error>();
+
 export interface Failure {
   /** The text that a call's caller gets. */
   summary: string;
@@ -30,8 +33,7 @@ export function failureOf(thrown: unknown): Failure {
   try {
     const isStep = thrown instanceof StepFailedError;
     const original = isStep ? thrown.cause : thrown;
-    // Every further attempt would read a recorded failure again.
-    const isRecorded = isStep && !("cause" in thrown);
+    const isRecorded = isStep && (recordedFailures.has(thrown) || !("cause" in thrown));
     failure.retry = !(isRecorded || original instanceof PermanentError);
     if (original instanceof RetryLater) {
       // To a node, a delay of 0 means that the worker could not start the job.
@@ -39,7 +41,10 @@ export function failureOf(thrown: unknown): Failure {
       failure.later = { delay_ms, reason: clip(original.reason, REASON_BYTES_MAX) };
     }
 
-    failure.reason = failure.details = fit(summary, traceOf(thrown, CAUSES_MAX));
+    failure.reason = failure.details = fit(
+      isRecorded ? withAdvice(summary, thrown.step) : summary,
+      traceOf(thrown, CAUSES_MAX),
+    );
     if (isDeliberate(thrown)) {
       // Programs parse this message, so it keeps its lines and gets nothing appended.
       failure.reason = failure.summary = clip(String(thrown), REASON_BYTES_MAX);
@@ -48,6 +53,15 @@ export function failureOf(thrown: unknown): Failure {
     // Any access to a thrown value can throw, for example through a getter.
   }
   return failure;
+}
+
+function withAdvice(summary: string, step: string): string {
+  const argument = /^[\w./-]+$/.test(step) ? step : JSON.stringify(step);
+  return (
+    `${clip(summary, REASON_BYTES_MAX / 4)} (the handler went on after this failure, so it is ` +
+    "recorded and the step is not repeated; to run it again, use " +
+    `\`quorate task retry ID --from ${argument}\`)`
+  );
 }
 
 /** `Type: message`, on one line. */

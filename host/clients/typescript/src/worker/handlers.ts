@@ -2,17 +2,18 @@
 
 import { setImmediate } from "node:timers/promises";
 
-import { Job } from "../job.js";
+import { Job, type RunningJob } from "../job.js";
+import type { TaskOptions } from "../options.js";
 import { waitAtMost } from "../time.js";
 import { inHandlerSpan } from "../trace.js";
 import { encode, type Payload } from "../values.js";
 import { warnOnce } from "../warnings.js";
-import type { WorkflowJob } from "../workflow/api.js";
+import { CancelledError, type TaskJob } from "../workflow/api.js";
 import type { HeldLease } from "../workflow/journal.js";
-import { Scope, Suspended } from "../workflow/scope.js";
+import { Scope, Stopped, Suspended } from "../workflow/scope.js";
 import { failureOf } from "./failure.js";
 import { drain, isStreamed } from "./generator.js";
-import { BlobUnavailable, type Link } from "./link.js";
+import type { Link } from "./link.js";
 import { checkSize, type Output } from "./output.js";
 import type { Input } from "./protocol.js";
 import { owningStrays } from "./strays.js";
@@ -30,38 +31,50 @@ export interface Outcome {
   data: Uint8Array;
 }
 
+export interface Registered extends TaskOptions {
+  handler: (job: TaskJob) => unknown;
+}
+
 export class Handlers {
   constructor(
     private readonly link: Link,
-    private readonly byCapability: ReadonlyMap<string, (job: WorkflowJob) => unknown>,
+    private readonly byCapability: ReadonlyMap<string, Registered>,
   ) {}
+
+  capabilityOf(work: Input): string | undefined {
+    // Any agent may get a task that names no capability.
+    const wanted = work.capabilities?.length ? work.capabilities : [...this.byCapability.keys()];
+    return wanted.find((name) => this.byCapability.has(name));
+  }
 
   /**
    * Fetches the input and runs the handler. Settles when the handler has stopped, or throws
    * `Suspended`. A call has no `lease`.
    */
   async run(work: Input, facts: Facts, output: Output, lease?: HeldLease): Promise<Outcome> {
-    // Any agent may get a task that names no capability.
-    const wanted = work.capabilities?.length ? work.capabilities : [...this.byCapability.keys()];
-    const capability = wanted.find((name) => this.byCapability.has(name)) ?? "";
-    const handler = this.byCapability.get(capability);
-    if (!handler) throw new Error(`this worker has no handler for ${wanted.join(", ")}`);
+    const capability = this.capabilityOf(work) ?? "";
+    const registered = this.byCapability.get(capability);
+    if (!registered) {
+      throw new Error(`this worker has no handler for ${work.capabilities?.join(", ")}`);
+    }
+    const { handler, strict: isStrict, stepRetries } = registered;
+
     // The ledger refuses to defer a task whose results are compared among nodes.
     const mayDefer = lease && !work.liars_max;
     const load = () =>
       mayDefer ? this.link.loadOrDefer(work.input) : this.link.client.load(work.input);
     const input = await this.link.persist("fetch an input", facts.signal, load);
     try {
-      return await this.#contain(facts, async (signal) => {
+      return await this.#contain(facts, !lease?.isCheck, async (signal) => {
         const job = new Job(input, {
           ...facts,
           signal,
           capability,
           contentType: work.content_type,
         });
-        const scope = new Scope(this.link, lease, signal);
+        const scope = new Scope(this.link, lease && { ...lease, isStrict, stepRetries }, signal);
         const toOutcome = async (): Promise<Outcome> => {
-          const value = await handler(Object.assign(job, scope.methods()) as WorkflowJob);
+          const value = await handler(scope.extend(job as RunningJob));
           if (isStreamed(value)) return drain(value, output, signal).then(() => output.remainder());
           const { data } = encode(value, (loss) => this.#warnOfLoss(capability, loss));
           checkSize(data.byteLength);
@@ -88,7 +101,11 @@ export class Handlers {
    * Runs `body`, and fails at once if it leaves an error uncaught. Its signal then aborts, but it is
    * not awaited: the callback that threw was often the one that would have ended it.
    */
-  async #contain<T>(facts: Facts, body: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  async #contain<T>(
+    facts: Facts,
+    holdsSlot: boolean,
+    body: (signal: AbortSignal) => Promise<T>,
+  ): Promise<T> {
     const { id, signal: cancelled } = facts;
     cancelled.throwIfAborted();
     const own = new AbortController();
@@ -99,6 +116,8 @@ export class Handlers {
       // A connection or timer that outlives its job may now serve another job, which would wait for
       // ever for the callback that threw.
       if (isOver) return false;
+      // A graceful cancel interrupts every branch, also one that nothing awaits.
+      if (error instanceof CancelledError) return true;
       // A cancelled handler keeps its slot until it stops, even if its abort listener throws.
       if (!fail || cancelled.aborted) {
         this.link.warn(`job ${id} left an uncaught error: ${failureOf(error).details}`);
@@ -115,7 +134,7 @@ export class Handlers {
           "make the handler stop when `job.signal` aborts",
       );
     cancelled.addEventListener("abort", () => {
-      if (fail) stuck = setTimeout(warnStuck, STUCK_MS).unref();
+      if (fail && holdsSlot) stuck = setTimeout(warnStuck, STUCK_MS).unref();
       owningStrays(onStray, () => own.abort(cancelled.reason));
     });
     try {
@@ -127,9 +146,11 @@ export class Handlers {
       });
     } catch (error) {
       // Either leaves the handler waiting for ever in a workflow method.
-      if (error instanceof Suspended || error instanceof BlobUnavailable) {
+      if (error instanceof Suspended || error instanceof Stopped) {
         fail = undefined;
-        owningStrays(onStray, () => own.abort(error));
+        const reason = error instanceof Stopped ? error.cause : error;
+        owningStrays(onStray, () => own.abort(reason));
+        throw reason;
       }
       throw error;
     } finally {

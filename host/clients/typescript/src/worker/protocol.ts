@@ -18,7 +18,11 @@ export interface Input {
 
 export interface Grant {
   lease: { task: string; token: number; attempt: number; term_ms: number };
-  spec: Input & { labels?: Record<string, string>; fairness_key?: string };
+  spec: Input & {
+    labels?: Record<string, string>;
+    fairness_key?: string;
+    timeouts?: { run_ms?: number };
+  };
 }
 
 export interface Call extends Input {

@@ -5,9 +5,8 @@ import type { Client } from "../client.js";
 import type { WorkerOptions } from "../options.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import { sleep } from "../time.js";
-import type { WorkflowJob } from "../workflow/api.js";
 import { Attempts } from "./attempts.js";
-import { Handlers } from "./handlers.js";
+import { Handlers, type Registered } from "./handlers.js";
 import { Link } from "./link.js";
 import { AGENT, type Agent, WORK, type Work } from "./protocol.js";
 import { Reports } from "./reports.js";
@@ -51,7 +50,7 @@ export class Runner {
   constructor(
     client: Client,
     private readonly name: string,
-    private readonly handlers: ReadonlyMap<string, (job: WorkflowJob) => unknown>,
+    private readonly handlers: ReadonlyMap<string, Registered>,
     private readonly options: WorkerOptions,
   ) {
     this.#slots = options.concurrency ?? 1;

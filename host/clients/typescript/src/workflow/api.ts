@@ -3,6 +3,7 @@
 import { PermanentError } from "../errors.js";
 import type { RunningJob } from "../job.js";
 import type { SpawnOptions, StepOptions } from "../options.js";
+import type { Schema } from "../schema.js";
 import { Payload } from "../values.js";
 
 /**
@@ -15,6 +16,7 @@ import { Payload } from "../values.js";
 export interface Workflow {
   /**
    * Runs `body` unless the journal has its result, and returns that result as decoded from JSON.
+   * So a `Date` comes back as a string, whatever the type says, unless the step has a `schema`.
    * Throws `StepFailedError` if `body` still throws after its retries.
    */
   step<T>(name: string, body: () => T, options?: StepOptions): Promise<Awaited<T>>;
@@ -42,8 +44,69 @@ export interface Workflow {
   result(name: string): Promise<Payload>;
 }
 
-/** A job with its workflow methods, as a worker passes it to a handler. */
+/** A job with its basic workflow methods. */
 export interface WorkflowJob extends RunningJob, Workflow {}
+
+/** A job as a worker passes it to a handler. */
+export interface TaskJob extends WorkflowJob {
+  /** Whether a graceful cancel has interrupted the handler, so that it should only compensate. */
+  readonly cancelling: boolean;
+  /** The input, validated and converted. A mismatch is a `PermanentError` that names the field. */
+  parse<T>(schema: Schema<T>): T;
+  /**
+   * Tells whether to run code that is newer than the task. It is false in the part of the run that
+   * older code has already been through, and true from there on, also in a loop.
+   */
+  patched(name: string): Promise<boolean>;
+
+  /** The recorded JSON goes through `schema`, in which `z.coerce.date()` restores a `Date`. */
+  step<T>(
+    name: string,
+    body: (signal: AbortSignal) => unknown,
+    options: StepOptions & { schema: Schema<T>; timeoutMs: number },
+  ): Promise<T>;
+  step<T>(
+    name: string,
+    body: () => unknown,
+    options: StepOptions & { schema: Schema<T> },
+  ): Promise<T>;
+  step<T>(
+    name: string,
+    body: (signal: AbortSignal) => T,
+    options: StepOptions & { timeoutMs: number },
+  ): Promise<Awaited<T>>;
+  step<T>(name: string, body: () => T, options?: StepOptions): Promise<Awaited<T>>;
+
+  /** These three take any mix of what `spawn`, `step`, `waitForSignal` and `sleep` return. */
+  all(children: Iterable<Child>): Promise<ChildResult[]>;
+  all<T extends readonly PromiseLike<unknown>[] | []>(
+    awaited: T,
+  ): Promise<{ -readonly [K in keyof T]: Awaited<T[K]> }>;
+  allSettled(children: Iterable<Child>): Promise<PromiseSettledResult<ChildResult>[]>;
+  allSettled<T extends PromiseLike<unknown>>(
+    awaited: Iterable<T>,
+  ): Promise<PromiseSettledResult<Awaited<T>>[]>;
+  first(children: Iterable<Child>): Promise<ChildResult>;
+  first<T extends PromiseLike<unknown>>(awaited: Iterable<T>): Promise<Winner<Awaited<T>>>;
+}
+
+/** The outcome that came first in `job.first`. `value` is what awaiting it gives. */
+export class Winner<T = unknown> extends Payload {
+  constructor(
+    data: Uint8Array,
+    readonly name: string,
+    readonly value: T,
+  ) {
+    super(data);
+  }
+}
+
+/** The run of the task `id` would not continue faithfully. `reason` names the entries. */
+export interface ReplayProblem {
+  id: string;
+  capability: string;
+  reason: string;
+}
 
 /** A child task. Await it, or pass it to `job.all` or `job.first`. */
 export interface Child extends PromiseLike<ChildResult> {
@@ -59,11 +122,18 @@ export class ChildResult extends Payload {
   ) {
     super(data);
   }
+
+  /** @internal Makes the result a `Winner` too. */
+  get value(): this {
+    return this;
+  }
 }
 
 /**
- * A step has failed. If the handler catches this and goes on, the failure is recorded, and later
- * attempts get it without a `cause`. Otherwise the attempt fails as it would for the `cause`.
+ * A step has failed. If the handler lets this out, the attempt fails as it would for the `cause`.
+ *
+ * If the handler goes on instead, the failure is recorded. Later attempts get a copy of the `cause`
+ * with its name, message and plain fields, which is no instance of the program's own classes.
  */
 export class StepFailedError extends Error {
   override name = "StepFailedError";

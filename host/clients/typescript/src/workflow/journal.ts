@@ -1,7 +1,9 @@
 /** One attempt's copy of its task's journal, and the entries that it has yet to write. */
 
+import { isDeepStrictEqual } from "node:util";
+
 import { PermanentError, QuorateError } from "../errors.js";
-import { describe, hasEnded } from "../problems.js";
+import { describe, hasEnded, hasKind } from "../problems.js";
 import type { EntryKind, JournalEntry } from "../records.js";
 import type { Stored } from "../values.js";
 import type { Link } from "../worker/link.js";
@@ -12,6 +14,12 @@ import { JOURNAL_PAGE, type JournalPage, readJournal } from "./requests.js";
 const BATCH_ENTRIES_MAX = 1_024;
 // With one more entry and the names of a wait, a write fits into nginx's default limit of 1 MiB.
 const BATCH_BYTES_MAX = 450 << 10;
+// The blobs that one wait fetches at a time.
+const FETCHES_MAX = 8;
+
+export const CANCEL = "$cancel";
+export const INTERRUPTED = "$interrupted";
+const REWOUND = "$rewound";
 
 export interface HeldLease {
   task: string;
@@ -20,6 +28,11 @@ export interface HeldLease {
   trace: string;
   /** Cancels the job, because the lease has ended. */
   lose(reason: unknown): void;
+  runTimeoutMs?: number;
+  isStrict?: boolean;
+  stepRetries?: number;
+  /** Whether the attempt ends where it would write or wait. */
+  isCheck?: boolean;
 }
 
 /** A new entry, or the mark that the handler has dealt with a child's failure. */
@@ -31,6 +44,28 @@ export interface Addition {
   detached?: boolean;
   /** A step's value or a child's input. */
   data?: Uint8Array;
+  /** The journal's `seq` when the step began, or when the addition was made. */
+  beganAfter?: number;
+  /** Whether the attempt cannot do without this note. */
+  isRequired?: boolean;
+}
+
+interface Listener {
+  onChanged(entries: readonly JournalEntry[]): void;
+  onFailed(error: unknown): void;
+}
+
+type Written = JournalPage & { suspended: boolean };
+
+interface Batch {
+  entries: Record<string, unknown>[];
+  handled: string[];
+  after: number;
+}
+
+/** A wait creates its entry first, and the signal settles it later. */
+export function isEarlySignal({ kind, value, created, settled }: JournalEntry): boolean {
+  return kind === "signal" && value !== undefined && settled === created;
 }
 
 export interface Suspension {
@@ -44,10 +79,11 @@ export class Journal {
   isSuspended = false;
   /** Whether a request to suspend is in flight. */
   isSuspending = false;
-  readonly #entries = new Map<string, JournalEntry>();
+  isLoaded = false;
+  /** The highest `seq` read. The copy has no gap below it. */
+  seq = 0;
+  readonly entries = new Map<string, JournalEntry>();
   readonly #path: string;
-  #after = 0;
-  #isLoaded = false;
   // Unbounded like the handler's own loops, until the node refuses a journal that is too long.
   readonly #queue: Addition[] = [];
   // Positions among all additions: the last committed one, and the last that precedes new steps.
@@ -60,15 +96,17 @@ export class Journal {
     private readonly link: Link,
     private readonly lease: HeldLease,
     private readonly signal: AbortSignal,
-    private readonly onChange: (entry: JournalEntry) => void,
+    private readonly listener: Listener,
   ) {
     this.#path = `/v1/tasks/${lease.task}`;
   }
 
   /** The stored entry of this name, which must be of this kind. */
-  entry(name: string, kind: EntryKind): JournalEntry | undefined {
-    const entry = this.#entries.get(name);
+  entry(name: string, kind: string): JournalEntry | undefined {
+    const entry = this.entries.get(name);
     if (!entry || entry.kind === kind) return entry;
+    // The cluster sets such a signal aside, so that no outside sender can break a run.
+    if (isEarlySignal(entry)) return undefined;
     throw new PermanentError(
       `"${name}" is a ${entry.kind} in the task's journal, not a ${kind}; use another name`,
     );
@@ -83,7 +121,8 @@ export class Journal {
 
   /** Buffers an addition, which is committed before the next step starts. */
   add(addition: Addition): void {
-    this.#barrier = this.#committed + this.#queue.push(addition);
+    const dated = addition.kind === "child" ? { ...addition, beganAfter: this.seq } : addition;
+    this.#barrier = this.#committed + this.#queue.push(dated);
   }
 
   /** Whether a new step has to wait for `flush`. */
@@ -91,9 +130,9 @@ export class Journal {
     return this.#committed < this.#barrier || this.isSuspending;
   }
 
-  /** Commits a step's value. Steps that end together share a write. */
-  async record(step: Addition): Promise<void> {
-    const position = this.#committed + this.#queue.push(step);
+  /** Commits additions that no other step has to wait for. Those made together share a write. */
+  async record(...additions: Addition[]): Promise<void> {
+    const position = this.#committed + this.#queue.push(...additions);
     while (this.#committed < position) await this.#send(() => this.#write());
   }
 
@@ -105,12 +144,12 @@ export class Journal {
 
   /** Reads the journal, unless this attempt has already. */
   async load(): Promise<void> {
-    while (!this.#isLoaded) await this.#send(() => this.#read());
+    while (!this.isLoaded) await this.#send(() => this.#load());
   }
 
   /** Reads the latest changes, unless another request is about to. */
   poll(): Promise<void> {
-    return this.#send(() => this.#read());
+    return this.#send(async () => this.#merge(await this.#changes(this.seq)));
   }
 
   /** Suspends, unless the wait is met or other requests come first. See `isSuspended`. */
@@ -121,9 +160,16 @@ export class Journal {
     });
   }
 
-  /** An entry's value, which may be a blob. Throws `BlobUnavailable` during an outage. */
-  async value({ value = { text: "" } }: JournalEntry): Promise<Uint8Array> {
-    return this.#persist("fetch a value", () => this.link.loadOrDefer(value));
+  /** Fetches values, which may be blobs. Throws `BlobUnavailable` during an outage. */
+  async values(payloads: readonly Stored[]): Promise<Uint8Array[]> {
+    const fetch = (payload: Stored) =>
+      this.#persist("fetch a value", () => this.link.loadOrDefer(payload));
+    const values: Uint8Array[] = [];
+    while (values.length < payloads.length) {
+      const next = payloads.slice(values.length, values.length + FETCHES_MAX);
+      values.push(...(await Promise.all(next.map(fetch))));
+    }
+    return values;
   }
 
   /** Joins the request in flight, or else starts `request`. */
@@ -149,6 +195,7 @@ export class Journal {
         .catch((refusal: unknown) => hasEnded(refusal) && this.lease.lose(refusal));
     }
     this.signal.throwIfAborted();
+    this.listener.onFailed(this.#failure.error);
     throw this.#failure.error;
   }
 
@@ -156,69 +203,138 @@ export class Journal {
     return this.link.persist(`${action} of task ${this.lease.task}`, this.signal, request);
   }
 
-  #merge({ entries }: JournalPage): void {
+  #merge(entries: readonly JournalEntry[]): void {
     for (const entry of entries) {
-      this.#entries.set(entry.name, entry);
-      this.#after = entry.seq;
-      this.onChange(entry);
+      this.entries.set(entry.name, entry);
+      this.seq = Math.max(this.seq, entry.seq);
     }
+    this.isLoaded = true;
+    this.listener.onChanged(entries);
   }
 
-  async #read(): Promise<void> {
+  /** Reads all pages, so that the handler never sees a part of the changes. */
+  async #changes(after: number): Promise<JournalEntry[]> {
     const { http } = this.link.client;
-    for (let more = true; more; ) {
-      const read = () => readJournal(http, this.lease.task, this.#after, this.signal);
+    const entries: JournalEntry[] = [];
+    for (let more = true; more;) {
+      const read = () =>
+        readJournal(http, this.lease.task, entries.at(-1)?.seq ?? after, this.signal);
       const page = await this.#persist("read the journal", read);
-      this.#merge(page);
+      entries.push(...page.entries);
       more = page.more;
     }
-    this.#isLoaded = true;
+    return entries;
+  }
+
+  /** Reads the whole journal, or only the changes since this worker last had the task. */
+  async #load(): Promise<void> {
+    const cached = this.link.journals.take(this.lease.task);
+    if (cached) {
+      const changes = await this.#changes(cached.anchor.seq - 1);
+      const isRewound = changes.some(({ name }) => name === REWOUND);
+      // A restored backup may have an earlier journal, or another task with this id.
+      const isSame = isDeepStrictEqual(changes[0], cached.anchor);
+      if (isSame && !isRewound) return this.#merge(cached.entries.concat(changes));
+    }
+    this.#merge(await this.#changes(0));
   }
 
   async #write(suspension?: Suspension): Promise<void> {
-    if (this.lease.attempt > 1 && !this.#isLoaded) await this.#read();
-    const { entries, handled, taken } = await this.#batch();
+    const { batch, taken } = await this.#batch();
     const suspend = taken === this.#queue.length ? suspension : undefined;
-    if (suspend || entries.length + handled.length > 0) {
-      const body = { token: this.lease.token, after: this.#after, entries, handled, suspend };
-      const request = { shape: JOURNAL_PAGE, signal: this.signal };
-      const write = () =>
-        this.link.ask<JournalPage & { suspended: boolean }>(`${this.#path}/journal`, body, request);
-      const page = await this.#persist("write the journal", write);
-      this.isSuspended = page.suspended;
-      if (!page.suspended) {
-        this.#merge(page);
-        if (page.more) await this.#read();
-        this.#isLoaded = true;
-      }
-    }
+    const isRequired = this.#queue.slice(0, taken).some((addition) => addition.isRequired);
+    const isEmpty = !suspend && batch.entries.length + batch.handled.length === 0;
+    const page = isEmpty ? undefined : await this.#post({ ...batch, suspend }, isRequired);
+    const rest =
+      page?.more && !page.suspended
+        ? await this.#changes(page.entries.at(-1)?.seq ?? this.seq)
+        : [];
+
     this.#queue.splice(0, taken);
     this.#committed += taken;
+    this.isSuspended = page?.suspended ?? false;
+    if (this.isSuspended) this.link.journals.put(this.lease.task, [...this.entries.values()]);
+    else if (page) this.#merge(page.entries.concat(rest));
+  }
+
+  /** A cluster below feature level 26 refuses notes, so it gets the write without them. */
+  async #post(write: Batch & { suspend?: Suspension }, isRequired: boolean): Promise<Written> {
+    const { link } = this;
+    const post = (entries: object[]) => {
+      const body = { ...write, entries, token: this.lease.token };
+      const request = { shape: JOURNAL_PAGE, signal: this.signal };
+      return this.#persist("write the journal", () =>
+        link.ask<Written>(`${this.#path}/journal`, body, request),
+      );
+    };
+    if (!write.entries.some(needsNotes)) return post(write.entries);
+
+    if (link.takesNotes || isRequired) {
+      try {
+        return await post(write.entries);
+      } catch (error) {
+        const isOld = hasKind(error, "invalid") || (error as QuorateError).code === "needs-upgrade";
+        if (!isOld) throw error;
+        const detail = `\`job.patched\` needs feature level 26: ${describe(error)}`;
+        if (isRequired) throw new QuorateError(detail, "unsupported", 501);
+      }
+    }
+
+    const own = write.entries.filter(({ name }) => !isNote(name));
+    const written = await post(
+      own.map((entry) => ({ ...entry, began_after: undefined, cause: undefined })),
+    );
+    if (link.takesNotes) link.onNotesRefused();
+    return written;
   }
 
   /** Encodes the first `taken` additions, without those that the journal has. */
-  async #batch(): Promise<{ entries: object[]; handled: string[]; taken: number }> {
-    const batch = { entries: [] as object[], handled: [] as string[], taken: 0 };
+  async #batch(): Promise<{ batch: Batch; taken: number }> {
+    const batch: Batch = { entries: [], handled: [], after: this.seq };
+    let taken = 0;
     let bytes = 0;
     for (const addition of this.#queue) {
       if (batch.entries.length === BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES_MAX) break;
-      batch.taken++;
+      taken++;
       const { name, kind, data } = addition;
       if (kind === "handled") {
         batch.handled.push(name);
         bytes += Buffer.byteLength(JSON.stringify(name));
-      } else if (!this.entry(name, kind)) {
+      } else if (!this.entry(name, kind) || name.startsWith("$running/")) {
         const stored = data && (await this.#persist("store a value", () => this.link.store(data)));
         const entry = encodeEntry(addition, stored);
+        this.#noteStart(addition, entry, batch);
         batch.entries.push(entry);
         bytes += Buffer.byteLength(JSON.stringify(entry));
       }
     }
-    return batch;
+    return { batch, taken };
+  }
+
+  /** Says what had happened when the entry began, if something has happened since. */
+  #noteStart({ kind, beganAfter }: Addition, entry: Record<string, unknown>, batch: Batch): void {
+    if (beganAfter === undefined) return;
+    if (kind === "step" && (beganAfter < this.seq || batch.entries.length > 0)) {
+      entry.began_after = beganAfter;
+    } else if (kind === "child" && this.entries.has(CANCEL)) {
+      // The cluster cancels a child whose writer did not know of a graceful cancel.
+      batch.after = Math.min(batch.after, beganAfter);
+    }
   }
 }
 
-function encodeEntry({ name, kind, fields, detached }: Addition, stored?: Stored): object {
+function isNote(name: unknown): boolean {
+  return String(name).startsWith("$") && name !== INTERRUPTED;
+}
+
+function needsNotes(entry: Record<string, unknown>): boolean {
+  return isNote(entry.name) || "began_after" in entry || "cause" in entry;
+}
+
+function encodeEntry(
+  { name, kind, fields, detached }: Addition,
+  stored?: Stored,
+): Record<string, unknown> {
   if (kind === "child") return { name, child: { input: stored, ...fields }, detached };
   return { name, value: stored, ...fields };
 }

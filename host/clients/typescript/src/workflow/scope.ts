@@ -1,8 +1,10 @@
 /** Gives a job its workflow methods, and ends the attempt when its task suspends. */
 
 import { PermanentError } from "../errors.js";
+import type { RunningJob } from "../job.js";
+import { checkSchema, type Schema, validated } from "../schema.js";
 import type { Link } from "../worker/link.js";
-import type { Workflow } from "./api.js";
+import type { TaskJob } from "./api.js";
 import type { HeldLease } from "./journal.js";
 import { Run } from "./run.js";
 
@@ -15,11 +17,17 @@ export class Suspended extends Error {
   }
 }
 
+/** Ends an attempt with its `cause`, which the handler has not seen. */
+export class Stopped extends Error {
+  constructor(cause: unknown) {
+    super("the attempt has been stopped", { cause });
+  }
+}
+
 export class Scope {
   // Created by the first workflow method, so that other jobs pay nothing for it.
   #run?: Run;
-  #onSuspended?: () => void;
-  #onDeferred?: (outage: Error) => void;
+  #onEnded?: (end: Suspended | Stopped) => void;
   #hasEnded = false;
 
   /** A call has no `lease`. */
@@ -29,45 +37,50 @@ export class Scope {
     private readonly signal: AbortSignal,
   ) {}
 
-  methods(): Workflow {
-    return {
-      step: (...args) => this.#started().step(...args) as Promise<never>,
-      key: (name) => `${this.#held().trace}-${this.#held().task}/${name}`,
-      spawn: (...args) => this.#started().spawn(...args),
-      all: (children) => this.#started().all(children),
-      allSettled: (children) => this.#started().allSettled(children),
-      first: (children) => this.#started().first(children),
-      waitForSignal: (name: string, options?: { timeoutMs?: number }) =>
-        this.#started().waitForSignal(name, options) as Promise<never>,
-      sleep: (name, ms) => this.#started().sleep(name, ms),
-      result: (name) => this.#started().result(name),
+  /** Adds the workflow methods to a job. */
+  extend(job: RunningJob): TaskJob {
+    const run = () => this.#started();
+    const methods = {
+      step: (...args: Parameters<Run["step"]>) => run().step(...args),
+      key: (name: string) => `${this.#held().trace}-${this.#held().task}/${name}`,
+      spawn: (...args: Parameters<Run["spawn"]>) => run().spawn(...args),
+      all: (awaited: Iterable<unknown>) => run().all(awaited),
+      allSettled: (awaited: Iterable<unknown>) => run().allSettled(awaited),
+      first: (awaited: Iterable<unknown>) => run().first(awaited),
+      waitForSignal: (...args: Parameters<Run["waitForSignal"]>) => run().waitForSignal(...args),
+      sleep: (name: string, ms: number) => run().sleep(name, ms),
+      patched: (name: string) => run().patched(name),
+      result: (name: string) => run().result(name),
+      parse: (schema: Schema) => parseInput(job, schema),
     };
+    const cancelling = { get: () => this.#run?.isCancelling ?? false };
+    return Object.defineProperty(Object.assign(job, methods), "cancelling", cancelling) as TaskJob;
   }
 
-  /**
-   * Runs the handler, and commits what it leaves buffered. Returns early if the task suspends, and
-   * throws early if a blob is unavailable.
-   */
+  /** Runs the handler and commits its buffer. May return `Suspended` or throw `Stopped` early. */
   run<T>(handler: () => Promise<T>): Promise<T | Suspended> {
     return new Promise((resolve, reject) => {
-      this.#onSuspended = () => resolve(new Suspended());
-      this.#onDeferred = reject;
+      this.#onEnded = (end) => (end instanceof Suspended ? resolve(end) : reject(end));
       this.#toEnd(handler).then(resolve, reject);
     });
   }
 
   async #toEnd<T>(handler: () => Promise<T>): Promise<T> {
+    const { lease } = this;
+    // Such a handler is judged even if it asks for nothing.
+    if (lease && lease.attempt > 1 && (lease.isStrict || lease.isCheck)) this.#started();
+
     let value;
     try {
       value = await handler();
     } catch (error) {
       this.#hasEnded = true;
       // The handler's error says more than a failure to write.
-      await this.#run?.finish(false).catch(() => undefined);
+      await this.#run?.finish({ error }).catch(() => undefined);
       throw error;
     }
     this.#hasEnded = true;
-    await this.#run?.finish(true);
+    await this.#run?.finish();
     return value;
   }
 
@@ -78,11 +91,30 @@ export class Scope {
 
   #started(): Run {
     if (this.#run) return this.#run;
-    const onSuspended = () => this.#onSuspended?.();
-    const onDeferred = (outage: Error) => this.#onDeferred?.(outage);
-    this.#run = new Run(this.link, this.#held(), this.signal, onSuspended, onDeferred);
+    this.#run = new Run(this.link, this.#held(), this.signal, {
+      onSuspended: () => this.#onEnded?.(new Suspended()),
+      onStopped: (error) => this.#onEnded?.(new Stopped(error)),
+      warn: (message) => this.link.warn(message),
+    });
     // A callback that outlives the handler must start nothing.
-    if (this.#hasEnded) this.#run.finish(false).catch(() => undefined);
+    if (this.#hasEnded) this.#run.finish({ error: undefined }).catch(() => undefined);
     return this.#run;
   }
+}
+
+function parseInput(job: RunningJob, schema: Schema): unknown {
+  try {
+    checkSchema("schema", schema);
+  } catch (error) {
+    // The next attempt would repeat the bad argument.
+    throw new PermanentError((error as Error).message);
+  }
+
+  let input;
+  try {
+    input = job.json();
+  } catch (cause) {
+    throw new PermanentError(`the input is not JSON: ${(cause as Error).message}`);
+  }
+  return validated(schema, input, "the input");
 }

@@ -16,6 +16,33 @@ export const problem = (kind, status) => {
 };
 export const next = async (iterator) => (await iterator.next()).value;
 
+export function fail(error) {
+  throw error;
+}
+
+/** A promise with its `resolve`, by which a test tells a step when to end. */
+export function gate() {
+  let open;
+  const opened = new Promise((resolve) => (open = resolve));
+  return { open, opened };
+}
+
+/** A Standard Schema that converts each field. A converter refuses a value by throwing. */
+export function schemaOf(converters) {
+  function validate(input) {
+    const value = {};
+    for (const [key, convert] of Object.entries(converters)) {
+      try {
+        value[key] = convert(input?.[key]);
+      } catch ({ message }) {
+        return { issues: [{ message, path: [{ key }] }] };
+      }
+    }
+    return { value };
+  }
+  return { "~standard": { version: 1, vendor: "test", validate } };
+}
+
 export async function all(iterable) {
   const items = [];
   for await (const item of iterable) items.push(item);
@@ -35,6 +62,12 @@ export async function until(condition) {
 export const waiting = (client, id, name) =>
   until(async () => (await client.task(id)).waiting?.on.includes(name));
 
+/** Sends a signal once the task is suspended on it, so that the handler has to replay. */
+export async function wake(client, id, name, value) {
+  await waiting(client, id, name);
+  await client.signal(id, name, value);
+}
+
 export const cluster = await LocalCluster.start(patient);
 after(() => cluster.stop());
 
@@ -46,12 +79,12 @@ export function scenario(title, body) {
   test(title, { timeout: 300_000 }, async (t) => {
     const warnings = [];
 
-    /** Runs a worker in this process. */
+    /** Runs a worker in this process. A handler with options is given as a pair. */
     function serve(handlers, options = {}) {
       const logger = { warn: (message) => warnings.push(message) };
       const worker = cluster.worker({ ...settings, logger, drainTimeoutMs: 0, ...options });
       for (const [capability, handler] of Object.entries(handlers))
-        worker.task(capability, handler);
+        worker.task(capability, ...[handler].flat());
       const running = worker.run();
       const stop = () => (worker.stop(), running);
       t.after(stop);
@@ -92,6 +125,8 @@ export function scenario(title, body) {
       return { client, url, cut: () => server.closeAllConnections() };
     }
 
-    await body({ client: cluster.client(settings), serve, start, proxy, warnings });
+    const skipTime = (ms) => cluster.skipTime(ms, { namespace: settings.namespace });
+    const client = cluster.client(settings);
+    await body({ client, serve, start, proxy, warnings, settings, skipTime });
   });
 }

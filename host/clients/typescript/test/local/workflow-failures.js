@@ -5,13 +5,9 @@ import { once } from "node:events";
 import { CancelledError, ChildFailedError, PermanentError } from "quorate";
 import { RetryLater, StepFailedError } from "quorate";
 
-import { patient, scenario, until, waiting } from "./support.js";
+import { fail, patient, scenario, until, waiting } from "./support.js";
 
 const FULL = { type: "urn:quorate:problem:full", status: 507, detail: "the shard is full" };
-
-function fail(error) {
-  throw error;
-}
 
 scenario("a caught step failure is recorded", async ({ client, serve }) => {
   const caught = [];
@@ -31,7 +27,7 @@ scenario("a caught step failure is recorded", async ({ client, serve }) => {
   await client.result(id, patient);
   assert.deepEqual(caught, [
     [true, "RangeError: run 3", "RangeError"],
-    [true, "RangeError: run 3", undefined],
+    [true, "RangeError: run 3", "RangeError"],
   ]);
 });
 
@@ -54,7 +50,7 @@ scenario("failures that two branches catch together are recorded", async ({ clie
   assert.deepEqual(ran, ["a", "b"]);
 });
 
-scenario("a result that is not JSON is a step failure", async ({ client, serve }) => {
+scenario("a result that is not JSON reaches no catch", async ({ client, serve }) => {
   const caught = [];
   let runs = 0;
   serve({
@@ -65,8 +61,9 @@ scenario("a result that is not JSON is a step failure", async ({ client, serve }
       await job.sleep("pause", 1);
     },
   });
-  await client.result(await client.submit("careful"), patient);
-  assert.deepEqual([runs, caught], [1, [true, true]]);
+  const task = await client.wait(await client.submit("careful"), patient);
+  assert.match(task.error, /cannot record the result of the step "map": .*a Map/);
+  assert.deepEqual([task.state, runs, caught], ["dead-letter", 1, []]);
 });
 
 scenario("a full shard fails only the attempt", async ({ client, serve, proxy }) => {

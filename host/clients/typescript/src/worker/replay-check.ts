@@ -1,0 +1,104 @@
+/** Replays the cluster's waiting runs against a worker's handlers, without any step or write. */
+
+import type { Client } from "../client.js";
+import { checkProgress } from "../job.js";
+import { fairnessKeyIn } from "../labels.js";
+import { hasKind } from "../problems.js";
+import { waitAtMost } from "../time.js";
+import { ofTask } from "../trace.js";
+import type { Task } from "../values.js";
+import type { ReplayProblem } from "../workflow/api.js";
+import { Replayed } from "../workflow/judge.js";
+import { Handlers, type Registered } from "./handlers.js";
+import { Link } from "./link.js";
+import { Output } from "./output.js";
+import type { Grant } from "./protocol.js";
+import { Stalls } from "./stalls.js";
+
+// The runs that are replayed at a time.
+const RUNS_MAX = 16;
+
+export async function checkReplay(
+  client: Client,
+  byCapability: ReadonlyMap<string, Registered>,
+  logger: { warn(message: string): void },
+  timeoutMs: number,
+): Promise<ReplayProblem[]> {
+  const runs = new Map<string, Task>();
+  for (const state of ["queued", "retrying"] as const) {
+    for (const capability of byCapability.keys()) {
+      for await (const task of client.tasks({ state, capability })) {
+        if (task.attempts > 0 && task.workflow?.entries) runs.set(task.id, task);
+      }
+    }
+  }
+
+  const stalls = new Stalls(() => false);
+  const handlers = new Handlers(new Link(client, stalls, logger), byCapability);
+  const problems: ReplayProblem[] = [];
+  const left = runs.values();
+  const checkTheRest = async () => {
+    for (const task of left) {
+      const reason = await replay(handlers, task, timeoutMs);
+      if (reason === undefined || !(await exists(client, task.id))) continue;
+      const capability = handlers.capabilityOf(specOf(task)) ?? "";
+      problems.push({ id: task.id, capability, reason });
+    }
+  };
+  try {
+    await Promise.all(Array.from({ length: RUNS_MAX }, checkTheRest));
+  } finally {
+    stalls.close();
+  }
+  return problems.sort((one, other) => one.id.localeCompare(other.id));
+}
+
+function specOf(task: Task): Grant["spec"] {
+  return task.spec as unknown as Grant["spec"];
+}
+
+async function replay(
+  handlers: Handlers,
+  task: Task,
+  timeoutMs: number,
+): Promise<string | undefined> {
+  const spec = specOf(task);
+  const job = new AbortController();
+  // No lease has the token 0, so the cluster would refuse any write.
+  const held = { token: 0, attempt: task.attempts + 1 };
+  const facts = {
+    ...held,
+    id: task.id,
+    traceparent: ofTask(spec.trace, task.id, 0),
+    signal: job.signal,
+    labels: spec.labels ?? {},
+    fairnessKey: fairnessKeyIn(spec),
+    progress: checkProgress,
+  };
+  const lose = (reason: unknown) => job.abort(reason);
+  const lease = { ...held, task: task.id, trace: spec.trace, lose, isCheck: true };
+
+  const ended = handlers.run(spec, facts, new Output("task", undefined), lease).then(
+    () => ({ reason: undefined }),
+    (error: unknown) => {
+      const reason = error instanceof Error ? error.message : String(error);
+      return { reason: error instanceof Replayed ? undefined : reason };
+    },
+  );
+  const outcome = await waitAtMost(timeoutMs, ended);
+  if (outcome) return outcome.reason;
+
+  job.abort();
+  return `the replay did not reach the end of the journal within ${timeoutMs} ms`;
+}
+
+/** The task may have been removed during its replay. */
+async function exists(client: Client, id: string): Promise<boolean> {
+  try {
+    await client.task(id);
+    return true;
+  } catch (error) {
+    if (hasKind(error, "not-found")) return false;
+    throw error;
+  }
+}

@@ -1,0 +1,93 @@
+/** Records what a failed step has thrown, and makes a copy of it for a replay. */
+
+import { types } from "node:util";
+
+import * as errors from "../errors.js";
+import { stringify } from "../json.js";
+import type { JournalEntry } from "../records.js";
+import { fromInline } from "../values.js";
+import { clip } from "../worker/failure.js";
+
+// With the message, the fields stay below the API's limit of 16 KiB.
+const FIELDS_BYTES_MAX = 8 << 10;
+const MESSAGE_BYTES_MAX = 1 << 10;
+// The journal names a class, but only these are ever constructed. Each precedes its base class.
+const CLASSES: (new (message: string, kind: never) => Error)[] = [
+  errors.ConflictError,
+  errors.NotFoundError,
+  errors.TaskFailedError,
+  errors.TimedOutError,
+  errors.UnavailableError,
+  errors.QuorateError,
+  errors.PermanentError,
+  EvalError,
+  RangeError,
+  ReferenceError,
+  SyntaxError,
+  TypeError,
+  URIError,
+];
+
+export type Facts = Record<string, unknown>;
+
+/** `after` is the journal's `seq` when the step failed, which orders the failure in a replay. */
+export function describeCause(thrown: unknown, after: number): string {
+  try {
+    if (typeof thrown !== "object" || thrown === null) {
+      return JSON.stringify({ after, ...plainFields({ thrown }) });
+    }
+    const fields = plainFields(thrown);
+    if (!(types.isNativeError(thrown) || thrown instanceof Error)) {
+      return JSON.stringify({ after, thrown: fields });
+    }
+
+    const type = clip(String(thrown.name), 256);
+    const message = clip(String(thrown.message), MESSAGE_BYTES_MAX);
+    const className = clip(thrown.constructor.name, 256);
+    const base = CLASSES.find((Class) => thrown instanceof Class)?.name;
+    return JSON.stringify({ after, type, class: className, base, message, fields });
+  } catch {
+    // Any access to a thrown value can throw, for example through a getter.
+    return JSON.stringify({ after });
+  }
+}
+
+function plainFields(thrown: object): Facts {
+  const fields: Facts = {};
+  let space = FIELDS_BYTES_MAX;
+  for (const name of Object.keys(thrown)) {
+    try {
+      const json = stringify({ [name]: (thrown as Facts)[name] });
+      if (Buffer.byteLength(json) > space) continue;
+      space -= Buffer.byteLength(json);
+      Object.assign(fields, JSON.parse(json));
+    } catch {
+      // The field is not plain data.
+    }
+  }
+  return fields;
+}
+
+/** A worker that uses the HTTP protocol may have recorded anything, or nothing. */
+export function factsOf({ value }: JournalEntry): Facts {
+  try {
+    if (!value || "blob" in value) return {};
+    return Object(JSON.parse(Buffer.from(fromInline(value)).toString())) as Facts;
+  } catch {
+    return {};
+  }
+}
+
+export function restoreCause(facts: Facts): unknown {
+  if (typeof facts.type !== "string") return facts.thrown;
+
+  const className = String(facts.class ?? facts.type);
+  const Base = CLASSES.find(({ name }) => name === facts.base) ?? Error;
+  const Class =
+    Base.name === className
+      ? Base
+      : Object.defineProperty(class extends Base {}, "name", { value: className });
+  const error = new Class(String(facts.message), undefined as never);
+  const fields = { name: facts.type, ...(facts.fields as Facts | undefined) };
+  return Object.defineProperties(error, Object.getOwnPropertyDescriptors(fields));
+}

@@ -1,0 +1,27 @@
+/** Records the failures that a handler has dealt with. The next attempt repeats any other. */
+
+import { recordedFailures } from "../worker/failure.js";
+import type { Journal } from "./journal.js";
+import type { Operation } from "./operation.js";
+
+export class Failures {
+  // The failures that the handler has got, and may yet throw.
+  readonly #raised = new Set<Operation>();
+
+  constructor(private readonly journal: Journal) {}
+
+  onDelivered(operations: readonly Operation[]): void {
+    for (const operation of operations) if (operation.failure) this.#raised.add(operation);
+  }
+
+  /** A handler that goes on has caught its failures, so later attempts must get them too. */
+  keep(): void {
+    for (const operation of this.#raised) {
+      if (operation.mark) this.journal.add(operation.mark);
+      if (operation.failure) this.journal.add(operation.failure);
+      if (operation.error) recordedFailures.add(operation.error);
+      operation.failure = undefined;
+    }
+    this.#raised.clear();
+  }
+}

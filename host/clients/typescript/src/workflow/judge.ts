@@ -1,0 +1,95 @@
+/** Holds new work back, warns, or stops the attempt, if a handler has left its journal's path. */
+
+import { summaryOf } from "../worker/failure.js";
+import { History } from "./history.js";
+import type { HeldLease, Journal } from "./journal.js";
+import type { NativeEvents } from "./native-events.js";
+
+// The time that a branch which is busy outside a step gets to ask for a recorded entry, before that
+// counts as a divergence. A wrong verdict costs more if it stops the task.
+const DOUBT_MS = 100;
+export const DOUBT_STRICT_MS = 1_000;
+
+/** A checked replay has reached the end of the journal without diverging. */
+export class Replayed extends Error {}
+
+interface Listener {
+  /** Returns whether the handler was active within this time. If so, the judge is asked again. */
+  holdsFor(ms: number): boolean;
+  stop(error: unknown): void;
+  warn(message: string): void;
+}
+
+/** `next` is always the first entry that the handler has asked for and the journal lacks. */
+export class Judge {
+  #history?: History;
+  #hasJudged = false;
+
+  constructor(
+    private readonly journal: Journal,
+    private readonly lease: HeldLease,
+    private readonly native: NativeEvents,
+    private readonly listener: Listener,
+  ) {}
+
+  /** What earlier attempts have recorded. A replay must load the journal before it reads this. */
+  get history(): History {
+    return (this.#history ??= new History(this.journal.entries));
+  }
+
+  /** Returns whether a quiet handler may begin `next`, or without one, suspend. */
+  mayBegin(next: string | undefined): boolean {
+    const { history, listener } = this;
+    const holdMs = history.timerHoldMs;
+    if (holdMs !== undefined && listener.holdsFor(holdMs)) return false;
+    if (!this.#passesMarks(next)) return false;
+
+    if (this.lease.isCheck) {
+      const mayGoOn = history.ahead && listener.holdsFor(DOUBT_STRICT_MS);
+      if (!mayGoOn) this.endCheck(next);
+      return false;
+    }
+
+    if (next === undefined || this.#hasJudged || history.skipped === undefined) return true;
+    const doubtMs = this.lease.isStrict ? DOUBT_STRICT_MS : DOUBT_MS;
+    return !listener.holdsFor(doubtMs) && this.#passesSkipped(next);
+  }
+
+  /** Returns whether a handler that has ended may still begin `next`, or without one, succeed. */
+  mayEnd(next: string | undefined): boolean {
+    return this.#passesMarks(next) && this.#passesSkipped(next);
+  }
+
+  /** Stops a checked replay, which can go no further, or has thrown. */
+  endCheck(next: string | undefined, failure?: { error: unknown }): void {
+    const thrown = failure && summaryOf(failure.error);
+    this.listener.stop(this.history.verdict(next, thrown) ?? new Replayed());
+  }
+
+  #passesMarks(next: string | undefined): boolean {
+    const { history } = this;
+    if (next === undefined || history.timerHoldMs === undefined) return true;
+
+    // Work that also follows events outside the journal may only have changed its order.
+    if (this.native.hasBegunWork) history.forgetMarks();
+    else this.listener.stop(history.missedTimer(next));
+    return this.native.hasBegunWork;
+  }
+
+  #passesSkipped(next: string | undefined): boolean {
+    const divergence = this.#hasJudged ? undefined : this.history.divergence(next);
+    this.#hasJudged = true;
+    if (!divergence) return true;
+    if (this.lease.isStrict) {
+      this.listener.stop(divergence);
+      return false;
+    }
+
+    const warning = this.history.warning(divergence);
+    if (warning) {
+      this.listener.warn(`task ${this.lease.task}: ${divergence.message}`);
+      this.journal.add(warning);
+    }
+    return true;
+  }
+}

@@ -1,0 +1,107 @@
+/** What a handler has asked for, and the branches that wait for it. */
+
+import type { EntryKind, JournalEntry } from "../records.js";
+import { recordedFailures } from "../worker/failure.js";
+import { ChildFailedError, StepFailedError } from "./api.js";
+import { factsOf, restoreCause } from "./cause.js";
+import type { Addition } from "./journal.js";
+
+/**
+ * The place of an outcome in the order of delivery. An entry has `[seq, 0, 0]`. A step's failure is
+ * recorded late, so it has the `seq` that preceded it, 1, and a number that breaks ties.
+ */
+export type Position = readonly [number, number, number];
+/** The position of an outcome that depends on no entry. */
+export const AT_ONCE: Position = [0, 0, 0];
+
+export function compare(one: Position, other: Position): number {
+  return one[0] - other[0] || one[1] - other[1] || one[2] - other[2];
+}
+
+/**
+ * - `new`: the journal lacks the entry, and nothing has been done about that.
+ * - `backing-off`: a step waits for the timer of its next try.
+ * - `pending`: only a change of the journal can settle it.
+ */
+export type State = "new" | "running" | "backing-off" | "pending" | "settled";
+
+export interface StepPlan {
+  /** Calls the function in the asynchronous context of the call of `step`. */
+  call: (...signal: AbortSignal[]) => unknown;
+  retries: number;
+  backoffMs: number;
+  timeoutMs?: number;
+  decode: (data: Uint8Array) => unknown;
+}
+
+export class Operation {
+  state: State = "new";
+  readonly waits = new Set<Wait>();
+  /** The note that something outside the journal began it, which is written with its entry. */
+  mark?: Addition;
+  /** For a sleep or a timeout, the latest time at which it is due, by `performance.now`. */
+  due?: number;
+  /** A step's failed tries, in all attempts, and the note that its next try waits for. */
+  tries = 0;
+  backoff?: string;
+
+  position = AT_ONCE;
+  entry?: JournalEntry;
+  error?: Error;
+  isPatched?: boolean;
+  /** Records the failure, if the handler goes on after it. */
+  failure?: Addition;
+
+  /** A step has a `plan`, and a child or a wait has an `addition`. */
+  constructor(
+    readonly name: string,
+    readonly kind: EntryKind | "patch",
+    readonly addition?: Addition,
+    readonly plan?: StepPlan,
+  ) {}
+
+  get isWanted(): boolean {
+    return this.kind === "child" || this.waits.size > 0;
+  }
+
+  startTimer(ms: number | undefined): void {
+    this.due = ms === undefined ? undefined : performance.now() + ms;
+  }
+
+  /** Takes the outcome of a settled entry. */
+  take(entry: JournalEntry): void {
+    const { name, seq, error, task = "" } = entry;
+    this.entry = entry;
+    this.position = [seq, 0, 0];
+    if (error === undefined) return;
+
+    if (this.kind === "step") {
+      const facts = factsOf(entry);
+      const cause = restoreCause(facts);
+      if (typeof facts.after === "number") this.position = [facts.after, 1, seq];
+      this.error = new StepFailedError(name, error, cause === undefined ? undefined : { cause });
+      recordedFailures.add(this.error);
+    } else {
+      this.error = new ChildFailedError(name, task, error);
+      this.failure = { name, kind: "handled" };
+    }
+  }
+}
+
+/** One branch's wait for all of its operations, or for the first of them. */
+export interface Wait {
+  operations: readonly Operation[];
+  readonly needsAll: boolean;
+  /** Whether the branch gets the other values beside a failure. */
+  readonly takesFailures: boolean;
+  readonly pending: Set<Operation>;
+  /** The operations whose outcomes the branch gets, once the wait is met, and their values. */
+  met?: readonly Operation[];
+  values?: Uint8Array[];
+  /** The error that a worker of an earlier release interrupted this wait with. */
+  interruption?: Error;
+  resolve(): void;
+  reject(error: unknown): void;
+  /** Called instead of these two if the attempt ends first. Releases the branch's locks. */
+  release(): void;
+}

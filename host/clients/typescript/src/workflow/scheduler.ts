@@ -1,0 +1,453 @@
+/**
+ * Gives a handler its results one at a time, in an order that every replay can repeat.
+ *
+ * Whenever the handler is quiet, the scheduler does the first of these that applies:
+ *
+ * 1. It delivers the outcome with the lowest position among those that the handler waits for.
+ * 2. It interrupts the handler, if a graceful cancel is pending.
+ * 3. It begins the entries that the journal lacks, unless the handler has diverged.
+ * 4. It suspends the task.
+ *
+ * A first run follows the same rules, so a replay is only a run that finds more in its journal.
+ */
+
+import { PermanentError } from "../errors.js";
+import type { JournalEntry } from "../records.js";
+import { TIMER_MS_MAX } from "../time.js";
+import { fromInline, type Inline, type Stored } from "../values.js";
+import { BlobUnavailable } from "../worker/link.js";
+import { ChildFailedError } from "./api.js";
+import { Cancellation } from "./cancellation.js";
+import { Failures } from "./failures.js";
+import { RETRY, retryOf } from "./history.js";
+import type { HeldLease, Journal } from "./journal.js";
+import { DOUBT_STRICT_MS, Judge } from "./judge.js";
+import { NativeEvents } from "./native-events.js";
+import type { Operation, Wait } from "./operation.js";
+import { Steps } from "./steps.js";
+import { Waits } from "./waits.js";
+import { Watcher } from "./watcher.js";
+
+const EMPTY: Stored = { text: "" };
+
+/** The ends of an attempt that leave the handler waiting for ever. */
+export interface Ends {
+  onSuspended(): void;
+  onStopped(error: unknown): void;
+  warn(message: string): void;
+}
+
+export class Scheduler {
+  readonly cancellation: Cancellation;
+  needsJournal: boolean;
+  /** Whether no outcome reaches the handler any more. */
+  hasEnded = false;
+  readonly #waits = new Waits();
+  readonly #native = new NativeEvents();
+  readonly #steps: Steps;
+  readonly #failures: Failures;
+  readonly #judge: Judge;
+  readonly #watcher: Watcher;
+
+  readonly #operations = new Map<string, Operation>();
+  // The operations that have yet to be compared with the journal, and those that it lacks.
+  #unresolved: Operation[] = [];
+  readonly #new = new Set<Operation>();
+
+  // When the handler last got a result or began a wait.
+  #activeAt = performance.now();
+  #isPoked = false;
+  #isPaused = false;
+  #isStopped = false;
+  #alarm?: NodeJS.Timeout;
+  #onQuiet?: () => void;
+
+  constructor(
+    private readonly journal: Journal,
+    private readonly lease: HeldLease,
+    private readonly ends: Ends,
+  ) {
+    this.cancellation = new Cancellation(journal);
+    this.needsJournal = lease.attempt > 1;
+    this.#steps = new Steps(journal, this);
+    this.#failures = new Failures(journal);
+    this.#judge = new Judge(journal, lease, this.#native, {
+      holdsFor: (ms) => this.#holdsUntil(this.#activeAt + ms),
+      stop: (error) => this.stop(error),
+      warn: (message) => ends.warn(message),
+    });
+    this.#watcher = new Watcher(journal, this.#waits, this.#failures, lease.runTimeoutMs, {
+      poke: () => this.poke(),
+      onSuspended: () => this.onSuspended(),
+      onFailed: (error) => this.rejectAll(error),
+    });
+  }
+
+  add(operation: Operation): void {
+    this.#unresolved.push(operation);
+    this.#native.onAsked(operation, this.#waits.size > 0);
+  }
+
+  addWait(wait: Wait): void {
+    // Once the attempt is over, no outcome reaches the handler, so no `catch` can act on it.
+    if (this.hasEnded) return this.#abandon([wait]);
+
+    this.#waits.add(wait);
+    this.#activeAt = performance.now();
+    this.poke();
+  }
+
+  /** Takes back a wait that no branch needs. Returns false if the wait has already ended. */
+  removeWait(wait: Wait): boolean {
+    return this.#waits.remove(wait);
+  }
+
+  /** Goes on once every branch of the handler that can proceed has done so. */
+  poke(): void {
+    if (this.#isPoked || this.hasEnded) return;
+    this.#isPoked = true;
+    setImmediate(() => this.#advance());
+  }
+
+  onChanged(entries: readonly JournalEntry[]): void {
+    this.cancellation.refresh();
+    for (const entry of entries) {
+      const operation = this.#operations.get(retryOf(entry.name)?.[1] ?? entry.name);
+      if (!operation || entry.settled === undefined) continue;
+      if (operation.state === "backing-off" && operation.backoff === entry.name) {
+        this.#renew(operation);
+      } else if (operation.name === entry.name && operation.kind === entry.kind) {
+        this.#take(operation, entry);
+      }
+    }
+    this.poke();
+  }
+
+  /** The journal can no longer be used, or the lease has ended. */
+  rejectAll(error: unknown): void {
+    if (this.hasEnded) return;
+    this.#steps.stopRetrying();
+    this.#new.clear();
+
+    for (const wait of this.#waits) {
+      this.#waits.remove(wait);
+      // A `finally` block must not clean up under a step that is still running.
+      void this.#steps
+        .ended(wait.operations)
+        .then(() => (this.hasEnded ? this.#abandon([wait]) : wait.reject(error)));
+    }
+    this.#onQuiet?.();
+  }
+
+  onSuspended(): void {
+    this.#freeze();
+    this.ends.onSuspended();
+  }
+
+  /** Leaves the handler waiting for ever, so that no `catch` block acts on the attempt's end. */
+  #freeze(): void {
+    this.hasEnded = true;
+    clearTimeout(this.#alarm);
+    this.#watcher.cancelPoll();
+    this.#abandon([...this.#waits]);
+    this.#onQuiet?.();
+  }
+
+  /** A running step may rely on a lock that these waits hold. */
+  #abandon(waits: readonly Wait[]): void {
+    void this.#steps.ended().then(() => waits.forEach((wait) => wait.release()));
+  }
+
+  /** Ends the attempt with this error, once the running steps are recorded. */
+  stop(error: unknown): void {
+    if (this.#isStopped) return;
+    this.#isStopped = true;
+    this.#freeze();
+
+    // The next attempt repeats whatever cannot be written now.
+    const report = () => this.ends.onStopped(error);
+    this.#commit().then(report, report);
+  }
+
+  settle(operation: Operation): void {
+    operation.state = "settled";
+    this.#waits.onSettled(operation);
+  }
+
+  backOff(operation: Operation, timer: string): void {
+    operation.backoff = timer;
+    if (this.journal.entry(timer, "sleep")?.settled === undefined) operation.state = "backing-off";
+    else this.#renew(operation);
+  }
+
+  /** Records the steps that still run, and what is buffered, after the handler has ended. */
+  async finish(failure?: { error: unknown }): Promise<void> {
+    if (this.cancellation.hasInterrupted) await this.#letBranchesCompensate(!failure);
+
+    if (!this.hasEnded) {
+      this.#freeze();
+      if (this.needsJournal) await this.journal.load();
+      this.#resolve();
+      await this.#beginTheRest(failure);
+    }
+
+    // No attempt follows a success, so none needs the result of a step that has lost a race.
+    const awaited = failure ? undefined : [...this.#waits].flatMap((wait) => wait.operations);
+    if (!this.#isStopped) await this.#commit(awaited);
+    // `stop` reports the attempt's end, which the handler's own outcome must not overtake.
+    if (this.#isStopped) await new Promise(() => undefined);
+  }
+
+  /** Writes what is buffered, once these steps have ended, or by default all. */
+  async #commit(steps?: readonly Operation[]): Promise<void> {
+    this.#steps.stopRetrying();
+    await this.#steps.ended(steps);
+    if (!this.lease.isCheck) await this.journal.flush();
+  }
+
+  /** `Promise.all` throws its first `CancelledError` while the other branches still compensate. */
+  async #letBranchesCompensate(hasSucceeded: boolean): Promise<void> {
+    const matters = ({ operations }: Wait) =>
+      !hasSucceeded || operations.some(({ kind }) => kind === "step");
+    this.poke();
+    while (!this.hasEnded && (this.#isPoked || this.#waits.some(matters))) {
+      await new Promise<void>((resolve) => (this.#onQuiet = resolve));
+    }
+  }
+
+  /** A step that the handler has never awaited still runs, if the handler succeeds. */
+  async #beginTheRest(failure?: { error: unknown }): Promise<void> {
+    if (this.lease.isCheck) return this.#judge.endCheck(undefined, failure);
+
+    for (const operation of this.#new) {
+      const isDue = operation.plan && !failure && operation.isWanted;
+      if (!(isDue || operation.kind === "child")) this.#new.delete(operation);
+    }
+    const [next] = this.#new;
+    if (next && this.cancellation.isPending) {
+      // Completing the task would report a success although a child never existed.
+      const child = [...this.#new].find(({ kind }) => kind === "child");
+      return child && !failure ? this.stop(this.cancellation.error(child.name)) : undefined;
+    }
+    if ((failure && !next) || this.#isStopped || !this.#judge.mayEnd(next?.name)) return;
+
+    this.#stage();
+    await this.journal.flush();
+    this.#startSteps();
+  }
+
+  #advance(): void {
+    this.#isPoked = false;
+    this.#onQuiet?.();
+    clearTimeout(this.#alarm);
+    if (this.hasEnded || this.#isPaused || this.journal.isSuspending) return;
+    if (this.#waits.size === 0) return this.#native.onQuiet();
+    if (this.needsJournal && !this.journal.isLoaded) return this.#pauseFor(this.journal.load());
+
+    this.#resolve();
+    if (this.hasEnded || this.#deliver()) return;
+
+    this.#native.onQuiet();
+    const isBlocked = this.cancellation.isPending ? this.#interrupt() : this.#begin();
+    if (this.hasEnded || this.#isPaused || this.#isPoked || this.lease.isCheck) return;
+
+    const maySuspend = isBlocked && !this.#steps.areRunning;
+    this.#watcher.watch(maySuspend ? performance.now() - this.#activeAt : undefined);
+  }
+
+  /** Nothing is delivered until the request has ended. */
+  #pauseFor(request: Promise<void>): void {
+    this.#isPaused = true;
+    void request
+      .catch((error: unknown) =>
+        error instanceof BlobUnavailable ? this.stop(error) : this.rejectAll(error),
+      )
+      .finally(() => {
+        this.#isPaused = false;
+        this.poke();
+      });
+  }
+
+  /** Returns whether the deadline lies ahead. If so, the scheduler goes on then. */
+  #holdsUntil(deadline: number): boolean {
+    const ms = deadline - performance.now();
+    if (ms > 0) this.#alarm = setTimeout(() => this.poke(), Math.min(Math.ceil(ms), TIMER_MS_MAX));
+    return ms > 0;
+  }
+
+  /** Looks up what the handler has asked for since it was last quiet. */
+  #resolve(): void {
+    const unresolved = this.#unresolved;
+    this.#unresolved = [];
+    for (const operation of unresolved) if (operation.kind !== "patch") this.#lookUp(operation);
+    for (const operation of unresolved) {
+      if (operation.kind === "patch") this.#answerPatch(operation);
+    }
+
+    for (const wait of this.#waits.takeArrived()) this.#register(wait);
+  }
+
+  #lookUp(operation: Operation): void {
+    const { name, kind } = operation;
+    let entry;
+    try {
+      entry = this.journal.entry(name, kind);
+      if (kind === "dependency" && !entry?.value) {
+        throw new PermanentError(`the task has no dependency "${name}"; list it in \`after\``);
+      }
+    } catch (error) {
+      operation.error = error as Error;
+      operation.state = "settled";
+      return kind === "child" ? this.stop(error) : undefined;
+    }
+
+    this.#operations.set(name, operation);
+    const { history } = this.#judge;
+    history.onAsked(name);
+    this.#native.onLookedUp(operation, entry ? undefined : history);
+    if (entry) {
+      operation.state = "pending";
+      if (entry.settled !== undefined) this.#take(operation, entry);
+      else operation.startTimer(entry.due && (entry.due - entry.created) / 1_000);
+      return;
+    }
+
+    operation.tries = operation.plan ? history.tries(name) : 0;
+    if (operation.tries > 0) this.backOff(operation, `${RETRY}${operation.tries - 1}/${name}`);
+    else this.#renew(operation);
+  }
+
+  #answerPatch(operation: Operation): void {
+    const { isTrue, record } = this.#judge.history.patched(operation.name);
+    if (record) {
+      this.#failures.keep();
+      this.journal.add(record);
+    }
+    operation.isPatched = isTrue;
+    operation.state = "settled";
+  }
+
+  #renew(operation: Operation): void {
+    operation.state = "new";
+    this.#new.add(operation);
+  }
+
+  #take(operation: Operation, entry: JournalEntry): void {
+    if (operation.state === "settled") return;
+    operation.take(entry);
+    this.#new.delete(operation);
+    this.settle(operation);
+  }
+
+  #register(wait: Wait): void {
+    if (this.cancellation.interruptsAlone(wait)) {
+      wait.interruption = this.cancellation.error();
+      return this.#waits.meet(wait, []);
+    }
+
+    // An operation is dropped from `#new` while no branch waits for it.
+    for (const operation of wait.operations) {
+      if (operation.state === "new") this.#new.add(operation);
+    }
+    this.#waits.register(wait);
+  }
+
+  /** Returns whether the handler has to become quiet again before anything else happens. */
+  #deliver(): boolean {
+    const wait = this.#waits.next((operation) => this.cancellation.isLate(operation));
+    if (!wait) return false;
+    const { met = [] } = wait;
+    if (!this.#hasValues(wait, met)) return true;
+
+    this.#failures.onDelivered(met);
+    this.#onDelivered();
+    this.#waits.remove(wait);
+    if (wait.interruption) wait.reject(wait.interruption);
+    else wait.resolve();
+    return true;
+  }
+
+  #onDelivered(): void {
+    this.#native.onDelivered();
+    this.#activeAt = performance.now();
+    this.poke();
+  }
+
+  /** Fetches the values that are blobs. Later outcomes must not overtake them meanwhile. */
+  #hasValues(wait: Wait, met: readonly Operation[]): boolean {
+    if (wait.values) return true;
+    const isNeeded = wait.takesFailures || !met.some(({ error }) => error);
+    const payloads = met.map(({ entry, error }) => (isNeeded && !error && entry?.value) || EMPTY);
+    if (payloads.some((payload) => "blob" in payload)) {
+      this.#pauseFor(this.journal.values(payloads).then((values) => void (wait.values = values)));
+      return false;
+    }
+    wait.values = payloads.map((payload) => fromInline(payload as Inline));
+    return true;
+  }
+
+  /** Returns false, because the task must not suspend before the interruption. */
+  #interrupt(): boolean {
+    const { cancellation } = this;
+    const waits = [...this.#waits];
+    if (this.#steps.areRunning) {
+      const isIdle = ({ met, pending }: Wait) =>
+        met || [...pending].some((it) => it.state !== "running");
+      if (this.#steps.areRecording || !waits.some(isIdle)) return false;
+      if (this.#holdsUntil(cancellation.stepsDeadline)) return false;
+    }
+    const mayReachPlace = () => this.#holdsUntil(this.#activeAt + DOUBT_STRICT_MS);
+    if (!cancellation.hasReachedPlace(waits) && mayReachPlace()) return false;
+
+    this.#failures.keep();
+    cancellation.interrupt(waits);
+    for (const operation of this.#new) {
+      if (operation.kind !== "child") continue;
+      operation.error = new ChildFailedError(operation.name, "", "it was cancelled");
+      operation.state = "settled";
+    }
+    this.#new.clear();
+
+    this.#onDelivered();
+    for (const wait of waits) {
+      this.#waits.remove(wait);
+      wait.reject(cancellation.error());
+    }
+    return false;
+  }
+
+  /** Returns whether nothing is left to begin, now or later. */
+  #begin(): boolean {
+    for (const operation of this.#new) if (!operation.isWanted) this.#new.delete(operation);
+    const [next] = this.#new;
+    if (!this.#judge.mayBegin(next?.name)) return false;
+    if (!next) return true;
+
+    this.#stage();
+    // A step's side effect may depend on the children and decisions before it.
+    if (this.#new.size > 0 && this.journal.holdsSteps) this.#pauseFor(this.journal.flush());
+    else this.#startSteps();
+    return true;
+  }
+
+  /** Adds the new children and waits to the next write. */
+  #stage(): void {
+    this.#failures.keep();
+    for (const operation of this.#new) {
+      if (!operation.addition) continue;
+      if (operation.mark) this.journal.add(operation.mark);
+      this.journal.add(operation.addition);
+
+      const timer = operation.addition.fields as { sleep_ms?: number; timeout_ms?: number };
+      if (operation.kind !== "child") operation.startTimer(timer.sleep_ms ?? timer.timeout_ms);
+      operation.state = "pending";
+      this.#new.delete(operation);
+    }
+  }
+
+  #startSteps(): void {
+    const steps = [...this.#new];
+    this.#new.clear();
+    for (const operation of steps) this.#steps.start(operation);
+  }
+}
