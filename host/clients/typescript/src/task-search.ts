@@ -27,7 +27,7 @@ function queryOf(method: string, filters: TaskFilters): Query {
 }
 
 export async function* list(http: Transport, options: TaskListOptions): AsyncGenerator<Task, void> {
-  const { newest, roots, waiting, limit = Infinity, ...filters } = options;
+  const { key, newest, roots, waiting, limit = Infinity, ...filters } = options;
   if (!(limit === Infinity || (Number.isInteger(limit) && limit >= 0))) {
     throw invalid("limit", "a whole number", limit);
   }
@@ -35,7 +35,13 @@ export async function* list(http: Transport, options: TaskListOptions): AsyncGen
 
   const order = newest ? "newest" : undefined;
   const paging = { order, limit: Math.min(limit, PAGE_TASKS) };
-  const query = { ...queryOf("tasks", filters), ...paging, roots: roots || undefined, waiting };
+  const query = {
+    ...queryOf("tasks", filters),
+    ...paging,
+    roots: roots || undefined,
+    waiting,
+    idempotency_key: key,
+  };
   let left = limit;
   if (left === 0) return;
   for await (const task of http.pages<Task>("/v1/tasks", query, "tasks", TASK)) {

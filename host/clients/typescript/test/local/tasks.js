@@ -172,3 +172,12 @@ scenario("a listing and a tree report the tasks that they skipped", async ({ pro
     assert.match((await warned)[0].message, /skipped 2/);
   }
 });
+
+scenario("a task is found by its idempotency key", async ({ client }) => {
+  const id = await client.submit("order", "", { key: "order 17/a" });
+  await client.submit("order", "", { key: "order 17" });
+  const find = async (filters) => (await all(client.tasks(filters))).map((task) => task.id);
+  assert.deepEqual(await find({ key: "order 17/a" }), [id]);
+  assert.deepEqual(await find({ key: "order 17/a", state: "completed" }), []);
+  assert.deepEqual(await find({ key: "order 18" }), []);
+});
