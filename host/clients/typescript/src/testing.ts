@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 
-import { noOtherOptions, timeLimit } from "./checks.js";
+import { duration, noOtherOptions, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
 import { QuorateError, TimedOutError } from "./errors.js";
 import type { ClientOptions, WorkerOptions } from "./options.js";
@@ -21,6 +21,8 @@ trap '' TERM; read -r _; kill -s TERM 0; wait; rm -rf "$0"`;
 // `quorate dev` gives its node ten seconds to stop.
 const STOP_WAIT_MS = 15_000;
 const LOG_CHARS_MAX = 4_096;
+// The time that running handlers get to end or suspend, before each timer is skipped.
+const SKIP_TIMEOUT_MS = 60_000;
 
 export interface LocalClusterOptions {
   /** The `quorate` program. The default is `QUORATE_BIN`, and then `quorate` on the PATH. */
@@ -94,6 +96,27 @@ export class LocalCluster {
     const worker = new OwnedWorker({ ...this.#settings(), ...options });
     this.#workers.push(worker);
     return worker;
+  }
+
+  /**
+   * Lets `ms` pass at once for workflows' sleeps, signal timeouts and retries. Each timer fires in
+   * its turn, once no task is running or could start, and this resolves once that is so again.
+   */
+  async skipTime(ms: number, options: { namespace?: string } = {}): Promise<void> {
+    const { namespace, ...others } = options;
+    noOtherOptions("skipTime", others);
+    let leftMs = duration("ms", ms ?? NaN) ?? 0;
+
+    const { http } = this.client({ timeoutMs: SKIP_TIMEOUT_MS, ...(namespace && { namespace }) });
+    const shape = { skipped_ms: "number" } as const;
+    const request = { method: "POST", path: "/v1/tasks:skip-time", once: true, shape };
+    for (;;) {
+      const query = http.scope({ ms: leftMs });
+      const { skipped_ms } = await http.json<{ skipped_ms: number }>({ ...request, query });
+      // The last request skips nothing. It waits for the handlers that the one before has woken.
+      if (leftMs === 0) return;
+      leftMs -= skipped_ms;
+    }
   }
 
   /** Cancels the workers' jobs, stops them and the node, and removes the data. Safe to repeat. */
