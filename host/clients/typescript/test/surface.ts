@@ -251,6 +251,30 @@ is<q.Payload | undefined>(await flow.waitForSignal(text, { timeoutMs: number }))
 is<Promise<void>>(flow.sleep(text, number));
 is<q.Payload>(await flow.result(text));
 
+// Typed values, mixed waits and changed code.
+options<q.TaskOptions>()({ strict: flag, stepRetries: number }, {});
+options<q.StepOptions>()({ timeoutMs: number }, {});
+is<q.Worker>(worker.task(text, some<(job: q.TaskJob) => unknown>(), some<q.TaskOptions>()));
+const taskJob = some<q.TaskJob>();
+const schema = some<q.Schema<Date>>();
+is<q.WorkflowJob & { cancelling: boolean }>(taskJob);
+is<q.Schema<Date>>({ "~standard": { validate: () => ({ value: new Date() }) } });
+is<Date>(taskJob.parse(schema));
+is<boolean>(await taskJob.patched(text));
+is<Date>(await taskJob.step(text, () => input, { schema }));
+is<Date>(await taskJob.step(text, (it: AbortSignal) => it.aborted, { schema, timeoutMs: number }));
+is<boolean>(await taskJob.step(text, (it: AbortSignal) => it.aborted, { timeoutMs: number }));
+const mix = [some<Promise<number>>(), some<q.Child>()] as const;
+is<[number, q.ChildResult]>(await taskJob.all(mix));
+is<PromiseSettledResult<number | q.ChildResult>[]>(await taskJob.allSettled(mix));
+is<q.Winner<number | q.ChildResult>>(await taskJob.first(mix));
+is<Payload & { name: string; value: number }>(new q.Winner(bytes, text, number));
+is<q.ReplayProblem[]>(await worker.checkReplay());
+is<q.ReplayProblem[]>(await worker.checkReplay({ timeoutMs: number }));
+is<{ id: string; capability: string; reason: string }>(some<q.ReplayProblem>());
+is<Promise<void>>(client.retry(text, { from: text }));
+options<q.TaskListOptions>()({ key: text }, {});
+
 options<Partial<q.GraphTask>>()(
   { ...taskOptions, capability: oneOrMore, input, after: oneOrMore },
   {},
@@ -334,6 +358,7 @@ const local: LocalCluster = await LocalCluster.start();
 is<{ url: string; token: string }>(await LocalCluster.start(some<LocalClusterOptions>()));
 is<q.Client[]>([local.client(), local.client(some<q.ClientOptions>())]);
 is<q.Worker[]>([local.worker(), local.worker(some<q.WorkerOptions>())]);
+is<Promise<void>[]>([local.skipTime(number), local.skipTime(number, { namespace: text })]);
 is<Promise<void>>(local.stop());
 
 // Errors.

@@ -1,0 +1,87 @@
+// A long journal is read once, and its cached copy never hides a change.
+import assert from "node:assert/strict";
+
+import { cluster, patient, range, scenario, waiting, wake } from "./support.js";
+
+/** A proxy that counts the journal entries in the node's responses. */
+async function countingProxy(proxy, { dropsRenewals = false } = {}) {
+  const counted = { entries: 0 };
+  const { url } = await proxy(async ({ method, url, headers }, response, body) => {
+    if (!url.includes("/journal")) return dropsRenewals && url.endsWith("/renew");
+    const { authorization, "content-type": type = "application/json" } = headers;
+    const answer = await fetch(cluster.url + url, {
+      method,
+      headers: { authorization, "content-type": type },
+      body: method === "GET" ? undefined : body,
+    });
+    const text = await answer.text();
+    counted.entries += JSON.parse(text).entries?.length ?? 0;
+    return response.writeHead(answer.status, Object.fromEntries(answer.headers)).end(text);
+  });
+  return Object.assign(counted, { url });
+}
+
+scenario("1,000 turns of a loop cost a few entries each", async ({ client, serve, proxy }) => {
+  const TURNS = 1_000;
+  const received = await countingProxy(proxy);
+  let runs = 0;
+  async function loop(job) {
+    for (const turn of range(TURNS)) {
+      await job.step(`poll/${turn}`, () => runs++);
+      await job.sleep(`pause/${turn}`, 1);
+    }
+  }
+  const worker = serve({ loop }, { url: received.url });
+  const id = await client.submit("loop");
+  await client.result(id, { timeoutMs: 280_000 });
+  // The proxy closes first, and a worker that has lost its node is slow to stop.
+  await worker.stop();
+  assert.equal(runs, TURNS);
+
+  // A turn changes three entries. A replay for each turn would read a million.
+  assert.ok(received.entries < 20 * TURNS, `the worker received ${received.entries} entries`);
+  // Load only adds a replay for each timer that the node fires very late.
+  const { attempts } = await client.task(id);
+  assert.ok(attempts < TURNS / 4, `the handler started ${attempts} times`);
+});
+
+scenario("a wake-up reads only the changes of a journal", async ({ client, serve, proxy }) => {
+  // A worker caches nothing if a renewal learns of the suspension before the write does.
+  const received = await countingProxy(proxy, { dropsRenewals: true });
+  async function long(job) {
+    received.entries = 0;
+    await Promise.all(range(50).map((n) => job.step(`step/${n}`, () => n)));
+    await job.waitForSignal("go");
+  }
+  const worker = serve({ long }, { url: received.url });
+  const id = await client.submit("long", "", { heartbeatTimeoutMs: patient.timeoutMs });
+  await wake(client, id, "go");
+  await client.result(id, patient);
+  await worker.stop();
+  // The last step, which shows that the copy is valid, and the signal.
+  assert.equal(received.entries, 2);
+});
+
+scenario("a retry from a step invalidates the cached journal", async ({ client, serve }) => {
+  const seen = [];
+  let quotes = 0;
+  serve({
+    async long(job) {
+      await Promise.all(range(20).map((n) => job.step(`step/${n}`, () => n)));
+      const quote = await job.step("quote", () => ++quotes);
+      // A retry keeps the signal, so the cached copy's last entry is still in the journal.
+      await job.waitForSignal("accept");
+      seen.push(quote);
+      await job.waitForSignal("close");
+      return quote;
+    },
+  });
+  const id = await client.submit("long");
+  await wake(client, id, "accept");
+  await waiting(client, id, "close");
+  await client.cancel(id);
+  await client.retry(id, { from: "quote" });
+  await wake(client, id, "close");
+  assert.equal((await client.result(id, patient)).json(), 2);
+  assert.deepEqual(seen, [1, 2, 2]);
+});
