@@ -14,7 +14,7 @@ from quorate import Job, Worker
 worker = Worker(concurrency=2)
 
 
-@worker.task("index")
+@worker.task("index", strict=True)
 async def index(job: Job) -> str:
     request = job.json()
     documents = await job.step("split", split, request["folder"])
