@@ -24,7 +24,7 @@ Json = dict[str, Any]
 
 OBSERVATIONS = ("see", "fail", "cancel")
 STAMP = re.compile(r"(\d+)@(\d+)")
-KIND_CLASH = re.compile(r"in the journal, not a")
+KIND_CLASH = re.compile(r"journal, not a ")
 
 
 class Event(NamedTuple):

@@ -33,6 +33,8 @@ class Trial:
     crash_chance: float
     # The number of writes after which the task is cancelled.
     cancel_after: int | None
+    # The chance that a signal follows a suspension at once.
+    wake_chance: float
 
     id: str = ""
     writes: int = 0
@@ -48,7 +50,8 @@ class Trial:
         generator = Generator(rng, only_released=only_released)
         program = generator.suspending_program() if is_upgrade else generator.program()
         cancel_after = rng.randint(1, 6) if rng.random() < 0.3 else None
-        return cls(seed, rng, program, rng.choice([1, 1, 0.3, 0]), cancel_after)
+        crash_chance = rng.choice([1, 1, 0.3, 0])
+        return cls(seed, rng, program, crash_chance, cancel_after, 0 if is_upgrade else 0.6)
 
 
 class Driver:
@@ -62,8 +65,12 @@ class Driver:
         self._events: dict[str, dict[int, list[Event]]] = defaultdict(lambda: defaultdict(list))
 
     async def suspend(self, command: list[str], trials: list[Trial]) -> None:
-        """Runs each program until it waits for a signal, and sets its `inherited`, or until it ends."""
+        """Runs each program to one of its waits for a signal. Sets `inherited` if it stays there."""
         await self._each(command, trials, self._suspend_one, lambda _: False)
+
+        for trial in trials:
+            if (await self._task(trial)).get("waiting"):
+                trial.inherited = await self._journal(trial)
 
     async def finish(
         self, command: list[str], trials: list[Trial], is_enough: Callable[[Trial], bool]
@@ -135,14 +142,13 @@ class Driver:
             if not task.get("waiting"):
                 continue
 
-            # A sleep or a child would wake the run, and the worker might be killed with its lease.
+            # A sleep or a child would wake the run before the other worker takes over.
             journal = await self._journal(trial)
             pending = {entry["kind"] for entry in journal.values() if "settled" not in entry}
             if pending & {"sleep", "child"} or await self._task(trial) != task:
                 continue
 
-            if trial.rng.random() < 0.6:
-                trial.inherited = journal
+            if trial.rng.random() < 0.7:
                 return
             await self._signal_any(trial)
 
@@ -211,5 +217,7 @@ class Driver:
             await self._server.send("POST", f"/v1/tasks/{id}/defer", body)
         if is_cancel_due:
             await self._server.send("POST", f"/v1/tasks/{id}/cancel?grace_ms={HOUR_MS}")
-        while trial.unsent and trial.rng.random() < (0.6 if written["suspended"] else 0.2):
+        while trial.unsent and trial.rng.random() < (
+            trial.wake_chance if written["suspended"] else 0.2
+        ):
             await self._signal_any(trial)

@@ -75,6 +75,8 @@ class Generator:
         self._rng = rng
         self._excluded = NEW_OPS if only_released else set()
         self._ids = itertools.count()
+        # The order of a failure matters only beside other results, which takes many failures to hit.
+        self._failure_chance = rng.choice([0.15, 0.15, 0.5])
 
     def program(self) -> Node:
         # The second part makes the run replay the first.
@@ -93,7 +95,7 @@ class Generator:
         return self._rng.choices(ops, [weights[op] for op in ops])[0]
 
     def _leaf(self, weights: dict[str, int], may_fail: bool) -> Node:
-        fails = may_fail and self._rng.random() < 0.15
+        fails = may_fail and self._rng.random() < self._failure_chance
         return Node(self._choose(weights), next(self._ids), self._rng.choice([0, 1, 5, 20]), fails)
 
     def _node(self, depth: int, may_fail: bool) -> Node:

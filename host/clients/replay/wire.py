@@ -76,7 +76,15 @@ async def proxy(node: Node, on_write: OnWrite) -> AsyncIterator[str]:
                     await asyncio.gather(*(on_write(*one) for one in writes))
                 writer.write(answer_head + answer)
 
-    with closing(await asyncio.start_server(relay, "127.0.0.1", 0)) as server:
+    # asyncio would collect the task of a client that has gone, before `on_write` has its write.
+    relays: set[asyncio.Task[None]] = set()
+
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        task = asyncio.create_task(relay(reader, writer))
+        relays.add(task)
+        task.add_done_callback(relays.discard)
+
+    with closing(await asyncio.start_server(accept, "127.0.0.1", 0)) as server:
         yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 

@@ -124,9 +124,11 @@ class Interpreter:
 
     async def race(self, parts: list[Node], is_undoing: bool, cancels_losers: bool) -> None:
         branches = [asyncio.create_task(self.run(part, is_undoing)) for part in parts]
-        done, losers = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
-        for loser in losers if cancels_losers else ():
-            loser.cancel()
+        done, _ = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
+        # `wait` returns sets, whose order differs between attempts.
+        for branch in branches if cancels_losers else ():
+            if not branch.done():
+                branch.cancel()
         next(branch for branch in branches if branch in done).result()
 
 
