@@ -1,0 +1,157 @@
+"""Runs the replay checker against copies of this tree's clients, on a new cluster.
+
+Other options go to the checker: --programs N, --first-seed N and --timeout SECONDS.
+
+Variables:
+  QUORATE      The binary. The default is target/debug/quorate.
+  RUST_WORKER  The default is examples/replay_worker beside the binary, which
+               `cargo build --workspace --bins --examples` builds.
+  TOOLS        A folder with aiohttp, and with typescript in its node_modules. The default is
+               target/linters, which .ci/run fills.
+  CARGO        The program that builds the Rust mutants, in CARGO_TARGET_DIR.
+"""
+
+import argparse
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+from .mutations import MUTATIONS, Mutation
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[2]
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve()
+TOOLS = Path(os.environ.get("TOOLS") or ROOT / "target/linters").resolve()
+QUORATE = Path(os.environ.get("QUORATE") or TARGET / "debug/quorate").resolve()
+
+SOURCES = {
+    "python": ROOT / "host/clients/python/src/quorate",
+    "typescript": ROOT / "host/clients/typescript/src",
+    "rust": ROOT / "host/client/src",
+}
+# The checker stops at its first find, which for most mutants is among the first hundred programs.
+MUTANT_OPTIONS = ["--programs", "2000", "--timeout", "30"]
+
+Command = list[str | Path]
+
+
+def python_worker(stage: Path, mutation: Mutation | None) -> Command:
+    shutil.copytree(SOURCES["python"], stage / "quorate")
+    if mutation:
+        mutation.apply(stage / "quorate")
+    return ["env", f"PYTHONPATH={stage}:{TOOLS}", sys.executable, HERE / "workers/worker.py"]
+
+
+def typescript_worker(stage: Path, mutation: Mutation | None) -> Command:
+    shutil.copytree(SOURCES["typescript"], stage / "src")
+    if mutation:
+        mutation.apply(stage / "src")
+
+    # A file inside a package imports that package by its name.
+    shutil.copy(HERE / "workers/worker.ts", stage / "src/replay-worker.ts")
+    for name in ("package.json", "tsconfig.json"):
+        shutil.copy(SOURCES["typescript"].parent / name, stage)
+    (stage / "node_modules").symlink_to(TOOLS / "node_modules")
+
+    tsc: Command = [TOOLS / "node_modules/.bin/tsc", "--project", stage]
+    subprocess.run([*tsc, "--noCheck", "--declaration", "false"], check=True)
+    return ["node", stage / "dist/replay-worker.js"]
+
+
+def rust_worker(_stage: Path, mutation: Mutation | None) -> Command:
+    if not mutation:
+        return [os.environ.get("RUST_WORKER") or QUORATE.parent / "examples/replay_worker"]
+
+    # With a fixed path and the original times of modification, cargo rebuilds only the client.
+    tree = TARGET / "replay-mutant"
+    shutil.rmtree(tree, ignore_errors=True)
+    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    for name in subprocess.check_output(listing, cwd=ROOT, text=True).split("\0"):
+        if (ROOT / name).is_file():
+            (tree / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(ROOT / name, tree / name)
+    mutation.apply(tree / "host/client/src")
+
+    # The copy shares the target folder, and so the dependencies, with the real build. Without
+    # another version and another name, its crates and its program would replace the real ones.
+    manifest = (tree / "Cargo.toml").read_text()
+    version = tomllib.loads(manifest)["workspace"]["package"]["version"]
+    line = f'\nversion = "{version}"\n'
+    assert manifest.count(line) == 1, "the workspace's version is on a line of its own"
+    (tree / "Cargo.toml").write_text(manifest.replace(line, '\nversion = "0.0.0-mutant"\n'))
+    examples = tree / "host/client/examples"
+    (examples / "replay_worker.rs").rename(examples / "mutant_replay_worker.rs")
+
+    build: Command = [os.environ.get("CARGO") or "cargo", "build", "--target-dir", TARGET]
+    build += ["-p", "quorate-client", "--example", "mutant_replay_worker"]
+    subprocess.run(build, cwd=tree, check=True)
+    return [TARGET / "debug/examples/mutant_replay_worker"]
+
+
+WORKERS = {"python": python_worker, "typescript": typescript_worker, "rust": rust_worker}
+
+
+def passes(language: str, mutation: Mutation | None, options: list[str]) -> bool:
+    with tempfile.TemporaryDirectory() as stage:
+        worker = shlex.join(map(str, WORKERS[language](Path(stage), mutation)))
+        checker: Command = [sys.executable, "-m", "replay", QUORATE, f"--{language}", worker]
+        return subprocess.run([*checker, *options], check=False).returncode == 0
+
+
+def finds_all(mutations: list[Mutation], options: list[str]) -> bool:
+    # A stale mutation is reported before any slow run.
+    for mutation in mutations:
+        mutation.changes(SOURCES[mutation.language])
+
+    missed = 0
+    for mutation in mutations:
+        print(f"== {mutation}", flush=True)
+        expecting = [*MUTANT_OPTIONS, *options, "--expect", mutation.violation]
+        is_found = passes(mutation.language, mutation, expecting)
+        missed += not is_found
+        print(f"{'found' if is_found else 'MISSED'}: {mutation.violation}", flush=True)
+
+    print(f"replay: {len(mutations) - missed} of {len(mutations)} mutants found")
+    return not missed
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        prog="host/clients/replay/run",
+        usage="%(prog)s [python|typescript|rust]... [--mutants [PATTERN]] [OPTION]...",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
+    parser.add_argument(
+        "--mutants",
+        nargs="?",
+        const="",
+        metavar="PATTERN",
+        help="put each old behaviour whose name has PATTERN back, and fail unless it is found",
+    )
+    arguments, rest = parser.parse_known_args()
+    languages = [word for word in rest if word in WORKERS] or list(WORKERS)
+    options = [word for word in rest if word not in WORKERS]
+    if not QUORATE.exists():
+        sys.exit(f"{QUORATE} is missing; run `cargo build --workspace --bins --examples`")
+
+    if arguments.mutants is None:
+        verdicts = [passes(language, None, options) for language in languages]
+        return 0 if all(verdicts) else 1
+
+    selected = [
+        one for one in MUTATIONS if one.language in languages and arguments.mutants in one.name
+    ]
+    if not selected:
+        sys.exit("no mutation is selected; see host/clients/replay/mutations.py")
+    return 0 if finds_all(selected, options) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
