@@ -6,6 +6,7 @@ A test may fail only as exceptions.toml says. The steps, by default all of them:
   typescript    the same for TypeScript, and its programs that must compile
   conformance   its conformance suite, with its Python and TypeScript test workers
   rust          its Rust client: its conformance suite and worker, and tour.rs
+  suspended     random workflows that its three clients suspend, and today's must finish
 
 Variables: QUORATE (default target/debug/quorate), OUT (default target/releases), CARGO_TARGET_DIR.
 """
@@ -23,7 +24,7 @@ from steps import HERE, STEPS, Outcomes, Setup
 RELEASES = {
     "7185d64": [],
     "184f9774": ["python", "typescript"],
-    "17d08f67": ["python", "typescript", "conformance", "rust"],
+    "17d08f67": ["python", "typescript", "conformance", "rust", "suspended"],
 }
 
 

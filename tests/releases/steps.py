@@ -16,6 +16,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 CLIENTS = ROOT / "host/clients"
+REPLAY_WORKERS = CLIENTS / "replay/workers"
 
 # For each test, the text of its failure, or `None` if it passed.
 Outcomes = dict[str, str | None]
@@ -213,8 +214,9 @@ def conformance(setup: Setup, release: str) -> Outcomes:
     return conformance_cases(setup, release, workers)
 
 
+@cache
 def build_rust(setup: Setup, release: str) -> Path:
-    """Builds two programs with the release's client, and returns the folder that has them.
+    """Builds three programs with the release's client, and returns the folder that has them.
 
     They share the target folder, and so the dependencies, with today's build. Cargo tells a
     workspace's crates apart by name, version and relative path, and examples only by name. So the
@@ -231,10 +233,13 @@ def build_rust(setup: Setup, release: str) -> Path:
     # These copies keep their times of modification, so a second run compiles nothing.
     shutil.copy2(examples / "conformance_worker.rs", examples / "released_conformance_worker.rs")
     shutil.copy2(HERE / "tour.rs", examples / "released_tour.rs")
+    interpreter = ROOT / "host/client/examples/replay_worker.rs"
+    shutil.copy2(interpreter, examples / "released_replay_worker.rs")
 
     # The new version changes the lock file, which rules out `--locked`. Its other entries stay.
     command: Command = ["cargo", "build", "--target-dir", setup.target, "-p", "quorate-client"]
-    command += ["--example", "released_conformance_worker", "--example", "released_tour"]
+    for name in ("conformance_worker", "tour", "replay_worker"):
+        command += ["--example", f"released_{name}"]
     prepare(*command, cwd=tree)
     return setup.target / "debug/examples"
 
@@ -246,9 +251,54 @@ def rust(setup: Setup, release: str) -> Outcomes:
     return tour | conformance_cases(setup, release, workers)
 
 
+def python_interpreters(setup: Setup, release: str) -> tuple[Command, Command]:
+    """The replay checker's worker with the release's client, and with today's."""
+    source = checkout(setup, release) / "host/clients/python/src"
+    today: Command = [python_environment(setup) / "venv/bin/python", REPLAY_WORKERS / "worker.py"]
+    return ["env", f"PYTHONPATH={source}", *today], today
+
+
+def typescript_interpreters(setup: Setup, release: str) -> tuple[Command, Command]:
+    folder = node_environment(setup, release)
+    tsc = folder / "otel/node_modules/.bin/tsc"
+    shutil.copy(REPLAY_WORKERS / "worker.ts", folder / "otel/replay.ts")
+    prepare(
+        tsc, *TSC_OPTIONS, "--noCheck", "--outDir", "../plain", "replay.ts", cwd=folder / "otel"
+    )
+
+    # A file inside a package imports that package by its name.
+    package = folder / "otel/released"
+    shutil.copytree(checkout(setup, release) / "host/clients/typescript", package)
+    prepare(tsc, "--project", package, "--noCheck")
+    shutil.copy(folder / "plain/replay.js", package)
+    return ["node", package / "replay.js"], ["node", folder / "plain/replay.js"]
+
+
+def rust_interpreters(setup: Setup, release: str) -> tuple[Command, Command]:
+    released = build_rust(setup, release) / "released_replay_worker"
+    return [released], [setup.quorate.parent / "examples/replay_worker"]
+
+
+def suspended(setup: Setup, release: str) -> Outcomes:
+    outcomes: Outcomes = {}
+    for language, interpreters in (
+        ("python", python_interpreters),
+        ("typescript", typescript_interpreters),
+        ("rust", rust_interpreters),
+    ):
+        if setup.pattern not in language:
+            continue
+        released, today = (shlex.join(map(str, one)) for one in interpreters(setup, release))
+        command: Command = [sys.executable, "-m", "replay", setup.quorate, "--programs", "500"]
+        command += ["--timeout", "60", f"--from-{language}", released, f"--{language}", today]
+        outcomes |= as_one_test(setup, language, command, CLIENTS)
+    return outcomes
+
+
 STEPS: dict[str, Callable[[Setup, str], Outcomes]] = {
     "python": python,
     "typescript": typescript,
     "conformance": conformance,
     "rust": rust,
+    "suspended": suspended,
 }
