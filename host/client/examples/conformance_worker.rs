@@ -3,11 +3,13 @@
 
 use std::error::Error;
 use std::os::unix::process::ExitStatusExt as _;
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fmt, io, panic, thread};
 
 use bytes::Bytes;
+use futures::future::{Either, select};
 use quorate_client::{CallRequest, Client, ClientOptions, Job, JobError, OutputEvent, Worker};
 use quorate_types::text::error_chain;
 use quorate_types::{TaskId, TaskState};
@@ -133,13 +135,13 @@ fn end_of(read: Result<(), AnyError>) -> Value {
     json!({ "end": read.err().map(|error| error_chain(&*error)) })
 }
 
-async fn obey(settings: Settings, job: Job) -> Result<Bytes, JobError> {
+async fn obey(settings: Settings, job: Job, step_name: Option<String>) -> Result<Bytes, JobError> {
     let socket = TcpStream::connect(("127.0.0.1", settings.control)).await?;
     socket.set_nodelay(true)?;
     let mut control = Control(BufReader::new(socket));
     let facts = json!({
         "id": job.id, "attempt": job.attempt, "labels": job.labels, "swarm": job.swarm,
-        "worker": settings.name, "is_task": job.token.is_some(),
+        "worker": settings.name, "is_task": job.token.is_some(), "step": step_name,
     });
     control.say(facts).await?;
     loop {
@@ -193,6 +195,55 @@ async fn obey(settings: Settings, job: Job) -> Result<Bytes, JobError> {
     }
 }
 
+async fn directed_step(settings: &Settings, job: &Job, name: &str) -> Result<(), JobError> {
+    let directed = obey(settings.clone(), job.clone(), Some(name.to_owned()));
+    job.step(name, move || async move { directed.await.map(drop) }).await
+}
+
+async fn race(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
+    let winner = {
+        let approve = pin!(job.signal("approve"));
+        let reject = pin!(job.signal("reject"));
+        match select(approve, reject).await {
+            Either::Left((signal, _loser)) => signal.map(|_value| "approve")?,
+            Either::Right((signal, _loser)) => signal.map(|_value| "reject")?,
+        }
+    };
+
+    directed_step(settings, job, &format!("on-{winner}")).await?;
+    job.signal("close").await?;
+    Ok(winner)
+}
+
+async fn charge_and_ship(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
+    directed_step(settings, job, "charge").await?;
+    job.spawn("ship", "plain", "")?.await?;
+    Ok("done")
+}
+
+async fn order(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
+    let ended = charge_and_ship(settings, job).await;
+    if ended.as_ref().is_err_and(JobError::is_cancelled) {
+        directed_step(settings, job, "refund").await?;
+    }
+    ended
+}
+
+async fn upload(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
+    let uploaded = directed_step(settings, job, "upload").await;
+    directed_step(settings, job, "tidy").await?;
+    uploaded.map(|()| "done")
+}
+
+async fn workflow(settings: Settings, job: Job) -> Result<&'static str, JobError> {
+    match job.text()? {
+        "race" => race(&settings, &job).await,
+        "order" => order(&settings, &job).await,
+        "upload" => upload(&settings, &job).await,
+        other => Err(JobError::permanent(format!("unknown workflow: {other}"))),
+    }
+}
+
 async fn run() -> Result<(), AnyError> {
     let settings: Settings = serde_json::from_str(&env::args().nth(1).unwrap_or_default())?;
     let client = connect(&env::var("QUORATE_URL")?, Duration::from_secs(10))?;
@@ -204,8 +255,9 @@ async fn run() -> Result<(), AnyError> {
         .drain_timeout(Duration::from_millis(settings.drain_ms));
     for capability in ["plain", "generator"] {
         let settings = settings.clone();
-        worker = worker.task(capability, move |job: Job| obey(settings.clone(), job));
+        worker = worker.task(capability, move |job: Job| obey(settings.clone(), job, None));
     }
+    worker = worker.task("workflow", move |job: Job| workflow(settings.clone(), job));
     Ok(worker.run().await?)
 }
 

@@ -26,12 +26,24 @@ from .cases import (
     reading,
     retry_later,
     signals,
+    workflows,
 )
 from .table import CASES, CLUSTER_CASES, STYLES, Case
 from .trial import Subject, Trial
 
 # Importing a module adds its cases. The slowest modules start first.
-MODULES = (network, blocking, signals, retry_later, endings, output, reading, later_release, nodes)
+MODULES = (
+    network,
+    blocking,
+    signals,
+    retry_later,
+    endings,
+    output,
+    reading,
+    later_release,
+    workflows,
+    nodes,
+)
 
 
 def parse_arguments() -> argparse.Namespace:

@@ -24,6 +24,16 @@ A value is `["text", s]`, `["bytes", [n…]]`, `["zeros", count]`, `["json", any
 `["parsed", null]` for the input's JSON, or `["unencodable", name]`. The end of a read is
 `{"end": null}`, or `{"end": "Type: message"}` after an error. The connection closes when the
 handler stops for any reason.
+
+The capability `workflow` runs the fixed workflow that its input names. The function of each of its
+steps connects in the same way, and has the step's name among its facts:
+
+| Input  | Workflow                                                                               |
+|--------|----------------------------------------------------------------------------------------|
+| race   | Races the signals `approve` and `reject` natively, runs a step named `on-` and the     |
+|        | winner, waits for the signal `close`, and returns the winner                           |
+| order  | Runs `charge`, and then the child `ship`, a `plain` task. A cancel runs `refund`.      |
+| upload | Runs `upload`, and then `tidy`, also if `upload` has failed                            |
 """
 
 import base64
@@ -78,6 +88,7 @@ class Job:
         self.id: str = self.facts["id"]
         self.attempt: int = self.facts["attempt"]
         self.worker: str = self.facts["worker"]
+        self.step: str | None = self.facts["step"]
 
     def send(self, step: str, argument: object = None) -> None:
         self._connection.sendall(json.dumps([step, argument]).encode() + b"\n")
@@ -157,7 +168,7 @@ class Trial:
     def worker(
         self, concurrency: int = 4, drain_ms: int = 600_000, tour: bool = False, **env: str
     ) -> Worker:
-        """Starts a worker with the capabilities `plain` and `generator`, behind the proxy.
+        """Starts a worker for `plain`, `generator` and `workflow`, behind the proxy.
 
         With `tour`, the program runs its library's tour instead, and exits.
         """

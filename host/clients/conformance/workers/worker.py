@@ -96,13 +96,14 @@ def value(job: Job, kind: str, content: Any) -> object:
 class Control:
     """A handler's connection to the suite."""
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: Job, step: str | None = None) -> None:
         self.job = job
         self.socket = socket.create_connection(("127.0.0.1", SETTINGS["control"]))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.pending = b""
         facts = {"id": job.id, "attempt": job.attempt, "labels": job.labels, "swarm": job.swarm}
-        self.say(facts | {"worker": SETTINGS["name"], "is_task": job.token is not None})
+        facts |= {"worker": SETTINGS["name"], "is_task": job.token is not None, "step": step}
+        self.say(facts)
 
     def say(self, answer: object = None) -> None:
         self.socket.sendall(json.dumps(answer).encode() + b"\n")
@@ -247,7 +248,11 @@ def generator(job: Job) -> Generator[object, None, object]:
 
 
 async def plain_async(job: Job) -> object:
-    control = Control(job)
+    return await obey(job, None)
+
+
+async def obey(job: Job, step: str | None) -> object:
+    control = Control(job, step)
     with control.socket:
         while (line := await control.next_async())[0] != "return":
             await control.perform_async(*line)
@@ -266,7 +271,44 @@ async def generator_async(job: Job) -> AsyncIterator[object]:
         yield value(job, *line[1])  # An async generator cannot return a value.
 
 
+async def race(job: Job) -> str:
+    signals = {asyncio.create_task(job.signal(name)): name for name in ("approve", "reject")}
+    done, _ = await asyncio.wait(signals, return_when=asyncio.FIRST_COMPLETED)
+    winner = next(name for branch, name in signals.items() if branch in done)
+
+    await directed_step(job, f"on-{winner}")
+    await job.signal("close")
+    return winner
+
+
+async def order(job: Job) -> str:
+    try:
+        await directed_step(job, "charge")
+        await job.spawn("ship", "plain", "")
+    except quorate.Cancelled:
+        await directed_step(job, "refund")
+        raise
+    return "done"
+
+
+async def upload(job: Job) -> str:
+    try:
+        await directed_step(job, "upload")
+    finally:
+        await directed_step(job, "tidy")
+    return "done"
+
+
+async def directed_step(job: Job, name: str) -> None:
+    await job.step(name, obey, job, name)
+
+
+async def workflow(job: Job) -> str:
+    return await {"race": race, "order": order, "upload": upload}[job.text](job)
+
+
 def serve() -> None:
+    worker.task("workflow")(workflow)
     if SETTINGS["style"] == "async":
         worker.task("plain")(plain_async)
         worker.task("generator")(generator_async)

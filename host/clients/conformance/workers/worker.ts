@@ -96,12 +96,12 @@ async function read(step: string, [url, name, limit]: [string, string, number], 
   }
 }
 
-async function* generator(job: quorate.Job): AsyncGenerator<unknown, unknown> {
+async function* obey(job: quorate.Job, stepName: string | null): AsyncGenerator<unknown, unknown> {
   const socket = connect({ host: "127.0.0.1", port: settings.control, noDelay: true });
   const lines = createInterface(socket)[Symbol.asyncIterator]();
   const say: Say = (answer = null) => socket.write(`${JSON.stringify(answer)}\n`);
   const { id, attempt, labels, swarm, token } = job;
-  say({ id, attempt, labels, swarm, worker: worker.name, is_task: token !== undefined });
+  say({ id, attempt, labels, swarm, worker: worker.name, is_task: token !== undefined, step: stepName });
   try {
     for (;;) {
       const [step, argument] = JSON.parse((await lines.next()).value);
@@ -155,6 +155,44 @@ async function* generator(job: quorate.Job): AsyncGenerator<unknown, unknown> {
   }
 }
 
-worker.task("plain", async (job) => (await generator(job).next()).value);
-worker.task("generator", generator);
+async function race(job: quorate.TaskJob): Promise<string> {
+  const signals = ["approve", "reject"].map((name) => job.waitForSignal(name).then(() => name));
+  const winner = await Promise.race(signals);
+
+  await directedStep(job, `on-${winner}`);
+  await job.waitForSignal("close");
+  return winner;
+}
+
+async function order(job: quorate.TaskJob): Promise<string> {
+  try {
+    await directedStep(job, "charge");
+    await job.spawn("ship", "plain", "");
+  } catch (error) {
+    if (error instanceof quorate.CancelledError) await directedStep(job, "refund");
+    throw error;
+  }
+  return "done";
+}
+
+async function upload(job: quorate.TaskJob): Promise<string> {
+  try {
+    await directedStep(job, "upload");
+  } finally {
+    await directedStep(job, "tidy");
+  }
+  return "done";
+}
+
+async function directedStep(job: quorate.TaskJob, name: string): Promise<void> {
+  await job.step(name, async () => void (await obey(job, name).next()));
+}
+
+const workflows = { race, order, upload };
+
+worker.task("plain", async (job) => (await obey(job, null).next()).value);
+worker.task("generator", async function* (job) {
+  return yield* obey(job, null);
+});
+worker.task("workflow", (job) => workflows[job.text as keyof typeof workflows](job));
 await (settings.tour ? tour(settings.name) : worker.run());

@@ -1,0 +1,92 @@
+"""Fixed workflows, which `trial.py` describes. The checker in `replay` runs random ones."""
+
+from ..api import Json, expect
+from ..table import case
+from ..trial import Job, Trial
+
+HOUR_MS = 3_600_000
+
+
+def step(t: Trial, id: str, name: str) -> Job:
+    """Waits for the next handler, which must be the function of this step."""
+    job = t.job(id)
+    expect(job.step, name)
+    return job
+
+
+def signal(t: Trial, id: str, name: str) -> None:
+    t.api.json("PUT", f"/v1/tasks/{id}/signals/{name}", {"value": name})
+
+
+def await_suspension(t: Trial, id: str, on: str) -> None:
+    t.until(f"a wait for {on}", lambda: on in (t.task(id).get("waiting") or {}).get("on", []))
+
+
+def journal(t: Trial, id: str) -> dict[str, Json]:
+    entries = t.api.json("GET", f"/v1/tasks/{id}/journal")["entries"]
+    return {entry["name"]: entry for entry in entries}
+
+
+@case()
+def race_keeps_its_first_winner(t: Trial) -> None:
+    t.worker()
+    id = t.submit("workflow", b"race")
+    await_suspension(t, id, "reject")
+    signal(t, id, "reject")
+    step(t, id, "on-reject").finish()
+
+    # The replay finds both signals, and asks for the later one first.
+    await_suspension(t, id, "close")
+    signal(t, id, "approve")
+    signal(t, id, "close")
+    expect(t.result(id, attempts=None), b"reject")
+
+
+@case()
+def cancel_during_a_step_stops_the_next_spawn(t: Trial) -> None:
+    t.worker()
+    id = t.submit("workflow", b"order")
+    charge = step(t, id, "charge")
+    t.api.json("POST", f"/v1/tasks/{id}/cancel?grace_ms={HOUR_MS}")
+    charge.finish()
+
+    step(t, id, "refund").finish()
+    t.await_state(id, "cancelled")
+    expect({"charge", "ship", "refund"} & journal(t, id).keys(), {"charge", "refund"})
+
+
+@case()
+def signal_with_the_name_of_a_later_step_breaks_nothing(t: Trial) -> None:
+    t.worker()
+    id = t.submit("workflow", b"upload")
+    upload = step(t, id, "upload")
+    signal(t, id, "tidy")
+    upload.finish()
+
+    t.complete(step(t, id, "tidy"))
+    expect(journal(t, id)["tidy"]["kind"], "step")
+
+
+@case()
+def retry_later_defers_without_running_the_cleanup(t: Trial) -> None:
+    t.worker()
+    id = t.submit("workflow", b"upload", retry={"attempts_max": 1})
+    step(t, id, "upload").send("retry-later", 10)
+
+    step(t, id, "upload").finish()
+    t.complete(step(t, id, "tidy"), attempts=2)
+    expect(t.task(id)["failures"], 0)
+
+
+@case()
+def retry_from_a_step_repeats_it_and_its_cleanup(t: Trial) -> None:
+    t.worker()
+    id = t.submit("workflow", b"upload", retry={"attempts_max": 1})
+    step(t, id, "upload").send("raise", ["error", "the disk is full"])
+    step(t, id, "tidy").finish()
+    error = t.await_state(id, "dead-letter")["error"]
+    assert "the disk is full" in error and "--from upload" in error, error
+
+    t.api.json("POST", f"/v1/tasks/{id}/retry?from=upload")
+    step(t, id, "upload").finish()
+    t.complete(step(t, id, "tidy"), attempts=None)
