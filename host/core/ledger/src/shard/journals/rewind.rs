@@ -1,9 +1,11 @@
 //! Takes a journal back to the time before one of its entries, so that a retry repeats that entry.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_types::error::legacy::names_failed_step;
 use quorate_types::workflow::{EntryKind, JournalEntry, note};
-use quorate_types::{Payload, RequestError};
+use quorate_types::{Payload, RequestError, TaskId};
 
 use super::records::Entry;
 use super::table::Journals;
@@ -23,20 +25,18 @@ fn began_after(entry: &Entry, from: &JournalEntry) -> bool {
     )
 }
 
-/// Whether a retry from `from` removes this entry. A signal's value came from outside, so it stays.
+/// Whether a retry from `from` removes this entry. A signal's value came from outside, so it stays,
+/// and code that has been patched must not take its old path again.
 fn is_forgotten(entry: &Entry, from: &JournalEntry) -> bool {
-    let JournalEntry { name, kind, value, .. } = &entry.content;
-    let is_from_outside = matches!(kind, EntryKind::Dependency | EntryKind::Cancel)
-        || (*kind == EntryKind::Signal && value.is_some());
-    !is_from_outside && (*name == from.name || began_after(entry, from))
+    let JournalEntry { name, kind, .. } = &entry.content;
+    let is_kept = matches!(kind, EntryKind::Dependency | EntryKind::Cancel)
+        || is_received_signal(entry)
+        || name.starts_with(note::PATCH);
+    !is_kept && (*name == from.name || began_after(entry, from))
 }
 
-/// Whether the task's last attempt ended with the failure of this step, in any client's quotes.
-fn has_failed_at(task: &Task, step: &str) -> bool {
-    let error = task.progress().error.as_deref().unwrap_or_default();
-    ['`', '"', '\'']
-        .iter()
-        .any(|quote| error.contains(&format!("step {quote}{step}{quote} failed")))
+fn is_received_signal(entry: &Entry) -> bool {
+    entry.content.kind == EntryKind::Signal && entry.content.value.is_some()
 }
 
 impl Journals {
@@ -51,7 +51,7 @@ impl Journals {
         let stored = self.entry(id, name).map(|entry| &entry.content);
         let Some(from) = stored.filter(|entry| entry.is_from_handler()).cloned() else {
             // Such a failure was never recorded, so any retry starts there.
-            if has_failed_at(task, name) {
+            if task.progress().error.as_deref().is_some_and(|it| names_failed_step(it, name)) {
                 return Ok(());
             }
             return Err(RequestError::Invalid(clip(format!(
@@ -69,6 +69,7 @@ impl Journals {
                 self.cancel_by(cx, child, cx.at.now, "its parent was retried from an earlier step");
             }
         }
+        self.forget_waits_after(cx, id, &from);
         for prefix in [note::RUNNING, note::RETRY, note::DIVERGED] {
             self.drop_notes(id, prefix, cx.store.blobs_mut());
         }
@@ -78,5 +79,16 @@ impl Journals {
         mark.content.settled = Some(cx.at.now);
         self.append_entry(mark, cx.store.blobs_mut());
         Ok(())
+    }
+
+    /// Turns the kept signals into early ones. Otherwise they would show the handler that an earlier
+    /// attempt got further, and `patched` would be false on the way there.
+    fn forget_waits_after(&mut self, cx: &mut Ctx<'_>, id: TaskId, from: &JournalEntry) {
+        let is_later = |entry: &&Entry| is_received_signal(entry) && began_after(entry, from);
+        let signals: Vec<Entry> = self.entries(id, 0).filter(is_later).cloned().collect();
+        for mut signal in signals {
+            signal.content.created = signal.content.settled.unwrap_or(signal.content.created);
+            self.store_entry(Arc::new(signal), cx.store.blobs_mut());
+        }
     }
 }

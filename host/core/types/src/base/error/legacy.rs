@@ -30,6 +30,11 @@ pub const FENCED: &str = "its standby `";
 /// Stored: the start of the outcome of an attempt that its worker deferred.
 pub const DEFERRED: &str = "deferred";
 
+/// Stored: whether a worker's reason for a failed attempt names this step, in any client's quotes.
+pub fn names_failed_step(reason: &str, step: &str) -> bool {
+    ['`', '"', '\''].iter().any(|it| reason.contains(&format!("step {it}{step}{it} failed")))
+}
+
 /// Whether a reason without a code has the wording of `code`.
 pub(crate) fn has_wording_of(code: ErrorCode, reason: &str) -> bool {
     if code == ErrorCode::NeedsUpgrade {

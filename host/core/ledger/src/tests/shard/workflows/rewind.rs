@@ -18,14 +18,16 @@ fn retry_forgets_what_began_after_the_step_and_keeps_signals() {
     run.write_with_notes(adds(lease, [NewEntry { began_after, ..step("beside", "") }]));
     run.write_with_notes(adds(lease, [step("tidy", ""), spawn("c", task(&["work"]), true)]));
     run.write_with_notes(adds(lease, [expect("got", None), expect("open", None)]));
-    run.apply(signal(id, "got", "kept"));
+    run.write_with_notes(adds(lease, [step("$patch/0/p", "true")]));
+    run.wait(Duration::from_millis(5)).apply(signal(id, "got", "kept"));
     run.apply(fail(id, token, false));
     let child = run.child(id, "c");
 
     run.apply(retry_from(id, "upload"));
     run.restart();
 
-    assert_eq!(run.names(id), ["before", "beside", "got", "$rewound"]);
+    assert_eq!(run.names(id), ["before", "beside", "$patch/0/p", "got", "$rewound"]);
+    assert!(run.entry(id, "got").is_early_signal(), "nothing has asked for it yet");
     assert_eq!([id, child].map(|id| run.state(id)), [Queued, Cancelled]);
 }
 
