@@ -155,7 +155,8 @@ fn table(why: &TaskExplanation, first: u32) -> Table {
             .note("suspected of crashing its worker; it runs alone after a second loss".to_owned());
     }
     if let Some(waits) = &why.history.waits {
-        table.note(format!("waiting: {waits}"));
+        let is_running = why.history.decisions.last().is_some_and(|last| last.ended.is_none());
+        table.note(if is_running { waits.clone() } else { format!("waiting: {waits}") });
     }
     table
 }
