@@ -66,9 +66,10 @@ impl Interpreter {
     }
 
     fn ask(&self, node: &Node, is_undoing: bool) -> String {
-        let name = match node.op {
-            Op::Signal => format!("g{}", self.signals.fetch_add(1, Ordering::Relaxed)),
-            _ => format!("n{}", self.entries.fetch_add(1, Ordering::Relaxed)),
+        let name = if matches!(node.op, Op::Signal) {
+            format!("g{}", self.signals.fetch_add(1, Ordering::Relaxed))
+        } else {
+            format!("n{}", self.entries.fetch_add(1, Ordering::Relaxed))
         };
         self.log(if is_undoing { "undo" } else { "ask" }, &name, "");
         name
@@ -89,6 +90,7 @@ impl Interpreter {
         outcome.map(drop)
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only leaves get here")]
     async fn perform(&self, node: &Node, name: &str) -> Result<String, JobError> {
         let job = &self.job;
         let duration = Duration::from_millis(node.amount);

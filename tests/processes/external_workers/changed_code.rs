@@ -5,7 +5,8 @@ use std::time::Duration;
 use quorate_client::{Job, JobError, Worker};
 use quorate_types::service::Consistency::Linearizable;
 
-use super::flow::{Effects, Setup, spec};
+use super::flow::{DAY, Effects, Setup, spec};
+use crate::harness::finished;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Release {
@@ -83,4 +84,24 @@ async fn divergence_is_a_warning_and_stops_a_strict_task_before_its_new_work() {
     let lenient = setup.submit("").await;
     setup.completed(lenient, "pay").await;
     setup.cluster.exits(&format!("task why {lenient}"), 0, &["warning", reason]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn divergence_leaves_the_compensation_to_a_later_attempt() {
+    let setup = Setup::start(|job, effects| async move {
+        if job.attempt != 2 {
+            effects.step(&job, "reserve").await?;
+        }
+        let cancelled = job.signal("go").await.expect_err("nothing sends it");
+        job.step("refund", || async { Ok(effects.note(&format!("refund@{}", job.attempt))) })
+            .await?;
+        Err(cancelled)
+    })
+    .await;
+    let id = setup.client.submit(spec("strict", "")).await.expect("submitted").id;
+    setup.suspended_on(id, "go").await;
+
+    setup.client.cancel_within(id, DAY).await.expect("cancelling");
+    finished(&setup.client, id).await;
+    assert_eq!(setup.effects.list(), "reserve refund@3");
 }

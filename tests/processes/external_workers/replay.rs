@@ -175,21 +175,47 @@ async fn book(job: &Job, effects: &Effects, name: &str) -> Result<String, JobErr
 #[tokio::test(flavor = "multi_thread")]
 async fn cancel_interrupts_every_branch() {
     let setup = Setup::start(|job, effects| async move {
-        let (car, room) = join(book(&job, &effects, "car"), book(&job, &effects, "room")).await;
-        car.and(room)
+        let (car, hotel) = join(book(&job, &effects, "car"), book(&job, &effects, "hotel")).await;
+        car.and(hotel)
     })
     .await;
     let id = setup.submit("").await;
-    setup.suspended_on(id, "car room").await;
+    setup.suspended_on(id, "car hotel").await;
 
     setup.client.cancel_within(id, DAY).await.expect("cancelling");
-    setup.suspended_on(id, "car-released room-released").await;
-    for name in ["room", "car", "room-released", "car-released"] {
+    setup.suspended_on(id, "car-released hotel-released").await;
+    for name in ["hotel", "car", "hotel-released"] {
         setup.signal(id, name, "").await;
     }
+    setup.suspended_on(id, "car-released").await;
+    setup.signal(id, "car-released", "").await;
 
     assert_eq!(finished(&setup.client, id).await.state, TaskState::Cancelled);
-    assert_eq!(setup.effects.list(), "refund-room refund-car");
+    assert_eq!(setup.effects.list(), "refund-hotel refund-car");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compensation_can_wait_for_a_child_that_is_still_running() {
+    let setup = Setup::start(|job, effects| async move {
+        if job.text()? == "child" {
+            job.signal("never").await.ok();
+            return Ok(job.signal("delivered").await?.name);
+        }
+        let ship = job.spawn("ship", "flow", "child")?;
+        let cancelled = ship.clone().await.expect_err("cancelled");
+        effects.note(if ship.await.is_ok() { "shipped" } else { "refund" });
+        Err(cancelled)
+    })
+    .await;
+    let id = setup.submit("").await;
+    setup.suspended_on(id, "ship").await;
+    let child = setup.client.tree(id, 2, Linearizable).await.expect("the tree").tasks[1].id;
+    setup.suspended_on(child, "never").await;
+
+    setup.client.cancel_within(id, DAY).await.expect("cancelling");
+    setup.suspended_on(child, "delivered").await;
+    setup.suspended_on(id, "ship").await;
+    assert_eq!(setup.effects.list(), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -79,6 +79,26 @@ async fn retry_from_a_step_is_not_answered_from_the_cached_journal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn retry_drops_a_cached_child_that_it_spawns_again() {
+    let setup = Setup::start(|job, _effects| async move {
+        let child = job.spawn("part", if job.attempt == 1 { "absent" } else { "copy" }, "again")?;
+        for number in 0..20 {
+            job.step(format!("step/{number}"), || async { Ok(()) }).await?;
+        }
+        Ok(child.await?.text()?.to_owned())
+    })
+    .await;
+    let id = setup.submit("").await;
+    setup.suspended_on(id, "part").await;
+    let child = setup.client.tree(id, 2, Linearizable).await.expect("the tree").tasks[1].id;
+
+    for command in [format!("cancel {id}"), format!("rm {child}"), format!("retry {id}")] {
+        setup.cluster.run(&format!("task {command}"));
+    }
+    setup.completed(id, "again").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn result_that_cannot_be_stored_is_not_a_failed_step() {
     let setup = Setup::start(|job, effects| async move {
         let charged = job.step("charge", || async { Ok(BTreeMap::from([((1, 2), 3)])) }).await;

@@ -139,8 +139,8 @@ impl Attempts {
     }
 
     fn open_run(&self, LeaseGrant { lease, spec }: &LeaseGrant) -> OpenRun {
-        let handler = self.functions.find(&spec.capabilities);
-        let mode = handler.map_or(Mode::Lenient, |(_capability, handler)| handler.mode);
+        let served = self.functions.find(&spec.capabilities);
+        let mode = served.map_or(Mode::Lenient, |(_capability, served)| served.mode);
         let LeaseView { task, token, attempt: number, .. } = *lease;
         Run::open(&self.link, &Attempt { task, spec, token, number, mode })
     }
@@ -326,10 +326,10 @@ impl Attempts {
         on_outage: OnOutage,
         mut job: Job,
     ) -> Result<Bytes, JobError> {
-        let (capability, handler) = self.functions.find(wanted)?;
+        let (capability, served) = self.functions.find(wanted)?;
         job.capability = capability.clone();
         job.data = load(&self.client, input.clone(), on_outage).await?;
-        slot.run(Arc::clone(&handler.function), job).await
+        slot.run(Arc::clone(&served.function), job).await
     }
 
     async fn store(&self, data: Bytes) -> Result<Payload, JobError> {

@@ -14,13 +14,14 @@ use super::workflow::Mode;
 pub(super) type Function =
     Arc<dyn Fn(Job) -> BoxFuture<'static, Result<Bytes, JobError>> + Send + Sync>;
 
-pub(super) struct Handler {
+/// A capability's function, and the response to a divergence of its replays.
+pub(super) struct Served {
     pub(super) function: Function,
     pub(super) mode: Mode,
 }
 
 #[derive(Default)]
-pub(super) struct Functions(BTreeMap<String, Handler>);
+pub(super) struct Functions(BTreeMap<String, Served>);
 
 impl Functions {
     pub(super) fn insert<F, Fut, T>(&mut self, capability: String, mode: Mode, function: F)
@@ -32,7 +33,7 @@ impl Functions {
         let function: Function = Arc::new(move |job: Job| {
             function(job).map(|outcome| outcome.map(Into::<Bytes>::into)).boxed()
         });
-        self.0.insert(capability, Handler { function, mode });
+        self.0.insert(capability, Served { function, mode });
     }
 
     pub(super) fn capabilities(&self) -> Vec<String> {
@@ -40,7 +41,7 @@ impl Functions {
     }
 
     /// The function for a job that requires these capabilities, and the one that it serves.
-    pub(super) fn find(&self, wanted: &[String]) -> Result<(&String, &Handler), JobError> {
+    pub(super) fn find(&self, wanted: &[String]) -> Result<(&String, &Served), JobError> {
         // Any agent may get a task that names no capability.
         let found = if wanted.is_empty() {
             self.0.first_key_value()

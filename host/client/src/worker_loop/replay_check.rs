@@ -26,7 +26,7 @@ use crate::error::ClientError;
 const RUNS_MAX: usize = 16;
 const PAGE_TASKS: u32 = 1000;
 /// The time in which a replay has to reach the end of its journal.
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A waiting run that would not continue faithfully. See
 /// [`Worker::check_replay`](crate::Worker::check_replay).
@@ -101,7 +101,7 @@ async fn check_one(
     functions: &Functions,
     task: TaskView,
 ) -> Result<Option<ReplayProblem>, ClientError> {
-    let Ok((capability, _handler)) = functions.find(&task.spec.capabilities) else {
+    let Ok((capability, _served)) = functions.find(&task.spec.capabilities) else {
         return Ok(None);
     };
     let reason = match timeout(REPLAY_TIMEOUT, replay(client, link, functions, &task)).await {
@@ -129,7 +129,7 @@ async fn replay(
     task: &TaskView,
 ) -> Result<(), JobError> {
     let spec = &task.spec;
-    let (capability, handler) = functions.find(&spec.capabilities)?;
+    let (capability, served) = functions.find(&spec.capabilities)?;
     // No lease has the token 0, so the cluster would refuse any write.
     let token = Token(0);
     let number = task.attempts.saturating_add(1);
@@ -149,7 +149,7 @@ async fn replay(
     };
     let slot = Slots::new(1).take().await;
     let function = async {
-        let outcome = slot.run(Arc::clone(&handler.function), job).await;
+        let outcome = slot.run(Arc::clone(&served.function), job).await;
         run.finish(outcome).await.map(drop)
     };
 

@@ -2,14 +2,35 @@
 
 import asyncio
 import unittest
+from unittest import mock
 
 from test_workflows import WAIT, Case, cluster
+from waiting import until
 
 from quorate import Cancelled, ChildFailed
+from quorate._workflow.journal import Addition, Journal
 
 
 def setUpModule():
     unittest.enterModuleContext(cluster)
+
+
+class Writes(unittest.IsolatedAsyncioTestCase):
+    async def test_child_from_before_a_cancel_does_not_share_a_write_with_the_compensation(self):
+        link = mock.AsyncMock()
+        link.write.return_value = {"suspended": False, "entries": [], "more": False}
+        link.store.return_value = {"text": ""}
+        journal = Journal("t1", 1, lambda: link, lambda: None)
+
+        journal.add(Addition("ship", "child", {"child": {}}, b""))
+        journal._merge([{"name": "$cancel", "kind": "cancel", "seq": 1}])
+        journal.add(Addition("$interrupted", "step", {}, b""))
+        journal.add(Addition("refund", "child", {"child": {}}, b""))
+        await journal.flush()
+
+        bodies = [call.args[0] for call in link.write.call_args_list]
+        writes = [(body["after"], [one["name"] for one in body["entries"]]) for body in bodies]
+        self.assertEqual(writes, [(0, ["ship"]), (1, ["$interrupted", "refund"])])
 
 
 class GracefulCancels(Case):
@@ -166,3 +187,44 @@ class GracefulCancels(Case):
         self.suspended(id, "$retry/0/call")
         self.client.cancel(id, grace=WAIT)
         self.assertEqual((self.ended(id).state, self.ran), ("cancelled", ["down", "undo"]))
+
+    def test_step_gets_no_further_try_once_its_worker_knows_of_the_cancel(self):
+        async def order(job):
+            def charge():
+                self.cancel_during(job.id, "charge")
+                # The worker learns of the cancel when it notes the running step.
+                until(lambda: "$running/charge" in self.journal(job.id))
+                raise OSError("down")
+
+            await job.step("charge", charge, retries=5, backoff=0.5)
+
+        task = self.ended(self.start(order))
+        self.assertEqual(task.state, "cancelled")
+        self.assertLessEqual(len(self.ran), 2)
+
+    def test_divergence_leaves_the_compensation_to_a_later_attempt(self):
+        async def order(job):
+            try:
+                if job.attempt != 2:
+                    await job.step("reserve", int)
+                await job.signal("go")
+            except Cancelled:
+                await job.step("refund", self.note, f"refund {job.attempt}")
+                raise
+
+        self.serve(order, strict=True)
+        id = self.submit("order")
+        self.suspended(id, "go")
+        self.client.cancel(id, grace=WAIT)
+        self.assertEqual((self.ended(id).state, self.ran), ("cancelled", ["refund 3"]))
+
+    def test_cancel_in_a_task_group_is_the_first_line_of_the_error(self):
+        async def grouped(job):
+            async with asyncio.TaskGroup() as group:
+                for name in "ab":
+                    group.create_task(job.signal(name))
+
+        id = self.start(grouped)
+        self.suspended(id, "a", "b")
+        self.client.cancel(id, grace=WAIT)
+        self.assertIn("was cancelled at 'a'", self.ended(id).error.splitlines()[0])

@@ -45,6 +45,49 @@ class Divergence(Case):
         self.assertIn("ended without asking for the recorded 'charge'", self.ended(id).error)
 
 
+class Answers(Case):
+    def test_step_that_ends_late_does_not_change_an_answer(self):
+        def sync():
+            if "deploy" not in self.ran:
+                raise OSError("down")
+
+        async def charge(job):
+            await job.step("quote", int)
+            is_new = "deploy" in self.ran and await job.patched("v2")
+            await job.step("new" if is_new else "old", self.note, "charge")
+            await job.signal("go")
+
+        async def order(job):
+            await asyncio.gather(job.step("sync", sync, retries=5, backoff=600), charge(job))
+
+        self.serve(order)
+        id = self.submit("order")
+        self.suspended(id, "$retry/0/sync", "go")
+        self.note("deploy")
+        self.skip_time(600)
+        self.wake(id, "go")
+        self.assertEqual((self.ended(id).state, self.ran), ("completed", ["charge", "deploy"]))
+
+    def test_retry_from_a_step_takes_the_new_path_despite_a_kept_signal(self):
+        async def order(job):
+            await job.step("quote", int)
+            path = "new" if "deploy" in self.ran and await job.patched("v2") else "old"
+            await job.step(path, self.note, path)
+            await job.signal("approve")
+            await job.signal("close")
+
+        self.serve(order, strict=True)
+        id = self.submit("order")
+        self.wake(id, "approve")
+        for _ in range(2):
+            self.suspended(id, "close")
+            self.client.cancel(id)
+            self.note("deploy")
+            self.client.retry(id, from_step="quote")
+        self.suspended(id, "close")
+        self.assertEqual(self.ran, ["old", "deploy", "new", "deploy", "new"])
+
+
 class Deploys(Case):
     """A loop has handled 20 messages, and the new code sends a mail after each."""
 

@@ -126,6 +126,29 @@ class NativeTimers(Case):
 
         self.assert_only_the_fallback_ran(self.start_quoting(quote))
 
+    def test_main_path_that_only_spawns_is_not_taken_either(self):
+        def quote():
+            self.begun.set()
+            return self.released.wait(WAIT)
+
+        async def quoting(job):
+            step = asyncio.ensure_future(job.step("quote", quote))
+            if job.attempt == 1:
+                await asyncio.to_thread(self.begun.wait, WAIT)
+                await asyncio.wait([step], timeout=0.05)
+                await job.step("fallback", self.released.set)
+                await step
+                await job.signal("go")
+            await step
+            job.spawn("main", "absent", detached=True)
+
+        self.begun = threading.Event()
+        self.released = threading.Event()
+        id = self.start(quoting)
+        self.wake(id, "go")
+        self.assertRegex(self.ended(id).error, "diverged.*'main'.*'fallback'.*native timers")
+        self.assertNotIn("main", self.journal(id))
+
     def test_step_that_its_timer_cancelled_does_not_take_the_main_path(self):
         async def quote():
             if not self.begun.is_set():

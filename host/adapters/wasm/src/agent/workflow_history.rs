@@ -2,21 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_types::Time;
 use quorate_types::workflow::{EntryKind, JournalEntry};
 
 #[derive(Default)]
 pub(super) struct History {
     /// The recorded steps and children that this attempt has not asked for.
     unasked: BTreeSet<String>,
-    /// The entry that the agent created last, until this attempt asks for it.
-    last: Option<(Time, String)>,
+    /// Those, and the signals and sleeps.
+    ahead: BTreeSet<String>,
     /// The number of calls of `patched`, by name.
     patches: BTreeMap<String, u32>,
 }
 
 impl History {
-    /// Takes the entries of the stored journal, in the order of their `seq`.
+    /// Takes the entries of the stored journal.
     pub(super) fn on_recorded(&mut self, entry: &JournalEntry) {
         if !entry.is_from_handler() {
             return;
@@ -25,19 +24,17 @@ impl History {
         if matches!(entry.kind, EntryKind::Step | EntryKind::Child) {
             self.unasked.insert(entry.name.clone());
         }
-        if self.last.as_ref().is_none_or(|(created, _name)| *created <= entry.created) {
-            self.last = Some((entry.created, entry.name.clone()));
-        }
+        self.ahead.insert(entry.name.clone());
     }
 
     pub(super) fn on_asked(&mut self, name: &str) {
         self.unasked.remove(name);
-        self.last.take_if(|(_created, last)| last == name);
+        self.ahead.remove(name);
     }
 
     /// Whether an earlier attempt got further than this one has.
-    pub(super) const fn is_in_past(&self) -> bool {
-        self.last.is_some()
+    pub(super) fn is_in_past(&self) -> bool {
+        !self.ahead.is_empty()
     }
 
     /// Returns the number of earlier calls of `patched` with this name.

@@ -203,7 +203,7 @@ impl Run {
         self.claimed.insert(name.to_owned(), kind);
         self.history.on_asked(name);
         if stored.is_none() {
-            self.judge(name)?;
+            self.check_path(name)?;
         }
         self.go_on();
         Ok(stored.is_some())
@@ -216,7 +216,7 @@ impl Run {
     }
 
     /// Warns or fails if beginning `new` skips recorded work.
-    fn judge(&mut self, new: &str) -> Result<(), Fault> {
+    fn check_path(&mut self, new: &str) -> Result<(), Fault> {
         let Some(message) = self.history.divergence(new) else { return Ok(()) };
         if self.is_strict {
             self.divergence = Some(message);

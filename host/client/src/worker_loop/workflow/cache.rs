@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_journal_makes_room() {
+    fn oldest_journal_is_dropped_first() {
         let mut cache = Cache::default();
         let task = |number| TaskId::new(0, number);
         for number in 1..=3 {

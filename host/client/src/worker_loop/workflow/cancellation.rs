@@ -1,4 +1,4 @@
-//! What an attempt knows of a graceful cancel, and of the place where that interrupts the function.
+//! A graceful cancel, and the place at which it interrupts the function.
 
 use std::time::{Duration, SystemTime};
 

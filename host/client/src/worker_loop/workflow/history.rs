@@ -30,8 +30,8 @@ struct Mark {
 pub(super) struct History {
     /// The recorded steps and children that this attempt has not asked for.
     unasked: BTreeSet<String>,
-    /// The entry that the function created last, until this attempt asks for it.
-    last: Option<String>,
+    /// Those, and the signals and sleeps.
+    ahead: BTreeSet<String>,
     /// The calls of `patched` in this attempt, by name.
     patches: BTreeMap<String, u32>,
     /// The failed tries of each step that has backed off.
@@ -44,11 +44,10 @@ pub(super) struct History {
 impl History {
     pub(super) fn new(entries: &Entries) -> Self {
         let own = || entries.values().filter(|entry| entry.is_from_handler());
-        let last = own().max_by_key(|entry| (entry.created, entry.seq));
         let work = own().filter(|entry| matches!(entry.kind, EntryKind::Step | EntryKind::Child));
         let mut history = Self {
             unasked: work.map(|entry| entry.name.clone()).collect(),
-            last: last.map(|entry| entry.name.clone()),
+            ahead: own().map(|entry| entry.name.clone()).collect(),
             ..Self::default()
         };
 
@@ -72,7 +71,7 @@ impl History {
     pub(super) fn on_asked(&mut self, name: &str) {
         self.unasked.remove(name);
         self.marks.remove(name);
-        self.last.take_if(|last| last == name);
+        self.ahead.remove(name);
     }
 
     /// A recorded step or child that the function has not asked for.
@@ -81,8 +80,8 @@ impl History {
     }
 
     /// Whether an earlier attempt got further than this one has.
-    pub(super) const fn is_behind(&self) -> bool {
-        self.last.is_some()
+    pub(super) fn is_behind(&self) -> bool {
+        !self.ahead.is_empty()
     }
 
     pub(super) fn tries(&self, step: &str) -> u32 {
@@ -143,13 +142,13 @@ impl History {
         )))
     }
 
-    /// Judges a checked replay, which can go no further, or has ended with `error`.
+    /// The divergence, if any, of a checked replay, which can go no further, or has ended with `error`.
     pub(super) fn verdict(
         &self,
         new: Option<&str>,
         error: Option<&JobError>,
     ) -> Result<(), JobError> {
-        let Some(missing) = self.last.as_ref().or(self.skipped()) else { return Ok(()) };
+        let Some(missing) = self.skipped().or(self.ahead.first()) else { return Ok(()) };
         Err(JobError::permanent(match (new, error) {
             (Some(new), _) => format!(
                 "it would begin `{new}` in its past, before it asks for the recorded `{missing}`; \

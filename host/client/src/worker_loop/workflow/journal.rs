@@ -153,9 +153,9 @@ impl Journal {
         self.buffer.push_back(addition);
     }
 
-    /// Takes the next addition that the journal lacks.
-    pub(super) fn take(&mut self) -> Result<Option<Addition>, JobError> {
-        while let Some(next) = self.buffer.pop_front() {
+    /// Takes the next addition that the journal lacks, unless its name is `end`.
+    pub(super) fn take(&mut self, end: Option<&str>) -> Result<Option<Addition>, JobError> {
+        while let Some(next) = self.buffer.pop_front_if(|next| Some(next.name.as_str()) != end) {
             let is_stored = self.entry(&next.name, next.content.kind())?.is_some();
             let is_update =
                 matches!(next.content, Content::Handled) || next.name.starts_with(note::RUNNING);

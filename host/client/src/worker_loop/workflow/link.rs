@@ -11,7 +11,7 @@ use quorate_types::{ErrorCode, TaskId};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::cache::Cache;
+use super::cache::{Cache, Cached};
 use super::journal::Entries;
 use crate::client::Client;
 use crate::error::ClientError;
@@ -46,15 +46,25 @@ impl Link {
     /// Reads a whole journal, or only the changes since this worker last had the task.
     pub(super) async fn load(&self, task: TaskId) -> Result<Vec<JournalEntry>, JobError> {
         let cached = self.memory().cache.take(task);
-        if let Some(cached) = cached {
-            let changed = self.changes(task, cached.anchor.seq.saturating_sub(1)).await?;
-            let is_rewound = changed.iter().any(|entry| entry.name == note::REWOUND);
-            // A restored backup may have an earlier journal, or another task with this id.
-            if changed.first() == Some(&cached.anchor) && !is_rewound {
-                return Ok(cached.entries.into_values().chain(changed).collect());
-            }
+        let Some(Cached { mut entries, anchor, .. }) = cached else {
+            return self.changes(task, 0).await;
+        };
+
+        let mut changed = self.changes(task, anchor.seq.saturating_sub(1)).await?;
+        let is_rewound = changed.iter().any(|entry| entry.name == note::REWOUND);
+        // A restored backup may have an earlier journal, or another task with this id.
+        if is_rewound || changed.first() != Some(&anchor) {
+            return self.changes(task, 0).await;
         }
-        self.changes(task, 0).await
+
+        // A retry removes a child that failed meanwhile and cannot be retried, and leaves no trace.
+        changed.iter().for_each(|entry| _ = entries.remove(&entry.name));
+        let pending = entries.values().filter(|it| it.task.is_some() && it.settled.is_none());
+        let start = pending.map(|child| child.seq).fold(anchor.seq, u64::min);
+        if start < anchor.seq {
+            changed = self.changes(task, start.saturating_sub(1)).await?;
+        }
+        Ok(entries.into_values().filter(|entry| entry.seq < start).chain(changed).collect())
     }
 
     /// Reads all pages, so that the function never sees a part of the changes.

@@ -34,7 +34,7 @@ use crate::worker_loop::failure::JobError;
 
 /// The time for which a failure waits for the running steps. `try_join!` drops them when it gets
 /// the failure, and the next attempt would then repeat their side effects.
-const FAILURE_PATIENCE: Duration = Duration::from_secs(10);
+const FAILURE_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The response to a replay that leaves the journal's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub(super) struct Scheduler {
     pub(super) needs_journal: bool,
     /// Whether a method was polled outside the function's own future. No order holds then.
     pub(super) has_threads: bool,
-    is_judged: bool,
+    is_checked: bool,
     /// The time at which a branch last went on or began to wait.
     pub(super) active_at: Instant,
     /// The time at which the scheduler has to go on, even if nothing happens.
@@ -112,7 +112,7 @@ impl Scheduler {
             is_replay,
             needs_journal: false,
             has_threads: false,
-            is_judged: false,
+            is_checked: false,
             active_at: Instant::now(),
             alarm: None,
             fetch: None,
@@ -203,7 +203,7 @@ impl Scheduler {
             }
 
             if is_failure && !self.running.is_empty() && !self.has_threads {
-                let deadline = Instant::now() + FAILURE_PATIENCE;
+                let deadline = Instant::now() + FAILURE_DELAY_MAX;
                 let deadline = *self.failure_deadline.get_or_insert(deadline);
                 if self.holds_until(deadline) {
                     return true;
@@ -260,8 +260,9 @@ impl Scheduler {
             self.waits.offer(id, Offer::Interruption);
         }
         for id in std::mem::take(&mut self.new) {
-            if self.operations[id].is_child() {
-                let name = self.operations[id].name.clone();
+            let operation = &self.operations[id];
+            if operation.is_child() && operation.phase == Phase::New {
+                let name = operation.name.clone();
                 let reason = "it was cancelled".to_owned();
                 let error = JobError::child_failed(name, TaskId::default(), reason);
                 self.settle(id, Outcome::refused(error));

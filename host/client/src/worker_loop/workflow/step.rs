@@ -15,7 +15,7 @@ use crate::worker_loop::failure::JobError;
 
 /// The pause between a step's retries doubles up to this, as it does between a task's attempts.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-const BACKOFF_DEFAULT: Duration = Duration::from_millis(100);
+const BACKOFF_DEFAULT: Duration = Duration::from_secs(1);
 /// A longer pause is a sleep in the journal, so that it holds no slot.
 const PAUSE_IN_SLOT_MAX: Duration = Duration::from_secs(1);
 
@@ -49,7 +49,7 @@ impl StepOptions {
         Self { retries, ..self }
     }
 
-    /// Sets the first pause, which doubles up to 30 s. The default is 100 ms. During a pause of more
+    /// Sets the first pause, which doubles up to 30 s. The default is 1 s. During a pause of more
     /// than a second, the task may suspend.
     pub const fn backoff(self, backoff: Duration) -> Self {
         Self { backoff, ..self }
@@ -119,7 +119,10 @@ impl<'a> Step<'a> {
             };
             tracing::info!(task = %self.run.task, step = self.name, %error, "retrying a step");
 
-            needs_turn = pause > PAUSE_IN_SLOT_MAX && self.hand_over(pause).await?;
+            // A step that backs off is interrupted by a graceful cancel, and gets no further try.
+            let is_cancelled = self.run.state().scheduler.cancellation.is_pending();
+            needs_turn =
+                (pause > PAUSE_IN_SLOT_MAX || is_cancelled) && self.hand_over(pause).await?;
             if !needs_turn {
                 self.call(sleep(pause)).await?;
             }

@@ -7,7 +7,7 @@ use quorate_types::workflow::{self, WAIT_NAMES_MAX};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::operation::{Operation, Phase};
+use super::operation::Operation;
 use super::waits::{Need, Wait, Waits};
 
 /// The encoded names of a suspension, bytes. With a small write, a request stays below 1 MiB.
@@ -50,9 +50,7 @@ impl Blocked<'_> {
             return None;
         }
 
-        let dues = self.waits.iter().flat_map(|(_id, wait)| self.pending(wait));
-        let is_soon = |due: &Instant| now < *due + TIMER_DELAY && *due <= now + SHORT_TIMER;
-        let soonest = dues.filter_map(|operation| operation.due).filter(is_soon).min();
+        let soonest = self.next_due(now).filter(|due| *due <= now + SHORT_TIMER);
         let replay = REPLAY_PER_ENTRY.saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX));
         let waited = now - since;
 
@@ -69,7 +67,7 @@ impl Blocked<'_> {
     /// One wait that is met no later than any of the branches' own, as far as the limits allow.
     pub(super) fn union(&self) -> Option<workflow::Wait> {
         let mut parts: Vec<(Need, Vec<&str>)> = Vec::new();
-        for (_id, wait) in self.waits.iter().filter(|(_id, wait)| wait.met.is_none()) {
+        for (_id, wait) in self.waits.iter() {
             let names: Vec<_> = self.pending(wait).filter_map(Operation::awaited_name).collect();
             if !names.is_empty() {
                 parts.push((wait.need, names));
@@ -105,17 +103,24 @@ impl Blocked<'_> {
     /// Whether any branch waits for an entry, which only a read or a suspension would show.
     pub(super) fn awaits_entries(&self) -> bool {
         let mut pending = self.waits.iter().flat_map(|(_id, wait)| self.pending(wait));
-        pending.any(|operation| matches!(operation.phase, Phase::Pending | Phase::BackingOff(_)))
+        pending.any(|operation| operation.awaited_name().is_some())
     }
 
+    /// The time at which the next sleep or timeout is due, unless that is long past.
+    pub(super) fn next_due(&self, now: Instant) -> Option<Instant> {
+        let pending = self.waits.iter().flat_map(|(_id, wait)| self.pending(wait));
+        pending.filter_map(|operation| operation.due).filter(|due| now < *due + TIMER_DELAY).min()
+    }
+
+    /// The operations that the wait lacks. One that is met lacks none.
     fn pending<'a>(&'a self, wait: &'a Wait) -> impl Iterator<Item = &'a Operation> {
-        wait.pending.iter().map(|id| &self.operations[*id])
+        wait.pending.iter().filter(|_id| wait.met.is_none()).map(|id| &self.operations[*id])
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::operation::Request;
+    use super::super::operation::{Phase, Request};
     use super::*;
 
     #[derive(Default)]

@@ -17,7 +17,7 @@ pub(super) enum Need {
     All,
 }
 
-/// What a branch finds when it is next polled.
+/// The news that a branch finds when it is next polled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Offer {
     /// The step is to run.

@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_types::Payload;
-use quorate_types::workflow::{ENTRY_CANCEL, EntryKind, JournalEntry, WRITE_ENTRIES_MAX};
+use quorate_types::workflow::{
+    ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryKind, JournalEntry, WRITE_ENTRIES_MAX,
+};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
@@ -13,6 +15,7 @@ use super::journal::{Addition, Content};
 use super::link::failure;
 use super::run::{Run, State};
 use super::scheduler::Mode;
+use super::suspension::Blocked;
 use super::waits::WaitId;
 use crate::tasks::{millis, task_body};
 use crate::worker_loop::failure::JobError;
@@ -22,6 +25,8 @@ use crate::worker_loop::persist::{OnOutage, load, persist_upload};
 const WRITE_BYTES: usize = 768 << 10;
 /// The time between reads of the journal while a step keeps a waiting task from suspending.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same, once a timer is due.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// The time after which a function that stays in one poll has its waits woken.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The blobs that one join fetches at a time.
@@ -48,7 +53,7 @@ struct Pace {
 /// Whether a function that is blocked gives up its slot.
 enum Leave {
     Now,
-    /// It stays, and the journal is read again after this pause.
+    /// The journal is read again after this pause.
     NotYet(Duration),
 }
 
@@ -112,7 +117,7 @@ impl Run {
         let read_pause = match self.leave(state, has_work) {
             Some(Leave::Now) => return Next::Write,
             Some(Leave::NotYet(pause)) => Some(pause),
-            None => state.scheduler.blocked().awaits_entries().then_some(POLL_INTERVAL),
+            None => poll_pause(&state.scheduler.blocked(), pace.answered),
         };
         let read = read_pause.map(|pause| pace.answered + pause);
         if read.is_some_and(|read| read <= Instant::now()) {
@@ -181,7 +186,9 @@ impl Run {
         let mut size = 0;
 
         while entries.len() < WRITE_ENTRIES_MAX && size < WRITE_BYTES {
-            let next = self.state().scheduler.journal.take()?;
+            // The cluster would cancel the compensation's children along with the earlier ones.
+            let end = (after < seq).then_some(ENTRY_INTERRUPTED);
+            let next = self.state().scheduler.journal.take(end)?;
             let Some(addition) = next else { break };
             let kind = addition.content.kind();
             let began_after = addition.began_after.unwrap_or(u64::MAX);
@@ -282,6 +289,12 @@ impl Run {
         }
         self.answered.notify_waiters();
     }
+}
+
+/// The time from the last answer to the next read, for a task that cannot suspend.
+fn poll_pause(branches: &Blocked<'_>, answered: Instant) -> Option<Duration> {
+    let pause = || branches.next_due(answered).map_or(POLL_INTERVAL, |due| due - answered);
+    branches.awaits_entries().then(|| pause().clamp(POLL_INTERVAL_MIN, POLL_INTERVAL))
 }
 
 /// Rounding up could date a step's start before the result that it followed.

@@ -42,7 +42,8 @@ class Failure:
         deferral = None
         if isinstance(sole, RetryLater) and hasattr(sole, "delay"):
             deferral = max(sole.delay, _DELAY_MIN), clip(sole.reason, _REASON_BYTES_MAX)
-        summary = summarize(error)
+        member = _sole_member(error)
+        summary = summarize(member if isinstance(member, StepFailed | Cancelled) else error)
         if isinstance(sole, StepFailed) and sole._is_recorded:
             summary = _with_advice(summarize(sole), sole.name)
         reason = details = _with_trace(summary, _entries(error))
@@ -55,12 +56,19 @@ class Failure:
         return cls(summary, reason, details, retry, deferral, error)
 
 
+def _sole_member(error: BaseException) -> BaseException:
+    """Looks through a task group with only one kind of end."""
+    while isinstance(error, BaseExceptionGroup):
+        if len(error.exceptions) > 1 and error.split(Cancelled)[1] is not None:
+            break
+        error = error.exceptions[0]
+    return error
+
+
 def _unwrapped(error: BaseException) -> BaseException:
-    """Looks through a task group with only one kind of end, and through a failed step."""
-    if isinstance(error, BaseExceptionGroup):
-        if len(error.exceptions) == 1 or error.split(Cancelled)[1] is None:
-            return _unwrapped(error.exceptions[0])
-    elif isinstance(error, StepFailed) and error._original is not None and not error._is_recorded:
+    """Also looks through a failed step."""
+    error = _sole_member(error)
+    if isinstance(error, StepFailed) and error._original is not None and not error._is_recorded:
         return _unwrapped(error._original)
     return error
 

@@ -8,7 +8,7 @@ import { waitAtMost } from "../time.js";
 import { ofTask } from "../trace.js";
 import type { Task } from "../values.js";
 import type { ReplayProblem } from "../workflow/api.js";
-import { Replayed } from "../workflow/judge.js";
+import { Replayed } from "../workflow/divergence.js";
 import { Handlers, type Registered } from "./handlers.js";
 import { Link } from "./link.js";
 import { Output } from "./output.js";

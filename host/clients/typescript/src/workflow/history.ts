@@ -30,8 +30,8 @@ export class History {
   readonly #notes = new Set<string>();
   // The steps and children that this attempt has not asked for.
   readonly #unasked = new Set<string>();
-  // The entry that the handler created last, until this attempt asks for it.
-  #last?: JournalEntry;
+  // Those, and the signals and sleeps.
+  readonly #ahead = new Set<string>();
   readonly #patches = new Map<string, number>();
   readonly #tries = new Map<string, number>();
   // The entries that began after a native timer, with the milliseconds that this took.
@@ -59,14 +59,13 @@ export class History {
 
   #addOwn(entry: JournalEntry): void {
     if (entry.kind === "step" || entry.kind === "child") this.#unasked.add(entry.name);
-    const last = this.#last;
-    if (!last || (entry.created - last.created || entry.seq - last.seq) > 0) this.#last = entry;
+    this.#ahead.add(entry.name);
   }
 
   onAsked(name: string): void {
     this.#unasked.delete(name);
     this.#marks.delete(name);
-    if (this.#last?.name === name) this.#last = undefined;
+    this.#ahead.delete(name);
   }
 
   /** A recorded step or child that the handler has not asked for. */
@@ -76,7 +75,7 @@ export class History {
 
   /** An entry which shows that an earlier attempt got further than this one has. */
   get ahead(): string | undefined {
-    return this.#last?.name;
+    return this.#ahead.values().next().value;
   }
 
   tries(step: string): number {
@@ -89,7 +88,7 @@ export class History {
     this.#patches.set(name, calls + 1);
 
     const key = `$patch/${calls}/${name}`;
-    if (this.#notes.has(key) || this.#last) return { isTrue: this.#notes.has(key) };
+    if (this.#notes.has(key) || this.#ahead.size > 0) return { isTrue: this.#notes.has(key) };
     return { isTrue: true, record: { ...note(key, true), isRequired: true } };
   }
 
@@ -127,9 +126,9 @@ export class History {
     );
   }
 
-  /** Judges a checked replay, which can go no further, or has ended with `error`. */
+  /** The divergence, if any, of a checked replay that can go no further or has thrown `error`. */
   verdict(next: string | undefined, error?: string): Diverged | undefined {
-    const missing = this.ahead ?? this.skipped;
+    const missing = this.skipped ?? this.ahead;
     if (missing === undefined) return undefined;
     if (next === undefined) {
       const cause = error === undefined ? "" : `, and throws ${error}`;

@@ -8,6 +8,7 @@ import type { EntryKind, JournalEntry } from "../records.js";
 import type { Stored } from "../values.js";
 import type { Link } from "../worker/link.js";
 import { RENEWED } from "../worker/protocol.js";
+import type { Cached } from "./cache.js";
 import { JOURNAL_PAGE, type JournalPage, readJournal } from "./requests.js";
 
 // The API's limit on a write.
@@ -229,14 +230,22 @@ export class Journal {
   /** Reads the whole journal, or only the changes since this worker last had the task. */
   async #load(): Promise<void> {
     const cached = this.link.journals.take(this.lease.task);
-    if (cached) {
-      const changes = await this.#changes(cached.anchor.seq - 1);
-      const isRewound = changes.some(({ name }) => name === REWOUND);
-      // A restored backup may have an earlier journal, or another task with this id.
-      const isSame = isDeepStrictEqual(changes[0], cached.anchor);
-      if (isSame && !isRewound) return this.#merge(cached.entries.concat(changes));
-    }
-    this.#merge(await this.#changes(0));
+    this.#merge((cached && (await this.#refresh(cached))) ?? (await this.#changes(0)));
+  }
+
+  /** Returns the journal, unless the cached copy has turned out to be invalid. */
+  async #refresh({ anchor, entries }: Cached): Promise<JournalEntry[] | undefined> {
+    let changes = await this.#changes(anchor.seq - 1);
+    const changed = new Set(changes.map(({ name }) => name));
+    // A restored backup may have an earlier journal, or another task with this id.
+    if (changed.has(REWOUND) || !isDeepStrictEqual(changes[0], anchor)) return undefined;
+
+    // A retry removes a child that failed meanwhile and cannot be retried, and leaves no trace.
+    const kept = entries.filter(({ name }) => !changed.has(name));
+    const children = kept.filter(({ kind, settled }) => kind === "child" && settled === undefined);
+    const start = children.reduce((lowest, { seq }) => Math.min(lowest, seq), anchor.seq);
+    if (start < anchor.seq) changes = await this.#changes(start - 1);
+    return kept.filter(({ seq }) => seq < start).concat(changes);
   }
 
   async #write(suspension?: Suspension): Promise<void> {
@@ -295,6 +304,8 @@ export class Journal {
     let bytes = 0;
     for (const addition of this.#queue) {
       if (batch.entries.length === BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES_MAX) break;
+      // The cluster would cancel the compensation's children along with the earlier ones.
+      if (addition.name === INTERRUPTED && batch.after < this.seq) break;
       taken++;
       const { name, kind, data } = addition;
       if (kind === "handled") {

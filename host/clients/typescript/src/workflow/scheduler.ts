@@ -21,7 +21,7 @@ import { Cancellation } from "./cancellation.js";
 import { Failures } from "./failures.js";
 import { RETRY, retryOf } from "./history.js";
 import type { HeldLease, Journal } from "./journal.js";
-import { DOUBT_STRICT_MS, Judge } from "./judge.js";
+import { DOUBT_STRICT_MS, DivergenceCheck } from "./divergence.js";
 import { NativeEvents } from "./native-events.js";
 import type { Operation, Wait } from "./operation.js";
 import { Steps } from "./steps.js";
@@ -46,7 +46,7 @@ export class Scheduler {
   readonly #native = new NativeEvents();
   readonly #steps: Steps;
   readonly #failures: Failures;
-  readonly #judge: Judge;
+  readonly #divergence: DivergenceCheck;
   readonly #watcher: Watcher;
 
   readonly #operations = new Map<string, Operation>();
@@ -71,7 +71,7 @@ export class Scheduler {
     this.needsJournal = lease.attempt > 1;
     this.#steps = new Steps(journal, this);
     this.#failures = new Failures(journal);
-    this.#judge = new Judge(journal, lease, this.#native, {
+    this.#divergence = new DivergenceCheck(journal, lease, this.#native, {
       holdsFor: (ms) => this.#holdsUntil(this.#activeAt + ms),
       stop: (error) => this.stop(error),
       warn: (message) => ends.warn(message),
@@ -217,7 +217,7 @@ export class Scheduler {
 
   /** A step that the handler has never awaited still runs, if the handler succeeds. */
   async #beginTheRest(failure?: { error: unknown }): Promise<void> {
-    if (this.lease.isCheck) return this.#judge.endCheck(undefined, failure);
+    if (this.lease.isCheck) return this.#divergence.endCheck(undefined, failure);
 
     for (const operation of this.#new) {
       const isDue = operation.plan && !failure && operation.isWanted;
@@ -229,7 +229,7 @@ export class Scheduler {
       const child = [...this.#new].find(({ kind }) => kind === "child");
       return child && !failure ? this.stop(this.cancellation.error(child.name)) : undefined;
     }
-    if ((failure && !next) || this.#isStopped || !this.#judge.mayEnd(next?.name)) return;
+    if ((failure && !next) || this.#isStopped || !this.#divergence.mayEnd(next?.name)) return;
 
     this.#stage();
     await this.journal.flush();
@@ -302,7 +302,7 @@ export class Scheduler {
     }
 
     this.#operations.set(name, operation);
-    const { history } = this.#judge;
+    const { history } = this.#divergence;
     history.onAsked(name);
     this.#native.onLookedUp(operation, entry ? undefined : history);
     if (entry) {
@@ -318,7 +318,7 @@ export class Scheduler {
   }
 
   #answerPatch(operation: Operation): void {
-    const { isTrue, record } = this.#judge.history.patched(operation.name);
+    const { isTrue, record } = this.#divergence.history.patched(operation.name);
     if (record) {
       this.#failures.keep();
       this.journal.add(record);
@@ -420,7 +420,7 @@ export class Scheduler {
   #begin(): boolean {
     for (const operation of this.#new) if (!operation.isWanted) this.#new.delete(operation);
     const [next] = this.#new;
-    if (!this.#judge.mayBegin(next?.name)) return false;
+    if (!this.#divergence.mayBegin(next?.name)) return false;
     if (!next) return true;
 
     this.#stage();

@@ -67,7 +67,7 @@ export class Scope {
 
   async #toEnd<T>(handler: () => Promise<T>): Promise<T> {
     const { lease } = this;
-    // Such a handler is judged even if it asks for nothing.
+    // Such a handler is checked even if it asks for nothing.
     if (lease && lease.attempt > 1 && (lease.isStrict || lease.isCheck)) this.#started();
 
     let value;

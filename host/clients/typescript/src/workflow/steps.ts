@@ -7,7 +7,7 @@ import { summaryOf } from "../worker/failure.js";
 import { StepFailedError } from "./api.js";
 import { describeCause } from "./cause.js";
 import { note, RETRY } from "./history.js";
-import type { Addition, Journal } from "./journal.js";
+import { type Addition, CANCEL, INTERRUPTED, type Journal } from "./journal.js";
 import type { Operation, StepPlan } from "./operation.js";
 import { encodeResult } from "./step.js";
 
@@ -101,7 +101,11 @@ export class Steps {
         if (pauseMs === undefined || error instanceof PermanentError) {
           return this.#fail(operation, step, error);
         }
-        if (pauseMs > PAUSE_IN_SLOT_MS_MAX && (await this.#handOver(operation, pauseMs))) return;
+        // A step that backs off is interrupted by a graceful cancel, and gets no further try.
+        const { entries } = this.journal;
+        const isCancelled = entries.has(CANCEL) && !entries.has(INTERRUPTED);
+        const backsOff = pauseMs > PAUSE_IN_SLOT_MS_MAX || isCancelled;
+        if (backsOff && (await this.#handOver(operation, pauseMs))) return;
         await sleep(Math.min(pauseMs, TIMER_MS_MAX), this.#draining.signal);
         this.journal.check();
         continue;

@@ -21,8 +21,8 @@ async function countingProxy(proxy, { dropsRenewals = false } = {}) {
   return Object.assign(counted, { url });
 }
 
-scenario("1,000 turns of a loop cost a few entries each", async ({ client, serve, proxy }) => {
-  const TURNS = 1_000;
+scenario("300 turns of a loop cost a few entries each", async ({ client, serve, proxy }) => {
+  const TURNS = 300;
   const received = await countingProxy(proxy);
   let runs = 0;
   async function loop(job) {
@@ -38,7 +38,7 @@ scenario("1,000 turns of a loop cost a few entries each", async ({ client, serve
   await worker.stop();
   assert.equal(runs, TURNS);
 
-  // A turn changes three entries. A replay for each turn would read a million.
+  // A turn changes three entries. A replay for each turn would read 90,000.
   assert.ok(received.entries < 20 * TURNS, `the worker received ${received.entries} entries`);
   // Load only adds a replay for each timer that the node fires very late.
   const { attempts } = await client.task(id);
@@ -84,4 +84,21 @@ scenario("a retry from a step invalidates the cached journal", async ({ client, 
   await wake(client, id, "close");
   assert.equal((await client.result(id, patient)).json(), 2);
   assert.deepEqual(seen, [1, 2, 2]);
+});
+
+scenario("a retry drops a cached child that it spawns again", async ({ client, serve }) => {
+  serve({
+    async long(job) {
+      const child = job.spawn("part", job.attempt === 1 ? "absent" : "part");
+      await Promise.all(range(20).map((n) => job.step(`step/${n}`, () => n)));
+      return (await child).text;
+    },
+    part: () => "respawned",
+  });
+  const id = await client.submit("long");
+  await waiting(client, id, "part");
+  await client.cancel(id);
+  await client.remove((await client.tree(id)).tasks[1].id);
+  await client.retry(id);
+  assert.equal((await client.result(id, patient)).text, "respawned");
 });

@@ -110,3 +110,18 @@ scenario("a cancel interrupts a step's long back-off", async ({ client, serve })
   assert.equal((await client.wait(id, patient)).state, "cancelled");
   assert.deepEqual(effects, ["charge", "release"]);
 });
+
+scenario("a divergence leaves the compensation to a later attempt", async ({ client, serve }) => {
+  const refunds = [];
+  async function order(job) {
+    if (job.attempt !== 2) await job.step("reserve", () => 1);
+    await job
+      .waitForSignal("go")
+      .finally(() => job.step("refund", () => refunds.push(job.attempt)));
+  }
+  serve({ order: [order, { strict: true }] });
+  const id = await client.submit("order");
+  await waiting(client, id, "go");
+  await client.cancel(id, { graceMs: patient.timeoutMs });
+  assert.deepEqual([(await client.wait(id, patient)).state, refunds], ["cancelled", [3]]);
+});

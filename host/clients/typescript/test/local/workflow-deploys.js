@@ -60,7 +60,7 @@ scenario("`checkReplay` reports the deploy that would send 21 mails", async (con
 
   const effects = [];
   const reason =
-    'it would begin "mail/0" in its past, before it asks for the recorded "message/20"; ' +
+    'it would begin "mail/0" in its past, before it asks for the recorded "file/1"; ' +
     "guard the change with `job.patched`";
   assert.deepEqual(await check(inbox(effects, always)), [{ id, capability: "inbox", reason }]);
   assert.deepEqual(await check(inbox(effects, patched)), []);
@@ -118,4 +118,28 @@ scenario("a divergence stops a strict handler before the new step", async (conte
   const { effects, task } = await renameStep(context, { strict: true });
   assert.deepEqual([task.state, effects], ["dead-letter", ["charge"]]);
   assert.match(task.error, DIVERGED);
+});
+
+scenario("a late step does not change a `patched` answer", async ({ client, serve, skipTime }) => {
+  const effects = [];
+  const sync = () => assert.ok(effects.includes("deploy"));
+  async function charge(job) {
+    await job.step("quote", () => 1);
+    const isNew = effects.includes("deploy") && (await job.patched("v2"));
+    await job.step(isNew ? "new" : "old", () => effects.push("charge"));
+    await job.waitForSignal("go");
+  }
+  serve({
+    async order(job) {
+      const synced = job.step("sync", sync, { retries: 5, backoffMs: 600_000 });
+      await Promise.all([synced, charge(job)]);
+    },
+  });
+  const id = await client.submit("order");
+  await waiting(client, id, "go");
+  effects.push("deploy");
+  await skipTime(600_000);
+  await client.signal(id, "go");
+  await client.result(id, patient);
+  assert.deepEqual(effects, ["charge", "deploy"]);
 });

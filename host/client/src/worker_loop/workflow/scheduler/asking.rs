@@ -20,11 +20,11 @@ use crate::worker_loop::workflow::waits::{Need, Offer, WaitId};
 /// `patched` whose answer is false.
 pub(in crate::worker_loop::workflow) type Delivery = Result<Option<EntryValue>, JobError>;
 
-/// What a branch does next.
+/// The next move of a branch.
 pub(in crate::worker_loop::workflow) enum Turn {
-    /// It runs its step.
+    /// The branch runs its step.
     Start,
-    /// It goes on with the outcomes of all operations in order, or with that of the first.
+    /// The outcomes of all operations in order, or that of the first.
     End(Vec<Delivery>),
 }
 

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_types::workflow::note;
+use quorate_types::workflow::{ENTRY_CANCEL, note};
 use serde_json::json;
 
 use super::{Mode, Scheduler};
+use crate::worker_loop::failure::JobError;
 use crate::worker_loop::workflow::journal::Addition;
 use crate::worker_loop::workflow::operation::Outcome;
 
@@ -14,6 +15,8 @@ use crate::worker_loop::workflow::operation::Outcome;
 const DOUBT: Duration = Duration::from_millis(100);
 /// A wrong verdict costs more if it stops the task.
 pub(super) const DOUBT_STRICT: Duration = Duration::from_secs(1);
+/// The time for which a divergence defers a task that is being cancelled.
+const DIVERGED_DELAY: Duration = Duration::from_secs(2);
 
 impl Scheduler {
     /// Returns whether there is new work, and it may begin.
@@ -34,11 +37,11 @@ impl Scheduler {
         }
 
         let Some(new) = new else { return false };
-        if self.history.skipped().is_none() || self.is_judged || self.has_threads {
+        if self.history.skipped().is_none() || self.is_checked || self.has_threads {
             return true;
         }
         let doubt = if self.mode == Mode::Strict { DOUBT_STRICT } else { DOUBT };
-        !self.holds_until(self.active_at + doubt) && self.judge(Some(&new))
+        !self.holds_until(self.active_at + doubt) && self.check_path(Some(&new))
     }
 
     /// Gives the native timers that steered an earlier attempt the time to do so again.
@@ -58,26 +61,40 @@ impl Scheduler {
             return false;
         }
 
-        let Some(new) = new else { return true };
+        new.is_none_or(|new| self.passes_marks(new))
+    }
+
+    fn passes_marks(&mut self, new: &str) -> bool {
         // Work that also follows events outside the journal may only have changed its order.
         if !(self.native.has_begun_work || self.has_threads)
             && let Some(missed) = self.history.missed_timer(new)
         {
-            self.stop(Err(missed));
+            self.stop_diverged(missed);
             return false;
         }
         self.history.forget_marks();
         true
     }
 
+    /// Failing a cancelled task would skip its compensation, which other code may yet run.
+    fn stop_diverged(&mut self, mut divergence: JobError) {
+        if self.journal.entries().contains_key(ENTRY_CANCEL) {
+            divergence.delay = Some(DIVERGED_DELAY);
+        }
+        self.stop(Err(divergence));
+    }
+
     /// Returns whether the function may begin `new`, or end.
-    pub(super) fn judge(&mut self, new: Option<&str>) -> bool {
-        if std::mem::replace(&mut self.is_judged, true) || self.has_threads {
+    pub(super) fn check_path(&mut self, new: Option<&str>) -> bool {
+        if new.is_some_and(|new| !self.passes_marks(new)) {
+            return false;
+        }
+        if std::mem::replace(&mut self.is_checked, true) || self.has_threads {
             return true;
         }
         let Some(divergence) = self.history.divergence(new) else { return true };
         if self.mode == Mode::Strict {
-            self.stop(Err(divergence));
+            self.stop_diverged(divergence);
             return false;
         }
 

@@ -27,7 +27,7 @@ impl Scheduler {
         Some((ending, is_waiting.then_some(deadline)))
     }
 
-    /// The function has ended. A strict replay is judged even if it has asked for nothing.
+    /// The function has ended. A strict replay is checked even if it has asked for nothing.
     pub(in crate::worker_loop::workflow) fn on_returned(&mut self) {
         self.needs_journal |= self.is_replay && self.mode != Mode::Lenient;
     }
@@ -55,7 +55,7 @@ impl Scheduler {
             }
             return;
         }
-        if (first.is_some() || error.is_none()) && !self.judge(first.as_deref()) {
+        if (first.is_some() || error.is_none()) && !self.check_path(first.as_deref()) {
             return;
         }
 

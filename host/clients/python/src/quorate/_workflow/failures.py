@@ -43,7 +43,7 @@ class Failures:
         """Call this before a suspension, or each wake-up would start these steps' retries over."""
         for operation, failed_at in list(self._undelivered.items()):
             if operation.is_wanted and (failure := operation.failure):
-                # The cluster dates a step's start by its duration, and `patched` relies on that.
+                # The cluster dates a step's start by its duration.
                 took_ms = failure.fields["took_ms"] + int((time.monotonic() - failed_at) * 1000)
                 operation.failure = replace(failure, fields=failure.fields | {"took_ms": took_ms})
                 self._keep(operation)

@@ -42,13 +42,12 @@ class History:
     def __init__(self, entries: Iterable[Json] = ()) -> None:
         recorded = {entry["name"]: entry for entry in entries}
         own = [entry for entry in recorded.values() if _is_from_handler(entry)]
-        last = max(own, key=lambda entry: (entry["created"], entry["seq"]), default=None)
 
         self._notes = {name: entry for name, entry in recorded.items() if name.startswith("$")}
         # The steps and children that this attempt has not asked for.
         self._unasked = {one["name"]: None for one in own if one["kind"] in ("step", "child")}
-        # The entry that the handler created last, until this attempt asks for it.
-        self._last: str | None = last["name"] if last else None
+        # Those, and the signals and sleeps.
+        self._ahead = {one["name"]: None for one in own}
         self._patches: Counter[str] = Counter()
         self._tries: dict[str, int] = {}
         self._marks: dict[str, _Mark] = {}
@@ -65,8 +64,7 @@ class History:
     def on_asked(self, name: str) -> None:
         self._unasked.pop(name, None)
         self._marks.pop(name, None)
-        if name == self._last:
-            self._last = None
+        self._ahead.pop(name, None)
 
     @property
     def skipped(self) -> str | None:
@@ -76,7 +74,7 @@ class History:
     @property
     def ahead(self) -> str | None:
         """An entry which shows that an earlier attempt got further than this one has."""
-        return self._last
+        return next(iter(self._ahead), None)
 
     def tries(self, step: str) -> int:
         return self._tries.get(step, 0)
@@ -85,7 +83,7 @@ class History:
         """Returns the answer to one call, and the note that has to record it."""
         key = f"{_PATCH}{self._patches[name]}/{name}"
         self._patches[name] += 1
-        if key in self._notes or self.ahead:
+        if key in self._notes or self._ahead:
             return key in self._notes, None
         return True, Addition(key, "step", {}, b"true", is_required=True)
 
@@ -126,8 +124,8 @@ class History:
         )
 
     def verdict(self, new: str | None, error: BaseException | None = None) -> Diverged | None:
-        """Judges a checked replay, which can go no further, or has ended with `error`."""
-        if not (missing := self.ahead or self.skipped):
+        """The divergence, if any, of a checked replay, which can go no further, or has ended with `error`."""
+        if not (missing := self.skipped or self.ahead):
             return None
         if new:
             return Diverged(

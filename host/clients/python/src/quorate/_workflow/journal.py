@@ -122,6 +122,10 @@ class Journal:
                 self._barrier = self._added
 
     @property
+    def awaits_interruption(self) -> bool:
+        return CANCEL in self.entries and _INTERRUPTED not in self.entries
+
+    @property
     def holds_up_steps(self) -> bool:
         """Whether an addition has to be committed before a step may start."""
         return self._committed < self._barrier
@@ -253,6 +257,9 @@ class Journal:
         while self._committed < wanted and self._buffer:
             if count == _WRITE_ENTRIES_MAX or size >= REQUEST_BYTES:
                 break
+            # The cluster would cancel the compensation's children along with the earlier ones.
+            if self._buffer[0].name == _INTERRUPTED and body["after"] < self.seq:
+                break
             addition = self._buffer.popleft()
             count += 1
             stored = self.entries.get(addition.name)
@@ -377,7 +384,7 @@ def _is_note(name: str) -> bool:
 
 
 def _is_running_note(name: str) -> bool:
-    """Each attempt writes this note anew."""
+    """Each attempt writes this note again."""
     return name.startswith("$running/")
 
 

@@ -102,10 +102,10 @@ class Run:
     async def finish(self, error: BaseException | None) -> None:
         """Records the steps that still run, and what is buffered, after the handler has ended."""
         try:
-            is_judged = self.settings.is_replay and (
+            is_checked = self.settings.is_replay and (
                 self.settings.is_check or self.settings.is_strict
             )
-            if self._scheduler or is_judged:
+            if self._scheduler or is_checked:
                 await self._finish(error)
         finally:
             self._has_ended = True
@@ -172,7 +172,7 @@ class Run:
             # Completing the task would report a success although these children never existed.
             cancelled = Cancelled(f"the task was cancelled at {children[0].name!r}")
             return scheduler.stop(cancelled) if error is None else None
-        if (children or error is None) and not scheduler.judge(
+        if (children or error is None) and not scheduler.check_path(
             children[0].name if children else None
         ):
             return

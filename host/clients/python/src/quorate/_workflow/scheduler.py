@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from .. import _loops
 from .._blobs import BlobUnavailable
 from .._errors import ChildFailed, PermanentError
+from .._retry_later import RetryLater
 from .._values import from_inline
 from . import dual, quiet
 from .cancels import Cancellation
@@ -39,6 +40,8 @@ log = logging.getLogger("quorate")
 # counts as a divergence. A wrong verdict costs more if it stops the task.
 _DOUBT = 0.1
 _DOUBT_STRICT = 1.0
+# Seconds for which a divergence defers a task that is being cancelled.
+_DIVERGED_DELAY = 2.0
 
 
 @dataclass(frozen=True)
@@ -69,7 +72,7 @@ class Scheduler:
         self._suspension = Suspension(journal, self, settings.run_timeout)
 
         self.has_branches = False
-        # The order of threads cannot be repeated, so they are not judged.
+        # The order of threads cannot be repeated, so they are not checked.
         self.has_threads = False
         self.active_at = time.monotonic()
         # The error that ends the attempt, whatever the handler makes of it.
@@ -95,7 +98,7 @@ class Scheduler:
         self._is_poked = False
         self._is_advancing = False
         self._is_loaded = False
-        self._is_judged = False
+        self._is_checked = False
         # Whether a request is in flight without which nothing may be delivered.
         self._is_paused = False
         self._is_held = False
@@ -510,21 +513,24 @@ class Scheduler:
                 return False
             if self._release_withheld():
                 return False
-            # Work that also follows events outside the journal may only have changed its order.
-            if new and not self.native.has_begun_work:
-                return self._diverge(self.history.missed_timer(new), is_fatal=True)
-            if new:
-                self.history.forget_marks()
+            if new and not self._passes_marks(new):
+                return False
 
         if self._settings.is_check:
             if self.history.ahead and self._holds_until(self.active_at + _DOUBT_STRICT):
                 return False
             self.stop(self.history.verdict(new) or Replayed())
             return False
-        if new and self.history.skipped and not (self._is_judged or self.has_threads):
+        if new and self.history.skipped and not (self._is_checked or self.has_threads):
             doubt = _DOUBT_STRICT if self._settings.is_strict else _DOUBT
-            return not self._holds_until(self.active_at + doubt) and self.judge(new)
+            return not self._holds_until(self.active_at + doubt) and self.check_path(new)
         return new is not None
+
+    def _passes_marks(self, new: str) -> bool:
+        # Work that also follows events outside the journal may only have changed its order.
+        if self.native.has_begun_work:
+            self.history.forget_marks()
+        return self._diverge(self.history.missed_timer(new), is_fatal=True)
 
     def _release_withheld(self) -> bool:
         withheld = self._withheld
@@ -535,16 +541,20 @@ class Scheduler:
             self.poke()
         return bool(withheld)
 
-    def judge(self, new: str | None) -> bool:
+    def check_path(self, new: str | None) -> bool:
         """Returns whether the handler may begin `new`, or end."""
-        if self._is_judged or self.has_threads or not self._is_loaded:
+        if new and not self._passes_marks(new):
+            return False
+        if self._is_checked or self.has_threads or not self._is_loaded:
             return True
-        self._is_judged = True
+        self._is_checked = True
         return self._diverge(self.history.divergence(new), is_fatal=self._settings.is_strict)
 
     def _diverge(self, divergence: Diverged | None, *, is_fatal: bool) -> bool:
         if divergence and is_fatal:
-            self.stop(divergence)
+            # Failing would skip the compensation, which a worker with other code may yet run.
+            defers = self.cancellation.is_requested and not self._settings.is_check
+            self.stop(RetryLater(_DIVERGED_DELAY, str(divergence)) if defers else divergence)
             return False
         if divergence and (warning := self.history.warning(divergence)):
             log.warning("task %s: %s", self._journal.task, divergence)

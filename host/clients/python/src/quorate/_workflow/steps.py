@@ -32,7 +32,7 @@ _PAUSE_IN_SLOT_MAX = 1.0
 # Seconds after which a running step is noted in the journal.
 _NOTICE_AFTER = 1.0
 # Seconds for which a step that no branch waits for any more may still hold up the attempt.
-_PATIENCE = 10.0
+_ABANDONED_TIMEOUT = 10.0
 
 # The journal and the name of the step whose function is running.
 current: ContextVar[tuple[Journal, str] | None] = ContextVar("quorate_step", default=None)
@@ -123,7 +123,7 @@ class Steps:
         if not (for_failure or step.is_on_thread):
             _cancel(step)
         if not (for_failure and step.is_on_thread):
-            step.given_up_at = min(step.given_up_at, time.monotonic() + _PATIENCE)
+            step.given_up_at = min(step.given_up_at, time.monotonic() + _ABANDONED_TIMEOUT)
 
     def give_up_unwanted(self) -> None:
         """No attempt follows a success, so none needs the results of these steps."""
@@ -197,7 +197,9 @@ class Steps:
             else:
                 return await self._record(operation, step, value)
 
-            if pause > _PAUSE_IN_SLOT_MAX and await self._hand_over(operation, pause):
+            # A step that backs off is interrupted by a graceful cancel, and gets no further try.
+            backs_off = pause > _PAUSE_IN_SLOT_MAX or self._journal.awaits_interruption
+            if backs_off and await self._hand_over(operation, pause):
                 return None
             await dual.pause(pause, self._journal.stopped)
 

@@ -1,29 +1,32 @@
 /** Holds new work back, warns, or stops the attempt, if a handler has left its journal's path. */
 
+import { RetryLater } from "../job.js";
 import { summaryOf } from "../worker/failure.js";
 import { History } from "./history.js";
-import type { HeldLease, Journal } from "./journal.js";
+import { CANCEL, type HeldLease, type Journal } from "./journal.js";
 import type { NativeEvents } from "./native-events.js";
 
 // The time that a branch which is busy outside a step gets to ask for a recorded entry, before that
 // counts as a divergence. A wrong verdict costs more if it stops the task.
 const DOUBT_MS = 100;
 export const DOUBT_STRICT_MS = 1_000;
+// The time for which a divergence defers a task that is being cancelled.
+const DEFER_MS = 2_000;
 
 /** A checked replay has reached the end of the journal without diverging. */
 export class Replayed extends Error {}
 
 interface Listener {
-  /** Returns whether the handler was active within this time. If so, the judge is asked again. */
+  /** Returns whether the handler was active within this time. If so, the check is repeated. */
   holdsFor(ms: number): boolean;
   stop(error: unknown): void;
   warn(message: string): void;
 }
 
 /** `next` is always the first entry that the handler has asked for and the journal lacks. */
-export class Judge {
+export class DivergenceCheck {
   #history?: History;
-  #hasJudged = false;
+  #hasChecked = false;
 
   constructor(
     private readonly journal: Journal,
@@ -50,7 +53,7 @@ export class Judge {
       return false;
     }
 
-    if (next === undefined || this.#hasJudged || history.skipped === undefined) return true;
+    if (next === undefined || this.#hasChecked || history.skipped === undefined) return true;
     const doubtMs = this.lease.isStrict ? DOUBT_STRICT_MS : DOUBT_MS;
     return !listener.holdsFor(doubtMs) && this.#passesSkipped(next);
   }
@@ -66,22 +69,28 @@ export class Judge {
     this.listener.stop(this.history.verdict(next, thrown) ?? new Replayed());
   }
 
+  /** Failing a cancelled task would skip its compensation, which other code may yet run. */
+  #stop(divergence: Error): void {
+    const defers = this.journal.entries.has(CANCEL) && !this.lease.isCheck;
+    this.listener.stop(defers ? new RetryLater(DEFER_MS, divergence.message) : divergence);
+  }
+
   #passesMarks(next: string | undefined): boolean {
     const { history } = this;
     if (next === undefined || history.timerHoldMs === undefined) return true;
 
     // Work that also follows events outside the journal may only have changed its order.
     if (this.native.hasBegunWork) history.forgetMarks();
-    else this.listener.stop(history.missedTimer(next));
+    else this.#stop(history.missedTimer(next));
     return this.native.hasBegunWork;
   }
 
   #passesSkipped(next: string | undefined): boolean {
-    const divergence = this.#hasJudged ? undefined : this.history.divergence(next);
-    this.#hasJudged = true;
+    const divergence = this.#hasChecked ? undefined : this.history.divergence(next);
+    this.#hasChecked = true;
     if (!divergence) return true;
     if (this.lease.isStrict) {
-      this.listener.stop(divergence);
+      this.#stop(divergence);
       return false;
     }
 
