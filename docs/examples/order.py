@@ -13,8 +13,9 @@ worker = Worker()
 @worker.task("order", strict=True)
 async def order(job: Job) -> str:
     item = job.text
-    await job.step("charge", pay, job.key("charge"), f"charged for the {item}")
+    payment = job.key("charge")
     try:
+        await job.step("charge", charge, payment, item)
         await job.signal("packed")
         shipment = job.spawn("ship", "ship", item)
         try:
@@ -23,7 +24,8 @@ async def order(job: Job) -> str:
             # The cancel reaches the child too, but it may be too late. Its outcome decides.
             await shipment
     except (ChildFailed, Cancelled):
-        await job.step("refund", pay, job.key("refund"), f"refunded the {item}")
+        # An interrupted charge may have gone through, so the refund goes by its key.
+        await job.step("refund", refund, payment)
         raise
     return f"shipped the {item}"
 
@@ -34,14 +36,19 @@ def ship(job: Job) -> None:
         raise PermanentError("too heavy")
 
 
-payments: set[str] = set()
+# These stand in for a payment service, which knows each payment by its key.
+payments: dict[str, str] = {}
 
 
-def pay(key: str, message: str) -> None:
-    """Stands in for a payment service, which ignores a request whose key it has seen."""
+def charge(key: str, item: str) -> None:
     if key not in payments:
-        payments.add(key)
-        print(message)
+        payments[key] = item
+        print(f"charged for the {item}")
+
+
+def refund(key: str) -> None:
+    if item := payments.pop(key, None):
+        print(f"refunded the {item}")
 
 
 async def main() -> None:

@@ -22,6 +22,11 @@ PAGES = (
     "guides/client-testing",
     "guides/workflows",
     "guides/workflow-control",
+    "guides/workflow-failures",
+    "guides/replay",
+    "guides/changing-workflows",
+    "guides/typed-values",
+    "guides/typescript-workflows",
 )
 
 
