@@ -50,6 +50,7 @@ def violations(run: Run) -> list[str]:
         early_steps(run),
         foreign_results(run),
         ignored_cancels(run),
+        late_results(run),
         late_spawns(run),
         bad_endings(run),
         suspicions(run),
@@ -144,6 +145,23 @@ def ignored_cancels(run: Run) -> Iterator[str]:
         for event in itertools.dropwhile(lambda event: event.kind != "cancel", events):
             if event.kind == "ask":
                 yield f"went on after a cancel: attempt {attempt} asked for {event.name}"
+
+
+def late_results(run: Run) -> Iterator[str]:
+    """Only a compensation may get a signal or a sleep that settled after the cancel."""
+    if not (cancel := run.journal.get("$cancel")):
+        return
+    late = {
+        name
+        for name, entry in run.journal.items()
+        if entry["kind"] in ("signal", "sleep") and entry["seq"] > cancel["seq"]
+    }
+
+    for attempt, events in run.attempts.items():
+        asked = {event.name for event in events if event.kind == "ask"}
+        for event in events:
+            if event.kind == "see" and event.name in late & asked:
+                yield f"saw a result after a cancel: attempt {attempt} got {event.name}"
 
 
 def late_spawns(run: Run) -> Iterator[str]:

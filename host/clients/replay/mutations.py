@@ -21,7 +21,7 @@ VIOLATIONS = {
     # A cancel interrupts one branch only.
     "one-branch-cancel": "went on after a cancel",
     # A result that arrives after the cancel averts the interruption.
-    "late-result": "changed its mind",
+    "late-result": "saw a result after a cancel",
     # An attempt ends without recording its running steps.
     "unrecorded-step": "lost a result",
 }
