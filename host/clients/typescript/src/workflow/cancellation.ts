@@ -72,7 +72,8 @@ export class Cancellation {
     if (this.#place !== undefined) return;
 
     const operations = waits.flatMap((wait) => wait.operations);
-    this.#place = operations.find((one) => one.state !== "settled" || this.isLate(one))?.name ?? "";
+    const unmet = operations.find((one) => one.state !== "settled" || this.isLate(one));
+    this.#place = (unmet ?? operations[0])?.name ?? "";
     // The newline says that every branch was interrupted. Older workers ignore it.
     const data = Buffer.from(`${JSON.stringify(this.#place)}\n`);
     this.journal.add({ name: INTERRUPTED, kind: "step", data });

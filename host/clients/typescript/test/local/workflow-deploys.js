@@ -66,7 +66,7 @@ scenario("`checkReplay` reports the deploy that would send 21 mails", async (con
   assert.deepEqual(await check(inbox(effects, patched)), []);
   assert.deepEqual(await check(inbox(effects, never)), []);
   const [broken] = await check((job) => job.json().missing);
-  assert.match(broken.reason, /no longer asks for the recorded "message\/20", and throws Syntax/);
+  assert.match(broken.reason, /no longer asks for the recorded "file\/0", and throws Syntax/);
 
   // This run is about to go on, so its replay reaches a new step.
   assert.deepEqual([await client.task(id), await client.journal(id)], before);
