@@ -71,7 +71,7 @@ def describe(trial: Trial) -> str:
     return "\n".join(f"    {line}" for line in lines)
 
 
-def judge(trial: Trial) -> list[str]:
+def violations_of(trial: Trial) -> list[str]:
     if not trial.run:
         return []
     if trial.inherited is None:
@@ -99,7 +99,9 @@ async def run_programs(
         trials = [trial for trial in trials if trial.inherited is not None]
 
     command = shlex.split(getattr(arguments, language))
-    await driver.finish(command, trials, lambda trial: arguments.expect in kinds_of(judge(trial)))
+    await driver.finish(
+        command, trials, lambda trial: arguments.expect in kinds_of(violations_of(trial))
+    )
     return [trial for trial in trials if trial.run]
 
 
@@ -113,7 +115,7 @@ def check(language: str, server: Server, home: Path, arguments: argparse.Namespa
             print(log.read()[-4000:])
             raise
 
-    failed = [(trial, found) for trial in trials if (found := judge(trial))]
+    failed = [(trial, found) for trial in trials if (found := violations_of(trial))]
     for number, (trial, found) in enumerate([] if arguments.expect else failed):
         print(f"{language}: seed {trial.seed}", *found, sep="\n  ")
         if number < SHOWN_MAX:

@@ -1,4 +1,4 @@
-"""Judges one run by what its handlers logged and by its journal. It knows no client's internals.
+"""Checks one run by what its handlers logged and by its journal. It knows no client's internals.
 
 A worker logs lines of `[task, attempt, kind, name, what]`:
 
@@ -58,7 +58,7 @@ def violations(run: Run) -> list[str]:
 
 
 def upgrade_violations(run: Run, *, has_fixed_names: bool) -> list[str]:
-    """Judges a run that a released client began. Its journal does not record the order of results.
+    """Checks a run that a released client began. Its journal does not record the order of results.
 
     If that order decided the names, the journal may have a name as another kind of entry than a
     replay asks for. No client can go on from there.
