@@ -141,4 +141,7 @@ pub const FEATURE_LEVEL_REPLAY: u32 = 26;
 /// The level from which a quota can cover a key within one queue.
 pub const FEATURE_LEVEL_QUEUE_KEYS: u32 = 26;
 
+/// The level that adds agents' labels and metrics, scoped policies and HTTP pass-through.
+pub const FEATURE_LEVEL_ROUTING: u32 = 26;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

@@ -77,7 +77,7 @@ pub fn parse_label(text: &str) -> Result<(String, String), String> {
     check_label(key, value).map(|()| (key.to_owned(), value.to_owned()))
 }
 
-fn check_label(key: &str, value: &str) -> Result<(), String> {
+pub(crate) fn check_label(key: &str, value: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._/-".contains(&byte);
     if !(1..=LABEL_KEY_BYTES_MAX).contains(&key.len()) || !key.bytes().all(is_allowed) {
         return Err(format!(

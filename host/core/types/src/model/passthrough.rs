@@ -1,0 +1,224 @@
+//! HTTP pass-through: a call whose method, path, headers and status travel beside its body.
+//!
+//! Header values are text in which each character stands for one byte, as in the Fetch standard.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{RequestError, check_size};
+use crate::id::Digest;
+
+/// The largest head of a request or a response, bytes.
+pub const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// The bytes of a response that may be on their way to the caller. An agent that is further ahead
+/// waits. The caller's node reports after each quarter.
+pub const WINDOW_BYTES: u64 = 256 << 10;
+
+/// The headers that describe one connection (RFC 9110, 7.6.1), and so are never passed on.
+const HOP_BY_HOP: [&str; 9] = [
+    "connection",
+    "keep-alive",
+    "proxy-authenticate",
+    "proxy-authorization",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
+
+/// Header names in lower case, with their values. A name may repeat.
+pub type Headers = Vec<(String, String)>;
+
+/// The head of a request, as an agent gets it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct RequestHead {
+    /// The method, such as `POST`.
+    pub method: String,
+    /// The path after the capability, still percent-encoded. It is empty or starts with a slash.
+    pub path: String,
+    /// The query, without the question mark.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub query: Option<String>,
+    /// The headers, without the caller's token and cookies.
+    pub headers: Headers,
+}
+
+impl RequestHead {
+    /// Creates a head from its fields.
+    pub const fn new(
+        method: String,
+        path: String,
+        query: Option<String>,
+        headers: Headers,
+    ) -> Self {
+        Self { method, path, query, headers }
+    }
+
+    /// The size of the texts, bytes.
+    pub fn size(&self) -> usize {
+        let query = self.query.as_ref().map_or(0, String::len);
+        self.method.len() + self.path.len() + query + size_of_headers(&self.headers)
+    }
+}
+
+/// The parts of a call that make it an HTTP request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Passthrough {
+    /// The head.
+    pub head: RequestHead,
+    /// The digest and the length of a body that is too large for a frame. The call's own body then
+    /// has only its start, for the policy.
+    pub blob: Option<(Digest, u64)>,
+}
+
+/// The head of a response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ResponseHead {
+    /// The status.
+    #[schemars(range(min = 200, max = 599))]
+    pub status: u16,
+    /// The headers.
+    #[serde(default)]
+    pub headers: Headers,
+}
+
+impl ResponseHead {
+    /// Creates a head from its fields.
+    pub const fn new(status: u16, headers: Headers) -> Self {
+        Self { status, headers }
+    }
+
+    /// Validates the status, the size and the headers. Fails with `Invalid` or `TooLarge`.
+    pub fn check(&self) -> Result<(), RequestError> {
+        if !(200..=599).contains(&self.status) {
+            let reason = format!("the status is {}; it must be from 200 to 599", self.status);
+            return Err(RequestError::Invalid(reason));
+        }
+        check_size("the head of the response", size_of_headers(&self.headers), HEAD_BYTES_MAX)?;
+
+        let is_token = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
+        let is_field = |c: char| matches!(c, '\t' | ' '..='~' | '\u{80}'..='\u{ff}');
+        let is_valid = |(name, value): &&(String, String)| {
+            !name.is_empty() && name.chars().all(is_token) && value.chars().all(is_field)
+        };
+        match self.headers.iter().find(|header| !is_valid(header)) {
+            Some((name, _value)) => Err(RequestError::Invalid(format!(
+                "the header {name:?} has a character that HTTP does not allow"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the server blames itself, so that the response counts as a failure of the agent.
+    pub const fn is_server_error(&self) -> bool {
+        self.status >= 500
+    }
+}
+
+fn size_of_headers(headers: &Headers) -> usize {
+    // A separator and a line break follow each name and value.
+    headers.iter().map(|(name, value)| name.len() + value.len() + 4).sum()
+}
+
+/// Converts a header value to text.
+pub fn header_text(value: &[u8]) -> String {
+    value.iter().copied().map(char::from).collect()
+}
+
+/// Reverses [`header_text`]. Returns `None` if a character does not stand for a byte.
+pub fn header_bytes(text: &str) -> Option<Vec<u8>> {
+    text.chars().map(|character| u8::try_from(character).ok()).collect()
+}
+
+/// Removes the hop-by-hop headers, including those that `Connection` names.
+pub fn drop_hop_by_hop(headers: &mut Headers) {
+    headers.iter_mut().for_each(|(name, _value)| name.make_ascii_lowercase());
+    let lists = headers.iter().filter(|(name, _value)| name == "connection");
+    let named: Vec<String> = lists
+        .flat_map(|(_name, value)| value.split(','))
+        .map(|name| name.trim().to_ascii_lowercase())
+        .collect();
+    headers.retain(|(name, _value)| !HOP_BY_HOP.contains(&name.as_str()) && !named.contains(name));
+}
+
+/// Checks that no server can read a path as leaving the base that it is appended to. Servers differ
+/// in how often they decode, and in what they take for a separator. Fails with `Invalid`.
+pub fn check_path(path: &str) -> Result<(), RequestError> {
+    let mut decoded = Vec::with_capacity(path.len());
+    for byte in path.bytes() {
+        decoded.push(byte);
+        // Decoding at the end of the output also resolves escapes that were escaped again.
+        while let [.., b'%', high, low] = decoded[..]
+            && let Some(byte) = hex_byte(high, low)
+        {
+            decoded.truncate(decoded.len() - 3);
+            decoded.push(byte);
+        }
+    }
+
+    let is_parent = |segment: &[u8]| {
+        let name = segment.split(|byte| b";?#\0".contains(byte)).next().unwrap_or_default();
+        name.iter().filter(|byte| !byte.is_ascii_whitespace()).eq(b"..")
+    };
+    let is_rooted = path.is_empty() || path.starts_with('/');
+    if is_rooted && !decoded.split(|byte| b"/\\".contains(byte)).any(is_parent) {
+        return Ok(());
+    }
+    Err(RequestError::Invalid(
+        "the path has a `..` segment, or does not start with a slash".to_owned(),
+    ))
+}
+
+fn hex_byte(high: u8, low: u8) -> Option<u8> {
+    let digit = |byte| char::from(byte).to_digit(16);
+    u8::try_from(digit(high)? * 16 + digit(low)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_cannot_leave_its_base() {
+        for path in ["", "/", "/v1/chat", "/a..b/..c/...", "/a%2Fb", "/./a", "/100%"] {
+            assert_eq!(check_path(path), Ok(()), "{path}");
+        }
+        for path in [
+            "/..",
+            "/a/../b",
+            "/%2e%2E/",
+            "/.%2e",
+            "/a%2f..%2fb",
+            "/a\\..\\b",
+            "/%252e%252e/",
+            "/%25%32%65./",
+            "/..;x/",
+            "/.%09./",
+            "@other.example/",
+        ] {
+            assert!(check_path(path).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn connection_names_further_hop_by_hop_headers() {
+        let headers = [("Connection", "close, X-Hop"), ("x-hop", "1"), ("TE", "x"), ("X-End", "2")];
+        let mut headers: Headers = headers.map(|(name, value)| (name.into(), value.into())).into();
+        drop_hop_by_hop(&mut headers);
+        assert_eq!(headers, [("x-end".to_owned(), "2".to_owned())]);
+    }
+
+    #[test]
+    fn head_cannot_smuggle_a_header() {
+        let head = |value: &str| ResponseHead::new(200, vec![("a".into(), value.into())]);
+        assert_eq!(head(&header_text("é".as_bytes())).check(), Ok(()));
+        assert!(head("1\r\nset-cookie: a=b").check().is_err());
+        assert!(head("€").check().is_err());
+        assert!(ResponseHead::new(101, Vec::new()).check().is_err());
+    }
+}
