@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_dispatch::{Candidate, GuardedPolicy};
 use quorate_policy::{Balancer, Snapshot};
+use quorate_types::routing::{EndpointDetails, EndpointIdentity};
 use quorate_types::{AgentId, Incarnation, LoadSample, NodeId};
 use quorate_wasm::{GuardedBalancer, PolicyComponent};
 
@@ -54,6 +55,10 @@ pub(crate) fn candidates(count: u64) -> Vec<Candidate> {
             load: 0,
             latency_us: 500 + 13 * agent,
             success_ppm: 1_000_000,
+        },
+        details: EndpointDetails {
+            identity: Arc::new(EndpointIdentity::new("default", &format!("agent-{agent}"))),
+            metrics: None,
         },
     };
     (1..=count).map(candidate).collect()

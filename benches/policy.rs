@@ -16,10 +16,10 @@ use component::{Component, candidates};
 use criterion::Criterion;
 use quorate_benches::{Case, Report};
 use quorate_dispatch::{
-    Endpoints, GuardedPolicy, NativeSource, PolicyRef, PolicySource as _, Router,
+    Endpoints, GuardedPolicy, NativeSource, PolicyRef, PolicySource as _, Router, WorkItem,
 };
 use quorate_policy::native::NAMES;
-use quorate_policy::{Balancer, Feature, Outcome, Slot, by_name};
+use quorate_policy::{Balancer, Feature, Observation, Outcome, Slot, by_name};
 use quorate_types::PolicyEpoch;
 use quorate_types::rng::Rng;
 use quorate_wasm::conformance::benchmark::BareCall;
@@ -50,6 +50,8 @@ fn fill(policy: &mut dyn Balancer, count: u32) {
             Feature::Weight => (1, 1),
             Feature::Capacity => (16, 1),
             Feature::Local => (0, 2),
+            Feature::Id => (0, 1 << 31),
+            Feature::TotalInFlight => (0, 8),
         };
         columns.extend(slots.iter().map(|_| min + i64::try_from(random.below(bound)).unwrap()));
     }
@@ -132,9 +134,9 @@ impl LoadedRouter {
             if let Some(slot) = oldest.take() {
                 self.table.count(slot, -1);
                 self.router.on_count(slot, &self.table);
-                self.router.learn(slot, 700, Outcome::Ok);
+                self.router.learn(Observation::new(slot, 700, Outcome::Ok));
             }
-            let pick = self.router.pick(None, &self.table).unwrap();
+            let pick = self.router.pick(&WorkItem::default(), 0, &self.table).unwrap();
             self.table.count(pick.slot, 1);
             self.router.on_count(pick.slot, &self.table);
             *oldest = Some(black_box(pick).slot);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_dispatch::{
-    CallCtx, CallEffect, Calls, Delivery, Entry, FailureControl, GuardedPolicy, NativeSource,
-    PolicyRef, PolicySource, Registry,
+    CallCtx, CallEffect, Calls, Delivery, Entry, FailureControl, Failures, GuardedPolicy,
+    NativeSource, PolicyRef, PolicySource, Registry,
 };
 use quorate_policy::Snapshot;
 use quorate_types::view::CallSpec;
@@ -48,6 +48,8 @@ fn call(capability: &str) -> CallSpec {
         parent: None,
         key: None,
         broadcast: None,
+        hints: None,
+        http: None,
     }
 }
 
@@ -57,11 +59,14 @@ fn measure(source: &Source, agents: u64, capabilities: usize, count: usize) -> f
     let mut registry = Registry::default();
     for (candidate, name) in candidates(agents).into_iter().zip(names.iter().cycle()) {
         let (namespace, capabilities) = ("default".to_owned(), vec![name.clone()].into());
-        registry.insert(Entry { namespace, capabilities, candidate });
+        registry.insert(Entry { namespace, capabilities, passthrough: false, candidate });
     }
     let named = |name: &str| PolicyRef { name: name.to_owned(), ..PolicyRef::default() };
-    let mut failures =
-        FailureControl::new(named(quorate_policy::failure::DEFAULT), 7, &NativeSource);
+    let mut failures = Failures::from(FailureControl::new(
+        named(quorate_policy::failure::DEFAULT),
+        7,
+        &NativeSource,
+    ));
     let mut calls = Calls::new(named(POLICY), 7);
     let (mut now, mut open, mut samples) = (Time::ZERO, VecDeque::new(), Vec::new());
     let mut started = Instant::now();

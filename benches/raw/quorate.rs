@@ -326,6 +326,8 @@ impl Pipeline {
             parent: None,
             key: None,
             broadcast: None,
+            hints: None,
+            http: None,
         };
         let frame = ClientFrame::Call { id: 0, spec: Box::new(spec), key: None };
         Ok(Self { socket: http.socket, frame })

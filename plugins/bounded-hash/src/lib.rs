@@ -4,6 +4,8 @@
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::{Config, Fault, Outcome, Slot, Snapshot, SplitMix64, invalid};
 
+/// The index of the feature `id`.
+const ID: usize = 1;
 const ARCS: usize = 150;
 const IN_FLIGHT_MAX: u64 = 65_535;
 /// Average points per bucket: few enough to scan, at 5 bytes of links each.
@@ -18,9 +20,9 @@ fn hash(number: u64) -> u64 {
     SplitMix64::new(number).draw()
 }
 
-/// Returns a slot's position within an arc.
-fn point(arc: usize, slot: Slot) -> u64 {
-    hash((arc as u64) << 32 | u64::from(slot)) >> 32
+/// Returns an endpoint's position within an arc.
+fn point(arc: usize, id: u64) -> u64 {
+    hash((arc as u64) << 32 ^ id) >> 32
 }
 
 /// Maps a position within an arc to a bucket, preserving order.
@@ -34,6 +36,7 @@ fn in_flight(value: i64) -> u64 {
 
 struct BoundedHash {
     slots: Vec<Slot>,
+    ids: Vec<u64>,
     in_flight: Vec<u64>,
     /// The sum of `in_flight`.
     total: u64,
@@ -66,7 +69,7 @@ impl BoundedHash {
             let mut link = *head;
             while link != END {
                 let index = link as usize;
-                let point = point(arc, self.slots[index]);
+                let point = point(arc, self.ids[index]);
                 // Indexes descend within a bucket, so the lowest slot wins a tie by coming last.
                 if position <= point && point <= nearest && self.in_flight[index] < bound {
                     (nearest, found) = (point, Some(index));
@@ -87,8 +90,8 @@ impl BoundedHash {
         }
         let buckets = self.buckets();
         let mut links = vec![END; buckets + self.slots.len()];
-        for (index, slot) in (0_u32..).zip(&self.slots) {
-            let head = bucket(point(arc, *slot), buckets);
+        for (index, id) in (0_u32..).zip(&self.ids) {
+            let head = bucket(point(arc, *id), buckets);
             links[buckets + index as usize] = links[head];
             links[head] = index;
         }
@@ -105,7 +108,7 @@ impl BoundedHash {
 impl Balancer for BoundedHash {
     const NAME: &'static str = "bounded-hash";
     const STATE_SCHEMA: u32 = 0x4248_0001;
-    const FEATURES: &'static [&'static str] = &["in-flight"];
+    const FEATURES: &'static [&'static str] = &["in-flight", "id"];
     const PICKS_MAX: u32 = 1;
     const CONFIG_KEYS: &'static [&'static str] = &["load-factor"];
 
@@ -119,6 +122,7 @@ impl Balancer for BoundedHash {
         }
         Ok(Self {
             slots: Vec::new(),
+            ids: Vec::new(),
             in_flight: Vec::new(),
             total: 0,
             load_factor,
@@ -132,16 +136,23 @@ impl Balancer for BoundedHash {
     }
 
     fn replace(&mut self, slots: Vec<Slot>, columns: Columns<'_>) {
-        if slots != self.slots {
+        let ids: Vec<u64> = columns.column(ID).iter().map(|id| id.cast_unsigned()).collect();
+        if ids != self.ids {
             self.clear_ring();
-            self.slots = slots;
+            self.ids = ids;
         }
+        self.slots = slots;
         self.in_flight = columns.column(0).iter().map(|count| in_flight(*count)).collect();
         self.total = self.in_flight.iter().sum();
     }
 
-    fn patch(&mut self, _: usize, index: usize, value: i64) {
-        self.set(index, in_flight(value));
+    fn patch(&mut self, feature: usize, index: usize, value: i64) {
+        if feature == ID {
+            self.ids[index] = value.cast_unsigned();
+            self.clear_ring();
+        } else {
+            self.set(index, in_flight(value));
+        }
     }
 
     fn pick(&mut self, key: u64, _: u32) -> Option<Slot> {

@@ -366,6 +366,9 @@ async fn administration(walk: &mut Walk, silent: &TcpListener) {
         );
         walk.write(route, &request, ["=", "=9"]).await;
     }
+    let scoped = "/v1/policies/balancer%2Fcapability=x";
+    walk.plain(&format!(r#"POST {scoped} {{"builtin": "round-robin", "allow_slow": true}}"#)).await;
+    walk.write("DELETE /v1/policies/{slot}", &format!("DELETE {scoped}"), ["=x", "=y"]).await;
     let key = quorate_signing::publisher_of(&[7; 32]);
     let trust =
         format!(r#"POST /v1/plugins {{"trust": {{"key": "{key}", "name": "x", "grants": []}}}}"#);

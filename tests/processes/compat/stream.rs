@@ -48,6 +48,8 @@ fn stream_requests_match_frozen_samples() {
         parent: None,
         key: None,
         broadcast: None,
+        hints: None,
+        http: None,
     };
     let mut exchange = Exchange::new(INCARNATION, 2, 30);
     let result = Some(inline());

@@ -110,6 +110,8 @@ async fn every_subsystem_exports_well_formed_metrics() {
         parent: None,
         key: None,
         broadcast: None,
+        hints: None,
+        http: None,
     };
     let ended = api.call(call).next().await.expect("an end");
     assert!(ended.is_err(), "the agent rejects an invalid query");

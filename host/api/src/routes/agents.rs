@@ -5,64 +5,20 @@ pub(super) mod attempts;
 pub(super) mod calls;
 pub(super) mod deployments;
 pub(super) mod exchange;
+pub(super) mod registration;
 pub(super) mod secrets;
 pub(super) mod swarms;
 
-use quorate_types::agent::{self, AgentOptions, Promote, Promoted};
-use quorate_types::http::{
-    AgentResponse, DEADLINE_MS_MAX, Heartbeat, Registered, Registration, Take, agreed_namespace,
-};
-use quorate_types::service::{Consistency, op};
-use quorate_types::{AgentSpec, Incarnation, NodeId, Reply, Request};
+use quorate_types::agent::{Promote, Promoted};
+use quorate_types::http::{DEADLINE_MS_MAX, Heartbeat, ReportMetrics, Take};
+use quorate_types::routing::check_metrics;
+use quorate_types::service::op;
+use quorate_types::worker::WorkerRequest;
+use quorate_types::{Reply, Request};
 
-use crate::server::answer::{Created, Either, Json, NoContent};
-use crate::server::input::Warned;
+use crate::server::answer::{Either, Json, NoContent};
 use crate::server::wire::{LeasesBody, WorkBody};
 use crate::server::{ApiError, ApiResult, Input};
-
-pub(crate) async fn register(
-    input: &Input,
-    body: Registration,
-) -> ApiResult<Created<Warned<Registered>>> {
-    let Registration { namespace, name, capabilities, slots, standby_for, calls, queues, swarms } =
-        body;
-    if name.is_empty() || capabilities.is_empty() || slots == 0 {
-        return Err(ApiError::invalid(
-            "an agent needs a name, at least one capability and at least one slot",
-            "set `name`, `capabilities` and `slots`",
-        ));
-    }
-    input.warn_of_capabilities(&capabilities);
-    let namespace = agreed_namespace(input.named_namespace(), namespace)?;
-    input.access.check_namespace(&namespace)?;
-    let spec = AgentSpec {
-        namespace: namespace.clone(),
-        name,
-        capabilities: capabilities.into(),
-        slots,
-        hosted: false,
-        // The node that accepts the registration fills in its own id and incarnation.
-        node: NodeId::default(),
-        node_incarnation: Incarnation::default(),
-    };
-    let options = AgentOptions { calls, queues, swarms, ..AgentOptions::default() };
-    let request = if standby_for.is_none() && options == AgentOptions::default() {
-        op::register(spec)
-    } else {
-        op::register_with_options(agent::Registration { spec, standby_for, plugin: None, options })
-    };
-    let identity = input.identity(&namespace, &request.request);
-    let (id, incarnation) = input.write_as(identity, request, input.deadline()).await?;
-    let Json(body) = input.with_warnings(Registered { id, incarnation });
-    Ok(Created { location: format!("/v1/agents/{id}"), body })
-}
-
-pub(crate) async fn one(input: &Input) -> ApiResult<Json<AgentResponse>> {
-    let consistency = input.params.consistency()?;
-    let agent = input.request(op::agent(input.id()?, consistency)).await?;
-    let stale = consistency == Consistency::Stale;
-    Ok(Json(AgentResponse { agent, stale }))
-}
 
 pub(crate) async fn deregister(input: &Input) -> ApiResult<NoContent> {
     let next = "pass ?incarnation= from the registration response or from GET /v1/agents";
@@ -80,6 +36,12 @@ pub(crate) async fn heartbeat(input: &Input, body: Heartbeat) -> ApiResult<NoCon
     let id = input.id()?;
     let Heartbeat { incarnation, reading } = body;
     input.request(Request::Heartbeat(id, incarnation, reading)).await.map(|()| NoContent)
+}
+
+pub(crate) async fn metrics(input: &Input, body: ReportMetrics) -> ApiResult<NoContent> {
+    check_metrics(&body.metrics)?;
+    let report = WorkerRequest::Metrics(input.id()?, body.incarnation, body.metrics);
+    input.request(Request::Worker(report)).await.map(|()| NoContent)
 }
 
 pub(crate) async fn take(

@@ -63,6 +63,8 @@ parameters! {
     ATTEMPT: u32 = "attempt", "Resumes in this attempt, if it is still the latest.";
     OFFSET: u64 = "offset", "The number of bytes of the output that came before.";
     ROUTING_KEY: String = "key", "The key by which a hashing policy picks the agent.";
+    CALL_LABEL: String = "label", "A label for the policy: `NAME=VALUE`.", matching("^[^=]+=");
+    COST: u32 = "cost", "An estimate of the effort, for the policy.";
     WAIT: bool = "wait", "With `false`, a call that no agent can serve fails at once with 404.";
     REPLIES: bool = "replies", "Gathers the replies of all members.";
     FIRST: u32 = "first", "Gathers the first replies, up to this number.", within(1, u32::MAX as u64);

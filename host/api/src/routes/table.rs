@@ -13,7 +13,9 @@ use quorate_types::{Digest, NodeId};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::agents::{self, agent_search, attempts, calls, deployments, exchange, secrets, swarms};
+use super::agents::{
+    self, agent_search, attempts, calls, deployments, exchange, registration, secrets, swarms,
+};
 use super::cluster::{backup, council, doctor, events, membership, node, rotation, tokens, whoami};
 use super::kv::{self, gossip, kv_watch, leases, locks};
 use super::parameters::*;
@@ -165,19 +167,21 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Delete "/v1/schedules/{name}", OPERATOR, Namespace, schedules::remove(),
         "remove a schedule"),
 
-    route!(Post "/v1/agents", WORKER, Body, agents::register(body),
-        "register an external worker: {name, capabilities, slots, standby_for, calls, queues, swarms}"),
+    route!(Post "/v1/agents", WORKER, Body, registration::register(body),
+        "register an external worker: {name, capabilities, slots, labels, weight, calls, queues, …}"),
     route!(Get "/v1/agents", VIEWER, Filter, agent_search::list(),
         "list agents and their status, by default in all namespaces")
         .params(&[CAPABILITY, CALLABLE, LIMIT, CURSOR, CONSISTENCY])
         .repeatable(&["capability"]),
-    route!(Get "/v1/agents/{id}", VIEWER, Agent, agents::one(), "get an agent and its status")
+    route!(Get "/v1/agents/{id}", VIEWER, Agent, agent_search::one(), "get an agent and its status")
         .params(&[CONSISTENCY]),
     route!(Delete "/v1/agents/{id}", WORKER, Agent, agents::deregister(), "deregister an agent")
         .params(&[INCARNATION]),
     route!(Post "/v1/agents/{id}/heartbeat", WORKER, Agent, agents::heartbeat(body),
         "send a heartbeat, which renews all the agent's leases: {incarnation, reading}")
         .effect(Effect::Liveness),
+    route!(Post "/v1/agents/{id}/metrics", WORKER, Agent, agents::metrics(body),
+        "replace the metrics that policies see: {incarnation, metrics}").effect(Effect::Liveness),
     route!(Post "/v1/agents/{id}/leases", WORKER, Agent, agents::take(body),
         "long-poll for tasks and calls: {incarnation, max, wait_ms, holding}")
         .effect(Effect::Liveness),
@@ -189,8 +193,8 @@ pub(crate) static ROUTES: &[Route] = &[
 
     route!(Post "/v1/call/{capability}", WORKER, Namespace, calls::call(),
         "call an agent with the body")
-        .params(&[CAPABILITY, DEADLINE_MS, IDEMPOTENT, STREAM, ROUTING_KEY, WAIT])
-        .repeatable(&["capability"]).bytes().effect(Effect::Call),
+        .params(&[CAPABILITY, DEADLINE_MS, IDEMPOTENT, STREAM, ROUTING_KEY, CALL_LABEL, COST, WAIT])
+        .repeatable(&["capability", "label"]).bytes().effect(Effect::Call),
 
     route!(Put "/v1/secrets/{name}", OPERATOR, Namespace, secrets::set(),
         "store the body as a secret, which deployments get as an environment variable").bytes(),
@@ -218,6 +222,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "reply to a call from a poll: {result} or {error, retry}").params(&[OFFSET]).effect(Effect::Reply),
     route!(Post "/v1/calls/{id}/output", WORKER, Call, attempts::call_output(body),
         "stream a part of the reply to a call: {offset, chunk}").effect(Effect::Reply),
+    route!(Post "/v1/calls/{id}/response", WORKER, Call, attempts::response(body),
+        "send a part of the response to an HTTP request: {head, offset, chunk, end}").effect(Effect::Reply),
     route!(Post "/v1/calls/{id}/defer", WORKER, Call, attempts::defer_call(body),
         "try a call again later: {delay_ms, reason}").effect(Effect::Reply),
 
@@ -306,21 +312,24 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Delete "/v1/tokens/{name}", ADMIN, Cluster, tokens::revoke(),
         "revoke an API token, and end its streams"),
 
+    // A token that is limited to namespaces reaches the slots that are scoped to one of them.
     route!(Get "/v1/policies", VIEWER, Cluster, policies::list(), "list slots and their policies")
-        .params(&[CONSISTENCY]),
+        .params(&[CONSISTENCY]).shared(),
     route!(Post "/v1/policies/{slot}", OPERATOR, Cluster, policies::apply(),
         "apply {builtin} or {digest, name}, by {plan}; or the body as a component, by the query")
-        .params(&[POLICY_NAME, FORCE, ALLOW_SLOW, PLAN, CONFIG]).parses::<ApplyPolicy>().bytes(),
+        .params(&[POLICY_NAME, FORCE, ALLOW_SLOW, PLAN, CONFIG]).parses::<ApplyPolicy>().bytes().shared(),
+    route!(Delete "/v1/policies/{slot}", OPERATOR, Cluster, policies::remove(),
+        "remove a scoped slot, so that the next wider one serves its work").shared(),
     route!(Post "/v1/policies/{slot}/promote", OPERATOR, Cluster, policies::control(RolloutAction::Promote),
-        "promote the canary version now").params(&[EPOCH]),
+        "promote the canary version now").params(&[EPOCH]).shared(),
     route!(Post "/v1/policies/{slot}/keep", OPERATOR, Cluster, policies::control(RolloutAction::Keep),
-        "end the soak period and keep the version").params(&[EPOCH]),
+        "end the soak period and keep the version").params(&[EPOCH]).shared(),
     route!(Post "/v1/policies/{slot}/rollback", OPERATOR, Cluster, policies::control(RolloutAction::RollBack),
-        "abort the canary, or restore the previous policy").params(&[EPOCH]),
+        "abort the canary, or restore the previous policy").params(&[EPOCH]).shared(),
     route!(Get "/v1/policies/{slot}/trial", VIEWER, Cluster, policies::canary(),
-        "cluster-wide statistics per policy version"),
+        "cluster-wide statistics per policy version").shared(),
     route!(Get "/v1/policies/{slot}/decisions", VIEWER, Cluster, policies::decisions(),
-        "this node's recent decisions and their inputs").params(&[RECENT]),
+        "this node's recent decisions and their inputs").params(&[RECENT]).shared(),
     route!(Get "/v1/policies/{slot}/logs", VIEWER, Cluster, policies::logs(),
         "the recent traps and other failures of a slot's policies, from all nodes").params(&[LIMIT, AFTER_TIME]),
 

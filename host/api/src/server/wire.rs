@@ -5,7 +5,7 @@
 //! [`Shape::Current`], which a client selects with a header. Other records can grow in any shape.
 
 use quorate_types::attestation::Attestation;
-use quorate_types::http::{API_VERSION, HEADER_API_VERSION, Receipt};
+use quorate_types::http::{API_VERSION, HEADER_API_VERSION, HandedCall, Receipt};
 use quorate_types::schedule::{Overlap, ScheduleInfo, ScheduleInfoPage};
 use quorate_types::task_info::{LeasedTask, TaskInfo};
 use quorate_types::view::LeaseView;
@@ -161,7 +161,7 @@ pub(crate) struct WorkBody {
     /// The leased tasks.
     leases: Vec<LeaseBody>,
     /// The calls.
-    calls: Vec<WorkerCall>,
+    calls: Vec<HandedCall>,
     /// The calls that the poll listed as running, and whose callers no longer wait.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     cancelled: Vec<WorkerCallId>,
@@ -169,7 +169,14 @@ pub(crate) struct WorkBody {
 
 impl WorkBody {
     pub(crate) fn new(work: PolledWork, shape: Shape) -> Self {
-        let PolledWork { leases, calls, cancelled } = work;
+        let PolledWork { leases, calls, cancelled, heads } = work;
+        let mut heads = heads.into_iter().peekable();
+        let with_head = |call: WorkerCall| {
+            // Both lists have the same order.
+            let head = heads.next_if(|(id, _head)| *id == call.id);
+            HandedCall::new(call, head.map(|(_id, head)| head))
+        };
+        let calls = calls.into_iter().map(with_head).collect();
         Self { leases: lease_bodies(leases, shape), calls, cancelled }
     }
 }
@@ -185,7 +192,7 @@ pub(crate) struct ExchangedBody {
     /// The leased tasks.
     leases: Vec<LeaseBody>,
     /// The calls.
-    calls: Vec<WorkerCall>,
+    calls: Vec<HandedCall>,
     /// The running calls whose callers no longer wait.
     cancelled: Vec<WorkerCallId>,
 }

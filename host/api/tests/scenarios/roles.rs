@@ -289,6 +289,8 @@ async fn every_stream_request_checks_the_role_and_the_namespace() {
         parent: None,
         key: None,
         broadcast: None,
+        hints: None,
+        http: None,
     };
     let poll = Exchange::new(Incarnation(1), 0, 0);
     let frames = [

@@ -65,6 +65,8 @@ impl StreamSession {
                 parent: None,
                 key: None,
                 broadcast: None,
+                hints: None,
+                http: None,
             };
             ClientFrame::Call { id, spec: Box::new(spec), key }
         };

@@ -96,13 +96,13 @@ impl Caller {
         outcome: Outcome,
     ) -> Result<(), Fault> {
         self.in_flight[endpoint] -= 1;
-        self.ended.push(Observation { slot: self.slots[endpoint], latency_us, outcome });
+        self.ended.push(Observation::new(self.slots[endpoint], latency_us, outcome));
         if self.ended.len() >= OBSERVED { self.flush() } else { Ok(()) }
     }
 
     /// Closes the unused leased picks and flushes all observations to the policy.
     pub(crate) fn void(&mut self) -> Result<(), Fault> {
-        let unused = |slot| Observation { slot, latency_us: 0, outcome: Outcome::Unused };
+        let unused = |slot| Observation::new(slot, 0, Outcome::Unused);
         self.ended.extend(self.leased.drain(..).map(unused));
         self.flush()
     }
@@ -130,6 +130,7 @@ pub(crate) fn value(feature: Feature, reading: &LoadSample, own: i64, capacity: 
         Feature::Weight => 1,
         Feature::Capacity => i64::from(capacity),
         // The simulated endpoints are equally far from every caller.
-        Feature::Local => 0,
+        Feature::Local | Feature::Id => 0,
+        Feature::TotalInFlight => own.max(reading.in_flight.into()),
     }
 }

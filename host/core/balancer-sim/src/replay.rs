@@ -92,7 +92,7 @@ impl PolicyInstance {
             Some(ended) => (ended.took_us, outcome(ended.how)),
             None => (0, Outcome::Unused),
         };
-        self.policy.observe(&[Observation { slot: *slot, latency_us, outcome }])?;
+        self.policy.observe(&[Observation::new(*slot, latency_us, outcome)])?;
         Ok(seen.agent)
     }
 }

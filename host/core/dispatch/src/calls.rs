@@ -28,24 +28,27 @@ use quorate_types::{
     AgentId, CallId, Incarnation, NodeId, PolicyEpoch, RequestError, Requirements, Time,
 };
 
-use crate::failure::FailureControl;
+use crate::failure::Failures;
 use crate::policy_loader::{PolicyRef, PolicySource};
 use crate::policy_state::PolicyStates;
 use crate::pool::ChoiceToken;
 use crate::pools::{PoolId, Pools};
 use crate::recorder::Recorder;
 use crate::registry::Registry;
+use crate::scopes::{PerScope, ScopeId, Scopes};
 use crate::version_stats::StatsByVersion;
 use crate::versions::Versions;
 
 mod backlog;
 mod delivery;
+mod reply;
 mod retries;
 mod routing;
 
 use backlog::Backlog;
 pub use delivery::Delivery;
-use routing::key_of;
+use reply::ReplyProgress;
+use routing::{RoutingInputs, key_of};
 
 /// Limit of in-flight calls per node: 10 MiB of 1 KiB bodies. Further callers are told to retry.
 const CALLS_MAX: usize = 10_000;
@@ -70,8 +73,8 @@ pub struct CallCtx<'a> {
     pub registry: &'a Registry,
     /// The factory for balancers.
     pub source: &'a dyn PolicySource,
-    /// The failure policy.
-    pub failures: &'a mut FailureControl,
+    /// The failure policies.
+    pub failures: &'a mut Failures,
 }
 
 impl std::fmt::Debug for CallCtx<'_> {
@@ -110,6 +113,17 @@ pub enum CallEffect {
         /// The node that received the attempt.
         node: NodeId,
     },
+    /// Tell the node that the caller has read this much of the attempt's HTTP response.
+    Acknowledge {
+        /// The call.
+        call: CallId,
+        /// The attempt number.
+        attempt: u32,
+        /// The node that received the attempt.
+        node: NodeId,
+        /// The bytes of the body that were read.
+        bytes: u64,
+    },
     /// Send an event to the caller.
     Reply {
         /// The call.
@@ -124,6 +138,8 @@ pub enum CallEffect {
 struct Target {
     agent: AgentId,
     node: NodeId,
+    /// The scope of the failure policy that knows the attempt.
+    failure_scope: ScopeId,
     /// Whether the attempt tests a half-open breaker.
     probe: bool,
     started_at: Time,
@@ -135,6 +151,8 @@ struct Target {
 struct Attempt {
     target: Target,
     pool: PoolId,
+    /// The scope of the balancer.
+    scope: ScopeId,
     /// `None` if the host chose the agent, rather than the balancer.
     decided: Option<ChoiceToken>,
     epoch: PolicyEpoch,
@@ -145,11 +163,16 @@ struct Attempt {
 #[derive(Debug)]
 struct Call {
     spec: CallSpec,
-    /// The affinity key, which a policy may use to keep related calls together.
+    /// Selects the policy version during a rollout, so that one version routes related calls.
     key: u64,
+    inputs: RoutingInputs,
     wanted: Arc<Requirements>,
     /// The registry's membership revision at which no agent was eligible.
     no_agents_at: Option<u64>,
+    /// The time since which no agent has been eligible.
+    no_agents_since: Option<Time>,
+    /// The times in a row that the policy has declined every agent.
+    declines: u32,
     deadline: Time,
     attempts: u32,
     /// Attempts that failed, not counting refusals.
@@ -163,10 +186,10 @@ struct Call {
     refused_by: BTreeSet<AgentId>,
     /// Whether one of those agents may still have time for the call.
     is_worth_waiting: bool,
-    forwarded_bytes: u64,
+    reply: ReplyProgress,
     started_at: Time,
     /// The version that made the latest decision.
-    decided_by: Option<PolicyEpoch>,
+    decided_by: Option<(ScopeId, PolicyEpoch)>,
 }
 
 /// The calls of one node.
@@ -182,9 +205,9 @@ pub struct Calls {
     pools: Pools,
     states: PolicyStates,
     /// Call statistics for each policy version.
-    pub version_stats: StatsByVersion,
+    pub version_stats: PerScope<StatsByVersion>,
     /// A sample of recent decisions and their outcomes.
-    pub recorder: Recorder,
+    pub recorder: PerScope<Recorder>,
     seed: u64,
     /// The node that receives the calls.
     node: Option<NodeId>,
@@ -212,8 +235,8 @@ impl Calls {
             latest: Arc::default(),
             pools: Versions::from(policy).into(),
             states: PolicyStates::default(),
-            version_stats: StatsByVersion::default(),
-            recorder: Recorder::default(),
+            version_stats: PerScope::default(),
+            recorder: PerScope::default(),
             seed,
             node: None,
             effects: VecDeque::new(),
@@ -255,17 +278,26 @@ impl Calls {
         self.states.record(now, saved).then(|| self.states.encode())
     }
 
-    /// Returns the active policy's state from one pool, to warm up a successor. Only one pool is
+    /// Returns the state of a scope's policy from one pool, to warm up a successor. Only one pool is
     /// saved, because saving may take as long as opening a policy.
-    pub fn save_active_state(&mut self) -> Option<Snapshot> {
-        let (_wanted, _id, pool) = self.pools.each_mut().next()?;
+    pub fn save_active_state(&mut self, scope: ScopeId) -> Option<Snapshot> {
+        let scopes = self.pools.scopes().clone();
+        let mut pools = self.pools.each_mut();
+        let (_wanted, _id, pool) = pools.find(|(wanted, ..)| scopes.id_for(wanted) == scope)?;
         pool.save_state(std::iter::empty()).map(|saved| saved.state)
     }
 
     /// Routes new calls with `versions`. In-flight calls finish on the version that routed them.
     pub fn set_versions(&mut self, now: Time, versions: &Versions) {
         self.pools.set_versions(now, versions);
-        self.version_stats.retain(versions);
+        self.version_stats.cluster.retain(versions);
+    }
+
+    /// Like [`Self::set_versions`], for the scoped policies.
+    pub fn set_scopes(&mut self, now: Time, scopes: &Scopes) {
+        self.pools.set_scopes(now, scopes);
+        self.version_stats.set_scopes(scopes);
+        self.recorder.set_scopes(scopes);
     }
 
     /// Reopens all pools, because a component has arrived to replace its native fallback. The
@@ -291,7 +323,7 @@ impl Calls {
     }
 
     /// Starts a call.
-    pub fn start(&mut self, now: Time, id: CallId, spec: CallSpec, cx: &mut CallCtx<'_>) {
+    pub fn start(&mut self, now: Time, id: CallId, mut spec: CallSpec, cx: &mut CallCtx<'_>) {
         if self.calls.len() >= CALLS_MAX {
             let busy =
                 RequestError::Busy { what: "the node's call table".into(), retry_after_ms: 50 };
@@ -301,7 +333,10 @@ impl Calls {
         self.started += 1;
         let timeout = Duration::from_millis(spec.deadline_ms);
         let latest = &self.latest;
-        if latest.namespace != spec.namespace || latest.capabilities.names() != spec.capabilities {
+        if latest.namespace != spec.namespace
+            || latest.capabilities.names() != spec.capabilities
+            || latest.passthrough != spec.http.is_some()
+        {
             self.latest = Arc::new(spec.requirements());
         }
         let (wanted, deadline) = (Arc::clone(&self.latest), now + timeout);
@@ -310,11 +345,16 @@ impl Calls {
             self.effects.push_back(CallEffect::Reply { call: id, event: Err(busy) });
             return;
         }
+
+        let inputs = RoutingInputs::take_from(&mut spec);
         let call = Call {
-            key: key_of(id, &spec),
+            key: inputs.key.unwrap_or_else(|| key_of(id, &spec)),
+            inputs,
             spec,
             wanted,
             no_agents_at: None,
+            no_agents_since: None,
+            declines: 0,
             deadline,
             attempts: 0,
             failures: 0,
@@ -323,7 +363,7 @@ impl Calls {
             avoid: None,
             refused_by: BTreeSet::new(),
             is_worth_waiting: false,
-            forwarded_bytes: 0,
+            reply: ReplyProgress::default(),
             started_at: now,
             decided_by: None,
         };
@@ -333,66 +373,11 @@ impl Calls {
     }
 
     /// Cancels a call whose caller has gone away.
-    pub fn cancel(&mut self, now: Time, id: CallId, failures: &mut FailureControl) {
-        if let Some(Target { agent, probe, .. }) = self.abandon(now, id, Outcome::Unused) {
-            failures.unused(now, agent, probe);
+    pub fn cancel(&mut self, now: Time, id: CallId, failures: &mut Failures) {
+        if let Some(target) = self.abandon(now, id, Outcome::Unused) {
+            failures.in_scope(target.failure_scope).unused(now, target.agent, target.probe);
         }
         self.remove(id);
-    }
-
-    /// Handles a response to an attempt. Ignores responses to older attempts and from any node
-    /// other than the one that received the attempt.
-    pub fn deliver(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        (id, attempt): (CallId, u32),
-        response: Delivery,
-        cx: &mut CallCtx<'_>,
-    ) {
-        let at_node = |call: &&mut Box<Call>| {
-            call.attempts == attempt
-                && call.current.as_ref().is_some_and(|at| at.target.node == from)
-        };
-        let Some(call) = self.calls.get_mut(&id).filter(at_node) else { return };
-        if call.after_wait.take().is_some() {
-            self.waiting.cancel(id);
-        }
-        match response {
-            Delivery::Chunk(bytes) => {
-                call.forwarded_bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-                let event = Ok(CallEvent::Chunk(bytes));
-                self.effects.push_back(CallEffect::Reply { call: id, event });
-            }
-            Delivery::Done(bytes) if bytes != call.forwarded_bytes => {
-                self.lost(now, id, "part of the reply was lost in transit".to_owned(), cx);
-            }
-            Delivery::Done(_whole) => {
-                if let Some((Target { agent, probe, .. }, epoch)) = self.close(now, id, Outcome::Ok)
-                {
-                    cx.failures.succeeded(now, agent, probe);
-                    let event = CallEvent::Done { agent, policy_epoch: epoch, attempts: attempt };
-                    self.finish(now, id, Ok(event), cx);
-                }
-            }
-            Delivery::Busy | Delivery::Unknown => {
-                call.is_worth_waiting = true;
-                self.refused(now, id, cx);
-            }
-            Delivery::TooLate => self.refused(now, id, cx),
-            Delivery::Delayed => call.current.iter_mut().for_each(|at| at.target.is_delayed = true),
-            Delivery::Failed(reason) => {
-                if let Some((target, _epoch)) = self.close(now, id, Outcome::Error) {
-                    // The agent works. Otherwise one caller's bad input could eject healthy agents.
-                    cx.failures.succeeded(now, target.agent, target.probe);
-                    self.finish(now, id, Err(RequestError::Agent(reason)), cx);
-                }
-            }
-            Delivery::Faulted { message, crashed } => {
-                let cause = if crashed { Cause::Crashed } else { Cause::Error };
-                self.failed(now, id, (cause, RequestError::Agent(message)), cx);
-            }
-        }
     }
 
     /// Handles expired timers. Returns whether a pool switched policy, which may have been slow.
@@ -405,7 +390,11 @@ impl Calls {
             let mut reason = call.timeout_reason();
             if let Some(target) = target {
                 if target.is_delayed {
-                    cx.failures.unused(now, target.agent, target.probe);
+                    cx.failures.in_scope(target.failure_scope).unused(
+                        now,
+                        target.agent,
+                        target.probe,
+                    );
                 } else {
                     // No time is left for a retry, but the policy may eject an agent that hangs.
                     call.plan((now, id), target, Cause::Timeout, cx);
@@ -434,22 +423,29 @@ impl Calls {
             Outcome::Refused | Outcome::Unused => false,
             Outcome::Ok | Outcome::Error | Outcome::Timeout => true,
         };
-        let took = if ran { now.since(attempt.target.started_at) } else { Duration::ZERO };
-        let took_us = micros(took);
-        self.recorder.ended(attempt.recorded, took_us, outcome);
+        // A long stream does not make its agent slow.
+        let answered_at = call.reply.first_byte_at.unwrap_or(now);
+        let since_start =
+            |at: Time| if ran { micros(at.since(attempt.target.started_at)) } else { 0 };
+        let latency_us = since_start(answered_at);
+        if let Some(recorder) = self.recorder.get_mut(attempt.scope) {
+            recorder.ended(attempt.recorded, latency_us, outcome);
+        }
         if ran {
             self.backlog.on_attempt_ended(&call.wanted);
         }
         let Some(decided) = attempt.decided else { return Some((attempt.target, attempt.epoch)) };
         // If the pool has been closed, no policy is left to observe the outcome.
         if let Some(pool) = self.pools.of(attempt.pool) {
-            pool.close(decided, took_us, outcome);
+            pool.close_stream(decided, latency_us, since_start(now), outcome);
         }
         if ran {
             call.decided_by = None;
             self.states.count_finished();
-            let total_us = micros(now.since(call.started_at));
-            self.version_stats.ended(attempt.epoch, call.key, total_us, outcome);
+            let total_us = micros(answered_at.since(call.started_at));
+            if let Some(stats) = self.version_stats.get_mut(attempt.scope) {
+                stats.ended(attempt.epoch, call.key, total_us, outcome);
+            }
         }
         Some((attempt.target, attempt.epoch))
     }
@@ -460,9 +456,12 @@ impl Calls {
         let call = self.calls.get(&id)?;
         if let Some((Target { node, .. }, _epoch)) = closed {
             self.effects.push_back(CallEffect::Abandon { call: id, attempt: call.attempts, node });
-        } else if let Some(epoch) = call.decided_by.filter(|_epoch| outcome == Outcome::Timeout) {
-            // The chosen agents were busy until the deadline, which counts against the version.
-            self.version_stats.ended(epoch, call.key, micros(now.since(call.started_at)), outcome);
+        } else if let Some((scope, epoch)) = call.decided_by
+            && outcome == Outcome::Timeout
+            && let Some(stats) = self.version_stats.get_mut(scope)
+        {
+            // The version chose only busy agents, or none, which counts against it.
+            stats.ended(epoch, call.key, micros(now.since(call.started_at)), outcome);
         }
         closed.map(|(target, _epoch)| target)
     }
@@ -475,7 +474,10 @@ impl Calls {
         cx: &mut CallCtx<'_>,
     ) {
         if let Some(call) = self.remove(id) {
-            cx.failures.call_ended(id, now.since(call.started_at), event.is_ok());
+            let took = call.reply.first_byte_at.unwrap_or(now).since(call.started_at);
+            let succeeded = event.is_ok() && !call.reply.is_server_error;
+            let scope = cx.failures.scope_of(&call.wanted);
+            cx.failures.in_scope(scope).call_ended(id, took, succeeded);
         }
         self.effects.push_back(CallEffect::Reply { call: id, event });
     }

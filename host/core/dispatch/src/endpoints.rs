@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 
 use quorate_policy::{Feature, Slot};
+use quorate_types::member::Labels;
+use quorate_types::routing::EndpointDetails;
 use quorate_types::{AgentId, Incarnation, LoadSample, NodeId};
 
 /// An agent that can be chosen, with its routing inputs.
@@ -21,6 +23,18 @@ pub struct Candidate {
     pub weight: u32,
     /// The latest load sample, which is delayed by gossip.
     pub reading: LoadSample,
+    /// The name, the labels and the metrics.
+    pub details: EndpointDetails,
+}
+
+impl Candidate {
+    /// Whether both are equal, apart from the figures that the agent reports.
+    fn is_same_agent(&self, other: &Self) -> bool {
+        let Self { agent, incarnation, node, capacity, weight, reading: _, details } = self;
+        (*agent, *incarnation, *node) == (other.agent, other.incarnation, other.node)
+            && (*capacity, *weight) == (other.capacity, other.weight)
+            && details.identity == other.details.identity
+    }
 }
 
 #[cfg(test)]
@@ -34,6 +48,14 @@ impl Candidate {
             capacity: 4,
             weight: 1,
             reading: LoadSample::default(),
+            details: EndpointDetails {
+                identity: quorate_types::routing::EndpointIdentity::new(
+                    "default",
+                    &agent.to_string(),
+                )
+                .into(),
+                metrics: None,
+            },
         }
     }
 }
@@ -52,7 +74,7 @@ struct Row {
 pub enum TableChange {
     /// Agents joined, left or changed, so a policy needs the whole table.
     Replaced,
-    /// Only the load samples of these slots changed. There may be none.
+    /// Only the load samples or metrics of these slots changed. There may be none.
     Resampled(Vec<Slot>),
 }
 
@@ -68,6 +90,7 @@ pub struct Endpoints {
     revision: u64,
     /// The node whose agents are local. A table for tasks has none.
     home: Option<NodeId>,
+    home_labels: Labels,
 }
 
 impl Endpoints {
@@ -98,9 +121,7 @@ impl Endpoints {
             let row = &mut self.rows[index(slot)].candidate;
             match row.as_ref() {
                 Some(old) if *old == new => {}
-                Some(old) if *old == (Candidate { reading: old.reading, ..new.clone() }) => {
-                    resampled.push(slot);
-                }
+                Some(old) if old.is_same_agent(&new) => resampled.push(slot),
                 Some(_) | None => is_replaced = true,
             }
             *row = Some(new);
@@ -119,11 +140,26 @@ impl Endpoints {
     }
 
     /// Marks this node's agents as local. Returns whether a policy needs the whole table again.
-    pub fn set_home(&mut self, home: Option<NodeId>) -> bool {
-        let is_changed =
-            std::mem::replace(&mut self.home, home) != home && !self.members.is_empty();
+    pub fn set_home(&mut self, home: Option<NodeId>, labels: &Labels) -> bool {
+        if (self.home, &self.home_labels) == (home, labels) {
+            return false;
+        }
+
+        self.home = home;
+        self.home_labels.clone_from(labels);
+        let is_changed = !self.members.is_empty();
         self.revision += u64::from(is_changed);
         is_changed
+    }
+
+    /// The labels of the node that receives the calls.
+    pub const fn home_labels(&self) -> &Labels {
+        &self.home_labels
+    }
+
+    /// Whether the agent is on the node that receives the calls.
+    pub fn is_local(&self, candidate: &Candidate) -> bool {
+        Some(candidate.node) == self.home
     }
 
     /// Stores a load sample. Returns the agent's slot if the agent can be chosen.
@@ -211,7 +247,7 @@ impl Endpoints {
 
     /// The value of `feature` for the agent in `slot`, in the unit that `Feature` documents.
     pub fn value(&self, slot: Slot, feature: Feature) -> i64 {
-        let Some(Candidate { node, capacity, weight, reading, .. }) = self.at(slot) else {
+        let Some(Candidate { node, capacity, weight, reading, details, .. }) = self.at(slot) else {
             return 0;
         };
         let own = self.in_flight(slot);
@@ -224,6 +260,8 @@ impl Endpoints {
             Feature::Weight => i64::from(*weight),
             Feature::Capacity => i64::from(*capacity),
             Feature::Local => i64::from(Some(*node) == self.home),
+            Feature::Id => details.identity.id.cast_signed(),
+            Feature::TotalInFlight => own.max(reading.in_flight.into()),
         }
     }
 }

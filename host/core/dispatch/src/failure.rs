@@ -8,6 +8,7 @@
 mod instances;
 mod outliers;
 mod records;
+mod scoped;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,6 +22,7 @@ use quorate_types::{AgentId, CallId, NodeId, PolicyEpoch, TaskId, Time};
 use self::instances::Instances;
 use self::outliers::Outliers;
 use self::records::Records;
+pub use self::scoped::Failures;
 use crate::policy_loader::{PolicyRef, PolicySource};
 use crate::version_stats::StatsByVersion;
 use crate::versions::Versions;

@@ -6,6 +6,8 @@
 //! * [`pool`], [`pools`]: the table and routers of each set of interchangeable agents.
 //! * [`registry`]: the live index of agents by namespace and capability.
 //! * [`versions`], [`version_stats`], [`canary_analysis`]: rollouts of a new policy version.
+//! * [`scopes`]: the policies that serve only a namespace or a capability.
+//! * [`work`]: the call or task as a router sees it.
 //! * [`calls`]: attempts, deadlines and retries; [`recorder`]: a sample of recent decisions.
 //! * [`failure`]: the failure policy, with its guard rails and circuit breakers.
 //! * `policy_state`: saves policy state across restarts.
@@ -25,14 +27,16 @@ pub mod pools;
 pub mod recorder;
 pub mod registry;
 pub mod router;
+pub mod scopes;
 pub mod version_stats;
 pub mod versions;
+pub mod work;
 
 pub use calls::{CallCtx, CallEffect, Calls, Delivery, negligible_wait};
 pub use canary_analysis::{has_enough_calls, rollback_reason};
 pub use endpoints::{Candidate, Endpoints, TableChange};
 pub use failure::{
-    FailedAttempt, FailureControl, FailureCounts, FailureEvent, Member, Planned, Subject,
+    FailedAttempt, FailureControl, FailureCounts, FailureEvent, Failures, Member, Planned, Subject,
 };
 pub use policy_loader::{GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, PolicySource};
 pub use pool::{Choice, ChoiceToken, Pool, ShadowPick};
@@ -40,5 +44,7 @@ pub use pools::{CachedPool, OPEN_POOLS_MAX, POOLS_MAX, PoolId, Pools};
 pub use recorder::Recorder;
 pub use registry::{Cursor, Entry, Registry};
 pub use router::{Pick, Router};
+pub use scopes::{PerScope, ScopeId, ScopedVersions, Scopes};
 pub use version_stats::{StatsByVersion, VersionTotals};
 pub use versions::{CONTROL_PPM, SecondaryVersion, Versions};
+pub use work::WorkItem;

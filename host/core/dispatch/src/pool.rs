@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use quorate_policy::{Outcome, Slot, Snapshot};
+use quorate_policy::{Inputs, Observation, Outcome, Slot, Snapshot};
+use quorate_types::member::Labels;
 use quorate_types::{AgentId, LoadSample, NodeId, PolicyEpoch};
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,7 @@ use crate::endpoints::{Candidate, Endpoints, TableChange};
 use crate::policy_loader::{GuardedPolicy, PolicyRef};
 use crate::router::{Pick, Router};
 use crate::versions::{Versions, is_in_share};
+use crate::work::WorkItem;
 
 /// A token that identifies a choice, for closing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +163,9 @@ impl Pool {
             let mut version = pool.open_version(policy, Some(&state), &open);
             if version.knows(before) {
                 // These calls ended with the previous process.
-                saved.open.iter().for_each(|slot| version.router.learn(*slot, 0, Outcome::Unused));
+                for slot in &saved.open {
+                    version.router.learn(Observation::new(*slot, 0, Outcome::Unused));
+                }
             }
             pool.versions.push(version);
         }
@@ -206,7 +210,7 @@ impl Pool {
                     // The state of a parked predecessor lacks the outcomes since it was parked.
                     let inherits = !version.earlier.is_empty();
                     for end in unobserved.iter().flatten().filter(|_end| inherits) {
-                        version.router.learn(end.slot, end.latency_us, end.outcome);
+                        version.router.learn(*end);
                         version.router.on_count(end.slot, &self.table);
                     }
                     version
@@ -269,8 +273,8 @@ impl Pool {
     }
 
     /// Tells the policies that this node's agents are local.
-    pub(crate) fn set_home(&mut self, home: Option<NodeId>) {
-        if self.table.set_home(home) {
+    pub(crate) fn set_home(&mut self, home: Option<NodeId>, labels: &Labels) {
+        if self.table.set_home(home, labels) {
             self.versions.iter_mut().for_each(|version| version.router.replace(&self.table));
         }
     }
@@ -331,28 +335,55 @@ impl Pool {
         self.table.slot_of(agent).map_or(0, |slot| self.table.in_flight(slot))
     }
 
-    /// Chooses an agent, or `None` if the pool is empty. The secondary version decides for its
-    /// share of keys, and never without a key. `passed` counts the choices already skipped and
-    /// offsets the key, so that a policy with key affinity picks another agent.
-    pub fn choose(&mut self, key: Option<u64>, passed: u64) -> Option<Choice> {
-        let is_secondary = key.is_some_and(|key| is_in_share(key, &self.share));
+    /// The active version.
+    pub fn active(&self) -> &PolicyRef {
+        &self.versions[0].policy
+    }
+
+    /// The optional inputs of each version that reads details.
+    pub(crate) fn inputs(&self) -> impl Iterator<Item = &Inputs> {
+        self.versions.iter().filter_map(|version| version.router.inputs())
+    }
+
+    /// The secondary version decides for its share of rollout keys, and never without one.
+    fn is_for_secondary(&self, work: &WorkItem<'_>) -> bool {
+        self.versions.len() > 1 && work.rollout_key.is_some_and(|key| is_in_share(key, &self.share))
+    }
+
+    /// The epoch of the version that decides for this work, if that version may decline agents.
+    pub fn selective_epoch(&self, work: &WorkItem<'_>) -> Option<PolicyEpoch> {
+        let version = &self.versions[usize::from(self.is_for_secondary(work))];
+        version.router.inputs().map(|_inputs| version.policy.epoch)
+    }
+
+    /// Like [`Self::choose_for`], for work that has nothing but a rollout key.
+    pub fn choose(&mut self, rollout_key: Option<u64>, passed: u64) -> Option<Choice> {
+        self.choose_for(&WorkItem { rollout_key, ..WorkItem::default() }, passed)
+    }
+
+    /// Chooses an agent, or `None` if the pool is empty or the policy declines. `passed` counts the
+    /// choices already skipped, so that a policy with key affinity picks another agent.
+    pub fn choose_for(&mut self, work: &WorkItem<'_>, passed: u64) -> Option<Choice> {
+        let is_secondary = self.is_for_secondary(work);
         let (by, other) = match self.versions.as_mut_slice() {
             [active, secondary] if is_secondary => (secondary, Some(active)),
             [active, secondary, ..] => (active, Some(secondary)),
             [active] => (active, None),
             [] => unreachable!("a pool always has an active version"),
         };
-        let key = key.map(|key| key.wrapping_add(passed));
-        let shadow = other.and_then(|other| Some((other.router.pick(key, &self.table)?, other)));
-        let picked = by.router.pick(key, &self.table);
+
+        let shadow = other.map(|other| (other.router.pick(work, passed, &self.table), other));
+        let picked = by.router.pick(work, passed, &self.table);
         let secondary = shadow.map(|(shadow, other)| {
-            let same = picked.is_some_and(|pick| pick.slot == shadow.slot);
-            if !same {
-                other.router.learn(shadow.slot, 0, Outcome::Unused);
+            let same = picked.zip(shadow).is_some_and(|(pick, shadow)| pick.slot == shadow.slot);
+            if let Some(Pick { slot, .. }) = shadow.filter(|_shadow| !same) {
+                other.router.learn(Observation::new(slot, 0, Outcome::Unused));
             }
-            let Pick { fallback, failed, .. } = shadow;
+            let fallback = shadow.is_some_and(|shadow| shadow.fallback);
+            let failed = shadow.is_some_and(|shadow| shadow.failed);
             (other.id, ShadowPick { epoch: other.policy.epoch, same, fallback, failed })
         });
+
         let pick = picked?;
         self.table_uses = self.table_uses.saturating_add(1);
         let also = secondary.filter(|(_id, shadow)| shadow.same).map(|(id, _shadow)| id);
@@ -380,10 +411,26 @@ impl Pool {
 
     /// Closes a choice. Each version that knows the choice observes its outcome once.
     pub fn close(&mut self, decided: ChoiceToken, latency_us: u64, outcome: Outcome) {
+        self.close_stream(decided, latency_us, latency_us, outcome);
+    }
+
+    /// Like [`Self::close`], for work that went on after its first byte.
+    pub fn close_stream(
+        &mut self,
+        decided: ChoiceToken,
+        latency_us: u64,
+        duration_us: u64,
+        outcome: Outcome,
+    ) {
         self.count(decided.slot, -1);
         for version in &mut self.versions {
             if version.knows_of(&decided) {
-                version.router.learn(decided.slot, latency_us, outcome);
+                version.router.learn(Observation {
+                    slot: decided.slot,
+                    latency_us,
+                    duration_us,
+                    outcome,
+                });
             }
         }
     }

@@ -17,6 +17,7 @@ use quorate_types::{Requirements, Time};
 use crate::policy_loader::{GuardedPolicy, PolicyRef};
 use crate::pool::Pool;
 use crate::registry::Cursor;
+use crate::scopes::{ScopeId, Scopes};
 use crate::versions::Versions;
 
 /// Limit of open pools. Each holds one component instance, or two during a rollout. A leader has two
@@ -52,6 +53,8 @@ pub struct CachedPool {
     pub id: PoolId,
     /// The pool.
     pub pool: Pool,
+    /// The scope whose policy serves the pool.
+    pub scope: ScopeId,
     /// The position in the registry, and the revision of the ejections, that the table reflects.
     pub(crate) seen: Option<(Cursor, u64)>,
     wanted: Arc<Requirements>,
@@ -73,6 +76,7 @@ pub struct Pools {
     /// The source of IDs and of keys in `parked`.
     counter: u64,
     versions: Versions,
+    scopes: Scopes,
     /// Increases with each change of the versions.
     versions_revision: u64,
     /// The time at which the next outdated pool switches, or `None` if no open pool is outdated.
@@ -96,14 +100,15 @@ impl Pools {
         self.pools.is_empty()
     }
 
-    /// The versions that pools use.
-    pub(crate) const fn versions(&self) -> &Versions {
-        &self.versions
+    /// The scoped policies.
+    pub const fn scopes(&self) -> &Scopes {
+        &self.scopes
     }
 
     /// Closes all pools.
     pub fn clear(&mut self) {
-        *self = Self { counter: self.counter, ..std::mem::take(&mut self.versions).into() };
+        let scopes = std::mem::take(&mut self.scopes);
+        *self = Self { counter: self.counter, scopes, ..std::mem::take(&mut self.versions).into() };
     }
 
     /// Closes a pool.
@@ -131,6 +136,15 @@ impl Pools {
         self.versions.clone_from(versions);
         self.versions_revision += 1;
         self.next = Some(now);
+    }
+
+    /// Like [`Self::set_versions`], for the scoped policies.
+    pub fn set_scopes(&mut self, now: Time, scopes: &Scopes) {
+        if *scopes != self.scopes {
+            self.scopes = scopes.clone();
+            self.versions_revision += 1;
+            self.next = Some(now);
+        }
     }
 
     /// The time at which `tick` must next be called.
@@ -167,12 +181,19 @@ impl Pools {
     ) -> PoolId {
         self.park_one_if_full();
         self.counter += 1;
-        let (id, pool, state) =
-            (PoolId(self.counter), create(&self.versions), State::Open { is_used: false });
-        let (wanted, versions_revision) = (Arc::clone(wanted), self.versions_revision);
-        self.ids.insert(Arc::clone(&wanted), id);
-        self.pools
-            .insert(id, CachedPool { id, pool, seen: None, wanted, state, versions_revision });
+        let id = PoolId(self.counter);
+        let (scope, versions) = resolve(&self.scopes, &self.versions, wanted);
+        let cached = CachedPool {
+            id,
+            pool: create(versions),
+            scope,
+            seen: None,
+            wanted: Arc::clone(wanted),
+            state: State::Open { is_used: false },
+            versions_revision: self.versions_revision,
+        };
+        self.ids.insert(Arc::clone(wanted), id);
+        self.pools.insert(id, cached);
         self.open.push_back(id);
         self.evict();
         id
@@ -198,7 +219,9 @@ impl Pools {
         let cached = self.pools.get_mut(&id)?;
         cached.state = State::Open { is_used: !was_parked };
         if cached.versions_revision != self.versions_revision {
-            cached.pool.set_versions(&self.versions, &open);
+            let (scope, versions) = resolve(&self.scopes, &self.versions, &cached.wanted);
+            cached.pool.set_versions(versions, &open);
+            cached.scope = scope;
             cached.versions_revision = self.versions_revision;
         }
         if was_parked {
@@ -237,6 +260,15 @@ impl Pools {
     pub fn of(&mut self, id: PoolId) -> Option<&mut Pool> {
         self.pools.get_mut(&id).map(|cached| &mut cached.pool)
     }
+}
+
+/// The scope that serves this work, and its versions.
+fn resolve<'a>(
+    scopes: &'a Scopes,
+    cluster: &'a Versions,
+    wanted: &Requirements,
+) -> (ScopeId, &'a Versions) {
+    scopes.resolve(wanted).map_or((ScopeId::CLUSTER, cluster), |found| (found.id, &found.versions))
 }
 
 #[cfg(test)]

@@ -9,25 +9,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_policy::Outcome;
+use quorate_types::member::Labels;
 use quorate_types::replay::{
-    AttemptOutcome, EndpointSnapshot, FinishedAttempt, RecordedDecision, WorkKind,
+    AttemptOutcome, DetailedDecision, EndpointSnapshot, FinishedAttempt, RecordedDecision,
+    RecordedEndpoint, WorkKind,
 };
+use quorate_types::routing::WorkInputs;
 use quorate_types::{AgentId, PolicyEpoch, Requirements, Time};
 
-use crate::endpoints::Candidate;
 use crate::pool::{Choice, Pool};
+use crate::scopes::{PerScope, Scopes};
+use crate::work::WorkItem;
 
 const WINDOW: Duration = Duration::from_secs(600);
 const RECORDS_MAX: usize = 2048;
-/// Limit of table entries across all records: 10 MiB at 48 bytes each.
+/// Limit of table entries across all records: 14 MiB at 72 bytes each.
 const ROWS_MAX: usize = 200_000;
+/// A scope's sample is smaller by this factor, because a cluster can have many.
+const SCOPE_DIVISOR: usize = 8;
 
 #[derive(Debug)]
 struct Record {
     at: Time,
     wanted: Arc<Requirements>,
     /// The table at the time of the decision.
-    endpoints: Vec<EndpointSnapshot>,
+    endpoints: Vec<(EndpointSnapshot, RecordedEndpoint)>,
+    inputs: WorkInputs,
+    entry_labels: Labels,
     epoch: PolicyEpoch,
     chosen: AgentId,
     ended: Option<FinishedAttempt>,
@@ -45,6 +53,16 @@ pub struct Recorder {
     /// One in 2^`thinned` decisions is sampled.
     thinned: u32,
     off: bool,
+    is_scoped: bool,
+}
+
+impl PerScope<Recorder> {
+    /// Gives each scope a sample of its own, which the traffic of other scopes does not thin.
+    pub fn set_scopes(&mut self, scopes: &Scopes) {
+        let Recorder { work, off, .. } = self.cluster;
+        let new = || Recorder { work, off, is_scoped: true, ..Recorder::default() };
+        self.sync(scopes, |_scope, recorder| recorder.unwrap_or_else(new)).for_each(drop);
+    }
 }
 
 impl Recorder {
@@ -61,11 +79,12 @@ impl Recorder {
     /// Records a decision. Returns its number if it was sampled.
     pub fn decided(
         &mut self,
-        at: Time,
         wanted: &Arc<Requirements>,
         pool: &Pool,
         choice: &Choice,
+        work: &WorkItem<'_>,
     ) -> Option<u64> {
+        let at = work.now;
         let number = self.decisions;
         self.decisions += 1;
         if self.age(at) > 3 * WINDOW {
@@ -76,19 +95,13 @@ impl Recorder {
         if self.off || !self.is_sampled(number) {
             return None;
         }
-        let chosen = choice.candidate.agent;
-        let shown =
-            |(&Candidate { agent, capacity, reading, .. }, in_flight): (&Candidate, i64)| {
-                // The count already includes this choice, which the policy did not see.
-                let in_flight = in_flight - i64::from(agent == chosen);
-                EndpointSnapshot { agent, capacity, in_flight, reading }
-            };
-        let endpoints: Vec<_> = pool.table().rows().map(shown).collect();
-        self.rows += endpoints.len();
-        let (wanted, epoch) = (Arc::clone(wanted), choice.epoch);
-        let record = Record { at, wanted, endpoints, epoch, chosen, ended: None };
+
+        let record = Record::new(wanted, pool, choice, work);
+        self.rows += record.rows();
         self.records.insert(number, record);
-        while self.records.len() > RECORDS_MAX || self.rows > ROWS_MAX {
+
+        let divisor = if self.is_scoped { SCOPE_DIVISOR } else { 1 };
+        while self.records.len() > RECORDS_MAX / divisor || self.rows > ROWS_MAX / divisor {
             self.evict(at);
         }
         Some(number)
@@ -119,7 +132,7 @@ impl Recorder {
 
     fn forget_oldest(&mut self) {
         if let Some((_number, record)) = self.records.pop_first() {
-            self.rows -= record.endpoints.len();
+            self.rows -= record.rows();
         }
     }
 
@@ -130,11 +143,11 @@ impl Recorder {
         self.thinned += 1;
         let thinned = self.thinned;
         self.records.retain(|number, _record| number.trailing_zeros() >= thinned);
-        self.rows = self.records.values().map(|record| record.endpoints.len()).sum();
+        self.rows = self.records.values().map(Record::rows).sum();
     }
 
     /// Returns up to `most` of the newest decisions, oldest first.
-    pub fn newest(&self, now: Time, most: usize) -> Vec<RecordedDecision> {
+    pub fn newest(&self, now: Time, most: usize) -> Vec<DetailedDecision> {
         let passed = self.records.len().saturating_sub(most);
         let newest = self.records.values().skip(passed);
         newest.map(|record| record.to_recorded(self.work, now)).collect()
@@ -142,10 +155,53 @@ impl Recorder {
 }
 
 impl Record {
-    fn to_recorded(&self, work: WorkKind, now: Time) -> RecordedDecision {
+    fn new(wanted: &Arc<Requirements>, pool: &Pool, choice: &Choice, work: &WorkItem<'_>) -> Self {
+        let chosen = choice.candidate.agent;
+        let table = pool.table();
+        let endpoints = table.rows().map(|(candidate, in_flight)| {
+            let load = EndpointSnapshot {
+                agent: candidate.agent,
+                capacity: candidate.capacity,
+                // The count already includes this choice, which the policy did not see.
+                in_flight: in_flight - i64::from(candidate.agent == chosen),
+                reading: candidate.reading,
+            };
+            let details = candidate.details.clone();
+            let local = table.is_local(candidate);
+            (load, RecordedEndpoint { details, weight: candidate.weight, local })
+        });
+
+        // Headers can be private and hashes take time, so only those that a policy reads are kept.
+        let mut inputs = work.inputs(pool.inputs().max_by_key(|inputs| inputs.prefix_blocks));
+        inputs.headers = pool.inputs().flat_map(|it| it.select_headers(work.headers)).collect();
+        inputs.labels =
+            work.all_labels().map(|(name, value)| (name.into(), value.into())).collect();
+
+        Self {
+            at: work.now,
+            wanted: Arc::clone(wanted),
+            endpoints: endpoints.collect(),
+            inputs,
+            entry_labels: table.home_labels().clone(),
+            epoch: choice.epoch,
+            chosen,
+            ended: None,
+        }
+    }
+
+    /// The record's size, in table entries.
+    fn rows(&self) -> usize {
+        let texts = self.inputs.labels.iter().chain(&self.inputs.headers).chain(&self.entry_labels);
+        let text_bytes: usize = texts.map(|(name, value)| name.len() + value.len() + 48).sum();
+        self.endpoints.len() + (text_bytes + 8 * self.inputs.prefix.len()) / 72
+    }
+
+    fn to_recorded(&self, work: WorkKind, now: Time) -> DetailedDecision {
         let mut endpoints = self.endpoints.clone();
-        endpoints.sort_unstable_by_key(|seen| seen.agent);
-        RecordedDecision {
+        endpoints.sort_unstable_by_key(|(seen, _details)| seen.agent);
+        let (endpoints, details) = endpoints.into_iter().unzip();
+
+        let mut detailed = DetailedDecision::from(RecordedDecision {
             ago_ms: u64::try_from(now.since(self.at).as_millis()).unwrap_or(u64::MAX),
             work,
             pool: self.wanted.to_string(),
@@ -153,14 +209,23 @@ impl Record {
             chosen: self.chosen,
             endpoints,
             ended: self.ended,
-        }
+        });
+        detailed.inputs.clone_from(&self.inputs);
+        detailed.details = details;
+        detailed.entry_labels.clone_from(&self.entry_labels);
+        detailed
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::endpoints::Candidate;
     use crate::policy_loader::{NativeSource, PolicyRef, PolicySource as _};
+
+    fn work_at(now: Time) -> WorkItem<'static> {
+        WorkItem { now, ..WorkItem::default() }
+    }
 
     fn pool() -> Pool {
         let versions = PolicyRef { name: "round-robin".to_owned(), ..PolicyRef::default() }.into();
@@ -175,11 +240,12 @@ mod tests {
         let wanted =
             Arc::new(Requirements { namespace: "n".to_owned(), ..Requirements::default() });
         let first = pool.choose(None, 0).expect("non-empty pool");
-        let number = recorder.decided(Time(0), &wanted, &pool, &first);
+        let number = recorder.decided(&wanted, &pool, &first, &work_at(Time(0)));
         recorder.ended(number, 70, Outcome::Ok);
         let second = pool.choose(None, 0).expect("non-empty pool");
-        recorder.decided(Time(2_000_000), &wanted, &pool, &second);
+        recorder.decided(&wanted, &pool, &second, &work_at(Time(2_000_000)));
         let recorded = recorder.newest(Time(3_000_000), 9);
+        let recorded: Vec<_> = recorded.into_iter().map(|it| it.decision).collect();
         let in_flight = |at: usize| recorded[at].endpoints.iter().map(|seen| seen.in_flight);
         assert_eq!(in_flight(0).collect::<Vec<_>>(), [0, 0, 0]);
         assert_eq!(in_flight(1).collect::<Vec<_>>(), [1, 0, 0]);
@@ -187,9 +253,9 @@ mod tests {
         assert_eq!(decisions, (AgentId(1), AgentId(2), 1000));
         let finished = FinishedAttempt { took_us: 70, how: AttemptOutcome::Ok };
         assert_eq!(recorded[0].ended, Some(finished));
-        assert_eq!(recorder.newest(Time(3_000_000), 1)[0].chosen, AgentId(2));
+        assert_eq!(recorder.newest(Time(3_000_000), 1)[0].decision.chosen, AgentId(2));
         recorder.disable();
-        assert_eq!(recorder.decided(Time(4_000_000), &wanted, &pool, &second), None);
+        assert_eq!(recorder.decided(&wanted, &pool, &second, &work_at(Time(4_000_000))), None);
     }
 
     #[test]
@@ -202,7 +268,7 @@ mod tests {
         let busy = (0..120_000).map(|nth| Time(nth * 10_000));
         let calm = (0..720).map(|nth| Time(1_200_000_000 + nth * 10_000_000));
         for at in busy.chain(calm) {
-            recorder.decided(at, &wanted, &pool, &choice);
+            recorder.decided(&wanted, &pool, &choice, &work_at(at));
             let reached = recorder.age(at);
             assert!(recorder.records.len() <= RECORDS_MAX);
             assert!(at <= Time(600_000_000) || reached >= WINDOW, "{reached:?} at {at:?}");

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quorate_types::member::Labels;
 use quorate_types::{AgentId, CapabilitySet, LoadSample, Requirements};
 
 use crate::endpoints::Candidate;
@@ -20,6 +21,8 @@ pub struct Entry {
     pub namespace: String,
     /// The agent's capabilities.
     pub capabilities: CapabilitySet,
+    /// Whether the agent takes HTTP requests.
+    pub passthrough: bool,
     /// The agent's routing inputs.
     pub candidate: Candidate,
 }
@@ -59,12 +62,29 @@ pub struct Registry {
     /// By namespace, then by capability. Empty lists are removed.
     lists: BTreeMap<String, BTreeMap<String, List>>,
     membership_revision: u64,
+    /// The labels of the node that holds this index.
+    own_labels: Labels,
 }
 
 impl Registry {
     /// A number that increases when agents join, leave or change, but not with load samples.
     pub fn membership_revision(&self) -> u64 {
         self.membership_revision
+    }
+
+    /// The labels of this node.
+    pub const fn own_labels(&self) -> &Labels {
+        &self.own_labels
+    }
+
+    /// Sets the labels of this node, and makes every pool read its agents again.
+    pub fn set_own_labels(&mut self, labels: &Labels) {
+        if *labels != self.own_labels {
+            self.own_labels.clone_from(labels);
+            self.membership_revision += 1;
+            let lists = self.lists.values_mut().flat_map(BTreeMap::values_mut);
+            lists.for_each(|list| list.revision = self.membership_revision);
+        }
     }
 
     /// Adds an agent, or replaces its entry.
@@ -154,6 +174,7 @@ impl Registry {
         let entries = listed.filter_map(|agent| self.entries.get(agent));
         let eligible = entries.filter(move |entry| {
             entry.capabilities.covers(&wanted.capabilities)
+                && (entry.passthrough || !wanted.passthrough)
                 && !wanted.excluded_nodes.contains(&entry.candidate.node)
         });
         eligible.map(|entry| &entry.candidate)

@@ -2,16 +2,17 @@
 //!
 //! A router leases picks from its policy in batches and hands them out one by one. A new table or
 //! load sample voids the batch. Before each batch, the rows that have changed are patched, so the
-//! cost does not depend on the size of the table. Batched picks get sequential keys; a policy with
-//! a batch size of one gets the work's own key. Every pick is closed exactly once: by `learn`, or as
-//! `Unused` if it was leased but never handed out.
+//! cost does not depend on the size of the table. Batched picks get sequential keys, so work with
+//! a key or a cost bypasses the batch, as does all work under a policy that reads details. Every
+//! pick is closed exactly once: by `learn`, or as `Unused` if it was leased but never handed out.
 //!
 //! A *parked* router has given up its instance, and keeps the instance's saved state instead.
 
-use quorate_policy::{Descriptor, Feature, Observation, Outcome, Slot, Snapshot};
+use quorate_policy::{Descriptor, Feature, Inputs, Observation, Outcome, Slot, Snapshot, Work};
 
 use crate::endpoints::Endpoints;
 use crate::policy_loader::GuardedPolicy;
+use crate::work::WorkItem;
 
 /// One pick from a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,8 +29,9 @@ pub struct Pick {
 const OBSERVE_BATCH: usize = 64;
 
 /// The features that follow from a slot's open picks, and those that follow from its load sample.
-const COUNTED: &[Feature] = &[Feature::InFlight, Feature::Load];
-const SAMPLED: &[Feature] = &[Feature::Load, Feature::LatencyUs, Feature::SuccessPpm];
+const COUNTED: &[Feature] = &[Feature::InFlight, Feature::Load, Feature::TotalInFlight];
+const SAMPLED: &[Feature] =
+    &[Feature::Load, Feature::LatencyUs, Feature::SuccessPpm, Feature::TotalInFlight];
 
 /// The slots for which the policy has outdated values of some features.
 struct Outdated {
@@ -88,6 +90,8 @@ pub struct Router {
     instance: Instance,
     /// The policy's descriptor, cached when the instance was opened.
     descriptor: Descriptor,
+    /// The optional inputs, if the policy reads details.
+    inputs: Option<Inputs>,
     batch: u32,
     /// Leased picks in reverse order.
     leased: Vec<Slot>,
@@ -110,11 +114,13 @@ impl Router {
     /// Creates a router over `table` that leases `batch` picks at a time (at least 1).
     pub fn new(mut policy: Box<dyn GuardedPolicy>, batch: u32, table: &Endpoints) -> Self {
         let descriptor = policy.balancer().describe().clone();
+        let inputs = policy.balancer().inputs().cloned();
         let mut router = Self {
             instance: Instance::Open(policy),
             counts: Outdated::new(COUNTED, &descriptor),
             samples: Outdated::new(SAMPLED, &descriptor),
             descriptor,
+            inputs,
             batch,
             leased: Vec::new(),
             leased_by_fallback: false,
@@ -137,6 +143,11 @@ impl Router {
         &self.descriptor.name
     }
 
+    /// The optional inputs, if the policy reads details.
+    pub const fn inputs(&self) -> Option<&Inputs> {
+        self.inputs.as_ref()
+    }
+
     /// Whether the native fallback is answering for the policy.
     pub fn is_using_fallback(&self) -> bool {
         match &self.instance {
@@ -157,6 +168,10 @@ impl Router {
             self.values.extend(table.members().iter().map(|slot| table.value(*slot, *feature)));
         }
         let replaced = policy.balancer().replace(table.revision(), table.members(), &self.values);
+        if self.inputs.is_some() {
+            policy.balancer().set_entry_labels(table.home_labels());
+            send_details(policy.as_mut(), table, table.members());
+        }
         if let Err(fault) = replaced {
             // The policy has already fallen back, so the fallback makes the next pick.
             tracing::warn!(policy = self.policy(), %fault, "the policy failed to update endpoints");
@@ -175,25 +190,69 @@ impl Router {
         self.counts.add(slot, table);
     }
 
-    /// Picks an endpoint, or `None` if the table is empty or the router is parked. `key` is the
-    /// work's affinity key. The caller counts the pick in the table if it uses the pick.
+    /// Picks an endpoint, or `None` if the table is empty, the router is parked, or the policy
+    /// declines. `passed` counts the picks for this attempt that were of no use, and offsets the
+    /// key of a policy that cannot be told which slots to skip. The caller counts the pick in the
+    /// table if it uses the pick.
     #[inline]
-    pub fn pick(&mut self, key: Option<u64>, table: &Endpoints) -> Option<Pick> {
-        let failed = self.leased.is_empty() && self.lease(key, table);
+    pub fn pick(&mut self, work: &WorkItem<'_>, passed: u64, table: &Endpoints) -> Option<Pick> {
+        let is_ordinary = work.key.is_none() && work.cost.is_none() && self.inputs.is_none();
+        if !is_ordinary || self.descriptor.batch_max == 1 {
+            return self.pick_alone(work, passed, table);
+        }
+
+        let failed = self.leased.is_empty() && self.lease(table);
         let slot = self.leased.pop()?;
         Some(Pick { slot, fallback: self.leased_by_fallback, failed })
     }
 
-    /// Leases the next batch. Returns whether the component failed.
-    fn lease(&mut self, key: Option<u64>, table: &Endpoints) -> bool {
+    /// Asks the policy about this very work. Leased picks stay valid for other work.
+    fn pick_alone(&mut self, work: &WorkItem<'_>, passed: u64, table: &Endpoints) -> Option<Pick> {
+        if !self.catch_up(table) {
+            return None;
+        }
+        let Instance::Open(policy) = &mut self.instance else { return None };
+
+        let key = work.key.or(work.rollout_key).map_or(self.key, |key| key.wrapping_add(passed));
+        self.key = self.key.wrapping_add(1);
+        let inputs = work.inputs(self.inputs.as_ref());
+        let picked =
+            policy.balancer().choose(key, &Work { kind: work.kind, inputs, skip: work.skip });
+        let slot = picked.unwrap_or_else(|fault| {
+            let policy = &self.descriptor.name;
+            tracing::warn!(policy, %fault, "the policy failed to pick an endpoint");
+            None
+        })?;
+
+        self.counts.add(slot, table);
+        Some(Pick { slot, fallback: policy.fell_back(), failed: policy.failed() })
+    }
+
+    /// Tells the policy what has changed since its last pick. Returns whether it can pick.
+    fn catch_up(&mut self, table: &Endpoints) -> bool {
         self.flush();
         let Instance::Open(policy) = &mut self.instance else { return false };
         if table.members().is_empty() {
-            return policy.failed();
+            return false;
+        }
+
+        if self.inputs.as_ref().is_some_and(|inputs| inputs.metrics) {
+            self.samples.compact(table);
+            send_details(policy.as_mut(), table, &self.samples.slots);
         }
         self.samples.patch(policy.as_mut(), table, &mut self.values);
         self.counts.patch(policy.as_mut(), table, &mut self.values);
-        let first = key.filter(|_key| self.descriptor.batch_max == 1).unwrap_or(self.key);
+        true
+    }
+
+    /// Leases the next batch. Returns whether the component failed.
+    fn lease(&mut self, table: &Endpoints) -> bool {
+        if !self.catch_up(table) {
+            return false;
+        }
+        let Instance::Open(policy) = &mut self.instance else { return false };
+
+        let first = self.key;
         if let Err(fault) = policy.balancer().pick_batch(first, self.batch, &mut self.leased) {
             let policy = &self.descriptor.name;
             tracing::warn!(policy, %fault, "the policy failed to pick an endpoint");
@@ -207,8 +266,8 @@ impl Router {
     }
 
     /// Reports a pick's outcome to the policy.
-    pub fn learn(&mut self, slot: Slot, latency_us: u64, outcome: Outcome) {
-        self.ended.push(Observation { slot, latency_us, outcome });
+    pub fn learn(&mut self, observation: Observation) {
+        self.ended.push(observation);
         if self.ended.len() >= OBSERVE_BATCH {
             self.flush();
         }
@@ -261,7 +320,7 @@ impl Router {
     }
 
     fn void(&mut self) {
-        let unused = |slot| Observation { slot, latency_us: 0, outcome: Outcome::Unused };
+        let unused = |slot| Observation::new(slot, 0, Outcome::Unused);
         self.ended.extend(self.leased.drain(..).map(unused));
     }
 
@@ -275,4 +334,9 @@ impl Router {
         }
         self.ended.clear();
     }
+}
+
+fn send_details(policy: &mut dyn GuardedPolicy, table: &Endpoints, slots: &[Slot]) {
+    let details = slots.iter().filter_map(|slot| Some((*slot, table.at(*slot)?.details.clone())));
+    policy.balancer().set_details(&details.collect::<Vec<_>>());
 }

@@ -8,6 +8,7 @@ use quorate_types::rollout::VersionStats;
 
 use crate::policy_loader::PolicyRef;
 use crate::pool::Choice;
+use crate::scopes::{PerScope, ScopedVersions, Scopes};
 use crate::versions::Versions;
 
 /// A version's statistics are halved when they reach this many calls.
@@ -38,6 +39,29 @@ pub struct VersionTotals {
     pub decisions: u64,
     /// Calls that failed or timed out.
     pub errors: u64,
+}
+
+impl PerScope<StatsByVersion> {
+    /// Gives each scope the statistics of its current versions.
+    pub(crate) fn set_scopes(&mut self, scopes: &Scopes) {
+        let update = |scope: &ScopedVersions, stats: Option<StatsByVersion>| {
+            let mut stats = stats.unwrap_or_default();
+            stats.retain(&scope.versions);
+            stats
+        };
+        self.sync(scopes, update).for_each(drop);
+    }
+
+    /// The totals of each version, over all scopes.
+    pub fn totals(&self) -> BTreeMap<PolicyEpoch, VersionTotals> {
+        let mut all = BTreeMap::<PolicyEpoch, VersionTotals>::new();
+        for (epoch, totals) in self.values().flat_map(StatsByVersion::totals) {
+            let sum = all.entry(*epoch).or_default();
+            sum.decisions += totals.decisions;
+            sum.errors += totals.errors;
+        }
+        all
+    }
 }
 
 impl StatsByVersion {

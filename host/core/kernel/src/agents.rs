@@ -199,6 +199,11 @@ impl Agents {
         self.external.cancel_call(cx, key);
     }
 
+    /// Notes that the caller has read this much of an HTTP response.
+    pub(crate) fn on_response_read(&mut self, cx: &mut Ctx<'_>, key: CallKey, bytes: u64) {
+        self.external.on_response_read(cx, key, bytes);
+    }
+
     pub(crate) fn cancel_calls_from(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
         self.external.on_peer_gone(cx, peer);
         self.hosted.cancel_calls_from(cx, peer);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_dispatch::{FailureControl, PolicySource};
+use quorate_dispatch::{Failures, PolicySource};
 use quorate_ledger::{
     ClockOffset, Command, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_REGISTRY, Ledger, NEEDS_UPGRADE,
     Views,
@@ -116,7 +116,7 @@ pub(crate) struct Ctx<'a> {
     pub(crate) config: &'a KernelConfig,
     pub(crate) view: &'a Views,
     /// Lent to all, because routing, task placement and the detectors consult one policy.
-    pub(crate) failures: &'a mut FailureControl,
+    pub(crate) failures: &'a mut Failures,
     outbox: &'a mut Outbox,
 }
 
@@ -124,7 +124,7 @@ impl<'a> Ctx<'a> {
     pub(crate) fn new(
         now: Now,
         state: &'a NodeState,
-        failures: &'a mut FailureControl,
+        failures: &'a mut Failures,
         outbox: &'a mut Outbox,
     ) -> Self {
         Self { now, state, config: &state.config, view: &state.view, failures, outbox }

@@ -10,6 +10,7 @@ use quorate_signing::revocation::SignedRevocation;
 use quorate_types::kv::LeaseId;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::member::MemberRequest;
+use quorate_types::passthrough::{RequestHead, ResponseHead};
 use quorate_types::view::CallSpec;
 use quorate_types::worker::{WorkerCall, WorkerCallId};
 use quorate_types::{
@@ -256,6 +257,8 @@ pub(crate) enum CallFrame {
     /// An attempt's last `Chunk`, with the length that `Done` would carry. Needs feature level 16.
     #[serde(rename = "l")]
     LastChunk(CallId, u32, u64, Bytes),
+    /// The caller has read this many bytes of an HTTP response's body. Needs feature level 26.
+    Read { call: CallId, attempt: u32, bytes: u64 },
 }
 
 /// A frame between the node that an external worker polls and its home. Needs feature level 13.
@@ -269,6 +272,9 @@ pub(crate) enum RelayFrame {
         poll: PendingId,
         calls: Vec<WorkerCall>,
         cancelled: Vec<WorkerCallId>,
+        /// The heads of the HTTP requests among the calls. Needs feature level 26.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        heads: Vec<(WorkerCallId, RequestHead)>,
     },
     /// These calls, which need no reply, have reached the worker.
     Taken(Vec<WorkerCallId>),
@@ -305,11 +311,14 @@ pub(crate) enum CallUpdate {
     TooLate,
     /// Not sent below feature level 17.
     Delayed,
+    /// The head of an HTTP response. Needs feature level 26.
+    Head(Box<ResponseHead>),
 }
 
 impl From<CallUpdate> for Delivery {
     fn from(update: CallUpdate) -> Self {
         match update {
+            CallUpdate::Head(head) => Self::Head(head),
             CallUpdate::Chunk(bytes) => Self::Chunk(bytes),
             CallUpdate::Done(bytes) => Self::Done(bytes),
             CallUpdate::Busy => Self::Busy,

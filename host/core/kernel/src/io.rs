@@ -12,6 +12,7 @@ use quorate_policy::Snapshot;
 use quorate_signing::secret_cipher::SecretKeys;
 use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::health::ClusterEventKind;
+use quorate_types::passthrough::RequestHead;
 use quorate_types::plugin::{PluginOrigin, Trust};
 use quorate_types::progress::AgentUpdate;
 use quorate_types::rotation::SecretReport;
@@ -98,6 +99,8 @@ pub struct WorkOrder {
     pub role: Option<(AgentId, String)>,
     /// The longest wait for a slot. After it, the work fails as overloaded, and never starts.
     pub start_within: Option<Duration>,
+    /// The head of the request, if the work is an HTTP request.
+    pub http: Option<Box<RequestHead>>,
 }
 
 /// The failure of a task or call on a hosted agent.
@@ -274,6 +277,8 @@ pub enum Input {
     },
     /// The client stopped waiting for a call.
     CancelCall(CallId),
+    /// The client has read this many bytes of an HTTP response's body.
+    CallRead(CallId, u64),
     /// A peer connected, disconnected, or sent a frame on the `Gossip`, `Call` or `Control` lane.
     Network(NetworkEvent),
     /// The peer's next connection passes through a relay, or no longer does.

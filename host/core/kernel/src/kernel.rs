@@ -10,9 +10,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_dispatch::{FailureControl, PolicySource};
+use quorate_dispatch::{FailureControl, Failures, PolicySource};
 use quorate_ledger::{ClockOffset, Command, FEATURE_LEVEL_CLOCK, Ledger, Views};
 use quorate_types::access::ValidTokens;
+use quorate_types::policy_slot::PolicyKind;
 use quorate_types::rng::Rng;
 use quorate_types::{DisconnectReason, EventKind, GroupId, Index, NetworkEvent, NodeId, Time};
 
@@ -26,7 +27,6 @@ use crate::cluster::Cluster;
 use crate::context::{Ctx, Leadership, NodeState, Outbox};
 use crate::io::{DiskHealth, Effect, Input, KernelConfig, Now};
 use crate::leader::Leader;
-use crate::message::PolicySlot;
 use crate::metrics::KernelMetrics;
 use crate::plugins::Plugins;
 use crate::request::Requests;
@@ -36,7 +36,7 @@ use crate::swarms::Swarms;
 /// The state machine of one node.
 pub struct Kernel {
     state: NodeState,
-    failures: FailureControl,
+    failures: Failures,
     outbox: Outbox,
     subsystems: Subsystems,
 }
@@ -91,9 +91,9 @@ impl Kernel {
         let mut rng = Rng::new(config.seed);
         let policy_state = std::mem::take(&mut config.policy_state);
         let plugins = Plugins::new();
-        let failure_policy = plugins.versions(PolicySlot::Failure).active.clone();
-        let failures = FailureControl::new(failure_policy, config.seed, &*source);
-        let balancer = plugins.versions(PolicySlot::Balancer);
+        let failure_policy = plugins.versions(PolicyKind::Failure).active.clone();
+        let failures = FailureControl::new(failure_policy, config.seed, &*source).into();
+        let balancer = plugins.versions(PolicyKind::Balancer);
         let subsystems = Subsystems {
             requests: Requests::new(config.boot),
             swarms: Swarms::new(config.boot),
@@ -137,6 +137,7 @@ impl Kernel {
             }),
             Input::Call { id, spec } => self.run(now, |s, cx| on_call(s, cx, id, *spec)),
             Input::CancelCall(id) => self.run(now, |s, cx| s.routing.cancel(cx, id)),
+            Input::CallRead(id, bytes) => self.subsystems.routing.on_read(id, bytes),
             Input::Network(NetworkEvent::PeerUp(peer)) => self.on_peer_up(now, peer),
             Input::Network(NetworkEvent::PeerDown(peer, how)) => self.on_peer_gone(now, peer, how),
             Input::Network(NetworkEvent::Frame { from, lane, frame }) => {
@@ -329,7 +330,7 @@ impl Kernel {
     /// Takes a snapshot of the kernel's metrics.
     pub fn metrics(&self) -> KernelMetrics {
         let s = &self.subsystems;
-        let epoch = s.plugins.versions(PolicySlot::Balancer).active.epoch;
+        let epoch = s.plugins.versions(PolicyKind::Balancer).active.epoch;
         let swarms = s.swarms.counts(&s.agents);
         KernelMetrics::collect(&self.state, &s.routing, &s.leader, &self.failures, swarms, epoch)
     }
@@ -366,6 +367,7 @@ impl Kernel {
         let previous = self.state.applied.insert(group, index).unwrap_or(Index(0));
         assert!(index >= previous, "entries must be applied in order");
         let same_plugins = self.state.view.group(group).is_some_and(|it| it.has_plugins_of(&view));
+        let same_slots = self.state.view.group(group).is_some_and(|old| old.has_slots_of(&view));
         let same_agents = self.state.view.group(group).is_some_and(|old| old.has_agents_of(&view));
         if self.state.view.group(group).is_some_and(|old| old.clock_offset() != view.clock_offset())
         {
@@ -387,8 +389,12 @@ impl Kernel {
             if !same_plugins {
                 self.run(now, |s, cx| s.agents.hosted.sync_versions(cx));
             }
+            if !same_slots {
+                self.run(now, |s, cx| s.plugins.sync_policy(cx, &s.agents));
+            }
+            self.run(now, |s, cx| s.routing.on_system_applied(cx));
         }
-        self.run(now, |s, cx| s.plugins.sync_policy(cx, &s.agents));
+        self.run(now, |s, cx| s.plugins.finish_activations(cx));
         self.run(now, |s, cx| s.leader.on_applied(cx, (group, index), events, agents_changed));
         self.run(now, |s, cx| s.agents.on_applied(cx, group, events));
         self.run(now, |s, cx| s.requests.serve_reads(cx, group));

@@ -28,7 +28,7 @@ mod turns;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_dispatch::{Recorder, Versions};
+use quorate_dispatch::{PerScope, Recorder, Scopes, Versions};
 use quorate_ledger::{Adoptions, FEATURE_LEVEL_IDEMPOTENCY};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::kv::{LeaseId, group_of_lease};
@@ -220,7 +220,7 @@ impl Leader {
         self.placement.take_load()
     }
 
-    pub(crate) fn recorder(&self) -> &Recorder {
+    pub(crate) fn recorder(&self) -> &PerScope<Recorder> {
         &self.placement.recorder
     }
 
@@ -295,8 +295,8 @@ impl Leader {
         }
     }
 
-    pub(crate) fn set_versions(&mut self, cx: &Ctx<'_>, versions: &Versions) {
-        self.placement.set_versions(cx.now.mono, versions);
+    pub(crate) fn set_versions(&mut self, cx: &Ctx<'_>, versions: &Versions, scopes: &Scopes) {
+        self.placement.set_versions(cx.now.mono, versions, scopes);
         self.invalidate_placement();
     }
 

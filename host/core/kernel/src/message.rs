@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quorate_dispatch::ScopeId;
 use quorate_ledger::Command;
 use quorate_types::agent::AgentQuery;
 use quorate_types::attestation::AttemptResult;
@@ -12,9 +13,12 @@ use quorate_types::deployment::DeploymentRequest;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::kv::LeaseId;
 use quorate_types::member::MemberRequest;
+use quorate_types::passthrough::ResponseHead;
 use quorate_types::plugin::RegistryChange;
+use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
 use quorate_types::progress::Progress;
 use quorate_types::rollout::Plan;
+use quorate_types::routing::Metrics;
 use quorate_types::service::RolloutAction;
 use quorate_types::worker::{AttemptEnd, OutputPart, OutputPosition, WorkerCallId};
 use quorate_types::{
@@ -27,10 +31,22 @@ use crate::frame::{Abort, CallFrame, ControlFrame, OpResult, Operation};
 use crate::io::{Effect, PreparationError, PreparedComponent, Ticket, WorkId};
 
 /// A slot that holds a policy, rather than an agent's version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PolicySlot {
-    Balancer,
-    Failure,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PolicySlot {
+    pub(crate) kind: PolicyKind,
+    pub(crate) scope: ScopeId,
+}
+
+impl PolicySlot {
+    /// The slot that serves the whole cluster.
+    pub(crate) const fn cluster(kind: PolicyKind) -> Self {
+        Self { kind, scope: ScopeId::CLUSTER }
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let PolicySlotName { kind, scope } = PolicySlotName::parse(name)?;
+        Some(Self { kind, scope: ScopeId::of(&scope) })
+    }
 }
 
 /// The node that must execute a request.
@@ -117,14 +133,20 @@ pub(crate) enum Message {
     ReachabilityChanged,
     WeightChanged(AgentId),
     LoadChanged(AgentId),
+    /// An agent has reported its metrics to this node. An external worker awaits an answer.
+    MetricsReported(Option<PendingId>, (AgentId, Incarnation), Metrics),
+    /// This peer's gossip record of an agent's metrics has changed.
+    MetricsChanged(NodeId, AgentId),
+    /// Reply with the labels and metrics of these agents.
+    DescribeRouting(PendingId, Vec<AgentId>),
     /// An external worker now asks for no work, or with `false` asks for work again.
     WorkerPaused((AgentId, Incarnation), bool),
     /// A node that is still connected has stopped responding.
     NodeSuspected(NodeId),
     /// The active or the candidate version of a policy changed.
-    PolicyChanged(PolicySlot),
+    PolicyChanged(PolicyKind),
     /// The active policy's component is now available, and replaces the native fallback.
-    PolicyLoaded(PolicySlot),
+    PolicyLoaded(PolicyKind),
     /// The result of the read barrier that requests on swarms wait for.
     SwarmBarrier(OpResult),
     SwarmSteppedDown(OpResult),
@@ -136,6 +158,8 @@ pub(crate) enum Message {
     ListDecisions(PendingId, usize),
     /// Reply with at most this many recent decisions of the failure policy.
     ListFailureDecisions(PendingId, usize),
+    /// Reply with at most this many recent decisions of a slot, and their inputs.
+    ListSlotDecisions(PendingId, PolicySlot, usize),
 }
 
 #[derive(Debug)]
@@ -224,6 +248,7 @@ pub(crate) enum CatchUp {
 #[derive(Debug)]
 pub(crate) enum CallReport {
     Output { part: OutputPart, is_last: bool },
+    Response { head: Option<ResponseHead>, part: OutputPart, is_last: bool },
     Defer { delay: Duration, reason: String },
 }
 

@@ -1,6 +1,6 @@
 //! The kernel's metrics, with their names and help texts.
 
-use quorate_dispatch::{FailureControl, VersionTotals};
+use quorate_dispatch::{Failures, VersionTotals};
 use quorate_types::{GroupId, PolicyEpoch};
 
 use crate::context::NodeState;
@@ -76,7 +76,7 @@ impl KernelMetrics {
         state: &NodeState,
         routing: &Routing,
         leader: &Leader,
-        failures: &FailureControl,
+        failures: &Failures,
         swarms: SwarmCounts,
         epoch: PolicyEpoch,
     ) -> Self {
@@ -91,7 +91,7 @@ impl KernelMetrics {
             u64::try_from(state.groups_led()).unwrap_or(u64::MAX),
             leader.leases_granted(),
             epoch.0,
-            failures.active().epoch.0,
+            failures.cluster().active().epoch.0,
             failure.decisions,
             failure.faults,
             failure.overruled,
@@ -105,9 +105,8 @@ impl KernelMetrics {
             u64::from(state.disk.full),
             u64::from(state.disk.slow),
         ];
-        let by_version =
-            calls.version_stats.totals().iter().map(|(epoch, counters)| (*epoch, *counters));
-        Self { unlabelled, by_version: by_version.collect(), clock_skew_ms: state.clock.skew_ms() }
+        let by_version = calls.version_stats.totals().into_iter().collect();
+        Self { unlabelled, by_version, clock_skew_ms: state.clock.skew_ms() }
     }
 
     /// Lists all samples. Samples of the same metric are adjacent.

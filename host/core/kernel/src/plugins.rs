@@ -11,13 +11,13 @@ mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_dispatch::Versions;
+use quorate_dispatch::{Scopes, Versions};
 use quorate_types::plugin::AGENT_SLOT_PREFIX;
+use quorate_types::policy_slot::PolicyKind;
 use quorate_types::{Digest, Reply, RequestError, Time};
 
 use self::activation::Activations;
-use self::fetch::Fetch;
-use self::rollout::Evaluation;
+use self::slot::SlotState;
 use crate::agents::Agents;
 use crate::context::Ctx;
 use crate::hosting::DeploymentLoad;
@@ -44,18 +44,12 @@ enum Cause {
     Agent,
 }
 
-/// This node's state of one policy slot.
-#[derive(Debug)]
-struct SlotState {
-    versions: Versions,
-    fetch: Fetch,
-    evaluation: Evaluation,
-}
-
 #[derive(Debug)]
 pub(crate) struct Plugins {
-    balancer: SlotState,
-    failure: SlotState,
+    /// Both slots of the whole cluster, and the scoped slots that the log has.
+    slots: BTreeMap<PolicySlot, SlotState>,
+    /// The scoped versions of each kind, as they were last announced.
+    scopes: BTreeMap<PolicyKind, Scopes>,
     /// Preparations in flight, with their slots.
     preparing: BTreeMap<Ticket, (Cause, String)>,
     activations: Activations,
@@ -63,45 +57,43 @@ pub(crate) struct Plugins {
 
 impl Plugins {
     pub(crate) fn new() -> Self {
-        let [balancer, failure] = PolicySlot::ALL.map(|slot| SlotState {
-            versions: slot.default_policy().into(),
-            fetch: Fetch::default(),
-            evaluation: Evaluation::default(),
-        });
-        Self { balancer, failure, preparing: BTreeMap::new(), activations: Activations::default() }
-    }
-
-    const fn slot(&self, slot: PolicySlot) -> &SlotState {
-        match slot {
-            PolicySlot::Balancer => &self.balancer,
-            PolicySlot::Failure => &self.failure,
+        let slots = PolicyKind::ALL.map(|kind| SlotState::new(kind.into()));
+        Self {
+            slots: slots.map(|slot| (slot.id, slot)).into(),
+            scopes: PolicyKind::ALL.map(|kind| (kind, Scopes::default())).into(),
+            preparing: BTreeMap::new(),
+            activations: Activations::default(),
         }
     }
 
-    const fn slot_mut(&mut self, slot: PolicySlot) -> &mut SlotState {
-        match slot {
-            PolicySlot::Balancer => &mut self.balancer,
-            PolicySlot::Failure => &mut self.failure,
-        }
+    /// The versions that serve the work outside all scopes.
+    pub(crate) fn versions(&self, kind: PolicyKind) -> &Versions {
+        &self.slots[&PolicySlot::cluster(kind)].versions
     }
 
-    pub(crate) const fn versions(&self, slot: PolicySlot) -> &Versions {
-        &self.slot(slot).versions
+    pub(crate) fn scopes(&self, kind: PolicyKind) -> &Scopes {
+        &self.scopes[&kind]
     }
 
-    /// Hands the failure slot's versions to the handler. A rollback also ends the ejections and
-    /// isolations that the withdrawn version decided.
+    /// Hands the versions of the failure slots to their controls. A rollback also ends the ejections
+    /// and isolations that the withdrawn version decided.
     pub(crate) fn switch_failure_policy(&self, cx: &mut Ctx<'_>) {
-        cx.failures.set_versions(cx.now.mono, &self.failure.versions, &*cx.state.source);
-        if let Some(history) = PolicySlot::Failure.history(cx) {
-            cx.failures.revoke(|epoch| rollout::was_rolled_back(history, epoch));
+        let now = cx.now.mono;
+        let source = &*cx.state.source;
+        cx.failures.cluster_mut().set_versions(now, self.versions(PolicyKind::Failure), source);
+        cx.failures.set_scopes(now, self.scopes(PolicyKind::Failure), cx.config.seed, source);
+
+        for slot in self.slots.values().filter(|slot| slot.id.kind == PolicyKind::Failure) {
+            if let Some(history) = slot.history(cx) {
+                let control = cx.failures.in_scope(slot.id.scope);
+                control.revoke(|epoch| rollout::was_rolled_back(history, epoch));
+            }
         }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        let slots = [&self.balancer, &self.failure];
-        let due = slots.map(|slot| [slot.fetch.poll_timeout(), slot.evaluation.poll_timeout()]);
-        due.into_iter().flatten().flatten().min()
+        let due = |slot: &SlotState| [slot.fetch.poll_timeout(), slot.evaluation.poll_timeout()];
+        self.slots.values().flat_map(due).flatten().min()
     }
 
     pub(crate) fn receive(
@@ -135,7 +127,7 @@ impl Plugins {
                 cx.reply(id, Reply::Policies(self.activations.policy_views(cx)))
             }
             ToPlugins::LocalStats(id, slot) => {
-                cx.reply(id, Reply::PolicyStats(rollout::local_stats(cx, routing, slot)))
+                cx.reply(id, Reply::PolicyStats(self.local_stats(cx, routing, slot)))
             }
             ToPlugins::ClusterStats(id, slot) => {
                 cx.reply(id, Reply::PolicyStats(self.cluster_stats(cx, routing, slot)))
@@ -151,13 +143,14 @@ impl Plugins {
 
     /// The status of each slot on this node: `ready`, or why the log's version does not run.
     pub(crate) fn slot_status(&self, cx: &Ctx<'_>, agents: &Agents) -> BTreeMap<String, String> {
-        let is_listed =
-            |slot: &PolicySlot| *slot == PolicySlot::Balancer || slot.history(cx).is_some();
-        let policies = PolicySlot::ALL.into_iter().filter(is_listed).map(|slot| {
-            let SlotState { versions, fetch, .. } = self.slot(slot);
+        let is_listed = |slot: &&SlotState| {
+            slot.id == PolicySlot::cluster(PolicyKind::Balancer) || slot.history(cx).is_some()
+        };
+        let policies = self.slots.values().filter(is_listed).map(|slot| {
+            let SlotState { name, versions, fetch, .. } = slot;
             let is_loaded = is_loaded(cx, &versions.active.digest);
             let status = if is_loaded { READY } else { fetch.last_error().unwrap_or(LOADING) };
-            (slot.name().to_owned(), status.to_owned())
+            (name.clone(), status.to_owned())
         });
         let slots = agents
             .hosted
@@ -190,7 +183,8 @@ impl Plugins {
             spec: it.spec.clone(),
         });
         let preparation = Preparation {
-            slot: slot.clone(),
+            // The scope makes no difference to the checks of a component.
+            slot: PolicyKind::of_slot(&slot).map_or(&*slot, |kind| kind.name()).to_owned(),
             digest,
             allow_slow: test.as_ref().is_none_or(|(allow_slow, _)| *allow_slow),
             trust: cx.trust(),
@@ -209,14 +203,18 @@ impl Plugins {
 
     /// The components that a slot has or may roll back to, and those that this node still runs.
     fn in_use(&self, cx: &Ctx<'_>, agents: &Agents, slot: &str) -> BTreeSet<Digest> {
-        let history = cx.view.system().slot_history(slot);
-        let previous = history.and_then(|history| history.before.as_ref());
-        let rollout = history.and_then(|history| history.rollout.as_ref());
-        let logged = cx.view.policy(slot).into_iter().chain(previous);
-        let logged = logged.chain(rollout.map(|rollout| &rollout.policy));
-        let active = PolicySlot::ALL.map(|slot| self.versions(slot).active.digest);
-        let running = agents.hosted.versions().in_use(slot).chain(active);
-        logged.map(|policy| policy.digest).chain(running).collect()
+        let logged = |slot: &str| {
+            let history = cx.view.system().slot_history(slot);
+            let previous = history.and_then(|history| history.before.as_ref());
+            let rollout = history.and_then(|history| history.rollout.as_ref());
+            let active = cx.view.policy(slot).into_iter();
+            active.chain(previous).chain(rollout.map(|it| &it.policy)).map(|policy| policy.digest)
+        };
+
+        // All policy slots share one cache of components.
+        let policies = self.slots.values();
+        let policies = policies.flat_map(|it| logged(&it.name).chain([it.versions.active.digest]));
+        logged(slot).chain(agents.hosted.versions().in_use(slot)).chain(policies).collect()
     }
 
     pub(crate) fn on_prepared(
@@ -255,17 +253,15 @@ impl Plugins {
                     cx.reject(id, RequestError::Invalid(reason));
                 }
             },
-            Cause::Active(slot) if digest == self.versions(slot).active.digest => {
-                self.on_active_fetched(cx, slot, result)
-            }
-            Cause::Active(_replaced) => {}
+            Cause::Active(slot) => self.on_active_fetched(cx, slot, digest, result),
             Cause::Candidate(slot) => self.on_candidate_fetched(cx, agents, slot, result),
         }
     }
 }
 
 fn dry_run(cx: &mut Ctx<'_>, routing: &mut Routing, slot: &str, config: String) -> DryRun {
-    let policy_state = PolicySlot::named(slot).and_then(|slot| slot.state(cx, routing));
+    let policy_state =
+        PolicySlot::named(slot).and_then(|slot| slot::sample_state(slot, cx, routing));
     DryRun { config: config.into(), policy_state }
 }
 

@@ -2,19 +2,24 @@
 //!
 //! The registry joins the ledger's agent records with reachability and load from gossip.
 
+mod details;
+
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_dispatch::{
-    CallCtx, CallEffect, Calls, Choice, Delivery, Entry, Recorder, Registry, Versions,
+    CallCtx, CallEffect, Calls, Candidate, Choice, Delivery, Entry, PerScope, Recorder, Registry,
+    ScopeId, Scopes, Versions,
 };
-use quorate_ledger::{AgentFeed, Tag};
+use quorate_ledger::{Agent, AgentFeed, Tag};
 use quorate_policy::Snapshot;
-use quorate_types::replay::RecordedDecision;
+use quorate_types::replay::DetailedDecision;
+use quorate_types::routing::{AgentRouting, Metrics};
 use quorate_types::view::CallSpec;
-use quorate_types::{AgentId, CallId, Incarnation, NodeId, Time};
+use quorate_types::{AgentId, CallId, Incarnation, NodeId, RequestError, Time};
 
+use self::details::Details;
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::io::{Effect, KernelConfig};
@@ -39,6 +44,9 @@ pub(crate) struct Routing {
     /// Agents with a load sample that the registry lacks; merged at `merge_load_at`.
     load_changed: BTreeSet<AgentId>,
     merge_load_at: Time,
+    details: Details,
+    /// Like `load_changed`, for metrics.
+    metrics_changed: BTreeSet<AgentId>,
 }
 
 impl Routing {
@@ -50,7 +58,7 @@ impl Routing {
             tracing::warn!(%error, "cannot decode the saved policy state; starting without it");
         }
         if !config.records_decisions {
-            calls.recorder.disable();
+            calls.recorder.cluster.disable();
         }
         Self {
             calls,
@@ -62,6 +70,8 @@ impl Routing {
             outdated: BTreeSet::new(),
             load_changed: BTreeSet::new(),
             merge_load_at: Time::ZERO,
+            details: Details::default(),
+            metrics_changed: BTreeSet::new(),
         }
     }
 
@@ -89,6 +99,10 @@ impl Routing {
         self.calls.deliver(cx.now.mono, from, id, item, &mut call_ctx(cx, &self.registry));
     }
 
+    pub(crate) fn on_read(&mut self, id: CallId, bytes: u64) {
+        self.calls.on_read(id, bytes);
+    }
+
     pub(crate) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
         self.calls.lost_node(cx.now.mono, peer, &mut call_ctx(cx, &self.registry));
     }
@@ -105,16 +119,17 @@ impl Routing {
         self.calls.tick(cx.now.mono, &mut call_ctx(cx, &self.registry))
     }
 
-    pub(crate) fn set_versions(&mut self, cx: &Ctx<'_>, versions: &Versions) {
+    pub(crate) fn set_versions(&mut self, cx: &Ctx<'_>, versions: &Versions, scopes: &Scopes) {
         self.calls.set_versions(cx.now.mono, versions);
+        self.calls.set_scopes(cx.now.mono, scopes);
     }
 
     pub(crate) fn reopen_pools(&mut self) {
         self.calls.reopen();
     }
 
-    pub(crate) fn latest_policy_state(&mut self) -> Option<Snapshot> {
-        self.calls.save_active_state()
+    pub(crate) fn latest_policy_state(&mut self, scope: ScopeId) -> Option<Snapshot> {
+        self.calls.save_active_state(scope)
     }
 
     pub(crate) fn save_policy_state(&mut self, cx: &mut Ctx<'_>) {
@@ -123,22 +138,79 @@ impl Routing {
         }
     }
 
-    pub(crate) fn count_choice(&mut self, choice: &Choice) {
-        self.calls.version_stats.record_choice(choice);
+    pub(crate) fn count_choice(&mut self, scope: ScopeId, choice: &Choice) {
+        if let Some(stats) = self.calls.version_stats.get_mut(scope) {
+            stats.record_choice(choice);
+        }
     }
 
-    /// Returns the last `limit` decisions for calls and `tasks` together, oldest first.
+    /// Returns a scope's last `limit` decisions for calls and `tasks` together, oldest first.
     pub(crate) fn decisions(
         &self,
         cx: &Ctx<'_>,
-        tasks: &Recorder,
+        tasks: &PerScope<Recorder>,
+        scope: ScopeId,
         limit: usize,
-    ) -> Vec<RecordedDecision> {
-        let both = [&self.calls.recorder, tasks].into_iter();
+    ) -> Vec<DetailedDecision> {
+        let both = [&self.calls.recorder, tasks].into_iter().filter_map(|all| all.get(scope));
         let mut recent: Vec<_> = both.flat_map(|one| one.newest(cx.now.mono, limit)).collect();
-        recent.sort_by_key(|decision| Reverse(decision.ago_ms));
+        recent.sort_by_key(|detailed| Reverse(detailed.decision.ago_ms));
         recent.drain(..recent.len().saturating_sub(limit));
         recent
+    }
+
+    /// An agent with all that a policy may ask about it.
+    pub(crate) fn candidate(&self, cx: &Ctx<'_>, cluster: &Cluster, agent: &Agent) -> Candidate {
+        cluster.candidate(agent, self.details.of(cx.view.system(), agent))
+    }
+
+    /// The labels and metrics of those of these agents that have any.
+    pub(crate) fn describe(
+        &self,
+        cx: &Ctx<'_>,
+        cluster: &Cluster,
+        agents: &[AgentId],
+    ) -> BTreeMap<AgentId, AgentRouting> {
+        let agents = agents.iter().filter_map(|id| cx.view.agent(*id));
+        let described = agents.map(|agent| (agent.id, self.details.describe(cx, cluster, agent)));
+        described.filter(|(_agent, routing)| *routing != AgentRouting::default()).collect()
+    }
+
+    pub(crate) fn publish_metrics(
+        &mut self,
+        cx: &Ctx<'_>,
+        cluster: &mut Cluster,
+        agent: (AgentId, Incarnation),
+        metrics: Metrics,
+    ) -> Result<(), RequestError> {
+        self.details.publish(cx, cluster, agent, metrics)?;
+        self.metrics_changed.insert(agent.0);
+        Ok(())
+    }
+
+    pub(crate) fn on_metrics_changed(
+        &mut self,
+        cx: &Ctx<'_>,
+        cluster: &Cluster,
+        node: NodeId,
+        agent: AgentId,
+    ) {
+        self.details.on_gossip(cx, cluster, node, agent);
+        self.metrics_changed.insert(agent);
+    }
+
+    /// Follows the labels of nodes and deployments, which change without their agents' records.
+    pub(crate) fn on_system_applied(&mut self, cx: &Ctx<'_>) {
+        let system = cx.view.system();
+        if !self.details.has_inherited_changes(system) {
+            return;
+        }
+
+        self.registry.set_own_labels(system.member_list().labels(cx.config.node));
+        for agent in system.agents() {
+            self.details.on_record_changed(system, agent.id);
+            self.outdated.insert(agent.id);
+        }
     }
 
     pub(crate) fn invalidate(&mut self) {
@@ -180,8 +252,19 @@ impl Routing {
                 self.outdated.extend(agents.map(|agent| agent.id));
             }
             self.nodes = nodes;
-            self.outdated.extend(self.agents.poll(system).iter().map(|change| change.id));
+            for change in self.agents.poll(system) {
+                self.details.on_record_changed(system, change.id);
+                self.outdated.insert(change.id);
+            }
         }
+
+        self.details.expire(cx.now.mono, &mut self.metrics_changed);
+        let may_merge = self.merge_load_at <= cx.now.mono;
+        if may_merge && !self.metrics_changed.is_empty() {
+            self.merge_load_at = cx.now.mono + LOAD_INTERVAL;
+            self.outdated.append(&mut self.metrics_changed);
+        }
+
         while let Some(id) = self.outdated.pop_first() {
             let usable = system.agent(id).filter(|agent| {
                 agent.takes_calls()
@@ -194,12 +277,14 @@ impl Routing {
                 Some(agent) => self.registry.insert(Entry {
                     namespace: agent.spec.namespace.clone(),
                     capabilities: agent.spec.capabilities.clone(),
-                    candidate: cluster.candidate(agent),
+                    passthrough: system.profile_of(agent).passthrough,
+                    candidate: self.candidate(cx, cluster, agent),
                 }),
                 None => self.registry.remove(id),
             }
         }
-        if self.merge_load_at <= cx.now.mono && !self.load_changed.is_empty() {
+
+        if may_merge && !self.load_changed.is_empty() {
             self.merge_load_at = cx.now.mono + LOAD_INTERVAL;
             let changed = std::mem::take(&mut self.load_changed).into_iter();
             self.registry.set_readings(changed.map(|agent| (agent, cluster.load_or_idle(agent))));

@@ -214,6 +214,7 @@ pub(crate) fn call(cx: &mut Ctx<'_>, from: NodeId, frame: CallFrame) -> Option<C
         }
         // These count only from the node that was asked, or that has made the call.
         CallFrame::Abandon { .. }
+        | CallFrame::Read { .. }
         | CallFrame::Update { .. }
         | CallFrame::LastChunk(..)
         | CallFrame::Relay(

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use imbl::OrdMap;
 
 use quorate_types::AgentId;
+use quorate_types::policy_slot::is_scoped;
 
 use crate::command::{AdoptedStatus, AgentAdoption, PolicyAdoption, ShardCommand};
 use crate::feeds::{AgentFeed, catch_up};
@@ -12,6 +13,7 @@ use crate::ledger::Ledger;
 use crate::limits::ADOPTIONS_MAX;
 use crate::shard::epochs::{AdoptedAgent, Epochs};
 use crate::system::System;
+use crate::system::records::Policy;
 
 /// The adoptions of one shard. Each poll compares only the agents that have changed on either side.
 #[derive(Debug, Default)]
@@ -47,12 +49,16 @@ impl Adoptions {
         if !agents.is_empty() {
             commands.push(ShardCommand::AdoptAgents { from, agents });
         }
-        let newer = system.slots().policies().values();
+
+        let scoped = || system.slots().scoped_policies();
+        if !scoped().map(|policy| (&policy.slot, policy.epoch)).eq(epochs.scoped_epochs()) {
+            let slots = scoped().map(policy_adoption).collect();
+            commands.push(ShardCommand::AdoptScopes { from, slots });
+        }
+
+        let newer = system.slots().policies().values().filter(|policy| !is_scoped(&policy.slot));
         let newer = newer.filter(|policy| policy.epoch > epochs.adopted_epoch(&policy.slot));
-        commands.extend(newer.map(|policy| {
-            let (slot, name) = (policy.slot.clone(), policy.name.clone());
-            ShardCommand::AdoptPolicy(PolicyAdoption { slot, epoch: policy.epoch, name })
-        }));
+        commands.extend(newer.map(|policy| ShardCommand::AdoptPolicy(policy_adoption(policy))));
         commands
     }
 }
@@ -63,6 +69,10 @@ impl Ledger {
     pub fn adoptions(system: &Self, shard: &Self) -> Vec<ShardCommand> {
         Adoptions::default().poll(system, shard)
     }
+}
+
+fn policy_adoption(policy: &Policy) -> PolicyAdoption {
+    PolicyAdoption { slot: policy.slot.clone(), epoch: policy.epoch, name: policy.name.clone() }
 }
 
 /// Returns the adoption that the shard is missing for an agent, if any.

@@ -11,6 +11,7 @@ use quorate_types::limits::{
     ATTEMPTS_MAX, BLOB_BYTES_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, INLINE_BYTES_MAX, LABELS_MAX,
     REASON_BYTES_MAX, RETENTION_MS_MAX, SLOTS_PER_AGENT_MAX,
 };
+use quorate_types::policy_slot::PolicySlotName;
 use quorate_types::rollout::{Plan, WHOLE_PPM};
 use quorate_types::text::clipped;
 use quorate_types::workflow::TIMER_MS_MAX;
@@ -234,7 +235,10 @@ pub(crate) fn check_policy(
     world: &str,
     config: &[u8],
 ) -> Result<(), RequestError> {
-    name("slot", slot)?;
+    match PolicySlotName::parse(slot) {
+        Some(parsed) => parsed.check()?,
+        None => name("slot", slot)?,
+    }
     name("name", policy)?;
     text("world", world)?;
     if config.len() > CONFIG_BYTES_MAX {

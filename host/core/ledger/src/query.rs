@@ -8,6 +8,7 @@ mod deployments;
 mod kv;
 mod placement;
 mod referrers;
+mod routing;
 mod secrets;
 mod swarms;
 mod timing;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::plugin::{AuditEntry, PluginRegistry, Trust};
+use quorate_types::policy_slot::PolicyKind;
 use quorate_types::task_info::{LeasedTask, TaskInfo};
 use quorate_types::view::LeaseView;
 use quorate_types::{
@@ -26,9 +28,9 @@ use quorate_types::{
 };
 
 pub use self::placement::PlacementInputs;
+pub use self::routing::TaskRouting;
 pub use self::timing::AttemptTiming;
 pub use self::work::{AttemptInfo, ReadyTask};
-use crate::command::SLOT_BALANCER;
 use crate::ledger::Ledger;
 use crate::limits::TaskLimits;
 use crate::system::members::MemberList;
@@ -220,9 +222,10 @@ impl Ledger {
         self.shard.epochs().assigns_under(epoch, self.shard.faults())
     }
 
-    /// The number of assignments made under each epoch of a slot.
+    /// The number of assignments made under each recent epoch of any balancer.
     pub fn decisions(&self, slot: &str) -> BTreeMap<PolicyEpoch, u64> {
-        let counted = (slot == SLOT_BALANCER).then(|| self.shard.epochs().decided().values());
+        let is_balancer = PolicyKind::of_slot(slot) == Some(PolicyKind::Balancer);
+        let counted = is_balancer.then(|| self.shard.epochs().decided().values());
         let counted = counted.into_iter().flatten();
         counted.map(|decided| (decided.epoch, decided.count)).collect()
     }

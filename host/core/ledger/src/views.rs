@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::kv::{KvRead, KvReadResult};
+use quorate_types::policy_slot::PolicyKind;
 use quorate_types::rollout::RolloutView;
 use quorate_types::task_info::{LeasedTask, TaskInfo};
 use quorate_types::view::{LeaseView, PolicyView};
@@ -24,6 +25,7 @@ use quorate_types::{
 };
 
 pub use self::archive::{ArchiveRead, TaskRead, WantedPack};
+use crate::command::SLOT_BALANCER;
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::system::agents::Tag;
@@ -295,6 +297,14 @@ impl Views {
         for (epoch, count) in self.shards().flat_map(|shard| shard.decisions(slot)) {
             *decisions.entry(epoch).or_insert(0) += count;
         }
+
+        // The shards count the assignments of all scopes together.
+        let scoped = self.system().system.slots().scoped_histories(PolicyKind::Balancer);
+        let owners: BTreeMap<PolicyEpoch, &str> = scoped
+            .flat_map(|history| history.steps.iter().map(|step| (step.epoch, &*history.slot)))
+            .collect();
+        decisions
+            .retain(|epoch, _count| owners.get(epoch).copied().unwrap_or(SLOT_BALANCER) == slot);
         decisions
     }
 }

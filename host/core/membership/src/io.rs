@@ -55,6 +55,13 @@ pub enum Effect {
     },
     /// A remote agent's weight was added, changed or removed.
     WeightChanged(AgentId),
+    /// A remote record of an agent's metrics was added, changed or removed.
+    MetricsChanged {
+        /// The agent.
+        agent: AgentId,
+        /// The node to which the agent reported.
+        node: NodeId,
+    },
     /// A load sample was added, changed or removed.
     ReadingChanged {
         /// The sampled agent.

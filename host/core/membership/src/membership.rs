@@ -137,6 +137,11 @@ impl Membership {
         self.gossip.table(node)?.value(Key::weight(agent)).and_then(record::decode_weight)
     }
 
+    /// The metrics of an agent that a node has published.
+    pub fn metrics(&self, node: NodeId, agent: AgentId) -> Option<&[u8]> {
+        self.gossip.table(node)?.value(Key::metrics(agent))
+    }
+
     /// An extension record of a node.
     pub fn extension(&self, node: NodeId, id: u64) -> Option<&[u8]> {
         self.gossip.table(node)?.value(Key::extension(id))
@@ -303,24 +308,32 @@ impl Membership {
         self.write(Key::weight(agent), Some(&record::encode_weight(weight)));
     }
 
+    /// Publishes an agent's encoded metrics.
+    pub fn publish_metrics(&mut self, agent: AgentId, body: &[u8]) -> Result<(), PublishError> {
+        self.gossip.write(Key::metrics(agent), Some(body))
+    }
+
     /// Publishes whether this node's circuit breaker keeps work from an agent of any node.
     pub fn publish_ejection(&mut self, agent: AgentId, is_ejected: bool) {
         self.write(Key::ejected(agent), is_ejected.then_some(record::FLAG));
     }
 
-    /// The agents whose load sample or weight this node publishes. An agent may appear twice.
+    /// The agents whose load sample, weight or metrics this node publishes. An agent may repeat.
     pub fn published_agents(&self) -> impl Iterator<Item = AgentId> + '_ {
         let keys = self.gossip.table(self.config.node).into_iter().flat_map(Table::keys);
         keys.filter_map(|key| match key.subject() {
-            Subject::Reading(agent) | Subject::Weight(agent) => Some(agent),
+            Subject::Reading(agent) | Subject::Weight(agent) | Subject::Metrics(agent) => {
+                Some(agent)
+            }
             Subject::Presence | Subject::Verdict(_) | Subject::Unheard(_) | Subject::Opaque => None,
         })
     }
 
-    /// Deletes a local agent's load sample and weight.
+    /// Deletes a local agent's load sample, weight and metrics.
     pub fn retract(&mut self, agent: AgentId) {
         self.write(Key::reading(agent), None);
         self.write(Key::weight(agent), None);
+        self.write(Key::metrics(agent), None);
         self.record_sample(agent, self.config.node, None);
     }
 
@@ -400,6 +413,9 @@ impl Membership {
                 }
             }
             Subject::Weight(agent) => self.effects.push_back(Effect::WeightChanged(agent)),
+            Subject::Metrics(agent) => {
+                self.effects.push_back(Effect::MetricsChanged { agent, node: owner })
+            }
             Subject::Unheard(node) if node == self.config.node => {
                 self.effects.push_back(Effect::LinkChanged(owner));
             }

@@ -36,6 +36,7 @@ mod kind {
     pub(super) const WEIGHT: u16 = 5;
     pub(super) const UNHEARD: u16 = 6;
     pub(super) const EJECTED: u16 = 7;
+    pub(super) const METRICS: u16 = 8;
 }
 
 /// An owner's version. A newer incarnation exceeds every counter of an older one.
@@ -59,6 +60,7 @@ pub(crate) enum Subject {
     Verdict(NodeId),
     Weight(AgentId),
     Unheard(NodeId),
+    Metrics(AgentId),
     /// Ejections, extensions, and kinds from newer binaries.
     Opaque,
 }
@@ -93,6 +95,11 @@ impl Key {
         Self { kind: kind::EJECTED, id: agent.0 }
     }
 
+    /// The metrics that this agent last reported to the owner.
+    pub(crate) const fn metrics(agent: AgentId) -> Self {
+        Self { kind: kind::METRICS, id: agent.0 }
+    }
+
     pub(crate) fn subject(self) -> Subject {
         match self.kind {
             kind::PRESENCE => Subject::Presence,
@@ -100,6 +107,7 @@ impl Key {
             kind::VERDICT => Subject::Verdict(NodeId(self.id)),
             kind::WEIGHT => Subject::Weight(AgentId(self.id)),
             kind::UNHEARD => Subject::Unheard(NodeId(self.id)),
+            kind::METRICS => Subject::Metrics(AgentId(self.id)),
             _newer => Subject::Opaque,
         }
     }

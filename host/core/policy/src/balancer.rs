@@ -1,10 +1,14 @@
 //! The balancer interface. A balancer holds endpoints as slots with columns of numeric features,
 //! picks a slot for each request, and observes the outcome of each pick exactly once.
 //!
-//! `wit/balancer.wit` defines the same contract. Components and native policies both implement this
+//! `wit/balancer` defines the same contract. Components and native policies both implement this
 //! trait, so routers treat them alike.
 
+use quorate_types::member::Labels;
+use quorate_types::routing::EndpointDetails;
 use serde::{Deserialize, Serialize};
+
+use crate::inputs::{Inputs, Work};
 
 /// An endpoint's index in a pool. The host assigns slots, and may reuse one that `replace` omitted.
 pub type Slot = u32;
@@ -27,11 +31,15 @@ pub enum Feature {
     Capacity,
     /// 1 if a call reaches the endpoint without crossing to another node, otherwise 0.
     Local,
+    /// A hash of the agent's namespace and name, equal on all nodes and across restarts.
+    Id,
+    /// Work in flight from all nodes: the larger of the gossiped count and `InFlight`.
+    TotalInFlight,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::InFlight,
         Self::Load,
         Self::LatencyUs,
@@ -39,6 +47,8 @@ impl Feature {
         Self::Weight,
         Self::Capacity,
         Self::Local,
+        Self::Id,
+        Self::TotalInFlight,
     ];
 
     /// The name in `describe`.
@@ -51,6 +61,8 @@ impl Feature {
             Self::Weight => "weight",
             Self::Capacity => "capacity",
             Self::Local => "local",
+            Self::Id => "id",
+            Self::TotalInFlight => "total-in-flight",
         }
     }
 
@@ -95,10 +107,20 @@ pub enum Outcome {
 pub struct Observation {
     /// The slot that was picked.
     pub slot: Slot,
-    /// Latency in microseconds; 0 for `Refused` and `Unused`.
+    /// Latency in microseconds; 0 for `Refused` and `Unused`. An HTTP response counts only until
+    /// the first byte of its body, because a long stream does not make its agent slow.
     pub latency_us: u64,
+    /// The time until the work ended, in microseconds.
+    pub duration_us: u64,
     /// The pick's outcome.
     pub outcome: Outcome,
+}
+
+impl Observation {
+    /// Reports work whose latency is its duration.
+    pub const fn new(slot: Slot, latency_us: u64, outcome: Outcome) -> Self {
+        Self { slot, latency_us, duration_us: latency_us, outcome }
+    }
 }
 
 /// A policy's saved state, which a successor can restore.
@@ -151,6 +173,23 @@ pub trait Balancer: Send {
 
     /// Picks a slot for `key`, or `None` if the pool is empty. `cost` estimates the units of work.
     fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault>;
+
+    /// The optional inputs of a policy that reads details, which `quorate:balancer@0.2.0` added. Only
+    /// such a policy needs the next two methods, and may decline all endpoints.
+    fn inputs(&self) -> Option<&Inputs> {
+        None
+    }
+
+    /// Sets the names, labels and metrics of some slots of the pool.
+    fn set_details(&mut self, _details: &[(Slot, EndpointDetails)]) {}
+
+    /// Sets the labels of the node that receives the calls.
+    fn set_entry_labels(&mut self, _labels: &Labels) {}
+
+    /// Picks a slot for one attempt. A policy that reads no details gets only `key` and the cost.
+    fn choose(&mut self, key: u64, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
+        self.pick(key, work.inputs.cost.unwrap_or(1))
+    }
 
     /// Appends `count` picks to `out`, as if `pick` were called for `first_key`, `first_key + 1`,
     /// and so on. Appends fewer only if the pool is empty.

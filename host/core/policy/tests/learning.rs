@@ -60,7 +60,11 @@ impl Pool {
             Feature::Capacity => [4; 5],
             Feature::Weight => [1; 5],
             // Between two batches nothing is in flight.
-            Feature::InFlight | Feature::Load | Feature::Local => [0; 5],
+            Feature::InFlight
+            | Feature::Load
+            | Feature::Local
+            | Feature::Id
+            | Feature::TotalInFlight => [0; 5],
         }
     }
 
@@ -102,7 +106,7 @@ impl Pool {
         *latency += (i64::try_from(latency_us).unwrap() - *latency) / 8;
         *success += (if failed { 0 } else { 1_000_000 } - *success) / 8;
         let outcome = if failed { Outcome::Error } else { Outcome::Ok };
-        Observation { slot, latency_us, outcome }
+        Observation::new(slot, latency_us, outcome)
     }
 }
 

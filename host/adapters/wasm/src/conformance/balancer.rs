@@ -238,7 +238,7 @@ fn run_picks(policy: &mut ComponentBalancer, first_key: u64) -> Result<PickRun, 
 
 fn ended(slots: &[Slot], key: u64) -> Vec<Observation> {
     let latency_us = 100 + key;
-    let end = |slot: &Slot| Observation { slot: *slot, latency_us, outcome: Outcome::Ok };
+    let end = |slot: &Slot| Observation::new(*slot, latency_us, Outcome::Ok);
     slots.iter().map(end).collect()
 }
 
@@ -258,7 +258,8 @@ pub(crate) fn fill(policy: &mut dyn Balancer, slots: &[Slot]) -> Result<(), Stri
 fn value(feature: Feature, slot: Slot) -> i64 {
     let spread = i64::from(slot % 7);
     match feature {
-        Feature::InFlight | Feature::Load => spread,
+        Feature::InFlight | Feature::Load | Feature::TotalInFlight => spread,
+        Feature::Id => i64::from(slot) + 1,
         Feature::LatencyUs => 1_000 + 100 * spread,
         Feature::SuccessPpm => 1_000_000 - 1_000 * spread,
         Feature::Weight => 1 + spread,

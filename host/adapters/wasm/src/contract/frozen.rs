@@ -151,11 +151,10 @@ fn published_wit_is_unchanged() {
     let published = own().join("tests/wit");
     let versions: Vec<PathBuf> =
         fs::read_dir(published).unwrap().map(|dir| dir.unwrap().path()).collect();
-    let versions = versions.iter().filter(|path| path.file_name().unwrap() != "next");
     let now = read(&own().join("../../../wit"));
     assert!(now.contains_key("balancer/balancing.[method]pool.pick"), "{now:?}");
     let mut compared = 0;
-    for version in versions {
+    for version in &versions {
         assert_eq!(
             incompatibilities(&read(version), &now),
             Vec::<String>::new(),

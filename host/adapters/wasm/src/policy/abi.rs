@@ -4,11 +4,12 @@
 mod failure_v0_0;
 mod failure_v0_1;
 mod v0_1;
-#[cfg(test)]
 mod v0_2;
 
 use quorate_policy::failure::{Action, Failure, HeartbeatStats, Successes};
-use quorate_policy::{Fault, Observation, Slot, Snapshot};
+use quorate_policy::{Fault, Inputs, Observation, Slot, Snapshot, Work};
+use quorate_types::member::Labels;
+use quorate_types::routing::EndpointDetails;
 use wasmtime::Store;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
@@ -78,6 +79,32 @@ pub(crate) trait BalancerAbi: Lifecycle {
         pool: ResourceAny,
         ended: &[Observation],
     ) -> wasmtime::Result<()>;
+
+    /// The part of the adapter that only a policy that reads details has.
+    fn detailed(&mut self) -> Option<&mut dyn DetailedAbi> {
+        None
+    }
+    /// The optional inputs of a policy that reads details, once it is open.
+    fn inputs(&self) -> Option<&Inputs> {
+        None
+    }
+}
+
+/// A balancer that reads details. Its adapter collects the changes to the endpoints, including
+/// those of `replace` and `patch`, and passes them to the guest only in `send_changes`.
+pub(crate) trait DetailedAbi {
+    fn set_details(&mut self, details: &[(Slot, EndpointDetails)]);
+    fn set_entry_labels(&mut self, labels: &Labels);
+    /// Removes some changes from those collected, and returns their number of items, which sets the
+    /// fuel of `send_changes`. Returns `None` once the guest is up to date.
+    fn stage_changes(&mut self) -> Option<usize>;
+    fn send_changes(&mut self, store: &mut GuestStore, pool: ResourceAny) -> wasmtime::Result<()>;
+    fn choose(
+        &mut self,
+        store: &mut GuestStore,
+        pool: ResourceAny,
+        work: &Work<'_>,
+    ) -> wasmtime::Result<Option<Slot>>;
 }
 
 pub(crate) trait FailureAbi: Lifecycle {
@@ -121,7 +148,6 @@ pub(crate) struct AbiVersion<A: ?Sized> {
 
 pub(crate) const BALANCER_VERSIONS: &[AbiVersion<dyn BalancerAbi>] = &[
     AbiVersion { export: "quorate:balancer/balancing@0.1.0", fit: v0_1::fit },
-    #[cfg(test)]
     AbiVersion { export: "quorate:balancer/balancing@0.2.0", fit: v0_2::fit },
 ];
 

@@ -2,7 +2,11 @@
 //!
 //! A pick does not allocate. Every result is validated against the pool's slots.
 
-use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
+use quorate_policy::{
+    Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
+};
+use quorate_types::member::Labels;
+use quorate_types::routing::{EndpointDetails, WorkInputs};
 
 use crate::policy::abi::{AbiVersion, BALANCER_VERSIONS, BalancerAbi};
 use crate::policy::fallback::native::BalancerFallback;
@@ -41,6 +45,36 @@ impl ComponentBalancer {
     #[inline]
     fn fuel_for_picks(&mut self, picks: usize) -> u64 {
         self.limits.fuel_for_picks(picks, self.state.len()).saturating_add(self.warm_up_fuel())
+    }
+
+    /// Passes the collected changes of the endpoints to a policy that reads details. A pick does
+    /// this first.
+    ///
+    /// # Errors
+    /// The policy trapped or exceeded its budget.
+    pub fn send_changes(&mut self) -> Result<(), Fault> {
+        while let Some(items) = self.sandbox.abi.detailed().and_then(|abi| abi.stage_changes()) {
+            // A policy may have to look through all of its endpoints.
+            let fuel = self.limits.fuel_for_items(items + self.state.len());
+            self.enter(fuel, |guest, store, pool| {
+                guest.detailed().map_or(Ok(()), |guest| guest.send_changes(store, pool))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Asks a policy that reads details, which may decline all endpoints.
+    fn choose_with_details(&mut self, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
+        self.send_changes()?;
+
+        let WorkInputs { labels, headers, prefix, .. } = &work.inputs;
+        let items = 4 * (labels.len() + headers.len()) + prefix.len() + work.skip.len();
+        let fuel = self.limits.fuel_for_items(items + self.state.len());
+        let fuel = fuel.saturating_add(self.warm_up_fuel());
+        let picked = self.enter(fuel, |guest, store, pool| {
+            guest.detailed().map_or(Ok(None), |guest| guest.choose(store, pool, work))
+        })?;
+        if picked.is_none() { Ok(None) } else { self.check(picked) }
     }
 
     #[cold]
@@ -89,12 +123,46 @@ impl Balancer for ComponentBalancer {
 
     #[inline]
     fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault> {
+        if self.inputs().is_some() {
+            let inputs = WorkInputs { key: Some(key), cost: Some(cost), ..WorkInputs::default() };
+            return self.choose_with_details(&Work { inputs, ..Work::default() });
+        }
+
         let fuel = self.fuel_for_picks(1);
         let picked = self.enter(fuel, |guest, store, pool| guest.pick(store, pool, key, cost))?;
         self.check(picked)
     }
 
+    fn inputs(&self) -> Option<&Inputs> {
+        self.sandbox.abi.inputs()
+    }
+
+    fn set_details(&mut self, details: &[(Slot, EndpointDetails)]) {
+        if let Some(abi) = self.sandbox.abi.detailed() {
+            abi.set_details(details);
+        }
+    }
+
+    fn set_entry_labels(&mut self, labels: &Labels) {
+        if let Some(abi) = self.sandbox.abi.detailed() {
+            abi.set_entry_labels(labels);
+        }
+    }
+
+    fn choose(&mut self, key: u64, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
+        match self.inputs() {
+            Some(_inputs) => self.choose_with_details(work),
+            None => self.pick(key, work.inputs.cost.unwrap_or(1)),
+        }
+    }
+
     fn pick_batch(&mut self, first_key: u64, count: u32, out: &mut Vec<Slot>) -> Result<(), Fault> {
+        if self.inputs().is_some() {
+            let picks = (0..count).map(|nth| self.pick(first_key.wrapping_add(nth.into()), 1));
+            out.extend(picks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten());
+            return Ok(());
+        }
+
         let before = out.len();
         let mut done = 0;
         while done < count {

@@ -7,6 +7,13 @@ pub(crate) mod policy {
     });
 }
 
+pub(crate) mod policy_v0_2 {
+    wasmtime::component::bindgen!({
+        world: "quorate:balancer/policy",
+        path: ["../../../wit/common", "../../../wit/balancer-0.2.0"],
+    });
+}
+
 pub(crate) mod failure_v0_0 {
     wasmtime::component::bindgen!({
         world: "quorate:failure/failure-policy",

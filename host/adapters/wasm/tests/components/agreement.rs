@@ -82,7 +82,7 @@ fn observation() -> impl Strategy<Value = Observation> {
         1 => any::<u64>(),
         1 => Just(u64::from(u32::MAX)),
     ];
-    let observation = |(slot, latency_us, outcome)| Observation { slot, latency_us, outcome };
+    let observation = |(slot, latency_us, outcome)| Observation::new(slot, latency_us, outcome);
     (slot(), latency_us, outcome).prop_map(observation)
 }
 

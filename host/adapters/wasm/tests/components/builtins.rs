@@ -82,8 +82,7 @@ fn budgets_hold_from_no_slots_to_ten_thousand() {
             let mut batch = Vec::new();
             policy.pick_batch(2, 256, &mut batch).unwrap();
             assert_eq!(batch.len(), if count > 0 { 256 } else { 0 }, "{name} at {count}");
-            let ok =
-                |slot: &u32| Observation { slot: *slot, latency_us: 900, outcome: Outcome::Ok };
+            let ok = |slot: &u32| Observation::new(*slot, 900, Outcome::Ok);
             let ended: Vec<Observation> = batch.iter().map(ok).collect();
             policy.observe(&ended).unwrap();
             fill(&mut policy, count);
@@ -103,7 +102,7 @@ fn restored_instance_picks_like_original() {
         fill(&mut old, 40);
         for key in 0..100 {
             let slot = old.pick(key, 1).unwrap().unwrap();
-            let ended = Observation { slot, latency_us: 100 * key, outcome: Outcome::Ok };
+            let ended = Observation::new(slot, 100 * key, Outcome::Ok);
             old.observe(&[ended]).unwrap();
         }
         let saved = old.save().unwrap();

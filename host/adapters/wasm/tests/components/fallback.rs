@@ -126,7 +126,7 @@ fn rejected_table_or_observe_trap_loses_no_decision() {
     let component = admit(PolicyGuest::named("round-robin").body("observe", "(unreachable)"));
     let mut policy = GuardedBalancer::open(component, b"", 1).unwrap();
     policy.replace(1, &[5, 6], &[]).unwrap();
-    let ended = Observation { slot: 5, latency_us: 10, outcome: Outcome::Ok };
+    let ended = Observation::new(5, 10, Outcome::Ok);
     policy.observe(&[ended]).unwrap();
     assert_eq!(counts(&policy).traps, 1);
     assert_eq!(policy.pick(0, 1), Ok(Some(5)));

@@ -245,7 +245,7 @@ fn exercise(policy: &PolicyComponent) -> Result<(), String> {
     let mut instance = policy.open(b"", 1).map_err(|error| error.to_string())?;
     instance.replace(1, &[3, 256], &[]).map_err(message)?;
     let slot = instance.pick(0, 1).map_err(message)?.ok_or("nobody")?;
-    let ended = Observation { slot, latency_us: 9, outcome: Outcome::Ok };
+    let ended = Observation::new(slot, 9, Outcome::Ok);
     instance.observe(&[ended]).map_err(message)?;
     instance.replace(2, &[256], &[]).map_err(message)?;
     instance.pick(1, 1).map_err(message)?;

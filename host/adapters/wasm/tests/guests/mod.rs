@@ -133,12 +133,6 @@ impl PolicyGuest {
         }
     }
 
-    /// Targets the next ABI version, in which `pick` has an extra parameter.
-    pub(crate) fn next(mut self) -> Self {
-        self.version = "0.2.0";
-        self
-    }
-
     /// Declares this version while keeping the current function signatures.
     pub(crate) fn of_version(mut self, version: &'static str) -> Self {
         self.version = version;
@@ -210,13 +204,7 @@ impl PolicyGuest {
         let mut rest = self.extra.clone();
         rest += "(global $count (mut i32) (i32.const 0)) (global $lowest (mut i32) (i32.const 0))";
         let balancing = format!("quorate:balancer/balancing@{}", self.version);
-        let is_next = self.version == "0.2.0";
         for (name, export, signature, default) in FUNCTIONS {
-            let signature = match name {
-                "pick" if is_next => "(param i32 i64 i32 i64) (result i32)",
-                "observe" if is_next => "(param i32 i32 i32)",
-                _ => signature,
-            };
             let default = if name == "describe" { &describe } else { default };
             let body = self.bodies.get(name).map_or(default, String::as_str);
             rest += &format!(
@@ -228,11 +216,8 @@ impl PolicyGuest {
                 (func $new (param i32) (result i32)))"#
         );
         let core = core(self.name, &imports, self.memory_pages, &rest);
-        let balancer = match self.version {
-            "0.2.0" => package(&other_wit("next/balancer")),
-            version => package(&wit().join("balancer"))
-                .replace("quorate:balancer@0.1.0", &format!("quorate:balancer@{version}")),
-        };
+        let balancer = package(&wit().join("balancer"))
+            .replace("quorate:balancer@0.1.0", &format!("quorate:balancer@{}", self.version));
         wrap(&core, &[package(&wit().join("common")), balancer], "quorate:balancer/policy")
     }
 }

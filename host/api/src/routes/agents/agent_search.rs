@@ -1,14 +1,16 @@
-//! Searches of the agent registry: `GET /v1/agents`, and the check behind a call's `?wait=false`.
+//! Reads of the agent registry: `GET /v1/agents`, and the check behind a call's `?wait=false`.
 
-use quorate_types::agent::AgentQuery;
-use quorate_types::http::AgentDetails;
+use quorate_types::agent::{AgentDetail, AgentQuery};
+use quorate_types::http::{AgentInfo, AgentInfoPage};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::{Consistency, op};
 use quorate_types::view::CallSpec;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::server::answer::Json;
 use crate::server::input::Warned;
-use crate::server::{ApiError, ApiResult, Input};
+use crate::server::{ApiError, ApiResult, Input, only};
 
 /// Agents that the API asks the node for at a time, so that no reply exceeds a frame.
 const BATCH: u32 = 1000;
@@ -18,7 +20,7 @@ const CONFIRM_MS: u64 = 1000;
 pub(crate) const CONFIRM_MS_MIN: u64 = 250;
 
 /// Lists one page if `limit` or `cursor` is given, and otherwise all matching agents.
-pub(crate) async fn list(input: &Input) -> ApiResult<Json<Warned<AgentDetails>>> {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<Warned<AgentInfoPage>>> {
     let (params, consistency) = (&input.params, input.params.consistency()?);
     let capabilities = params.all("capability");
     input.warn_of_capabilities(&capabilities);
@@ -48,7 +50,37 @@ pub(crate) async fn list(input: &Input) -> ApiResult<Json<Warned<AgentDetails>>>
         query.after = agents.last().map(|last| last.agent.id);
     }
     let (cursor, stale) = (query.after.map(|id| id.to_string()), consistency == Consistency::Stale);
-    Ok(input.with_warnings(AgentDetails { agents, cursor, stale }))
+    let agents = with_routing(input, agents).await?;
+    Ok(input.with_warnings(AgentInfoPage { agents, cursor, stale }))
+}
+
+/// The response to `GET /v1/agents/{id}`.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "AgentResponse")]
+pub(crate) struct OneAgent {
+    /// The agent.
+    #[serde(flatten)]
+    agent: AgentInfo,
+    /// Whether the read skipped the leader and may be stale.
+    stale: bool,
+}
+
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<OneAgent>> {
+    let consistency = input.params.consistency()?;
+    let agent = input.request(op::agent(input.id()?, consistency)).await?;
+    let agent = only(with_routing(input, vec![agent]).await?)?;
+    Ok(Json(OneAgent { agent, stale: consistency == Consistency::Stale }))
+}
+
+/// Adds each agent's labels and metrics, as this node knows them.
+async fn with_routing(input: &Input, agents: Vec<AgentDetail>) -> ApiResult<Vec<AgentInfo>> {
+    let ids = agents.iter().map(|detail| detail.agent.id).collect();
+    let mut routing = input.request(op::agent_routing(ids)).await?;
+    let join = |detail: AgentDetail| {
+        let own = routing.remove(&detail.agent.id).unwrap_or_default();
+        AgentInfo::new(detail, own)
+    };
+    Ok(agents.into_iter().map(join).collect())
 }
 
 /// Fails if no registered agent could ever serve the call. An agent that is busy, down or a standby

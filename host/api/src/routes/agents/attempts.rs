@@ -1,10 +1,13 @@
 //! A worker's reports on a running task or call: progress, streamed output, and deferral.
 
 use quorate_types::error::check_size;
-use quorate_types::http::{CallOutput, DeferCall, DeferTask, ReportProgress, TaskOutput};
+use quorate_types::http::{
+    CallOutput, DeferCall, DeferTask, ReportProgress, ResponsePart, TaskOutput,
+};
 use quorate_types::limits::{
     CALL_BYTES_MAX, DEFER_MS_MAX, NOTE_BYTES_MAX, OUTPUT_BYTES_MAX, REASON_BYTES_MAX,
 };
+use quorate_types::passthrough::ResponseHead;
 use quorate_types::progress::Progress;
 use quorate_types::text::clipped;
 use quorate_types::worker::{Deferral, OutputPart, WorkerRequest};
@@ -48,6 +51,14 @@ pub(crate) async fn finish_reply(
     send(input, WorkerRequest::CallOutput { call, part, is_last: true }).await
 }
 
+/// Answers once the caller has read enough for the next part. A response has no size limit.
+pub(crate) async fn response(input: &Input, body: ResponsePart) -> ApiResult<NoContent> {
+    let ResponsePart { head, offset, chunk, end, .. } = body;
+    head.as_ref().map(ResponseHead::check).transpose()?;
+    let (call, part) = (input.id()?, inline_part(offset, chunk)?);
+    send(input, WorkerRequest::CallResponse { call, head, part, is_last: end }).await
+}
+
 pub(crate) async fn defer_task(input: &Input, body: DeferTask) -> ApiResult<NoContent> {
     let DeferTask { token, delay_ms, reason } = body;
     check_delay(delay_ms)?;
@@ -71,12 +82,16 @@ fn check_delay(delay_ms: u64) -> Result<(), ApiError> {
     Err(ApiError::invalid(format!("`delay_ms` is {delay_ms}"), next))
 }
 
-fn part(offset: u64, chunk: Payload) -> Result<OutputPart, ApiError> {
+fn inline_part(offset: u64, chunk: Payload) -> Result<OutputPart, ApiError> {
     let Payload::Inline(bytes) = chunk else {
         return Err(ApiError::invalid("a chunk cannot be a blob", "send `text` or `base64`"));
     };
     check_size("the chunk", bytes.len(), CALL_BYTES_MAX)?;
-    let part = OutputPart { offset, bytes };
+    Ok(OutputPart { offset, bytes })
+}
+
+fn part(offset: u64, chunk: Payload) -> Result<OutputPart, ApiError> {
+    let part = inline_part(offset, chunk)?;
     if part.end() > OUTPUT_BYTES_MAX {
         let what = "the output".to_owned();
         return Err(

@@ -22,7 +22,9 @@ use quorate_types::http::{
     ReplyEnd, capability_warning,
 };
 use quorate_types::limits::CALL_BYTES_MAX;
+use quorate_types::member::Labels;
 use quorate_types::problem::Problem;
+use quorate_types::routing::CallHints;
 use quorate_types::service::Source;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, Payload, PolicyEpoch, RequestError};
@@ -38,7 +40,7 @@ use crate::server::input::deadline;
 use crate::server::operation::OCTET_STREAM;
 use crate::server::sse::{EventData, sse};
 use crate::server::state::{GRACE, timed_out};
-use crate::server::{ApiError, ApiResult, Input};
+use crate::server::{Api, ApiError, ApiResult, Input};
 
 const AGENT: HeaderName = HeaderName::from_static(HEADER_AGENT);
 const POLICY_EPOCH: HeaderName = HeaderName::from_static(HEADER_POLICY_EPOCH);
@@ -73,6 +75,8 @@ pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
         parent: None,
         key: params.one("key")?,
         broadcast: None,
+        hints: hints(&params.all("label"), params.one("cost")?)?,
+        http: None,
     };
     input.warn_of_capabilities(&spec.capabilities);
     let warning = spec.capabilities.iter().find_map(|name| capability_warning(name));
@@ -82,12 +86,7 @@ pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
         let spent_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         spec.deadline_ms = deadline_ms.saturating_sub(spent_ms).max(1);
     }
-    let mut source = Events {
-        until: started + Duration::from_millis(deadline_ms) + GRACE,
-        idempotent: spec.idempotent,
-        _permit: input.api.admission.admit_call(spec.body.len())?,
-        source: input.api.node.call(spec),
-    };
+    let mut source = Events::start(&input.api, spec, started + Duration::from_millis(deadline_ms))?;
     // Wait for the first event before sending headers, so that an error keeps its status code.
     let first = source.next().await.map_err(|error| match (warning, error.problem()) {
         (Some(warning), problem) => {
@@ -100,6 +99,27 @@ pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
         (false, true) => stream_of(source, first),
         (false, false) => buffered(source, first).await?,
     }))
+}
+
+/// Parses and validates a call's labels, each of which is `NAME=VALUE`.
+pub(super) fn hints(
+    labels: &[impl AsRef<str>],
+    cost: Option<u32>,
+) -> ApiResult<Option<Box<CallHints>>> {
+    let mut parsed = Labels::new();
+    for label in labels.iter().map(AsRef::as_ref) {
+        let Some((name, value)) = label.split_once('=') else {
+            let detail = format!("the label `{label}` has no value");
+            return Err(ApiError::invalid(detail, "write it as NAME=VALUE"));
+        };
+        if parsed.insert(name.to_owned(), value.to_owned()).is_some_and(|other| other != value) {
+            let detail = format!("the label `{name}` is repeated with different values");
+            return Err(ApiError::invalid(detail, "send it once"));
+        }
+    }
+    let hints = CallHints::of(parsed, cost);
+    hints.as_deref().map(CallHints::check).transpose()?;
+    Ok(hints)
 }
 
 fn wants_events(headers: &HeaderMap) -> Result<bool, ApiError> {
@@ -148,13 +168,20 @@ fn events_of(source: Events, first: CallEvent) -> Response {
             Ok(CallEvent::Done { agent, policy_epoch, attempts }) => {
                 (Ok((None, ReplyEvent::Done(ReplyEnd { agent, policy_epoch, attempts }))), None)
             }
+            Ok(CallEvent::Head { .. }) => (Err(unexpected_head()), None),
             Err(error) => (Err(error), None),
         })
     });
     (Extension(CallInProgress), sse(events)).into_response()
 }
 
-struct Events {
+/// Only the response to an HTTP request has a head.
+fn unexpected_head() -> ApiError {
+    ApiError::unexpected("a chunk")
+}
+
+/// The events of a call in progress. Dropping them cancels it.
+pub(super) struct Events {
     source: Box<dyn Source<Result<CallEvent, RequestError>>>,
     until: Instant,
     idempotent: bool,
@@ -162,7 +189,16 @@ struct Events {
 }
 
 impl Events {
-    async fn next(&mut self) -> Result<CallEvent, ApiError> {
+    pub(super) fn start(api: &Api, spec: CallSpec, deadline: Instant) -> ApiResult<Self> {
+        Ok(Self {
+            until: deadline + GRACE,
+            idempotent: spec.idempotent,
+            _permit: api.admission.admit_call(spec.body.len())?,
+            source: api.node.call(spec),
+        })
+    }
+
+    pub(super) async fn next(&mut self) -> Result<CallEvent, ApiError> {
         let event = tokio::time::timeout_at(self.until, self.source.next()).await;
         let cut = || RequestError::Agent("the reply ended unexpectedly".to_owned());
         let late = |_elapsed| match self.idempotent {
@@ -195,6 +231,7 @@ async fn buffered(mut source: Events, first: CallEvent) -> ApiResult {
                 }
                 reply = joined(reply, chunk);
             }
+            CallEvent::Head { .. } => return Err(unexpected_head()),
         }
         event = source.next().await?;
     };
@@ -214,12 +251,21 @@ pub(crate) fn joined(reply: Bytes, chunk: Bytes) -> Bytes {
     whole.freeze()
 }
 
-fn add_headers(headers: &mut HeaderMap, (agent, epoch, attempts): Routing) {
+pub(super) fn add_headers(headers: &mut HeaderMap, (agent, epoch, attempts): Routing) {
     if let Ok(agent) = HeaderValue::from_str(&agent.to_string()) {
         headers.insert(AGENT, agent);
     }
     headers.insert(POLICY_EPOCH, epoch.0.into());
     headers.insert(ATTEMPTS, attempts.into());
+}
+
+/// The error that ends a streamed reply without its final chunk.
+pub(super) async fn abort(error: &ApiError) -> io::Error {
+    let detail = error.problem().detail.clone();
+    tracing::info!(detail, "streamed reply aborted");
+    // The error closes the connection at once, so let buffered data flush first.
+    tokio::task::yield_now().await;
+    io::Error::other(detail)
 }
 
 fn stream_of(source: Events, first: CallEvent) -> Response {
@@ -236,13 +282,8 @@ fn stream_of(source: Events, first: CallEvent) -> Response {
                 add_headers(&mut trailers, (agent, policy_epoch, attempts));
                 Some((Ok::<Frame<Bytes>, io::Error>(Frame::trailers(trailers)), None))
             }
-            Err(error) => {
-                let detail = error.problem().detail.clone();
-                tracing::info!(detail, "streamed reply aborted");
-                // The error closes the connection at once, so let buffered data flush first.
-                tokio::task::yield_now().await;
-                Some((Err(io::Error::other(detail)), None))
-            }
+            Ok(CallEvent::Head { .. }) => Some((Err(abort(&unexpected_head()).await), None)),
+            Err(error) => Some((Err(abort(&error).await), None)),
         }
     });
     let trailer = [HEADER_AGENT, HEADER_POLICY_EPOCH, HEADER_ATTEMPTS].join(", ");

@@ -4,8 +4,9 @@ use axum::http::header::CONTENT_TYPE;
 use quorate_types::ErrorCode;
 use quorate_types::agent_log::{AgentLogs, POLICY_LOG_NAMESPACE};
 use quorate_types::http::{
-    ApplyPolicy, CanaryReport, DEADLINE_MS_MAX, Policies, PolicyDecisions, VersionStatsView,
+    ApplyPolicy, CanaryReport, DEADLINE_MS_MAX, DetailedDecisions, Policies, VersionStatsView,
 };
+use quorate_types::policy_slot::{PolicyKind, PolicySlotName, SlotRequest, is_scoped};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::replay::FailureDecision;
 use quorate_types::service::{Consistency, RolloutAction, op};
@@ -16,6 +17,7 @@ use serde::Serialize;
 
 use crate::routes::agents::deployments::{gather, window};
 use crate::routes::blobs;
+use crate::server::access::Access;
 use crate::server::answer::{Either, Json, NoContent};
 use crate::server::params::unknown;
 use crate::server::{ApiError, ApiResult, Input, body};
@@ -28,12 +30,27 @@ const DECISIONS_DEFAULT: u32 = 100;
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Policies>> {
     let consistency = input.params.consistency()?;
     let mut policies = input.request(op::policies(consistency)).await?;
+    policies.retain(|policy| may_use(&input.access, &policy.slot));
     let stale = consistency == Consistency::Stale;
     if !stale {
         let nodes = input.request(op::cluster()).await?;
         policies.iter_mut().for_each(|policy| refresh_statuses(policy, &nodes));
     }
     Ok(Json(Policies { policies, stale }))
+}
+
+/// A token that is limited to namespaces may use only the slots that serve nothing else.
+fn may_use(access: &Access, slot: &str) -> bool {
+    let namespace = PolicySlotName::parse(slot).and_then(|name| name.scope.namespace);
+    !access.is_limited() || namespace.is_some_and(|namespace| access.allows(&namespace))
+}
+
+fn check_slot(input: &Input) -> Result<(), ApiError> {
+    if may_use(&input.access, &input.segment) {
+        return Ok(());
+    }
+    let reason = format!("the slot `{}` serves other namespaces", input.segment);
+    Err(input.access.outside_namespaces(&reason).into())
 }
 
 /// Replaces each node's recorded policy status with the status that the node reports now.
@@ -50,6 +67,7 @@ fn refresh_statuses(policy: &mut PolicyView, nodes: &[NodeView]) {
 }
 
 pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
+    check_slot(input)?;
     let content_type = input.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let is_json = |value: &str| value.to_ascii_lowercase().starts_with("application/json");
     let chosen = match (content_type.is_some_and(is_json), input.params.names().next()) {
@@ -61,30 +79,37 @@ pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
         (false, _) => upload(input).await?,
     };
     let ((name, digest), ApplyPolicy { force, allow_slow, plan, config, .. }) = chosen;
+    if allow_slow && input.access.is_limited() {
+        let reason = "a slow policy holds up the routing of all namespaces";
+        return Err(input.access.outside_namespaces(reason).into());
+    }
     let slot = input.segment.clone();
     let request = op::apply_policy(slot, name, digest, force, allow_slow, plan, config);
     let policy = input.write(request, input.deadline_or(APPLY_MS_DEFAULT)).await?;
     Ok(Json(policy))
 }
 
+pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
+    kind(input)?;
+    input.commit(Request::Slot(SlotRequest::Remove(input.segment.clone()))).await
+}
+
 pub(crate) async fn control(input: &Input, action: RolloutAction) -> ApiResult<NoContent> {
+    check_slot(input)?;
     let next = "pass ?epoch= with the version's epoch from GET /v1/policies";
     let (slot, epoch) = (input.segment.clone(), input.params.required("epoch", next)?);
     let request = Request::ControlRollout { slot, epoch, action };
     input.write(request, input.deadline_or(APPLY_MS_DEFAULT)).await.map(|()| NoContent)
 }
 
-/// The slots whose plugins make decisions.
-enum Slot {
-    Balancer,
-    Failure,
-}
-
-fn slot(input: &Input) -> Result<Slot, ApiError> {
-    let next = || unknown(&input.segment, &["balancer", "failure"]);
+/// The kind of policy in the slot that the path names, if the caller may use it.
+fn kind(input: &Input) -> Result<PolicyKind, ApiError> {
+    check_slot(input)?;
+    if let Some(name) = PolicySlotName::parse(&input.segment) {
+        return Ok(name.kind);
+    }
+    let next = || unknown(&input.segment, &PolicyKind::ALL.map(PolicyKind::name));
     match input.segment.as_str() {
-        "balancer" => Ok(Slot::Balancer),
-        "failure" => Ok(Slot::Failure),
         slot if slot.starts_with("agent/") => {
             Err(ApiError::invalid(format!("slot `{slot}` holds an agent, not a policy"), next()))
         }
@@ -104,31 +129,32 @@ pub(crate) struct FailureDecisions {
 
 pub(crate) async fn decisions(
     input: &Input,
-) -> ApiResult<Either<Json<PolicyDecisions>, Json<FailureDecisions>>> {
+) -> ApiResult<Either<Json<DetailedDecisions>, Json<FailureDecisions>>> {
     let limit = input.params.one("limit")?.unwrap_or(DECISIONS_DEFAULT);
-    Ok(match slot(input)? {
-        Slot::Balancer => {
-            let decisions = input.request(op::decisions(limit)).await?;
-            Either::Left(Json(PolicyDecisions { decisions }))
+    let slot = input.segment.clone();
+    Ok(match kind(input)? {
+        PolicyKind::Balancer => {
+            let decisions = input.request(op::decisions(slot, limit)).await?;
+            Either::Left(Json(DetailedDecisions { decisions }))
         }
-        Slot::Failure => {
-            let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-            let request = op::failure_decisions(limit);
-            let decisions = input.request(request).await?;
+        PolicyKind::Failure => {
+            let decisions = input.request(op::failure_decisions(slot, limit)).await?;
             Either::Right(Json(FailureDecisions { decisions }))
         }
     })
 }
 
+/// All policies of one kind share a log, in which each line names its policy.
 pub(crate) async fn logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
-    let (window, _known) = (window(input)?, slot(input)?);
-    Ok(Json(gather(input, window, POLICY_LOG_NAMESPACE.to_owned(), input.segment.clone()).await?))
+    let (window, name) = (window(input)?, kind(input)?.name().to_owned());
+    Ok(Json(gather(input, window, POLICY_LOG_NAMESPACE.to_owned(), name).await?))
 }
 
 pub(crate) async fn canary(input: &Input) -> ApiResult<Json<CanaryReport>> {
-    let request = match slot(input)? {
-        Slot::Balancer => op::canary_stats(),
-        Slot::Failure => op::failure_canary_stats(),
+    let request = match kind(input)? {
+        _any if is_scoped(&input.segment) => op::scoped_canary_stats(input.segment.clone()),
+        PolicyKind::Balancer => op::canary_stats(),
+        PolicyKind::Failure => op::failure_canary_stats(),
     };
     let arms = input.request(request).await?;
     let arms = arms.into_iter().map(|(epoch, arm)| VersionStatsView::new(epoch, &arm)).collect();

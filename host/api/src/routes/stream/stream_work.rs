@@ -13,6 +13,7 @@ use quorate_types::error::check_size;
 use quorate_types::http::Exchange;
 use quorate_types::kv::key::check_namespace;
 use quorate_types::limits::CALL_BYTES_MAX;
+use quorate_types::routing::CallHints;
 use quorate_types::stream_protocol::{CallOutput, ServerFrame, WORK_PERMITS_MAX};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, RequestError};
@@ -50,7 +51,7 @@ impl InFlight {
         key: Option<String>,
     ) {
         let (api, deadline_ms) = (Arc::clone(&self.api), bounded(spec.deadline_ms));
-        let spec = CallSpec { deadline_ms, key, broadcast: None, ..spec };
+        let spec = CallSpec { deadline_ms, key, broadcast: None, http: None, ..spec };
         let answer = async move { call(&api, spec).await };
         self.spawn(tasks, request, answer, ServerFrame::Called).await;
     }
@@ -118,6 +119,7 @@ impl InFlight {
 async fn call(api: &Api, spec: CallSpec) -> Result<CallOutput, RequestError> {
     check_namespace(&spec.namespace)?;
     check_size("the body of a call", spec.body.len(), CALL_BYTES_MAX)?;
+    spec.hints.as_deref().map(CallHints::check).transpose()?;
     if spec.capabilities.is_empty() {
         return Err(RequestError::Invalid("a call needs at least one capability".to_owned()));
     }
@@ -133,6 +135,7 @@ async fn call(api: &Api, spec: CallSpec) -> Result<CallOutput, RequestError> {
                     check_size("the reply", body.len() + chunk.len(), CALL_BYTES_MAX)?;
                     body = joined(body, chunk);
                 }
+                CallEvent::Head { .. } => {}
                 CallEvent::Done { agent, policy_epoch, attempts } => {
                     return Ok(CallOutput { body, agent, policy_epoch, attempts });
                 }

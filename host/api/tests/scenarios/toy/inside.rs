@@ -7,6 +7,7 @@ use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
 use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::access::{AccessChange, NewToken, TokenInfo};
 use quorate_types::agent::{AgentDetail, AgentStatus};
+use quorate_types::policy_slot::SlotRequest;
 use quorate_types::progress::Progress;
 use quorate_types::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use quorate_types::secret::SecretRequest;
@@ -209,7 +210,10 @@ impl FakeState {
             Request::Secret(SecretRequest::Encrypt(id, value)) => {
                 Ok(Reply::EncryptedSecret(SecretCipher::from_seed(&[1; 32]).encrypt(&id, &value)))
             }
-            Request::FailureDecisions { .. } => Ok(Reply::FailureDecisions(Vec::new())),
+            Request::Slot(SlotRequest::Decisions(slot, _)) if slot.starts_with("failure") => {
+                Ok(Reply::FailureDecisions(Vec::new()))
+            }
+            Request::AgentRouting(_) => Ok(Reply::AgentRouting(Default::default())),
             Request::Workflow(request) if self.workflow.is_some() => Ok(self.workflow(request)),
             Request::Workflow(_) => Err(RequestError::Conflict(format!(
                 "a workflow {}",

@@ -1,10 +1,13 @@
 //! The answers of an agent's node to an attempt.
 
 use bytes::Bytes;
+use quorate_types::passthrough::ResponseHead;
 
 /// The hosting node's response to an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
+    /// The head of an HTTP response.
+    Head(Box<ResponseHead>),
     /// A part of the reply.
     Chunk(Bytes),
     /// The end of the reply, with its total length in bytes.

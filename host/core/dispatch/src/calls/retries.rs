@@ -13,7 +13,7 @@ use crate::failure::{FailedAttempt, Member, Planned, Subject};
 impl Call {
     /// Whether an attempt that may have run can be repeated.
     const fn is_repeatable(&self) -> bool {
-        self.spec.idempotent && self.forwarded_bytes == 0
+        self.spec.idempotent && !self.reply.has_begun()
     }
 
     /// Describes an attempt that may have run, and says so unless a repetition is harmless.
@@ -21,14 +21,14 @@ impl Call {
         if self.spec.idempotent { reason } else { RequestError::with_doubt(&reason) }
     }
 
-    fn is_at(&self, node: NodeId) -> bool {
+    pub(super) fn is_at(&self, node: NodeId) -> bool {
         self.current.as_ref().is_some_and(|attempt| attempt.target.node == node)
     }
 
     pub(super) fn plan(
         &mut self,
         (now, id): (Time, CallId),
-        Target { agent, node, probe, started_at, .. }: Target,
+        Target { agent, node, failure_scope, probe, started_at, .. }: Target,
         cause: Cause,
         cx: &mut CallCtx<'_>,
     ) -> Planned {
@@ -51,7 +51,7 @@ impl Call {
             probe,
             pool: &pool,
         };
-        cx.failures.plan(now, &failed)
+        cx.failures.in_scope(failure_scope).plan(now, &failed)
     }
 }
 
@@ -134,7 +134,7 @@ impl Calls {
     /// Tries the other agents after a refusal. The policy is asked once all of them have refused.
     pub(super) fn refused(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) {
         let Some((target, _epoch)) = self.close(now, id, Outcome::Refused) else { return };
-        cx.failures.unused(now, target.agent, target.probe);
+        cx.failures.in_scope(target.failure_scope).unused(now, target.agent, target.probe);
         self.calls.entry(id).and_modify(|call| _ = call.refused_by.insert(target.agent));
         if self.route(now, id, cx) {
             return;
@@ -158,7 +158,7 @@ impl Calls {
         }
     }
 
-    fn follow(
+    pub(super) fn follow(
         &mut self,
         now: Time,
         id: CallId,

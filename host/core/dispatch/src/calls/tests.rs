@@ -10,7 +10,7 @@ use quorate_types::{CapabilitySet, Digest, LoadSample, TraceId};
 use self::scale::Metered;
 use super::*;
 use crate::endpoints::Candidate;
-use crate::failure::tests::handler;
+use crate::failure::Failures;
 use crate::policy_loader::NativeSource;
 use crate::pools::OPEN_POOLS_MAX;
 use crate::registry::Entry;
@@ -32,13 +32,13 @@ fn calls() -> (Calls, Registry) {
     let entry = |number: u64| Entry {
         namespace: "default".to_owned(),
         capabilities: CapabilitySet::from(vec!["echo".to_owned()]),
+        passthrough: true,
         candidate: Candidate {
-            agent: AgentId(number),
-            incarnation: Incarnation(1),
             node: NodeId(number),
             capacity: 4,
             weight: 1,
             reading: LoadSample { success_ppm: 1_000_000, ..LoadSample::default() },
+            ..Candidate::plain(number)
         },
     };
     let mut registry = Registry::default();
@@ -46,10 +46,14 @@ fn calls() -> (Calls, Registry) {
     (Calls::new(policy, 7), registry)
 }
 
+fn handler() -> Failures {
+    crate::failure::tests::handler().into()
+}
+
 fn ctx<'a>(
     registry: &'a Registry,
     source: &'a dyn PolicySource,
-    failures: &'a mut FailureControl,
+    failures: &'a mut Failures,
 ) -> CallCtx<'a> {
     CallCtx { registry, source, failures }
 }
@@ -66,6 +70,8 @@ fn spec(idempotent: bool) -> CallSpec {
         parent: None,
         key: None,
         broadcast: None,
+        hints: None,
+        http: None,
     }
 }
 
@@ -76,7 +82,7 @@ fn effects(calls: &mut Calls) -> (Vec<Result<CallEvent, RequestError>>, Vec<u32>
         match effect {
             CallEffect::Reply { event, .. } => events.push(event),
             CallEffect::Dispatch { attempt, .. } => sent.push(attempt),
-            CallEffect::Abandon { .. } => {}
+            CallEffect::Abandon { .. } | CallEffect::Acknowledge { .. } => {}
         }
     }
     (events, sent)
@@ -96,7 +102,9 @@ fn deliver(
 fn dispatched(calls: &mut Calls) -> Option<(AgentId, NodeId)> {
     let target = |effect| match effect {
         CallEffect::Dispatch { agent, node, .. } => Some((agent, node)),
-        CallEffect::Reply { .. } | CallEffect::Abandon { .. } => None,
+        CallEffect::Reply { .. } | CallEffect::Abandon { .. } | CallEffect::Acknowledge { .. } => {
+            None
+        }
     };
     std::iter::from_fn(|| calls.poll_effect()).filter_map(target).last()
 }
@@ -176,7 +184,7 @@ fn timeout_on_busy_agents_counts_against_version() {
     let (events, sent) = effects(&mut calls);
     assert!(matches!(events.as_slice(), [Err(RequestError::Timeout(_))]));
     assert_eq!(sent, [1, 2]);
-    let stats = &calls.version_stats.all()[&PolicyEpoch(0)];
+    let stats = &calls.version_stats.cluster.all()[&PolicyEpoch(0)];
     assert_eq!((stats.calls, stats.errors), (1, 1));
     let caller_waited = u64::try_from(passed.as_micros()).expect("fits");
     assert!(stats.latencies.percentile(500_000) >= Some(caller_waited), "{stats:?}");

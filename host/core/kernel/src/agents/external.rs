@@ -110,6 +110,10 @@ impl ExternalWorkers {
         self.calls.cancel(cx, key);
     }
 
+    pub(super) fn on_response_read(&mut self, cx: &mut Ctx<'_>, key: CallKey, bytes: u64) {
+        self.calls.on_response_read(cx, key, bytes);
+    }
+
     /// Takes back a call that no poll has taken, without an update. Returns whether it did.
     pub(crate) fn withdraw_call(&mut self, key: CallKey) -> bool {
         self.calls.withdraw(key)
@@ -150,8 +154,8 @@ impl ExternalWorkers {
             RelayFrame::Withdraw(poll, worker) => {
                 calls.on_withdrawn(cx.now.mono, from, poll, worker)
             }
-            RelayFrame::Hand { poll, calls, cancelled } => {
-                let work = PolledWork { leases: Vec::new(), calls, cancelled };
+            RelayFrame::Hand { poll, calls, cancelled, heads } => {
+                let work = PolledWork { leases: Vec::new(), calls, cancelled, heads };
                 if self.call_polls.on_handed(cx, from, poll, work) {
                     self.on_request_closed(cx, poll);
                 }
@@ -197,10 +201,12 @@ impl ExternalWorkers {
                 (task, token, Err(AttemptFailure { error, retry }))
             }
             Request::Register(spec) => return Ok(Request::Register(external(spec)?)),
-            Request::RegisterAgent(Registration { spec, standby_for, options, .. }) => {
+            Request::RegisterAgent(Registration {
+                spec, standby_for, options, profile, ..
+            }) => {
                 let options = AgentOptions { deployment: None, ..options };
                 let (spec, plugin) = (external(spec)?, None);
-                let registration = Registration { spec, standby_for, plugin, options };
+                let registration = Registration { spec, standby_for, plugin, options, profile };
                 return Ok(Request::RegisterAgent(registration));
             }
             other => return Ok(other),

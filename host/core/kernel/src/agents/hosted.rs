@@ -155,6 +155,14 @@ impl HostedAgents {
             }
             AgentUpdate::Progress(progress) => self.tasks.set_progress(work, progress),
             AgentUpdate::Chunk(chunk) => self.calls.send_chunk(cx, work, chunk),
+            AgentUpdate::Head(head) => self.calls.send_head(cx, work, head),
+            AgentUpdate::Metrics(metrics) => {
+                let task = self.tasks.get(work).map(|task| task.agent);
+                let index = task.or_else(|| self.calls.agent_of(work));
+                if let Some(agent) = index.and_then(|index| self.table.registration(index)) {
+                    cx.post(crate::message::Message::MetricsReported(None, agent, metrics));
+                }
+            }
         }
     }
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use quorate_dispatch::{Candidate, FailureEvent};
 use quorate_ledger::Agent;
-use quorate_membership::{self as gossip, Membership, Reason, Silence, Status};
+use quorate_membership::{self as gossip, Membership, PublishError, Reason, Silence, Status};
 use quorate_policy::failure::guard::Verdict;
 use quorate_policy::failure::{HeartbeatStats, Peer};
 use quorate_types::health::ClusterEventKind;
+use quorate_types::routing::EndpointDetails;
 use quorate_types::{AgentId, DisconnectReason, Incarnation, Lane, LoadSample, NodeId, Time};
 
 use super::Cluster;
@@ -52,7 +53,7 @@ fn assess(cx: &mut Ctx<'_>, silent: &[Silence]) -> Vec<Status> {
         mean_ms: millis(silence.mean),
         deviation_ms: millis(silence.deviation),
     });
-    let verdicts = cx.failures.assess(cx.now.mono, &stats.collect::<Vec<_>>());
+    let verdicts = cx.failures.cluster_mut().assess(cx.now.mono, &stats.collect::<Vec<_>>());
     let status = |verdict| match verdict {
         Verdict::Up => Status::Alive,
         Verdict::Suspect => Status::Suspect,
@@ -163,6 +164,9 @@ impl Cluster {
                     }
                     cx.post(Message::LoadChanged(agent))
                 }
+                gossip::Effect::MetricsChanged { agent, node } => {
+                    cx.post(Message::MetricsChanged(node, agent));
+                }
                 gossip::Effect::WeightChanged(agent) => cx.post(Message::WeightChanged(agent)),
             }
         }
@@ -247,14 +251,35 @@ impl Cluster {
         self.load(agent).unwrap_or(IDLE)
     }
 
-    pub(crate) fn candidate(&self, agent: &Agent) -> Candidate {
+    /// An agent's weight, from its registration or else from its node.
+    pub(crate) fn weight(&self, agent: &Agent) -> u32 {
+        let published = || self.gossip.weight(agent.spec.node, agent.id);
+        agent.profile.weight.or_else(published).unwrap_or(WEIGHT_DEFAULT)
+    }
+
+    /// The encoded metrics of an agent that a node has published.
+    pub(crate) fn metrics(&self, node: NodeId, agent: AgentId) -> Option<&[u8]> {
+        self.gossip.metrics(node, agent)
+    }
+
+    pub(crate) fn publish_metrics(
+        &mut self,
+        agent: AgentId,
+        body: &[u8],
+    ) -> Result<(), PublishError> {
+        self.sweep.missing.remove(&agent);
+        self.gossip.publish_metrics(agent, body)
+    }
+
+    pub(crate) fn candidate(&self, agent: &Agent, details: EndpointDetails) -> Candidate {
         Candidate {
             agent: agent.id,
             incarnation: agent.incarnation,
             node: agent.spec.node,
             capacity: agent.spec.slots,
-            weight: self.gossip.weight(agent.spec.node, agent.id).unwrap_or(WEIGHT_DEFAULT),
+            weight: self.weight(agent),
             reading: self.load_or_idle(agent.id),
+            details,
         }
     }
 }

@@ -25,6 +25,8 @@ pub(crate) fn serialize<S: Serializer>(spec: &CallSpec, serializer: S) -> Result
         parent,
         key: _,
         broadcast: _,
+        hints: _,
+        http: _,
     } = spec;
     (namespace, capabilities, content_type, deadline_ms, idempotent, trace, parent, body)
         .serialize(serializer)
@@ -44,5 +46,7 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Call
         parent,
         key: None,
         broadcast: None,
+        hints: None,
+        http: None,
     }))
 }

@@ -50,6 +50,8 @@ pub struct LocalAgent {
     pub release: Option<quorate_types::plugin::Version>,
     /// The deployment of which the agent is a replica.
     pub deployment: Option<String>,
+    /// The labels from the config file, and whether the agent takes HTTP requests.
+    pub profile: quorate_types::routing::AgentProfile,
 }
 
 /// The agents that restart when one agent of a supervision group keeps crashing.

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use quorate_dispatch::{CallEffect, FailureEvent};
-use quorate_ledger::{Agent, FEATURE_LEVEL_BLOBS, ShardCommand};
+use quorate_dispatch::{CallEffect, FailureEvent, ScopeId};
+use quorate_ledger::{Agent, FEATURE_LEVEL_BLOBS, FEATURE_LEVEL_ROUTING, ShardCommand};
+use quorate_types::policy_slot::PolicyKind;
 use quorate_types::view::{CallSpec, NodeView};
 use quorate_types::{CallId, Digest, GroupId, Lane, NodeId, Reply, Request};
 
 use super::Subsystems;
 use crate::agents::{CallAttempt, CallKey};
-use crate::context::Ctx;
+use crate::context::{Ctx, needs_upgrade};
 use crate::frame::{self, CallFrame, CallUpdate, ControlFrame, FEATURE_LEVEL_COMPACT_CALLS};
 use crate::io::{ApiRequestId, Effect, ProposalResult, Ticket};
 use crate::message::{Message, PolicySlot, ToAgents};
@@ -38,6 +39,20 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
             s.leader.invalidate_placement();
         }
         Message::LoadChanged(agent) => s.routing.on_load_changed(agent),
+        Message::MetricsReported(id, agent, metrics) => {
+            match (id, s.routing.publish_metrics(cx, &mut s.cluster, agent, metrics)) {
+                (Some(id), Ok(())) => cx.reply(id, Reply::Done),
+                (Some(id), Err(error)) => cx.reject(id, error),
+                (None, Err(error)) => tracing::debug!(%error, "dropping a hosted agent's metrics"),
+                (None, Ok(())) => {}
+            }
+        }
+        Message::MetricsChanged(node, agent) => {
+            s.routing.on_metrics_changed(cx, &s.cluster, node, agent);
+        }
+        Message::DescribeRouting(id, agents) => {
+            cx.reply(id, Reply::AgentRouting(s.routing.describe(cx, &s.cluster, &agents)));
+        }
         Message::WorkerPaused(worker, true) => {
             s.routing.on_worker_paused(worker);
             s.agents.external.on_worker_paused();
@@ -48,15 +63,16 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
             s.routing.on_node_suspected(cx, node);
             s.swarms.on_node_suspected(cx, node);
         }
-        Message::PolicyChanged(slot @ PolicySlot::Balancer) => {
-            s.routing.set_versions(cx, s.plugins.versions(slot));
-            s.leader.set_versions(cx, s.plugins.versions(slot));
+        Message::PolicyChanged(kind @ PolicyKind::Balancer) => {
+            let scopes = s.plugins.scopes(kind);
+            s.routing.set_versions(cx, s.plugins.versions(kind), scopes);
+            s.leader.set_versions(cx, s.plugins.versions(kind), scopes);
         }
-        Message::PolicyChanged(PolicySlot::Failure) => s.plugins.switch_failure_policy(cx),
-        Message::PolicyLoaded(PolicySlot::Failure) => {
+        Message::PolicyChanged(PolicyKind::Failure) => s.plugins.switch_failure_policy(cx),
+        Message::PolicyLoaded(PolicyKind::Failure) => {
             cx.failures.reopen(cx.now.mono, &*cx.state.source);
         }
-        Message::PolicyLoaded(PolicySlot::Balancer) => {
+        Message::PolicyLoaded(PolicyKind::Balancer) => {
             s.routing.reopen_pools();
             s.leader.reopen_pools();
         }
@@ -75,11 +91,28 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
             cx.reply(id, Reply::NodeFacts(Box::new(facts)));
         }
         Message::ListDecisions(id, limit) => {
-            let decisions = s.routing.decisions(cx, s.leader.recorder(), limit);
-            cx.reply(id, Reply::Decisions(decisions));
+            let detailed = s.routing.decisions(cx, s.leader.recorder(), ScopeId::CLUSTER, limit);
+            cx.reply(id, Reply::Decisions(detailed.into_iter().map(|it| it.decision).collect()));
         }
         Message::ListFailureDecisions(id, limit) => {
-            cx.reply(id, Reply::FailureDecisions(cx.failures.decisions(cx.now.mono, limit)));
+            cx.reply(id, decisions(s, cx, PolicySlot::cluster(PolicyKind::Failure), limit));
+        }
+        Message::ListSlotDecisions(id, slot, limit) => cx.reply(id, decisions(s, cx, slot, limit)),
+    }
+}
+
+fn decisions(s: &Subsystems, cx: &Ctx<'_>, slot: PolicySlot, limit: usize) -> Reply {
+    match slot.kind {
+        PolicyKind::Balancer => Reply::DetailedDecisions(s.routing.decisions(
+            cx,
+            s.leader.recorder(),
+            slot.scope,
+            limit,
+        )),
+        PolicyKind::Failure => {
+            let control = cx.failures.get(slot.scope);
+            let recent = control.map(|control| control.decisions(cx.now.mono, limit));
+            Reply::FailureDecisions(recent.unwrap_or_default())
         }
     }
 }
@@ -109,6 +142,9 @@ pub(super) fn on_request(
 pub(super) fn on_call(s: &mut Subsystems, cx: &mut Ctx<'_>, id: CallId, spec: CallSpec) {
     if let Err(error) = screen::check_own(cx, |it| it.permits_namespace(&spec.namespace)) {
         return cx.emit(Effect::CallEvent(id, Err(error)));
+    }
+    if spec.http.is_some() && !cx.supports(FEATURE_LEVEL_ROUTING) {
+        return cx.emit(Effect::CallEvent(id, Err(needs_upgrade("HTTP pass-through"))));
     }
     s.routing.refresh(cx, &s.cluster);
     s.routing.start(cx, id, spec);
@@ -227,6 +263,9 @@ fn on_call_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: Call
         CallFrame::Abandon { call, attempt } => {
             s.agents.cancel_call(cx, CallKey { from, call, attempt });
         }
+        CallFrame::Read { call, attempt, bytes } => {
+            s.agents.on_response_read(cx, CallKey { from, call, attempt }, bytes);
+        }
         CallFrame::Swarm(frame) => s.swarms.on_frame(cx, &mut s.agents, from, frame),
         CallFrame::Update { call, update, .. } if from == cx.config.node && Swarms::owns(call) => {
             s.swarms.on_call_update(cx, &mut s.agents, call, update);
@@ -243,6 +282,9 @@ pub(super) fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallE
         CallEffect::Abandon { call, attempt, node } => {
             cx.send_call(node, CallFrame::Abandon { call, attempt });
         }
+        CallEffect::Acknowledge { call, attempt, node, bytes } => {
+            cx.send_call(node, CallFrame::Read { call, attempt, bytes });
+        }
         CallEffect::Dispatch { call, attempt, agent, incarnation, node, timeout, spec } => {
             // A local call bypasses the frame, which would round its timeout to milliseconds.
             if node == cx.config.node {
@@ -253,7 +295,7 @@ pub(super) fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallE
                 );
             }
             let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-            let start = if cx.supports(FEATURE_LEVEL_COMPACT_CALLS) {
+            let start = if spec.http.is_none() && cx.supports(FEATURE_LEVEL_COMPACT_CALLS) {
                 CallFrame::CompactStart(call, attempt, agent, incarnation, timeout_ms, spec)
             } else {
                 CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec }

@@ -63,6 +63,7 @@ use quorate_types::progress::AgentUpdate;
 use quorate_types::recovery::TaskExplanation;
 use quorate_types::replay::{AttemptOutcome, FinishedAttempt, WorkKind};
 use quorate_types::rollout::Plan;
+use quorate_types::routing::AgentProfile;
 use quorate_types::service::Consistency;
 use quorate_types::service::{TypedRequest, op};
 use quorate_types::task_info::LeasedTask;
@@ -187,6 +188,7 @@ impl Harness {
             swarms: std::collections::BTreeSet::new(),
             release: None,
             deployment: None,
+            profile: AgentProfile::default(),
             standby_for: None,
         });
         let config = KernelConfig {
@@ -560,8 +562,8 @@ fn placement_is_recorded_with_its_outcome() {
     let mut env = Harness::with_agents(&["echo"]);
     env.submit("echo");
     let last = |env: &mut Harness| {
-        let last = env.ask(op::decisions(1));
-        last.into_iter().next().expect("one decision")
+        let last = env.ask(op::decisions("balancer".into(), 1));
+        last.into_iter().next().expect("one decision").decision
     };
     let found = last(&mut env);
     assert_eq!(
@@ -782,6 +784,8 @@ fn call(capability: &str) -> CallSpec {
         parent: None,
         key: None,
         broadcast: None,
+        hints: None,
+        http: None,
     }
 }
 

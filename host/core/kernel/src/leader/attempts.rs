@@ -73,7 +73,8 @@ impl Plans {
             probe: placement.take_probe(task),
             pool: &pool,
         };
-        let planned = cx.failures.plan(cx.now.mono, &attempt);
+        let scope = placement.failure_scope(task).unwrap_or(cx.failures.scope_of(&info.wanted));
+        let planned = cx.failures.in_scope(scope).plan(cx.now.mono, &attempt);
         let wait_ms = if matches!(ending, Ending::Silent(_)) { planned.wait_ms } else { 0 };
         let is_decisive = |action: &&Action| {
             matches!(action, Action::Retry { .. } | Action::Requeue | Action::GiveUp)

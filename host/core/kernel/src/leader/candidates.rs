@@ -145,6 +145,7 @@ impl<'a> Candidates<'a> {
         let wrapped =
             (start > AgentId(0)).then(|| system.find_agents_from(&tags, AgentId(0), full));
         let wrapped = wrapped.into_iter().flatten().take_while(|agent| agent.id < start);
+        let failures = cx.failures.of(kind.wanted);
         let (mut window, mut usable) = (Window::default(), 0);
         for agent in system.find_agents_from(&tags, start, full).chain(wrapped) {
             if usable == WINDOW {
@@ -153,7 +154,7 @@ impl<'a> Candidates<'a> {
             }
             if self.is_eligible(cx, kind, agent) && self.examine(cx, placement, agent) > 0 {
                 window.agents.push(agent.id);
-                let is_ejected = cx.failures.is_ejected(cx.now.mono, agent.id, agent.spec.node);
+                let is_ejected = failures.is_ejected(cx.now.mono, agent.id, agent.spec.node);
                 usable += usize::from(!is_ejected);
             }
         }
@@ -200,7 +201,8 @@ impl<'a> Candidates<'a> {
         kind: TaskKind<'_>,
         agents: &mut Vec<AgentId>,
     ) {
-        if !cx.failures.restricts() || agents.is_empty() {
+        let failures = cx.failures.of(kind.wanted);
+        if !failures.restricts() || agents.is_empty() {
             return;
         }
         let others = with_general(kind).flat_map(|kind| {
@@ -211,7 +213,7 @@ impl<'a> Candidates<'a> {
         let mut pool: Vec<(AgentId, NodeId)> = pool.map(|one| (one.id, one.spec.node)).collect();
         pool.sort_unstable();
         pool.dedup();
-        let excluded = cx.failures.excluded(cx.now.mono, &pool);
+        let excluded = failures.excluded(cx.now.mono, &pool);
         agents.retain(|agent| !excluded.contains(agent));
     }
 
@@ -254,7 +256,7 @@ impl<'a> Candidates<'a> {
         if free > 0 && !own.all(|shard| shard.assignable(agent.id) == Some(agent.incarnation)) {
             free = 0;
         }
-        if cx.failures.restricts() && cx.failures.is_probing(cx.now.mono, agent.id) {
+        if cx.failures.is_probing(cx.now.mono, agent.id) {
             free = free.min(1);
         }
         let held = leases.saturating_add(reserved);

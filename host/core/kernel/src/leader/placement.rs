@@ -9,15 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dispatch::{
-    CachedPool, Candidate, Choice, ChoiceToken, PolicyRef, Pool, PoolId, Pools, Recorder, Versions,
+    CachedPool, Candidate, Choice, ChoiceToken, PerScope, PolicyRef, Pool, PoolId, Pools, Recorder,
+    ScopeId, Scopes, Versions, WorkItem,
 };
 use quorate_ledger::{AssignError, Assignment, Claims, Ledger, ReadyTask};
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::attestation::Attester;
 use quorate_types::member::key_of_peer;
 use quorate_types::replay::WorkKind;
+use quorate_types::routing::hash_key;
 use quorate_types::time::micros;
-use quorate_types::{AgentId, GroupId, NodeId, Requirements, TaskId, TaskState, Time, Token};
+use quorate_types::{
+    AgentId, GroupId, NodeId, Payload, Requirements, TaskId, TaskState, Time, Token,
+};
 
 use super::candidates::Vacancies;
 use crate::context::Ctx;
@@ -36,10 +40,24 @@ struct Pick {
     slots: u32,
     /// Whether the attempt is a probe of a half-open breaker, whose result is still to be reported.
     probe: bool,
+    /// The scope of the failure policy that knows the attempt.
+    failure_scope: ScopeId,
     pool: PoolId,
+    /// The scope of the balancer.
+    scope: ScopeId,
     decided: ChoiceToken,
     /// The choice's number in the recorder, if it was recorded.
     recorded: Option<u64>,
+}
+
+/// The policy's answer for one task.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each task an allocation")]
+pub(super) enum Answer {
+    Agent(Choice),
+    /// The policy wants none of the agents for this task.
+    Declined,
+    /// No agent was shown, or the chosen one has filled up since.
+    Unfit,
 }
 
 /// The assignments of one log entry.
@@ -54,7 +72,7 @@ pub(super) struct AssignBatch {
 pub(super) struct Placement {
     policy: PolicyRef,
     pub(super) pools: Pools,
-    pub(super) recorder: Recorder,
+    pub(super) recorder: PerScope<Recorder>,
     pub(super) vacancies: Vacancies,
     /// Tasks whose assignment is proposed. The view still shows them as ready.
     in_flight: BTreeSet<TaskId>,
@@ -74,7 +92,7 @@ impl Placement {
         Self {
             policy: versions.active.clone(),
             pools: versions.clone().into(),
-            recorder,
+            recorder: PerScope::new(recorder),
             vacancies: Vacancies::default(),
             in_flight: BTreeSet::new(),
             reserved: BTreeMap::new(),
@@ -83,14 +101,17 @@ impl Placement {
         }
     }
 
-    pub(super) fn set_versions(&mut self, now: Time, versions: &Versions) {
+    pub(super) fn set_versions(&mut self, now: Time, versions: &Versions, scopes: &Scopes) {
         self.pools.set_versions(now, versions);
+        self.pools.set_scopes(now, scopes);
+        self.recorder.set_scopes(scopes);
         self.policy = versions.active.clone();
     }
 
-    /// Whether both the shard and this node have adopted the active policy.
+    /// Whether both the shard and this node have adopted the active policies.
     pub(super) fn can_assign(&self, shard: &Ledger) -> bool {
         shard.assigns_under(self.policy.epoch)
+            && shard.adopted_scopes().eq(self.pools.scopes().active())
     }
 
     pub(super) fn is_in_flight(&self, task: TaskId) -> bool {
@@ -139,20 +160,23 @@ impl Placement {
         id
     }
 
-    /// Asks the policy for one of the agents last shown. Returns `None` unless that agent `fits`.
+    /// Asks the policy for one of the agents last shown, which must still be one that `fits`.
     pub(super) fn choose(
         &mut self,
         id: PoolId,
+        work: &WorkItem<'_>,
         fits: impl FnOnce(AgentId) -> bool,
-    ) -> Option<Choice> {
-        let pool = self.pools.of(id)?;
-        // Only the active version places tasks, never a canary. The shard enforces this.
-        let choice = pool.choose(None, 0)?;
-        if fits(choice.candidate.agent) {
-            return Some(choice);
+    ) -> Answer {
+        let Some(pool) = self.pools.of(id) else { return Answer::Unfit };
+        match pool.choose_for(work, 0) {
+            Some(choice) if fits(choice.candidate.agent) => Answer::Agent(choice),
+            Some(choice) => {
+                pool.close(choice.decided, 0, Outcome::Unused);
+                Answer::Unfit
+            }
+            None if pool.selective_epoch(work).is_some() => Answer::Declined,
+            None => Answer::Unfit,
         }
-        pool.close(choice.decided, 0, Outcome::Unused);
-        None
     }
 
     /// Adds the assignment of a choice to a shard's batch.
@@ -162,8 +186,10 @@ impl Placement {
         (shard, task): (&Ledger, &ReadyTask),
         (wanted, id): (&Arc<Requirements>, PoolId),
         choice: &Choice,
+        work: &WorkItem<'_>,
         batch: &mut AssignBatch,
     ) {
+        let scope = self.pools.scopes().id_for(wanted);
         let Some(pool) = self.pools.of(id) else { return };
         let Candidate { agent, incarnation, node, capacity, .. } = choice.candidate;
         let is_compared = shard.is_compared(task.id);
@@ -176,7 +202,7 @@ impl Placement {
             agent,
             incarnation,
             policy_epoch: choice.epoch,
-            policy: self.policy.name.clone(),
+            policy: pool.active().name.clone(),
             fallback: choice.fallback,
             candidates: choice.candidates,
             load: choice.reading,
@@ -187,15 +213,27 @@ impl Placement {
         let slots = if task.alone { capacity } else { 1 };
         self.in_flight.insert(task.id);
         *self.reserved.entry(agent).or_default() += slots;
-        routing.count_choice(choice);
-        let recorded = self.recorder.decided(cx.now.mono, wanted, pool, choice);
-        let (probe, decided) = (cx.failures.started(cx.now.mono, agent), choice.decided);
+        routing.count_choice(scope, choice);
+        let recorder = self.recorder.get_mut(scope);
+        let recorded = recorder.and_then(|recorder| recorder.decided(wanted, pool, choice, work));
+        let failure_scope = cx.failures.scope_of(wanted);
+        let probe = cx.failures.in_scope(failure_scope).started(cx.now.mono, agent);
+        let decided = choice.decided;
         if task.created + BACKLOG_AGE <= cx.civil_time(shard.group()) {
             batch.backlogged += 1;
             self.load.assigning += 1;
         }
         batch.assignments.push(assignment);
-        batch.picks.push(Pick { agent, slots, probe, pool: id, decided, recorded });
+        batch.picks.push(Pick {
+            agent,
+            slots,
+            probe,
+            failure_scope,
+            pool: id,
+            scope,
+            decided,
+            recorded,
+        });
     }
 
     /// Handles the result of a proposed batch. `tokens` is empty if the proposal failed.
@@ -231,6 +269,11 @@ impl Placement {
     /// The start of a task's attempt, unless an earlier leader assigned it.
     pub(super) fn started_at(&self, task: TaskId) -> Option<Time> {
         self.running.get(&task).map(|(_token, _pick, started)| *started)
+    }
+
+    /// The scope of the failure policy under which this leader started a task's attempt.
+    pub(super) fn failure_scope(&self, task: TaskId) -> Option<ScopeId> {
+        self.running.get(&task).map(|(_token, pick, _started)| pick.failure_scope)
     }
 
     /// Returns whether a task's attempt is a probe, whose result the caller must then report.
@@ -281,15 +324,42 @@ impl Placement {
     }
 
     fn close(&mut self, cx: &mut Ctx<'_>, pick: Pick, took_us: u64, outcome: Outcome) {
+        let failures = cx.failures.in_scope(pick.failure_scope);
         if outcome == Outcome::Ok {
-            cx.failures.succeeded(cx.now.mono, pick.agent, pick.probe);
+            failures.succeeded(cx.now.mono, pick.agent, pick.probe);
         } else if pick.probe {
-            cx.failures.unused(cx.now.mono, pick.agent, true);
+            failures.unused(cx.now.mono, pick.agent, true);
         }
-        self.recorder.ended(pick.recorded, took_us, outcome);
+
+        if let Some(recorder) = self.recorder.get_mut(pick.scope) {
+            recorder.ended(pick.recorded, took_us, outcome);
+        }
         if let Some(pool) = self.pools.of(pick.pool) {
             pool.close(pick.decided, took_us, outcome);
         }
+    }
+}
+
+/// A ready task as its policy sees it. It has no rollout key, because only the active version
+/// places tasks, never a canary. The shard enforces this.
+pub(super) fn work_of<'a>(now: Time, shard: &'a Ledger, task: &ReadyTask) -> WorkItem<'a> {
+    let plain =
+        WorkItem { kind: WorkKind::Task, priority: task.priority, now, ..WorkItem::default() };
+    let Some(routing) = shard.task_routing(task.id) else { return plain };
+
+    let (input, size): (&[u8], _) = match routing.input {
+        Payload::Inline(bytes) => (bytes, u64::try_from(bytes.len()).unwrap_or(u64::MAX)),
+        Payload::Blob { size, .. } => (&[], *size),
+    };
+    WorkItem {
+        key: routing.key().map(hash_key),
+        cost: routing.cost(),
+        size,
+        attempt: routing.attempt,
+        labels: routing.labels,
+        fairness_key: routing.fairness_key,
+        input,
+        ..plain
     }
 }
 

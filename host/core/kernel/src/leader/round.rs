@@ -17,13 +17,13 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_dispatch::PoolId;
+use quorate_dispatch::{PoolId, WorkItem};
 use quorate_ledger::{AgentSet, Claims, Ledger, ReadyTask};
 use quorate_types::{AgentId, GroupId, Requirements, TaskId, Time};
 
 use super::candidates::{Candidates, Capacity, TaskKind, Window};
 use super::credits::Offers;
-use super::placement::{AssignBatch, Placement};
+use super::placement::{Answer, AssignBatch, Placement, work_of};
 use super::turns::Turns;
 use crate::cluster::Cluster;
 use crate::context::Ctx;
@@ -268,6 +268,9 @@ impl<'a> Round<'a> {
         let claims = self.claims.get(&shard.group()).unwrap_or(&none);
         let ready = cx.view.ready_in(shard, (kind.wanted, kind.queue), claims, now);
         for task in ready.filter(|task| !self.placement.is_in_flight(task.id)) {
+            if self.turns.is_resting(cx.now.mono, task.id) {
+                continue;
+            }
             let is_selective = (task.alone || task.avoid.is_some()) && selective > 0;
             *(if is_selective { &mut selective } else { &mut plain }) -= 1;
             tasks.push_back(task);
@@ -288,7 +291,9 @@ impl<'a> Round<'a> {
     /// Narrows a queue's agents to those that one task wants now. Empty if the task waits.
     fn select(&mut self, cx: &Ctx<'_>, at: usize, task: &ReadyTask) -> Vec<AgentId> {
         let (mut agents, now) = (self.queues[at].agents.clone(), cx.now.mono);
-        if let Some(failed) = task.avoid.filter(|failed| agents.contains(failed)) {
+        // The policy may accept no agent but the one that failed.
+        let avoid = task.avoid.filter(|_failed| !self.turns.was_declined(task.id));
+        if let Some(failed) = avoid.filter(|failed| agents.contains(failed)) {
             let others =
                 || agents.iter().filter(|id| **id != failed).map(|id| &self.found.capacities[id]);
             if others().any(|other| other.free > 0)
@@ -369,20 +374,24 @@ impl<'a> Round<'a> {
         }
         let is_selective = task.alone || task.avoid.is_some();
         self.shown.take_if(|shown| is_selective || !shown.is_reusable || shown.kind != kind);
-        let mut choice = self.choose(shard, task);
-        if choice.is_none() {
+        let work = work_of(cx.now.mono, shard, task);
+        let mut answer = self.choose(shard, task, &work);
+        if matches!(answer, Answer::Unfit) {
             // The chosen agent filled up during this round, or no table was shown yet.
             let agents = self.select(cx, at, task);
-            self.show(cx, at, task, &agents);
-            choice = self.choose(shard, task);
+            self.show(cx, routing, at, task, &agents);
+            answer = self.choose(shard, task, &work);
         }
-        let (Some(mut choice), Some(shown)) = (choice, &mut self.shown) else {
-            return is_selective && self.has_free_slot(at);
+
+        let (mut choice, shown) = match (answer, &mut self.shown) {
+            (Answer::Agent(choice), Some(shown)) => (choice, shown),
+            (Answer::Declined, _) => return self.turns.on_declined(cx.now.mono, task.id),
+            (Answer::Agent(_) | Answer::Unfit, _) => return is_selective && self.has_free_slot(at),
         };
         choice.candidates = shown.open;
         let (batch, pool) =
             (self.batches.entry(shard.group()).or_default(), (&shown.key, shown.pool));
-        self.placement.assign((cx, routing), (shard, task), pool, &choice, batch);
+        self.placement.assign((cx, routing), (shard, task), pool, &choice, &work, batch);
         if let Some(claims) = self.claims.get_mut(&shard.group()) {
             shard.claim(task.id, claims);
         }
@@ -400,20 +409,29 @@ impl<'a> Round<'a> {
         true
     }
 
-    fn choose(&mut self, shard: &Ledger, task: &ReadyTask) -> Option<quorate_dispatch::Choice> {
-        let shown = self.shown.as_ref().filter(|shown| shown.open > 0)?;
+    fn choose(&mut self, shard: &Ledger, task: &ReadyTask, work: &WorkItem<'_>) -> Answer {
+        let Some(shown) = self.shown.as_ref().filter(|shown| shown.open > 0) else {
+            return Answer::Unfit;
+        };
         let fits = |id| self.found.capacities.get(&id).is_some_and(|one| one.fits(shard, task));
-        self.placement.choose(shown.pool, fits)
+        self.placement.choose(shown.pool, work, fits)
     }
 
     /// Shows the policy those of these agents that fit the task.
-    fn show(&mut self, cx: &Ctx<'_>, at: usize, task: &ReadyTask, agents: &[AgentId]) {
+    fn show(
+        &mut self,
+        cx: &Ctx<'_>,
+        routing: &Routing,
+        at: usize,
+        task: &ReadyTask,
+        agents: &[AgentId],
+    ) {
         let Queue { shard, kind, .. } = self.queues[at];
         let wanted = kind.wanted;
         let fitting =
             agents.iter().map(|id| &self.found.capacities[id]).filter(|one| one.fits(shard, task));
         let table: Vec<_> =
-            fitting.map(|one| (self.cluster.candidate(one.agent), one.free)).collect();
+            fitting.map(|one| (routing.candidate(cx, self.cluster, one.agent), one.free)).collect();
         if table.is_empty() {
             self.shown = None;
             return;

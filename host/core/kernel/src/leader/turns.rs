@@ -16,6 +16,12 @@ const SHARING_PERIOD: Duration = Duration::from_secs(2);
 /// Keeps the event loop from spinning on a wake time that has passed.
 const WAKE_DELAY_MIN: Duration = Duration::from_millis(1);
 
+/// The first and the longest rest of a task for which the policy has declined every agent.
+const REST_MIN: Duration = Duration::from_millis(10);
+const REST_MAX: Duration = Duration::from_secs(1);
+/// Declined tasks that a round looks past. Further ones hold up the tasks behind them.
+const DECLINED_MAX: usize = 4096;
+
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     /// Whether anything changed since the last round that could make a task assignable.
@@ -27,6 +33,8 @@ pub(super) struct Turns {
     sharing_until: Time,
     /// Ready tasks that wait for a particular agent, and since when.
     selective: BTreeMap<TaskId, Time>,
+    /// Declined tasks, with the end and the length of their latest rest.
+    declined: BTreeMap<TaskId, (Time, Duration)>,
 }
 
 impl Turns {
@@ -105,12 +113,40 @@ impl Turns {
         now < until
     }
 
+    /// Lets a declined task rest, so that the tasks behind it get their turn. Returns whether they do.
+    pub(super) fn on_declined(&mut self, now: Time, task: TaskId) -> bool {
+        let before = self.declined.get(&task).map(|(_until, rest)| *rest);
+        if before.is_none() && self.declined.len() >= DECLINED_MAX {
+            self.wake_after(now, REST_MAX);
+            return false;
+        }
+
+        let rest = before.map_or(REST_MIN, |rest| (2 * rest).min(REST_MAX));
+        self.declined.insert(task, (now + rest, rest));
+        // This round has read only as many tasks as there are free slots.
+        self.wake_after(now, Duration::ZERO);
+        true
+    }
+
+    /// Whether a declined task is not due to be offered to the policy again.
+    pub(super) fn is_resting(&mut self, now: Time, task: TaskId) -> bool {
+        let until = self.declined.get(&task).map(|(until, _rest)| *until);
+        let until = until.filter(|until| now < *until);
+        until.inspect(|until| self.wake_after(now, until.since(now))).is_some()
+    }
+
+    pub(super) fn was_declined(&self, task: TaskId) -> bool {
+        self.declined.contains_key(&task)
+    }
+
     pub(super) fn on_task_event(&mut self, task: TaskId) {
+        self.declined.remove(&task);
         self.selective.remove(&task);
     }
 
     /// Forgets tasks that stopped waiting without an event, in a snapshot.
     pub(super) fn retain_tasks(&mut self, is_waiting: impl Fn(TaskId) -> bool) {
         self.selective.retain(|task, _since| is_waiting(*task));
+        self.declined.retain(|task, _rest| is_waiting(*task));
     }
 }

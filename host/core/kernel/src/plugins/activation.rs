@@ -13,9 +13,11 @@ use quorate_ledger::{
 };
 use quorate_types::limits::PREPARE_TIMEOUT;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
+use quorate_types::policy_slot::{PolicyKind, PolicySlotName, is_scoped};
 use quorate_types::view::PolicyView;
 use quorate_types::{Digest, NodeId, PolicyEpoch, Reply, Request, RequestError};
 
+use super::slot::world;
 use super::{Cause, Plugins, READY, dry_run, rollout, trust};
 use crate::agents::Agents;
 use crate::context::{Ctx, needs_upgrade};
@@ -68,7 +70,12 @@ impl Activations {
 
     pub(super) fn finish_adopted(&mut self, cx: &mut Ctx<'_>) {
         let adopted = self.in_flight.iter().filter(|(_id, Activation { spec, epoch, .. })| {
-            epoch.is_some_and(|epoch| epoch <= cx.view.adopted_epoch(&spec.slot))
+            // A shard forgets a scoped version that was rolled back or removed meanwhile.
+            let is_replaced = |epoch| {
+                is_scoped(&spec.slot)
+                    && cx.view.policy(&spec.slot).is_none_or(|it| it.epoch > epoch)
+            };
+            epoch.is_some_and(|it| it <= cx.view.adopted_epoch(&spec.slot) || is_replaced(it))
         });
         for id in adopted.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.finish(cx, id);
@@ -241,7 +248,7 @@ impl Plugins {
             slot: slot.clone(),
             name: name.clone(),
             digest: *digest,
-            world: PolicySlot::named(slot).map_or(WORLD_AGENT, PolicySlot::world).to_owned(),
+            world: PolicyKind::of_slot(slot).map_or(WORLD_AGENT, world).to_owned(),
             config: config.clone().into(),
         };
         let command = if cx.supports(FEATURE_LEVEL_ROLLOUTS) {
@@ -251,6 +258,11 @@ impl Plugins {
             SystemCommand::ActivatePolicy(activate)
         };
         cx.propose_for(id, command);
+    }
+
+    /// Answers the activations that every shard has adopted.
+    pub(crate) fn finish_activations(&mut self, cx: &mut Ctx<'_>) {
+        self.activations.finish_adopted(cx);
     }
 
     pub(crate) fn on_request_closed(&mut self, id: PendingId) {
@@ -280,6 +292,7 @@ fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), RequestError> {
              {AGENT_SLOT_PREFIX}NAME for a plugin's agents"
         ));
     }
+    PolicySlotName::parse(slot).map_or(Ok(()), |parsed| parsed.check())?;
     if slot == SLOT_FAILURE && !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
         return Err(needs_upgrade("applying a failure policy"));
     }

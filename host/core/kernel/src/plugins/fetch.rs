@@ -7,13 +7,14 @@
 
 use std::time::Duration;
 
-use quorate_dispatch::{CONTROL_PPM, PolicyRef, SecondaryVersion, Versions};
+use quorate_dispatch::{CONTROL_PPM, PolicyRef, Scopes, SecondaryVersion, Versions};
 use quorate_ledger::{FEATURE_LEVEL_CAPABILITIES, Policy, SlotHistory};
 use quorate_types::limits::PREPARE_TIMEOUT;
+use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
 use quorate_types::rollout::WHOLE_PPM;
 use quorate_types::{Digest, PolicyEpoch, Time};
 
-use super::rollout::current_rollout;
+use super::slot::default_policy;
 use super::{Cause, Plugins, SlotState, is_loaded};
 use crate::agents::Agents;
 use crate::context::Ctx;
@@ -46,6 +47,11 @@ impl Fetch {
         self.active_retry.map(|(at, _backoff)| at).into_iter().chain(self.candidate_retry_at).min()
     }
 
+    /// Whether the slot had a rollout when it was last compared with the log.
+    pub(super) const fn has_rollout(&self) -> bool {
+        matches!(self.synced, Some((_, Some(_))))
+    }
+
     pub(super) fn last_error(&self) -> Option<&str> {
         self.active_error.as_deref()
     }
@@ -53,66 +59,101 @@ impl Fetch {
 
 impl Plugins {
     pub(crate) fn is_caught_up(&self) -> bool {
-        PolicySlot::ALL.iter().all(|slot| self.slot(*slot).fetch.caught_up)
+        self.slots.values().all(|slot| slot.fetch.caught_up)
     }
 
     /// Switches to the versions that the system group has activated or put on canary.
     pub(crate) fn sync_policy(&mut self, cx: &mut Ctx<'_>, agents: &Agents) {
-        for slot in PolicySlot::ALL {
-            self.sync_slot(cx, agents, slot);
+        for kind in PolicyKind::ALL {
+            let mut has_changed = self.sync_scoped_slots(cx, kind);
+            let slots = self.slots.keys().filter(|slot| slot.kind == kind);
+            for slot in slots.copied().collect::<Vec<_>>() {
+                has_changed |= self.sync_slot(cx, agents, slot);
+            }
+            if !has_changed {
+                continue;
+            }
+
+            let scoped = self.slots.values().filter(|it| it.id.kind == kind && it.is_scoped());
+            let scoped = scoped.map(|slot| (&slot.scope, &slot.versions)).collect();
+            let scopes = Scopes::new(&self.versions(kind).active, &scoped);
+            self.scopes.insert(kind, scopes);
+            cx.post(Message::PolicyChanged(kind));
         }
-        self.activations.finish_adopted(cx);
     }
 
-    fn sync_slot(&mut self, cx: &mut Ctx<'_>, agents: &Agents, slot: PolicySlot) {
-        let SlotState { versions, fetch, .. } = self.slot_mut(slot);
-        let active = cx.view.policy(slot.name());
-        let stage = current_rollout(cx, slot).map(|rollout| (rollout.policy.epoch, rollout.stage));
-        let logged = (active.map_or(PolicyEpoch(0), |policy| policy.epoch), stage);
-        if fetch.synced.replace(logged) == Some(logged) {
-            return;
+    /// Adds the scoped slots that are new in the log. Returns whether it removed any others.
+    fn sync_scoped_slots(&mut self, cx: &Ctx<'_>, kind: PolicyKind) -> bool {
+        let caught_up = self.is_caught_up();
+        for name in cx.view.system().scoped_slots(kind).filter_map(PolicySlotName::parse) {
+            let mut slot = SlotState::new(name);
+            slot.fetch.caught_up = caught_up;
+            self.slots.entry(slot.id).or_insert(slot);
         }
-        let active = active.map_or_else(|| versions.active.clone(), |it| reference(slot, it));
-        if active.epoch != versions.active.epoch {
+
+        let before = self.slots.len();
+        self.slots
+            .retain(|id, slot| id.kind != kind || !slot.is_scoped() || slot.history(cx).is_some());
+        self.slots.len() < before
+    }
+
+    /// Returns whether the slot's versions may have changed.
+    fn sync_slot(&mut self, cx: &mut Ctx<'_>, agents: &Agents, id: PolicySlot) -> bool {
+        let Some(slot) = self.slots.get_mut(&id) else { return false };
+        let active = cx.view.policy(&slot.name);
+        let stage = slot.rollout(cx).map(|rollout| (rollout.policy.epoch, rollout.stage));
+        let logged = (active.map_or(PolicyEpoch(0), |policy| policy.epoch), stage);
+        if slot.fetch.synced.replace(logged) == Some(logged) {
+            return false;
+        }
+        if stage.is_none() {
+            slot.fetch.candidate_backoff = Duration::ZERO;
+        }
+
+        let active = active.map_or_else(|| default_policy(id.kind), |it| reference(id, it));
+        let mut missing = Vec::new();
+        if active.epoch != slot.versions.active.epoch {
             let PolicyRef { name: policy, epoch, .. } = &active;
-            tracing::info!(slot = slot.name(), policy, %epoch, "policy activated");
-            (fetch.active_retry, fetch.active_error) = (None, None);
+            tracing::info!(slot = slot.name, policy, %epoch, "policy activated");
+            slot.fetch.active_retry = None;
+            slot.fetch.active_error = None;
             if !is_loaded(cx, &active.digest) {
-                self.fetch_active(cx, agents, slot, active.digest);
+                missing.push((Cause::Active(id), active.digest));
             }
         }
-        // A missing candidate gets no calls, because they would only measure its fallback.
-        let mut candidate = slot.history(cx).and_then(|history| candidate(slot, history));
-        if let Some(missing) = candidate.take_if(|one| !is_loaded(cx, &one.policy.digest)) {
-            let component = (slot.name().to_owned(), missing.policy.digest);
-            self.prepare(cx, agents, Cause::Candidate(slot), component, None);
-        }
-        self.slot_mut(slot).versions = Versions { active, secondary: candidate };
-        cx.post(Message::PolicyChanged(slot));
-    }
 
-    fn fetch_active(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        agents: &Agents,
-        slot: PolicySlot,
-        digest: Digest,
-    ) {
-        self.prepare(cx, agents, Cause::Active(slot), (slot.name().to_owned(), digest), None);
+        // A missing candidate gets no calls, because they would only measure its fallback.
+        let mut candidate = slot.history(cx).and_then(|history| candidate(id, history));
+        if let Some(absent) = candidate.take_if(|one| !is_loaded(cx, &one.policy.digest)) {
+            missing.push((Cause::Candidate(id), absent.policy.digest));
+        }
+
+        // The component that runs until now must stay cached while its successor is prepared.
+        let name = slot.name.clone();
+        for (cause, digest) in missing {
+            self.prepare(cx, agents, cause, (name.clone(), digest), None);
+        }
+        let versions = Versions { active, secondary: candidate };
+        self.slots.entry(id).and_modify(|slot| slot.versions = versions);
+        true
     }
 
     pub(super) fn on_active_fetched(
         &mut self,
         cx: &mut Ctx<'_>,
         slot: PolicySlot,
+        digest: Digest,
         result: Result<(), PreparationError>,
     ) {
-        let SlotState { versions, fetch, .. } = self.slot_mut(slot);
+        // The version may have been replaced meanwhile.
+        let state = self.slots.get_mut(&slot).filter(|it| it.versions.active.digest == digest);
+        let Some(SlotState { versions, fetch, .. }) = state else { return };
+
         // Waiting helps only if the component was not found. A failed check would fail again.
         fetch.caught_up |= !matches!(result, Err(PreparationError::Absent(_)));
         let Err(error) = result else {
             (fetch.active_retry, fetch.active_error) = (None, None);
-            return cx.post(Message::PolicyLoaded(slot));
+            return cx.post(Message::PolicyLoaded(slot.kind));
         };
         let is_new = fetch.active_error.replace(error.to_string()) != fetch.active_error;
         let doubled = fetch.active_retry.map(|(_at, backoff)| backoff * 2);
@@ -135,7 +176,7 @@ impl Plugins {
         slot: PolicySlot,
         result: Result<(), PreparationError>,
     ) {
-        let fetch = &mut self.slot_mut(slot).fetch;
+        let Some(SlotState { fetch, .. }) = self.slots.get_mut(&slot) else { return };
         let Err(error) = result else {
             fetch.synced = None;
             return self.sync_policy(cx, agents);
@@ -148,38 +189,44 @@ impl Plugins {
 
     /// Retries at once, because the new peer may have the missing component.
     pub(crate) fn on_peer_up(&mut self, now: Now) {
-        for SlotState { fetch, .. } in [&mut self.balancer, &mut self.failure] {
+        for SlotState { fetch, .. } in self.slots.values_mut() {
             fetch.active_retry = fetch.active_retry.map(|_| (now.mono, ACTIVE_BACKOFF / 2));
         }
     }
 
     pub(crate) fn tick_fetch(&mut self, cx: &mut Ctx<'_>, agents: &Agents) {
-        for slot in PolicySlot::ALL {
+        let now = cx.now.mono;
+        let is_due =
+            |fetch: &Fetch| !fetch.caught_up || fetch.poll_timeout().is_some_and(|at| at <= now);
+        let due = self.slots.values().filter(|slot| is_due(&slot.fetch)).map(|slot| slot.id);
+        for slot in due.collect::<Vec<_>>() {
             self.tick_slot(cx, agents, slot);
         }
     }
 
     fn tick_slot(&mut self, cx: &mut Ctx<'_>, agents: &Agents, slot: PolicySlot) {
-        let (now, digest) = (cx.now.mono, self.versions(slot).active.digest);
-        if !self.slot(slot).fetch.caught_up {
-            // A component that embeds a language runtime takes long to compile.
-            let is_preparing = self.is_preparing(Cause::Active(slot));
-            let wait = if is_preparing { PREPARE_TIMEOUT } else { STARTUP_WAIT };
-            self.slot_mut(slot).fetch.caught_up =
-                now >= Time::ZERO + wait || is_registered(cx, agents) && is_loaded(cx, &digest);
+        // A component that embeds a language runtime takes long to compile.
+        let is_preparing = self.is_preparing(Cause::Active(slot));
+        let wait = if is_preparing { PREPARE_TIMEOUT } else { STARTUP_WAIT };
+        let Some(SlotState { name, versions, fetch, .. }) = self.slots.get_mut(&slot) else {
+            return;
+        };
+        let now = cx.now.mono;
+        let digest = versions.active.digest;
+        fetch.caught_up |=
+            now >= Time::ZERO + wait || is_registered(cx, agents) && is_loaded(cx, &digest);
+
+        let is_candidate_due = fetch.candidate_retry_at.take_if(|at| *at <= now).is_some();
+        if is_candidate_due {
+            fetch.synced = None;
         }
-        let retry = self.slot_mut(slot).fetch.active_retry.as_mut();
-        if let Some((retry_at, _)) = retry.filter(|(at, _)| *at <= now) {
+        if let Some((retry_at, _)) = fetch.active_retry.as_mut().filter(|(at, _)| *at <= now) {
             // Retry eventually even if the result never arrives.
             *retry_at = now + ACTIVE_BACKOFF_MAX;
-            self.fetch_active(cx, agents, slot, digest);
+            let component = (name.clone(), digest);
+            self.prepare(cx, agents, Cause::Active(slot), component, None);
         }
-        let fetch = &mut self.slot_mut(slot).fetch;
-        if current_rollout(cx, slot).is_none() {
-            fetch.candidate_backoff = Duration::ZERO;
-        }
-        if fetch.candidate_retry_at.take_if(|at| *at <= now).is_some() {
-            fetch.synced = None;
+        if is_candidate_due {
             self.sync_policy(cx, agents);
         }
     }
@@ -194,7 +241,7 @@ fn is_registered(cx: &Ctx<'_>, agents: &Agents) -> bool {
 fn reference(slot: PolicySlot, policy: &Policy) -> PolicyRef {
     let is_native = policy.digest == Digest::default();
     PolicyRef {
-        name: if is_native { slot.default_policy().name } else { policy.name.clone() },
+        name: if is_native { default_policy(slot.kind).name } else { policy.name.clone() },
         digest: policy.digest,
         epoch: policy.epoch,
         config: policy.config.to_vec(),

@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use quorate_dispatch::{has_enough_calls, rollback_reason};
 use quorate_ledger::{
-    Advance, FEATURE_LEVEL_ROLLOUTS, Revert, Rollout, SLOT_BALANCER, SlotHistory, SystemCommand,
+    Advance, FEATURE_LEVEL_ROLLOUTS, Revert, Rollout, SlotHistory, SystemCommand,
 };
+use quorate_types::policy_slot::PolicySlotName;
 use quorate_types::rollout::RolloutEvent;
 use quorate_types::service::RolloutAction;
 use quorate_types::{Digest, GroupId, NodeId, PolicyEpoch, Reply, RequestError, Time};
 
 use super::canary_stats::{CanaryStats, StatsByVersion};
-use super::{Cause, Plugins, is_loaded};
+use super::{Cause, Plugins, SlotState, is_loaded};
 use crate::context::{Ctx, needs_upgrade};
 use crate::frame::{OpResult, Response};
 use crate::message::{PendingId, PolicySlot, Purpose, Target};
@@ -42,14 +43,11 @@ impl Evaluation {
     }
 }
 
-pub(super) fn current_rollout<'a>(cx: &Ctx<'a>, slot: PolicySlot) -> Option<&'a Rollout> {
-    slot.history(cx)?.rollout.as_ref()
-}
-
 /// A `quorate policy` command for a message. The balancer is the commands' default slot.
 pub(super) fn command(verb: &str, slot: &str) -> String {
-    let flag = if slot == SLOT_BALANCER { String::new() } else { format!(" --slot {slot}") };
-    format!("quorate policy {verb}{flag}")
+    let flags =
+        PolicySlotName::parse(slot).map_or_else(|| format!(" --slot {slot}"), |it| it.flags());
+    format!("quorate policy {verb}{flags}")
 }
 
 pub(super) fn is_quarantined(cx: &Ctx<'_>, slot: &str, digest: &Digest) -> bool {
@@ -58,26 +56,6 @@ pub(super) fn is_quarantined(cx: &Ctx<'_>, slot: &str, digest: &Digest) -> bool 
     let rollbacks =
         steps.filter(|step| step.turn == RolloutEvent::RolledBack && step.digest == *digest);
     rollbacks.count() >= ROLLBACKS_MAX
-}
-
-/// This node's call statistics by version, with `nodes` set to 1 for versions that run here.
-pub(super) fn local_stats(cx: &Ctx<'_>, routing: &Routing, slot: PolicySlot) -> StatsByVersion {
-    let rollout = current_rollout(cx, slot);
-    let new = rollout.map(|rollout| &rollout.policy);
-    // Calls on a node that lacks the new version would bias the comparison.
-    let compares = new.is_none_or(|new| is_loaded(cx, &new.digest));
-    let mut stats =
-        if compares { slot.stats(cx, routing).all().clone() } else { StatsByVersion::new() };
-    // While the new version soaks, it may still be compared with the previous one.
-    let is_soaking = rollout.is_some_and(|rollout| rollout.current_stage().is_none());
-    let previous =
-        slot.history(cx).filter(|_| is_soaking).and_then(|history| history.before.as_ref());
-    for policy in cx.view.policy(slot.name()).into_iter().chain(new).chain(previous) {
-        if is_loaded(cx, &policy.digest) {
-            stats.entry(policy.epoch).or_default().nodes = 1;
-        }
-    }
-    stats
 }
 
 fn distrust_reason(cx: &Ctx<'_>, rollout: &Rollout) -> Option<String> {
@@ -149,6 +127,41 @@ pub(super) fn was_rolled_back(history: &SlotHistory, epoch: PolicyEpoch) -> bool
 }
 
 impl Plugins {
+    /// This node's call statistics by version, with `nodes` set to 1 for versions that run here.
+    pub(super) fn local_stats(
+        &self,
+        cx: &Ctx<'_>,
+        routing: &Routing,
+        id: PolicySlot,
+    ) -> StatsByVersion {
+        let Some(slot) = self.slots.get(&id) else { return StatsByVersion::new() };
+        let rollout = slot.rollout(cx);
+        let new = rollout.map(|rollout| &rollout.policy);
+        // Calls on a node that lacks the new version would bias the comparison.
+        let compares = new.is_none_or(|new| is_loaded(cx, &new.digest));
+        let stats = slot.stats(cx, routing).filter(|_stats| compares);
+        let mut stats = stats.map(|stats| stats.all().clone()).unwrap_or_default();
+
+        // The slot's history knows an inherited policy by an epoch of its own.
+        let scoped = self.scopes(id.kind).iter().find(|scoped| scoped.id == id.scope);
+        if let Some((actual, known_as)) = scoped.and_then(|scoped| scoped.inherited)
+            && let Some(inherited) = stats.remove(&actual)
+        {
+            stats.insert(known_as, inherited);
+        }
+
+        // While the new version soaks, it may still be compared with the previous one.
+        let is_soaking = rollout.is_some_and(|rollout| rollout.current_stage().is_none());
+        let previous =
+            slot.history(cx).filter(|_| is_soaking).and_then(|history| history.before.as_ref());
+        for policy in cx.view.policy(&slot.name).into_iter().chain(new).chain(previous) {
+            if is_loaded(cx, &policy.digest) {
+                stats.entry(policy.epoch).or_default().nodes = 1;
+            }
+        }
+        stats
+    }
+
     /// The statistics of all nodes during a rollout, and otherwise those of this node.
     pub(super) fn cluster_stats(
         &self,
@@ -156,40 +169,41 @@ impl Plugins {
         routing: &Routing,
         slot: PolicySlot,
     ) -> StatsByVersion {
-        match current_rollout(cx, slot) {
-            Some(_) => self.slot(slot).evaluation.totals.clone(),
-            None => local_stats(cx, routing, slot),
+        match self.slots.get(&slot).filter(|state| state.rollout(cx).is_some()) {
+            Some(state) => state.evaluation.totals.clone(),
+            None => self.local_stats(cx, routing, slot),
         }
     }
 
     pub(crate) fn tick_rollout(&mut self, cx: &mut Ctx<'_>, routing: &Routing) {
-        for slot in PolicySlot::ALL {
-            self.start_round_if_due(cx, routing, slot);
+        let leads = cx.state.leads(GroupId::SYSTEM);
+        let mut due = Vec::new();
+        for slot in self.slots.values_mut() {
+            if leads && slot.fetch.has_rollout() {
+                let is_due = slot.evaluation.next_round_at.is_none_or(|at| at <= cx.now.mono);
+                due.extend(is_due.then_some(slot.id));
+            } else if slot.evaluation.next_round_at.is_some() {
+                slot.evaluation = Evaluation::default();
+            }
         }
+        due.into_iter().for_each(|slot| self.start_round(cx, routing, slot));
     }
 
-    fn start_round_if_due(&mut self, cx: &mut Ctx<'_>, routing: &Routing, slot: PolicySlot) {
-        let evaluation = &mut self.slot_mut(slot).evaluation;
-        if !cx.state.leads(GroupId::SYSTEM) || current_rollout(cx, slot).is_none() {
-            if evaluation.next_round_at.is_some() {
-                *evaluation = Evaluation::default();
-            }
-            return;
-        }
-        if evaluation.next_round_at.is_some_and(|at| at > cx.now.mono) {
-            return;
-        }
-        evaluation.next_round_at = Some(cx.now.mono + ROUND_INTERVAL);
+    fn start_round(&mut self, cx: &mut Ctx<'_>, routing: &Routing, id: PolicySlot) {
         // The previous round does not wait any longer for distant members.
-        self.evaluate(cx, routing, slot);
-        let members = &mut self.slot_mut(slot).evaluation.members;
+        self.evaluate(cx, routing, id);
+
+        let Some(slot) = self.slots.get_mut(&id) else { return };
+        let request = slot.stats_request();
+        slot.evaluation.next_round_at = Some(cx.now.mono + ROUND_INTERVAL);
+        let members = &mut slot.evaluation.members;
         members.optional.clone_from(cx.view.member_list().workers());
         for peer in members.start_round(cx.now.mono, &cx.state.connected) {
-            let purpose = Purpose::CanaryStats(slot, peer);
-            cx.request(purpose, Target::Node(peer), slot.stats_request(), STATS_TIMEOUT);
+            let purpose = Purpose::CanaryStats(id, peer);
+            cx.request(purpose, Target::Node(peer), request.clone(), STATS_TIMEOUT);
         }
         if members.is_complete() {
-            self.evaluate(cx, routing, slot);
+            self.evaluate(cx, routing, id);
         }
     }
 
@@ -205,7 +219,8 @@ impl Plugins {
             let Response::Api(reply) = response else { return None };
             if let Reply::PolicyStats(stats) = *reply { Some(stats) } else { None }
         });
-        let members = &mut self.slot_mut(slot).evaluation.members;
+        let Some(state) = self.slots.get_mut(&slot) else { return };
+        let members = &mut state.evaluation.members;
         members.record(cx.now.mono, peer, stats);
         if members.is_complete() {
             self.evaluate(cx, routing, slot);
@@ -213,11 +228,12 @@ impl Plugins {
     }
 
     fn evaluate(&mut self, cx: &mut Ctx<'_>, routing: &Routing, slot: PolicySlot) {
-        let evaluation = &mut self.slot_mut(slot).evaluation;
+        let local = self.local_stats(cx, routing, slot);
+        let Some(SlotState { evaluation, .. }) = self.slots.get_mut(&slot) else { return };
         if !evaluation.members.close_round() {
             return;
         }
-        evaluation.totals = evaluation.members.sum(local_stats(cx, routing, slot));
+        evaluation.totals = evaluation.members.sum(local);
         // The command is idempotent, and the next round repeats it if it is lost.
         if let Some(command) = self.next_step(cx, slot) {
             cx.propose(GroupId::SYSTEM, command);
@@ -225,9 +241,10 @@ impl Plugins {
     }
 
     /// The command that advances or rolls back the rollout, if either is due.
-    fn next_step(&self, cx: &Ctx<'_>, kind: PolicySlot) -> Option<SystemCommand> {
-        let Evaluation { totals, members, .. } = &self.slot(kind).evaluation;
-        let SlotHistory { slot, before: previous, rollout, .. } = kind.history(cx)?;
+    fn next_step(&self, cx: &Ctx<'_>, id: PolicySlot) -> Option<SystemCommand> {
+        let state = self.slots.get(&id)?;
+        let Evaluation { totals, members, .. } = &state.evaluation;
+        let SlotHistory { slot, before: previous, rollout, .. } = state.history(cx)?;
         let rollout = rollout.as_ref()?;
         let (slot, epoch) = (slot.clone(), rollout.policy.epoch);
         // The old version is active during the canary stages, and is the candidate afterwards.
@@ -244,7 +261,7 @@ impl Plugins {
         let compares = rollout.current_stage().map_or(old.nodes > 0, |stage| stage.share_ppm > 0);
         // A version that has made no choice has not even shown that it does not trap.
         let is_tried =
-            new.choices > 0 || rollout.current_stage().is_some() && !kind.stages_need_a_choice();
+            new.choices > 0 || rollout.current_stage().is_some() && !state.stages_need_a_choice();
         let is_over = elapsed && is_tried && (!compares || has_enough_calls(limits, &old, &new));
         let distrust = distrust_reason(cx, rollout);
         let automatic = distrust.is_none();
@@ -253,7 +270,7 @@ impl Plugins {
         let is_partial = members.is_partial(cx.now.mono);
         // A forced version may run nowhere. But one that is still being fetched may run soon.
         let is_fetching =
-            self.is_preparing(Cause::Active(kind)) || self.is_preparing(Cause::Candidate(kind));
+            self.is_preparing(Cause::Active(id)) || self.is_preparing(Cause::Candidate(id));
         let runs_nowhere = elapsed && new.nodes == 0 && !is_partial && !is_fetching;
         match reason.or_else(|| runs_nowhere.then(|| "no node can run it".to_owned())) {
             Some(reason) => {

@@ -7,6 +7,7 @@ use quorate_ledger::{
 use quorate_types::access::Joiner;
 use quorate_types::deployment::DeploymentRequest;
 use quorate_types::member::NewVoters;
+use quorate_types::policy_slot::{PolicyKind, SlotRequest};
 use quorate_types::service::{Consistency, OpKind};
 use quorate_types::{GroupId, Reply, Request, RequestError};
 
@@ -18,6 +19,8 @@ use crate::message::{
 };
 
 const SYSTEM: GroupId = GroupId::SYSTEM;
+const BALANCER: PolicySlot = PolicySlot::cluster(PolicyKind::Balancer);
+const FAILURE: PolicySlot = PolicySlot::cluster(PolicyKind::Failure);
 
 #[expect(clippy::too_many_lines, reason = "one arm per request")]
 pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
@@ -97,6 +100,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             Plan::deliver(move |id| ToAgents::Describe(id, agent))
                 .after(consistency, layout.groups())
         }
+        Request::AgentRouting(agents) => Plan::deliver(|id| Message::DescribeRouting(id, agents)),
         Request::Register(spec) => {
             agents::register(spec.clone(), SystemCommand::RegisterAgent(spec))
         }
@@ -174,13 +178,13 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             Plan::deliver(move |id| ToPlugins::ControlRollout(id, slot, epoch, action))
                 .at(Target::SYSTEM)
         }
-        Request::PolicyStats => Plan::deliver(|id| ToPlugins::LocalStats(id, PolicySlot::Balancer)),
-        Request::FailureStats => Plan::deliver(|id| ToPlugins::LocalStats(id, PolicySlot::Failure)),
+        Request::PolicyStats => Plan::deliver(|id| ToPlugins::LocalStats(id, BALANCER)),
+        Request::FailureStats => Plan::deliver(|id| ToPlugins::LocalStats(id, FAILURE)),
         Request::CanaryStats => {
-            Plan::deliver(|id| ToPlugins::ClusterStats(id, PolicySlot::Balancer)).at(Target::SYSTEM)
+            Plan::deliver(|id| ToPlugins::ClusterStats(id, BALANCER)).at(Target::SYSTEM)
         }
         Request::FailureTrial => {
-            Plan::deliver(|id| ToPlugins::ClusterStats(id, PolicySlot::Failure)).at(Target::SYSTEM)
+            Plan::deliver(|id| ToPlugins::ClusterStats(id, FAILURE)).at(Target::SYSTEM)
         }
         Request::Decisions(limit) => {
             Plan::deliver(move |id| Message::ListDecisions(id, size(limit)))
@@ -188,6 +192,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::FailureDecisions { limit } => {
             Plan::deliver(move |id| Message::ListFailureDecisions(id, limit))
         }
+        Request::Slot(request) => plan_slot(request)?,
         Request::ChangeRegistry(change) => {
             Plan::deliver(|id| ToPlugins::ChangeRegistry(id, change)).at(Target::SYSTEM)
         }
@@ -232,6 +237,27 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::Access(consistency) => {
             read_system(consistency, |system| Reply::Access(system.access_list()))
         }
+    })
+}
+
+fn plan_slot(request: SlotRequest) -> Planned {
+    let named = |name: &str| {
+        PolicySlot::named(name).ok_or_else(|| RequestError::NotFound(format!("slot `{name}`")))
+    };
+    Ok(match request {
+        SlotRequest::Stats(name) => {
+            let slot = named(&name)?;
+            Plan::deliver(move |id| ToPlugins::LocalStats(id, slot))
+        }
+        SlotRequest::CanaryStats(name) => {
+            let slot = named(&name)?;
+            Plan::deliver(move |id| ToPlugins::ClusterStats(id, slot)).at(Target::SYSTEM)
+        }
+        SlotRequest::Decisions(name, limit) => {
+            let slot = named(&name)?;
+            Plan::deliver(move |id| Message::ListSlotDecisions(id, slot, size(limit)))
+        }
+        SlotRequest::Remove(name) => Plan::propose(SYSTEM, SystemCommand::RemoveSlot(name)),
     })
 }
 

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use quorate_ledger::ShardCommand;
-use quorate_types::RequestError;
+use quorate_types::query::Consistency;
 use quorate_types::worker::{WorkerCallId, WorkerRequest};
+use quorate_types::{GroupId, RequestError};
 
 use super::plan::{Plan, Planned};
 use super::tasks::shard_of;
 use crate::context::Ctx;
-use crate::message::{CallReport, OutputRequest, Target, ToAgents, ToLeader};
+use crate::message::{CallReport, Message, OutputRequest, Target, ToAgents, ToLeader};
 
 pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
     let output = |task, request| {
@@ -32,6 +33,20 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
         }
         WorkerRequest::CallOutput { call, part, is_last } => {
             report(call, CallReport::Output { part, is_last })
+        }
+        WorkerRequest::CallResponse { call, head, part, is_last } => {
+            report(call, CallReport::Response { head, part, is_last })
+        }
+        WorkerRequest::Metrics(agent, incarnation, metrics) => {
+            let worker = (agent, incarnation);
+            let plan = Plan::deliver(move |id| Message::MetricsReported(Some(id), worker, metrics));
+            // This node may not have applied the registration yet.
+            let is_known = cx.view.agent(agent).is_some_and(|it| it.incarnation >= incarnation);
+            Ok(if is_known {
+                plan
+            } else {
+                plan.after(Consistency::Linearizable, [GroupId::SYSTEM])
+            })
         }
         WorkerRequest::DeferCall { call, delay_ms, reason } => {
             report(call, CallReport::Defer { delay: Duration::from_millis(delay_ms), reason })

@@ -227,6 +227,8 @@ impl Mailboxes {
             broadcast: swarm
                 .clone()
                 .map(|swarm| BroadcastInfo { swarm, wants_reply: *wants_reply }),
+            hints: None,
+            http: None,
         };
         self.last_call += 1;
         let (call, recipient) = (CallId(CALL_MARK | self.last_call), (agent.id, agent.incarnation));
@@ -290,6 +292,7 @@ impl Mailboxes {
                 return;
             }
             (CallUpdate::Delayed, _) => unreachable!("only a routed call is reported as delayed"),
+            (CallUpdate::Head(_), _) => unreachable!("a message is never an HTTP request"),
             (CallUpdate::Failed(message) | CallUpdate::Faulted { message, .. }, _) => {
                 MemberOutcome::Failed(message)
             }

@@ -193,6 +193,8 @@ commands! {
         RotateSecret(step: RotationStep) = 33, FEATURE_LEVEL_ROTATION;
         /// Replaces the ciphertexts of secrets, skipping those that have changed meanwhile.
         ReencryptSecrets(values: Vec<Reencrypted>) = 34, FEATURE_LEVEL_ROTATION;
+        /// Removes a scoped policy slot with its history.
+        RemoveSlot(slot: String) = 35, FEATURE_LEVEL_ROUTING;
     } applied as SystemOperation {}
 
     /// A change to the tasks, leases or keys of one shard.
@@ -349,6 +351,13 @@ commands! {
         /// Moves a namespace's timers forward, by at most this many milliseconds and no further than
         /// the first of them. Returns `Outcome::TimeSkipped`.
         SkipTime(namespace: String, ms: u64) = 137 in Alone, FEATURE_LEVEL_REPLAY;
+        /// Replaces the epochs of all scoped policies with those of the system state machine.
+        AdoptScopes {
+            /// The system group's index at which they were read. The shard ignores an older read.
+            from: Index,
+            /// The scoped slots that have an active policy.
+            slots: Vec<PolicyAdoption>,
+        } = 138 in Alone, FEATURE_LEVEL_ROUTING;
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),

@@ -84,6 +84,10 @@ impl Shard {
                 events.extend(self.epochs.adopt_policy(at.index, self.group, adoption));
                 Ok(Outcome::Done)
             }
+            ShardOperation::AdoptScopes { from, slots } => {
+                events.extend(self.epochs.adopt_scopes(at.index, self.group, from, slots));
+                Ok(Outcome::Done)
+            }
 
             ShardOperation::WriteJournal(write) => journals.write(cx, write, Notes::Refused),
             ShardOperation::WriteWithNotes(write) => journals.write(cx, write, Notes::Accepted),

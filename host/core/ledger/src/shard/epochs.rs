@@ -9,8 +9,10 @@ use std::cmp::Ordering;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use quorate_types::policy_slot::{PolicyKind, PolicyScope, PolicySlotName, is_scoped};
 use quorate_types::{
     AgentId, EventKind, Faults, GroupId, Incarnation, Index, PolicyEpoch, RequestError,
+    Requirements,
 };
 
 use crate::command::{AdoptedStatus, AgentAdoption, PolicyAdoption, SLOT_BALANCER};
@@ -86,12 +88,20 @@ fn count_hash(decided: &EpochCount) -> RecordHash {
     RecordHash::of("decided", decided)
 }
 
+/// The scope of a scoped balancer's slot.
+fn balancer_scope(slot: &str) -> Option<PolicyScope> {
+    let parsed = PolicySlotName::parse(slot).filter(|_parsed| is_scoped(slot))?;
+    (parsed.kind == PolicyKind::Balancer).then_some(parsed.scope)
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Epochs {
     /// The system group's index at which agents were last adopted.
     adopted_from: Index,
     agents: OrdMap<AgentId, AdoptedAgent>,
     policies: OrdMap<String, AdoptedPolicy>,
+    /// The scoped balancers among `policies`, by precedence.
+    scopes: OrdMap<PolicyScope, PolicyEpoch>,
     /// The number of assignments under each recent epoch of the balancer.
     decided: OrdMap<PolicyEpoch, EpochCount>,
     sum: SetHash,
@@ -129,9 +139,26 @@ impl Epochs {
         self.policies.get(slot).map_or(PolicyEpoch(0), |adopted| adopted.epoch)
     }
 
-    /// Returns whether `epoch` is the adopted balancer epoch, the only one that may assign tasks.
+    /// Returns whether `epoch` is the adopted epoch of the cluster's balancer.
     pub(crate) fn assigns_under(&self, epoch: PolicyEpoch, faults: &Faults) -> bool {
         epoch == self.adopted_epoch(SLOT_BALANCER) || faults.injected().epoch_ignored
+    }
+
+    /// The adopted epoch of the balancer that serves this work.
+    pub(crate) fn epoch_for(&self, wanted: &Requirements) -> PolicyEpoch {
+        let scoped = self.scopes.iter().find(|(scope, _epoch)| scope.covers(wanted));
+        scoped.map_or_else(|| self.adopted_epoch(SLOT_BALANCER), |(_scope, epoch)| *epoch)
+    }
+
+    /// The scoped balancers with their epochs, by precedence.
+    pub(crate) fn scopes(&self) -> impl Iterator<Item = (&PolicyScope, PolicyEpoch)> {
+        self.scopes.iter().map(|(scope, epoch)| (scope, *epoch))
+    }
+
+    /// The scoped slots of both kinds with their epochs, by name.
+    pub(crate) fn scoped_epochs(&self) -> impl Iterator<Item = (&String, PolicyEpoch)> {
+        let scoped = self.policies.values().filter(|adopted| is_scoped(&adopted.slot));
+        scoped.map(|adopted| (&adopted.slot, adopted.epoch))
     }
 
     /// The index at which `epoch` was adopted, if it is the current one.
@@ -238,6 +265,38 @@ impl Epochs {
         Some(EventKind::Policy { slot, name, epoch, step: "adopted".to_owned(), group })
     }
 
+    /// Replaces the epochs of all scoped slots, unless `from` is older than the last adoption.
+    pub(super) fn adopt_scopes(
+        &mut self,
+        index: Index,
+        group: GroupId,
+        from: Index,
+        slots: Vec<PolicyAdoption>,
+    ) -> Vec<EventKind> {
+        if !self.advance_to(from) {
+            return Vec::new();
+        }
+
+        let has_ended = |slot: &String| slots.iter().all(|adoption| adoption.slot != *slot);
+        let ended = self.scoped_epochs().filter(|(slot, _epoch)| has_ended(slot));
+        let ended: Vec<_> = ended.map(|(slot, epoch)| (slot.clone(), epoch)).collect();
+        let mut events = Vec::new();
+        for (slot, epoch) in ended {
+            if let Some(before) = self.policies.remove(&slot) {
+                self.sum.remove(policy_hash(&before));
+            }
+            if let Some(scope) = balancer_scope(&slot) {
+                self.scopes.remove(&scope);
+            }
+            let step = "dropped".to_owned();
+            events.push(EventKind::Policy { slot, name: String::new(), epoch, step, group });
+        }
+
+        let adopted = slots.into_iter().filter_map(|one| self.adopt_policy(index, group, one));
+        events.extend(adopted);
+        events
+    }
+
     pub(super) fn count_grants(&mut self, agent: AgentId, leases: u64) {
         if let Some(adopted) = self.agents.get(&agent).copied() {
             self.store_agent(AdoptedAgent { given: adopted.given + leases, ..adopted });
@@ -276,6 +335,9 @@ impl Epochs {
     }
 
     pub(super) fn store_policy(&mut self, adopted: AdoptedPolicy) {
+        if let Some(scope) = balancer_scope(&adopted.slot) {
+            self.scopes.insert(scope, adopted.epoch);
+        }
         self.sum.add(policy_hash(&adopted));
         if let Some(before) = self.policies.insert(adopted.slot.clone(), adopted) {
             self.sum.remove(policy_hash(&before));

@@ -166,9 +166,13 @@ impl Spec {
         self.own_labels().chain(key).map(|(name, value)| (T::from(name), T::from(value))).collect()
     }
 
+    /// The labels without the fairness key, ordered by name.
+    pub(crate) fn label_list(&self) -> &[(Box<str>, Box<str>)] {
+        self.extras.as_ref().map_or(&[], |extras| &extras.labels)
+    }
+
     fn own_labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        let labels = self.extras.iter().flat_map(|extras| extras.labels.iter());
-        labels.map(|(name, value)| (&**name, &**value))
+        self.label_list().iter().map(|(name, value)| (&**name, &**value))
     }
 
     pub(crate) fn fairness_key(&self) -> Option<&str> {

@@ -122,6 +122,7 @@ impl System {
             SystemOperation::RevertPolicy(revert) => {
                 self.slots.revert(cx, revert, council, deployments, hosts)
             }
+            SystemOperation::RemoveSlot(slot) => self.slots.remove(cx, &slot),
             SystemOperation::ChangeRegistry(change) => self.change_registry(cx, change),
             SystemOperation::Deployment(command) => self.change_deployments(cx, command),
 
@@ -156,14 +157,15 @@ impl System {
         if cx.level >= FEATURE_LEVEL_WORKERS {
             self.tables.deployments.check_replica(&registration)?;
         }
-        let Registration { spec, standby_for, plugin, options } = registration;
+        let Registration { spec, standby_for, plugin, options, profile } = registration;
         check_agent(&spec)?;
         check_options(&options)?;
+        profile.check()?;
         plugin.as_deref().map_or(Ok(()), |plugin| check_name("plugin", plugin))?;
         Hosts { nodes: &self.nodes, members: self.membership.list() }.check_host(&spec)?;
 
         let options = self.tables.swarms.with_joined(&self.agents, &spec, options)?;
-        self.agents.register(cx, Registration { spec, standby_for, plugin, options })
+        self.agents.register(cx, Registration { spec, standby_for, plugin, options, profile })
     }
 
     fn change_registry(&mut self, cx: &mut Ctx<'_>, change: RegistryChange) -> StepResult {

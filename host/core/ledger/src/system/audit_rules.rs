@@ -37,6 +37,7 @@ pub(super) fn audit_note(
                 format!("epoch {} of slot {}: {}", revert.epoch, revert.slot, revert.reason);
             ("take policy back", subject)
         }
+        SystemOperation::RemoveSlot(slot) => ("remove policy", format!("slot {slot}")),
         SystemOperation::ChangeRegistry(RegistryChange::Trust(publisher)) => {
             ("trust publisher", format!("{} ({})", publisher.name, publisher.key))
         }

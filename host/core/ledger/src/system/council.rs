@@ -10,7 +10,8 @@ use std::sync::Arc;
 use quorate_signing::decision::Decision;
 use quorate_signing::members::{Genesis, Members};
 use quorate_types::council::{ApplyDecision, FollowedCouncil};
-use quorate_types::{PolicyEpoch, RequestError, cbor};
+use quorate_types::policy_slot::{PolicyKind, is_scoped};
+use quorate_types::{Digest, PolicyEpoch, RequestError, cbor};
 
 use super::records::{Policy, has_default};
 use super::table::{Item, Stored, Table};
@@ -62,8 +63,14 @@ impl Council {
             // The native default is part of every binary, so it is always allowed.
             return Ok(());
         }
-        let pin = self.members().and_then(|members| members.pins().get(slot));
-        let Some(pin) = pin.filter(|pin| !pin.allows(*digest, config)) else {
+        if is_scoped(slot) && *digest == Digest::default() {
+            return Ok(());
+        }
+
+        // The pin of the cluster's slot covers every scope, or a scope would be a way around it.
+        let names = PolicyKind::of_slot(slot).map(PolicyKind::name).into_iter().chain([&**slot]);
+        let mut pins = names.filter_map(|name| self.members()?.pins().get(name));
+        let Some(pin) = pins.find(|pin| !pin.allows(*digest, config)) else {
             return Ok(());
         };
         let pinned = pin.component.unwrap_or_default().short();

@@ -17,6 +17,7 @@ use quorate_types::member::check_labels;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, Version, agent_slot};
 use quorate_types::queue::ScopedName;
 use quorate_types::restriction::Restriction;
+use quorate_types::routing::{WEIGHT_MAX, check_agent_labels};
 use quorate_types::secret::check_variables;
 use quorate_types::swarm::check_swarms;
 use quorate_types::text::clipped;
@@ -44,7 +45,6 @@ const DEPLOYMENTS_MAX: usize = 2048;
 const TOTAL_REPLICAS_MAX: u32 = 32_768;
 /// Leaves space for a replica's number within an agent's name.
 const NAME_BYTES_MAX: usize = 120;
-const WEIGHT_MAX: u32 = 1_000_000;
 /// Grants, and HTTP hosts, of one deployment.
 const LIST_MAX: usize = 64;
 /// A record holds up to one report from each of 256 nodes.
@@ -98,6 +98,7 @@ pub fn check_deployment(id: &DeploymentName, spec: &DeploymentSpec) -> Result<()
     grants.into_iter().try_for_each(|grant| check_name("a grant", grant))?;
     spec.http.iter().try_for_each(|host| check_name("an HTTP host", host))?;
     check_labels(&spec.on).map_err(RequestError::Invalid)?;
+    check_agent_labels(&spec.labels)?;
     check_variables(&spec.env, &spec.secrets)?;
     check_swarms(&spec.swarms)
 }

@@ -10,7 +10,9 @@ use quorate_types::deployment::{DeploymentName, DeploymentSpec, NodeReport};
 use quorate_types::error::legacy;
 use quorate_types::feature_level::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::plugin::Version;
+use quorate_types::policy_slot::{PolicyKind, is_scoped};
 use quorate_types::recovery::Loss;
+use quorate_types::routing::AgentProfile;
 use quorate_types::secret::EncryptedSecret;
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, Incarnation, Index, NodeId, PolicyEpoch, Time,
@@ -74,13 +76,17 @@ pub struct Agent {
     /// The optional parts of the registration.
     #[serde(default, skip_serializing_if = "AgentOptions::is_default")]
     pub options: AgentOptions,
+    /// The routing inputs from the registration. A replica has those of its deployment instead.
+    #[serde(default, skip_serializing_if = "AgentProfile::is_default")]
+    pub profile: AgentProfile,
 }
 
 canonical!(AgentOptions { calls, queues, deployment, swarms });
 
 impl Canonical for Agent {
     fn write(&self, out: &mut HashWriter) {
-        let Self { id, incarnation, spec, retired, down, role, plugin, ended, options } = self;
+        let Self { id, incarnation, spec, retired, down, role, plugin, ended, options, profile } =
+            self;
         (*id, *incarnation).write(out);
         spec.write(out);
         retired.write(out);
@@ -94,6 +100,12 @@ impl Canonical for Agent {
         if !options.is_default() {
             "options".write(out);
             options.write(out);
+        }
+        // And for the profile below feature level 26.
+        if !profile.is_default() {
+            "profile".write(out);
+            profile.labels.write(out);
+            (profile.weight, profile.passthrough).write(out);
         }
     }
 }
@@ -197,11 +209,17 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// The policy of an empty slot: the native default, which has no component.
+    /// The policy of an empty slot: the native default, which has no component. In a scoped slot,
+    /// it stands for the policy of the enclosing scope.
     pub(crate) fn native(slot: &str) -> Self {
+        let name = match slot {
+            SLOT_FAILURE => "standard",
+            scoped if is_scoped(scoped) => "inherited",
+            _other => "default",
+        };
         Self {
             slot: slot.to_owned(),
-            name: if slot == SLOT_FAILURE { "standard" } else { "default" }.to_owned(),
+            name: name.to_owned(),
             digest: Digest::default(),
             world: String::new(),
             config: Bytes::new(),
@@ -212,12 +230,13 @@ impl Policy {
 }
 
 pub(super) fn is_failure_slot(slot: &str, level: u32) -> bool {
-    slot == SLOT_FAILURE && level >= FEATURE_LEVEL_FAILURE_HANDLING
+    PolicyKind::of_slot(slot) == Some(PolicyKind::Failure)
+        && level >= FEATURE_LEVEL_FAILURE_HANDLING
 }
 
 /// Whether every binary has a native default for the slot. An agent's slot has none.
 pub(super) fn has_default(slot: &str, level: u32) -> bool {
-    slot == SLOT_BALANCER || is_failure_slot(slot, level)
+    slot == SLOT_BALANCER || is_scoped(slot) || is_failure_slot(slot, level)
 }
 
 canonical!(Node { id, incarnation, name, api, boot, down });

@@ -6,6 +6,7 @@
 //! index and a new leader can continue. Epochs are never reused: a restored policy gets a new one.
 
 mod history;
+mod scopes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use imbl::OrdMap;
 
 use quorate_types::feature_level::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_STAGE_AUDIT};
 use quorate_types::plugin::PluginOrigin;
+use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
 use quorate_types::rollout::{Plan, RolloutEvent, Step};
 use quorate_types::{EventKind, GroupId, PolicyEpoch, RequestError};
 
@@ -84,6 +86,8 @@ impl Slots {
             return Err(RequestError::Invalid(format!("all {limit} policy slots are in use")));
         }
 
+        self.check_scope_count(&slot)?;
+
         let epoch = PolicyEpoch(self.last_epoch(&slot).0 + 1);
         let policy = Policy { slot, name, digest, world, config, epoch, index: cx.at.index };
         council.check_pinned(&policy, cx.level)?;
@@ -98,7 +102,14 @@ impl Slots {
         same.then_some(Outcome::Activated(current.epoch, current.index))
     }
 
+    /// All scopes of one kind of policy share their epochs, so an epoch names one version.
     fn last_epoch(&self, slot: &str) -> PolicyEpoch {
+        let Some(kind) = PolicyKind::of_slot(slot) else { return self.own_last_epoch(slot) };
+        let scoped = self.scoped_histories(kind).map(|history| history.last_epoch);
+        scoped.fold(self.own_last_epoch(kind.name()), PolicyEpoch::max)
+    }
+
+    fn own_last_epoch(&self, slot: &str) -> PolicyEpoch {
         let current = self.policies.get(slot).map_or(PolicyEpoch(0), |policy| policy.epoch);
         current.max(self.rollouts.get(slot).map_or(PolicyEpoch(0), |history| history.last_epoch))
     }
@@ -207,7 +218,7 @@ impl Slots {
                 "`{}` is still soaking in slot `{}`; wait, or run: quorate policy promote{}",
                 rollout.policy.name,
                 history.slot,
-                if is_failure_slot { " --slot failure" } else { "" }
+                PolicySlotName::parse(&history.slot).map(|slot| slot.flags()).unwrap_or_default()
             )));
         }
 
@@ -354,6 +365,8 @@ impl Slots {
             cx.events.push(history.record(cx.at, RolloutEvent::Withdrawn, &rollout.policy, reason));
             self.store_history(history, cx.level);
         }
+
+        self.revert_disallowed_scopes(cx, council);
     }
 
     fn activate_rollout(&mut self, cx: &mut Ctx<'_>, history: &mut SlotHistory, council: &Council) {

@@ -62,7 +62,7 @@ fn random_command(rng: &mut Rng, ledger: &Ledger) -> SystemCommand {
             let (calls, queues) = (rng.below(2) == 0, queues.into_iter().collect());
             let options = AgentOptions { calls, queues, ..AgentOptions::default() };
             let standby_for = (rng.below(8) == 0).then(|| format!("w{}", rng.below(300)));
-            SystemCommand::Register(Registration { spec, standby_for, plugin: None, options })
+            SystemCommand::Register(Registration { standby_for, options, ..spec.into() })
         }
     }
 }

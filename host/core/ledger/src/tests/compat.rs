@@ -90,7 +90,12 @@ fn system_commands() -> Samples<SystemCommand> {
             replaces: encrypted_secret().without_ciphertext(),
             value: encrypted_secret(),
         }]),
+        "remove-slot" => RemoveSlot("balancer/capability=llm".into()),
         "register" => Register(registration()),
+        "register-with-profile" => Register(quorate_types::agent::Registration {
+            profile: quorate_types::routing::AgentProfile::new([("zone".into(), "a".into())].into(), Some(3), true),
+            ..registration()
+        }),
         "register-with-options" => Register(quorate_types::agent::Registration {
             options: agent_options(),
             ..registration()
@@ -219,6 +224,12 @@ fn shard_commands() -> Samples<ShardCommand> {
         "adopt-policy" => AdoptPolicy(PolicyAdoption {
             slot: "balancer".into(), epoch: EPOCH, name: "fewest".into(),
         }),
+        "adopt-scopes" => AdoptScopes {
+            from: INDEX,
+            slots: vec![PolicyAdoption {
+                slot: "balancer/capability=llm".into(), epoch: EPOCH, name: "fewest".into(),
+            }],
+        },
         "sweep" => Sweep,
         "kv" => Kv(vec![kv_request(), anonymous]),
         "kv-expire" => KvExpire(vec![lease()]),

@@ -368,7 +368,7 @@ impl Cluster {
             Effect::LinkChanged(node) => self.hash(&node.0.to_le_bytes()),
             Effect::Relay { node, via } => _ = self.relays.insert((by, node), via),
             Effect::WeightChanged(agent) => self.hash(&agent.0.to_le_bytes()),
-            Effect::ReadingChanged { agent, node } => {
+            Effect::ReadingChanged { agent, node } | Effect::MetricsChanged { agent, node } => {
                 self.hash(&agent.0.to_le_bytes());
                 self.hash(&node.0.to_le_bytes());
             }

@@ -279,6 +279,7 @@ fn relayed_newer_presence_refutes_suspicion() {
             | Effect::LinkChanged(_)
             | Effect::Relay { .. }
             | Effect::WeightChanged(_)
+            | Effect::MetricsChanged { .. }
             | Effect::ReadingChanged { .. } => None,
         })
         .collect();
@@ -305,6 +306,7 @@ fn digest_replies_are_rate_limited() {
         | Effect::LinkChanged(_)
         | Effect::Relay { .. }
         | Effect::WeightChanged(_)
+        | Effect::MetricsChanged { .. }
         | Effect::ReadingChanged { .. } => 0,
     };
     let sent: usize = effects(&mut core).into_iter().map(bytes).sum();

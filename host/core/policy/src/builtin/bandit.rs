@@ -83,7 +83,9 @@ impl Row for Arm {
             | Feature::LatencyUs
             | Feature::SuccessPpm
             | Feature::Weight
-            | Feature::Local => {}
+            | Feature::Local
+            | Feature::Id
+            | Feature::TotalInFlight => {}
         }
     }
 }
@@ -250,7 +252,7 @@ mod tests {
     }
 
     fn end(policy: &mut Bandit, slot: Slot, outcome: Outcome) {
-        policy.observe(&[Observation { slot, latency_us: 10_000, outcome }]).unwrap();
+        policy.observe(&[Observation::new(slot, 10_000, outcome)]).unwrap();
     }
 
     fn settle(policy: &mut Bandit, slots: Slot) {

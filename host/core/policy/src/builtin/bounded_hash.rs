@@ -18,18 +18,17 @@ const LOAD_FACTOR_MAX: u64 = 10_000;
 const IN_FLIGHT_MAX: u64 = 65_535;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct InFlight(u64);
+struct Endpoint {
+    in_flight: u64,
+    id: u64,
+}
 
-impl Row for InFlight {
+impl Row for Endpoint {
     fn set(&mut self, feature: Feature, value: i64) {
-        match feature {
-            Feature::InFlight => self.0 = u64::try_from(value).unwrap_or(0).min(IN_FLIGHT_MAX),
-            Feature::Load
-            | Feature::LatencyUs
-            | Feature::SuccessPpm
-            | Feature::Weight
-            | Feature::Capacity
-            | Feature::Local => {}
+        if feature == Feature::Id {
+            self.id = value.cast_unsigned();
+        } else if feature == Feature::InFlight {
+            self.in_flight = u64::try_from(value).unwrap_or(0).min(IN_FLIGHT_MAX);
         }
     }
 }
@@ -50,9 +49,9 @@ impl Position {
         Self { arc: ((hash >> 32) * ARCS) >> 32, offset: hash & 0xffff_ffff }
     }
 
-    /// Returns the distance in arcs to the slot's next point, and the point's offset in its arc.
-    fn next_point(self, slot: Slot) -> (u64, u64) {
-        let point = |arc: u64| hash((arc << 32) + u64::from(slot)) >> 32;
+    /// Returns the distance in arcs to the endpoint's next point, and the point's offset in its arc.
+    fn next_point(self, id: u64) -> (u64, u64) {
+        let point = |arc: u64| hash((arc << 32) ^ id) >> 32;
         let here = point(self.arc);
         if here >= self.offset { (0, here) } else { (1, point((self.arc + 1) % ARCS)) }
     }
@@ -62,7 +61,7 @@ impl Position {
 #[derive(Debug)]
 pub struct BoundedHash {
     descriptor: Descriptor,
-    table: EndpointTable<InFlight>,
+    table: EndpointTable<Endpoint>,
     load_factor: u64,
     applied: u64,
 }
@@ -78,7 +77,8 @@ impl BoundedHash {
             return Err(wrong_length());
         }
         // Batching is disabled, because each pick has its own key.
-        let descriptor = descriptor("bounded-hash", STATE_SCHEMA, &[Feature::InFlight]);
+        let descriptor =
+            descriptor("bounded-hash", STATE_SCHEMA, &[Feature::InFlight, Feature::Id]);
         let descriptor = Descriptor { batch_max: 1, ..descriptor };
         let applied = prior.map_or(0, |prior| prior.applied);
         Ok(Self { descriptor, table: EndpointTable::default(), load_factor, applied })
@@ -86,13 +86,13 @@ impl BoundedHash {
 
     /// The in-flight limit per slot, counting the next pick. `slots` must not be zero.
     fn load_bound(&self, slots: u64) -> u64 {
-        let total: u64 = self.table.rows().iter().map(|(_, in_flight)| in_flight.0).sum();
+        let total: u64 = self.table.rows().iter().map(|(_, row)| row.in_flight).sum();
         (self.load_factor * (total + 1)).div_ceil(100 * slots)
     }
 }
 
 impl Balancer for BoundedHash {
-    delegate_to_table!(|_| InFlight::default());
+    delegate_to_table!(|_| Endpoint::default());
 
     fn pick(&mut self, key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
         let rows = self.table.rows();
@@ -101,11 +101,11 @@ impl Balancer for BoundedHash {
         }
         let load_bound = self.load_bound(u64::try_from(rows.len()).unwrap_or(u64::MAX));
         let position = Position::of_key(key);
-        let below_bound = rows.iter().filter(|(_, in_flight)| in_flight.0 < load_bound);
-        let nearest = below_bound.min_by_key(|(slot, _)| position.next_point(*slot));
+        let below_bound = rows.iter().filter(|(_, row)| row.in_flight < load_bound);
+        let nearest = below_bound.min_by_key(|(_, row)| position.next_point(row.id));
         let Some((slot, _)) = nearest.copied() else { return Ok(None) };
-        if let Some(in_flight) = self.table.get_mut(slot) {
-            in_flight.0 = (in_flight.0 + 1).min(IN_FLIGHT_MAX);
+        if let Some(row) = self.table.get_mut(slot) {
+            row.in_flight = (row.in_flight + 1).min(IN_FLIGHT_MAX);
         }
         Ok(Some(slot))
     }
@@ -113,8 +113,8 @@ impl Balancer for BoundedHash {
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
         self.applied = add_applied(self.applied, ended.len());
         for end in ended {
-            if let Some(in_flight) = self.table.get_mut(end.slot) {
-                in_flight.0 = in_flight.0.saturating_sub(1);
+            if let Some(row) = self.table.get_mut(end.slot) {
+                row.in_flight = row.in_flight.saturating_sub(1);
             }
         }
         Ok(())
@@ -132,15 +132,29 @@ mod tests {
 
     fn pool(slots: &[Slot]) -> BoundedHash {
         let mut policy = BoundedHash::open(&Config::default(), None).unwrap();
-        policy.replace(1, slots, &vec![0; slots.len()]).unwrap();
+        policy.replace(1, slots, &idle(slots)).unwrap();
         policy
+    }
+
+    /// The columns of idle endpoints whose ids equal their slots.
+    fn idle(slots: &[Slot]) -> Vec<i64> {
+        slots.iter().map(|_slot| 0).chain(slots.iter().copied().map(i64::from)).collect()
+    }
+
+    #[test]
+    fn key_follows_the_id_and_not_the_slot() {
+        let before = homes(&mut pool(&[0, 1, 2]), 100);
+        let mut other = pool(&[]);
+        other.replace(2, &[7, 8, 9], &[0, 0, 0, 2, 1, 0]).unwrap();
+        let ids: Vec<Slot> = homes(&mut other, 100).iter().map(|slot| 9 - slot).collect();
+        assert_eq!(ids, before);
     }
 
     /// Returns each key's slot in an idle pool.
     fn homes(policy: &mut BoundedHash, keys: u64) -> Vec<Slot> {
         let mut home = |key| {
             let slot = policy.pick(key, 1).unwrap().unwrap();
-            let ended = Observation { slot, latency_us: 0, outcome: Outcome::Ok };
+            let ended = Observation::new(slot, 0, Outcome::Ok);
             policy.observe(&[ended]).unwrap();
             slot
         };
@@ -162,7 +176,7 @@ mod tests {
     fn removing_slot_moves_only_its_keys() {
         let mut policy = pool(&[0, 1, 2, 3, 4, 5, 6, 7]);
         let before = homes(&mut policy, 4_000);
-        policy.replace(2, &[0, 1, 2, 4, 5, 6, 7], &[0; 7]).unwrap();
+        policy.replace(2, &[0, 1, 2, 4, 5, 6, 7], &idle(&[0, 1, 2, 4, 5, 6, 7])).unwrap();
         let without = homes(&mut policy, 4_000);
         let mut heirs = [0; 8];
         for (old, new) in before.iter().zip(&without) {
@@ -173,7 +187,7 @@ mod tests {
             }
         }
         assert!(heirs.iter().filter(|keys| **keys > 20).count() == 7, "all inherit: {heirs:?}");
-        policy.replace(3, &[0, 1, 2, 3, 4, 5, 6, 7], &[0; 8]).unwrap();
+        policy.replace(3, &[0, 1, 2, 3, 4, 5, 6, 7], &idle(&[0, 1, 2, 3, 4, 5, 6, 7])).unwrap();
         assert_eq!(homes(&mut policy, 4_000), before);
     }
 
@@ -198,7 +212,7 @@ mod tests {
     fn some_slot_is_always_below_bound() {
         let config = Config::parse(br#"{"load-factor": 100}"#, &["load-factor"]).unwrap();
         let mut policy = BoundedHash::open(&config, None).unwrap();
-        policy.replace(1, &[0, 1, 2], &[i64::MAX, i64::MAX, 5]).unwrap();
+        policy.replace(1, &[0, 1, 2], &[i64::MAX, i64::MAX, 5, 0, 1, 2]).unwrap();
         assert_eq!(policy.pick(0, 1), Ok(Some(2)));
         policy.patch(Feature::InFlight, &[2], &[i64::MAX]).unwrap();
         assert!(matches!(policy.pick(0, 1), Ok(Some(0..=2))), "all are full alike");

@@ -100,7 +100,7 @@ mod tests {
                 let slot = policy.pick(key, 1).unwrap().unwrap();
                 times[usize::try_from(slot).unwrap()] += 1;
                 let outcome = crate::balancer::Outcome::Ok;
-                policy.observe(&[Observation { slot, latency_us: 5, outcome }]).unwrap();
+                policy.observe(&[Observation::new(slot, 5, outcome)]).unwrap();
             }
             let even = 10_000 / slots;
             assert!(times.iter().all(|count| count.abs_diff(even) < 150), "{times:?}");

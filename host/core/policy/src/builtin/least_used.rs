@@ -17,7 +17,9 @@ impl Row for i64 {
             | Feature::SuccessPpm
             | Feature::Weight
             | Feature::Capacity
-            | Feature::Local => {}
+            | Feature::Local
+            | Feature::Id
+            | Feature::TotalInFlight => {}
         }
     }
 }
@@ -95,7 +97,7 @@ mod tests {
         let mut policy = LeastUsed::open(None).unwrap();
         policy.replace(1, &[0, 1], &[0, 0]).unwrap();
         assert_eq!(policy.pick(0, 1), Ok(Some(0)));
-        let ended = Observation { slot: 0, latency_us: 0, outcome: Outcome::Unused };
+        let ended = Observation::new(0, 0, Outcome::Unused);
         policy.observe(&[ended]).unwrap();
         assert_eq!(policy.pick(0, 1), Ok(Some(0)));
         policy.patch(Feature::InFlight, &[0, 1], &[1, 0]).unwrap();

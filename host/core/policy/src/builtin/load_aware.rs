@@ -34,7 +34,11 @@ impl Row for LoadRow {
             Feature::LatencyUs => self.latency_us = value.clamp(0, LATENCY_US_MAX),
             Feature::SuccessPpm => self.success_ppm = value.clamp(0, ONE_PPM),
             Feature::Capacity => self.capacity = value.clamp(1, CAPACITY_MAX),
-            Feature::InFlight | Feature::Weight | Feature::Local => {}
+            Feature::InFlight
+            | Feature::Weight
+            | Feature::Local
+            | Feature::Id
+            | Feature::TotalInFlight => {}
         }
     }
 }

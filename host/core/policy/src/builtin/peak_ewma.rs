@@ -244,6 +244,7 @@ impl Row for Estimate {
             }
             Feature::Capacity => self.capacity = u64::try_from(value).unwrap_or(0),
             Feature::Local => self.is_local = value == 1,
+            Feature::Id | Feature::TotalInFlight => {}
             Feature::Load | Feature::LatencyUs | Feature::SuccessPpm | Feature::Weight => {}
         }
     }

@@ -31,7 +31,9 @@ impl Row for PrequalRow {
             | Feature::SuccessPpm
             | Feature::Weight
             | Feature::Capacity
-            | Feature::Local => {}
+            | Feature::Local
+            | Feature::Id
+            | Feature::TotalInFlight => {}
         }
     }
 }

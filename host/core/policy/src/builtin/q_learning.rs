@@ -55,7 +55,12 @@ impl Row for QRow {
             Feature::Load => self.load = value.min(LOAD_MAX),
             Feature::SuccessPpm => self.success_ppm = value.min(SUCCESS_PPM_MAX),
             Feature::LatencyUs => self.latency_us = value.min(LATENCY_US_MAX),
-            Feature::InFlight | Feature::Weight | Feature::Capacity | Feature::Local => {}
+            Feature::InFlight
+            | Feature::Weight
+            | Feature::Capacity
+            | Feature::Local
+            | Feature::Id
+            | Feature::TotalInFlight => {}
         }
     }
 }
@@ -210,7 +215,7 @@ mod tests {
     }
 
     fn end(policy: &mut QLearning, slot: Slot, latency_us: u64, outcome: Outcome) {
-        policy.observe(&[Observation { slot, latency_us, outcome }]).unwrap();
+        policy.observe(&[Observation::new(slot, latency_us, outcome)]).unwrap();
     }
 
     /// Runs `picks` picks in which slots from `bad` on fail. Returns the number of failures.

@@ -162,7 +162,7 @@ mod tests {
     }
 
     fn end(policy: &mut Softmax, slot: Slot, latency_us: u64, outcome: Outcome) {
-        policy.observe(&[Observation { slot, latency_us, outcome }]).unwrap();
+        policy.observe(&[Observation::new(slot, latency_us, outcome)]).unwrap();
     }
 
     fn shares(policy: &mut Softmax) -> [usize; 2] {

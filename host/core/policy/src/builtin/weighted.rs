@@ -28,7 +28,9 @@ impl Row for WeightedRow {
             | Feature::LatencyUs
             | Feature::SuccessPpm
             | Feature::Capacity
-            | Feature::Local => {}
+            | Feature::Local
+            | Feature::Id
+            | Feature::TotalInFlight => {}
         }
     }
 }

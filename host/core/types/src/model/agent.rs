@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::feature_level::FEATURE_LEVEL_ROUTING;
 use crate::id::{AgentId, Incarnation, Index, NodeId};
 use crate::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
+use crate::routing::AgentProfile;
 use crate::time::Time;
 use crate::view::AgentView;
 
@@ -63,12 +65,26 @@ pub struct Requirements {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "elsewhere")]
     pub excluded_nodes: Vec<NodeId>,
+    /// Whether the agent must take HTTP requests. Only a call can require this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passthrough: bool,
+}
+
+impl Requirements {
+    /// Requires these capabilities in this namespace, and nothing else.
+    pub fn new(namespace: &str, capabilities: &[String]) -> Self {
+        let capabilities = capabilities.iter().cloned().collect();
+        Self { namespace: namespace.to_owned(), capabilities, ..Self::default() }
+    }
 }
 
 impl std::fmt::Display for Requirements {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { namespace, capabilities, excluded_nodes } = self;
+        let Self { namespace, capabilities, excluded_nodes, passthrough } = self;
         write!(f, "[{}] in namespace `{namespace}`", capabilities.names().join(", "))?;
+        if *passthrough {
+            f.write_str(", for HTTP")?;
+        }
         for (index, node) in excluded_nodes.iter().enumerate() {
             write!(f, "{}{node}", if index == 0 { ", at another node than " } else { ", " })?;
         }
@@ -143,12 +159,17 @@ pub struct Registration {
     /// The optional parts.
     #[serde(default, skip_serializing_if = "AgentOptions::is_default")]
     pub options: AgentOptions,
+    /// The labels, the weight, and whether the agent takes HTTP requests.
+    #[serde(default, skip_serializing_if = "AgentProfile::is_default")]
+    pub profile: AgentProfile,
 }
 
 impl Registration {
     /// The feature level from which every member can decode the registration.
     pub fn level(&self) -> u32 {
-        if !self.options.swarms.is_empty() {
+        if !self.profile.is_default() {
+            FEATURE_LEVEL_ROUTING
+        } else if !self.options.swarms.is_empty() {
             FEATURE_LEVEL_SWARMS
         } else if self.options.is_default() {
             FEATURE_LEVEL_FAILURE_HANDLING
@@ -160,7 +181,8 @@ impl Registration {
 
 impl From<AgentSpec> for Registration {
     fn from(spec: AgentSpec) -> Self {
-        Self { spec, standby_for: None, plugin: None, options: AgentOptions::default() }
+        let options = AgentOptions::default();
+        Self { spec, standby_for: None, plugin: None, options, profile: AgentProfile::default() }
     }
 }
 
@@ -332,7 +354,7 @@ mod tests {
         let required = |namespace: &str, capabilities: &[&str]| Requirements {
             namespace: namespace.to_owned(),
             capabilities: names(capabilities),
-            excluded_nodes: Vec::new(),
+            ..Requirements::default()
         };
         for capabilities in [&[][..], &["write"], &["write", "read"]] {
             assert!(agent.satisfies(&required("a", capabilities)), "{capabilities:?}");

@@ -7,6 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
+use crate::passthrough::ResponseHead;
+use crate::routing::Metrics;
 
 /// A task's progress report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -26,6 +28,10 @@ pub enum AgentUpdate {
     Chunk(Bytes),
     /// A task's progress.
     Progress(Progress),
+    /// The head of the response to an HTTP request, before any part of its body.
+    Head(ResponseHead),
+    /// The agent's metrics, which replace those that it reported before.
+    Metrics(Metrics),
 }
 
 /// A callback that receives an agent's updates. An error means that the update was dropped.

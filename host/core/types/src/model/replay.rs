@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::LoadSample;
 use crate::id::{AgentId, PolicyEpoch};
+use crate::member::Labels;
+use crate::routing::{EndpointDetails, WorkInputs};
 
 /// A recorded routing decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -26,6 +28,43 @@ pub struct RecordedDecision {
     pub endpoints: Vec<EndpointSnapshot>,
     /// The outcome; `None` while the attempt is in flight.
     pub ended: Option<FinishedAttempt>,
+}
+
+/// A routing decision with all that a replay needs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DetailedDecision {
+    /// The choice, the load of the candidates, and the outcome.
+    #[serde(flatten)]
+    pub decision: RecordedDecision,
+    /// The work, with the headers and prefix hashes that a running policy asked for.
+    #[serde(default)]
+    pub inputs: WorkInputs,
+    /// The other inputs of the candidates, in the order of `endpoints`. Older nodes record none.
+    #[serde(default)]
+    pub details: Vec<RecordedEndpoint>,
+    /// The labels of the node that received the call.
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub entry_labels: Labels,
+}
+
+impl From<RecordedDecision> for DetailedDecision {
+    fn from(decision: RecordedDecision) -> Self {
+        let inputs = WorkInputs::default();
+        Self { decision, inputs, details: Vec::new(), entry_labels: Labels::new() }
+    }
+}
+
+/// The inputs of a candidate besides its load.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RecordedEndpoint {
+    /// The name, the labels and the metrics.
+    #[serde(flatten)]
+    pub details: EndpointDetails,
+    /// The configured weight.
+    pub weight: u32,
+    /// Whether the agent is on the node that received the call.
+    pub local: bool,
 }
 
 /// The kind of work that a policy routes.

@@ -250,8 +250,7 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
 impl TaskSpec {
     /// The conditions that the task's agent must meet.
     pub fn requirements(&self) -> Requirements {
-        let capabilities = self.capabilities.iter().cloned().collect();
-        Requirements { namespace: self.namespace.clone(), capabilities, excluded_nodes: Vec::new() }
+        Requirements::new(&self.namespace, &self.capabilities)
     }
 
     /// Whether the spec uses result comparison, which binaries below feature level 9 cannot decode.

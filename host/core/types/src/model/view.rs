@@ -11,7 +11,9 @@ use crate::attestation::Attestation;
 use crate::id::{
     AgentId, Digest, GroupId, Incarnation, Index, NodeId, PolicyEpoch, TaskId, Term, Token, TraceId,
 };
+use crate::passthrough::{Passthrough, ResponseHead};
 use crate::rollout::{RolloutView, Step};
+use crate::routing::CallHints;
 use crate::task::{Payload, TaskSpec, TaskState};
 use crate::time::Time;
 
@@ -322,13 +324,27 @@ pub struct CallSpec {
     /// Set by the mailbox of the agent's own node, so it is never forwarded either.
     #[serde(skip)]
     pub broadcast: Option<crate::swarm::BroadcastInfo>,
+    /// The labels and the cost. A client sends them to the routing node, which does not pass them on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hints: Option<Box<CallHints>>,
+    /// Set if the call is an HTTP request, which needs feature level 26.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<Box<Passthrough>>,
 }
 
 impl CallSpec {
     /// The conditions that the call's agent must meet.
     pub fn requirements(&self) -> Requirements {
-        let capabilities = self.capabilities.iter().cloned().collect();
-        Requirements { namespace: self.namespace.clone(), capabilities, excluded_nodes: Vec::new() }
+        let passthrough = self.http.is_some();
+        Requirements { passthrough, ..Requirements::new(&self.namespace, &self.capabilities) }
+    }
+
+    /// The input that the agent gets.
+    pub fn input(&self) -> Payload {
+        match self.http.as_ref().and_then(|http| http.blob) {
+            Some((digest, size)) => Payload::Blob { digest, size },
+            None => Payload::Inline(self.body.clone()),
+        }
     }
 }
 
@@ -346,6 +362,24 @@ pub enum CallEvent {
         /// Attempts made, from 1.
         attempts: u32,
     },
+    /// The head of an HTTP response, which precedes its chunks.
+    Head {
+        /// The status and the headers.
+        head: Box<ResponseHead>,
+        /// The agent.
+        agent: AgentId,
+        /// The policy epoch that chose the agent.
+        policy_epoch: PolicyEpoch,
+        /// Attempts made, from 1.
+        attempts: u32,
+    },
+}
+
+impl CallEvent {
+    /// Whether no further event follows.
+    pub const fn is_last(&self) -> bool {
+        matches!(self, Self::Done { .. })
+    }
 }
 
 renamed! { Why => RoutingHistory }
@@ -367,6 +401,8 @@ mod tests {
             parent: None,
             key: None,
             broadcast: None,
+            hints: None,
+            http: None,
         };
         assert_eq!(call.requirements().to_string(), "[a, b] in namespace `a`");
     }

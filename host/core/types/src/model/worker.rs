@@ -13,7 +13,9 @@ use crate::id::{
     AgentId, Digest, Incarnation, NodeId, ParseIdError, TaskId, Token, TraceId,
     text_or_compact_serde,
 };
+use crate::passthrough::{RequestHead, ResponseHead};
 use crate::progress::Progress;
+use crate::routing::Metrics;
 use crate::task::Payload;
 use crate::task_info::LeasedTask;
 use crate::view::LeaseGrant;
@@ -68,7 +70,7 @@ text_or_compact_serde!(
 pub struct WorkerCall {
     /// The id to reply to.
     pub id: WorkerCallId,
-    /// The caller's body, which is always inline.
+    /// The caller's body. It is inline, except that of an HTTP request of more than 1 MiB.
     pub input: Payload,
     /// Media type of the input.
     pub content_type: String,
@@ -112,6 +114,9 @@ pub struct PolledWork {
     /// The calls that the poll listed as running, and whose callers no longer wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cancelled: Vec<WorkerCallId>,
+    /// The heads of those calls that are HTTP requests, in the order of `calls`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub heads: Vec<(WorkerCallId, RequestHead)>,
 }
 
 /// A long poll for leases and calls.
@@ -267,6 +272,20 @@ pub enum WorkerRequest {
         /// The cause, which the caller sees if the call cannot be repeated.
         reason: String,
     },
+    /// Sends a part of the response to an HTTP request. Answered by `Reply::Done` once the caller
+    /// has read enough for the next part.
+    CallResponse {
+        /// The call.
+        call: WorkerCallId,
+        /// The head, which the first part must have.
+        head: Option<ResponseHead>,
+        /// The part of the body.
+        part: OutputPart,
+        /// Whether the part ends the response.
+        is_last: bool,
+    },
+    /// Replaces an agent's metrics. It never leaves its node. Answered by `Reply::Done`.
+    Metrics(AgentId, Incarnation, Metrics),
 }
 
 #[cfg(test)]

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::agent::CapabilitySet;
 use crate::agent_log::LogQuery;
 use crate::base::tolerant::tolerant_in_responses;
-use crate::feature_level::{FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
+use crate::feature_level::{
+    FEATURE_LEVEL_ROUTING, FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
+};
 use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
 use crate::plugin::Version;
 use crate::query::Consistency;
@@ -115,6 +117,12 @@ pub struct DeploymentSpec {
     /// The secrets of the namespace that the replicas get as environment variables.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub secrets: BTreeSet<String>,
+    /// The replicas' labels, which policies see.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Whether the replicas take the requests to `/v1/http/CAPABILITY`. Needs a `wasi:http` handler.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub passthrough: bool,
 }
 
 impl DeploymentSpec {
@@ -133,12 +141,16 @@ impl DeploymentSpec {
             swarms: BTreeSet::new(),
             env: BTreeMap::new(),
             secrets: BTreeSet::new(),
+            labels: BTreeMap::new(),
+            passthrough: false,
         }
     }
 
     /// The feature level that a deployment with these settings needs.
     pub fn level(&self) -> u32 {
-        if !self.env.is_empty() || !self.secrets.is_empty() {
+        if !self.labels.is_empty() || self.passthrough {
+            FEATURE_LEVEL_ROUTING
+        } else if !self.env.is_empty() || !self.secrets.is_empty() {
             FEATURE_LEVEL_SECRETS
         } else if !self.swarms.is_empty() {
             FEATURE_LEVEL_SWARMS

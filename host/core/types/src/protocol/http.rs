@@ -8,6 +8,7 @@ mod exchange;
 mod gossip;
 mod names;
 mod recovery;
+mod routing;
 mod task_input;
 mod trace;
 mod workflow;
@@ -30,6 +31,9 @@ pub use self::names::{
 };
 pub use self::recovery::{
     AgentDetails, AgentResponse, ExplanationResponse, Registration, TaskCounts,
+};
+pub use self::routing::{
+    AgentInfo, AgentInfoPage, DetailedDecisions, HandedCall, ReportMetrics, ResponsePart,
 };
 pub use self::task_input::{TaskInput, agreed_namespace};
 pub use self::trace::{TraceParent, trace_of, traceparent};

@@ -308,6 +308,8 @@ impl AgentEnv for AgentEnvironment {
             parent: None,
             key: None,
             broadcast: None,
+            hints: None,
+            http: None,
         };
         Box::pin(async move {
             let mut events = service?.call(spec);

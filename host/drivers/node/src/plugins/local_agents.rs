@@ -10,6 +10,7 @@ use quorate_kernel::{
 use quorate_types::Payload;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
 use quorate_types::progress::Listener;
+use quorate_types::routing::AgentProfile;
 use quorate_wasm::builtin::World;
 use quorate_wasm::{AgentComponent, AgentHosts, Grants};
 
@@ -89,6 +90,7 @@ impl LocalAgents {
             swarms: section.swarms.clone(),
             release: section.release().map(|(_name, version)| version),
             deployment: None,
+            profile: AgentProfile::default(),
         });
         agents.collect()
     }

@@ -3,13 +3,14 @@
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::io::Input;
 use quorate_types::CallId;
+use quorate_types::passthrough::WINDOW_BYTES;
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::span::ActiveSpan;
 use quorate_types::view::{CallEvent, CallSpec};
 
 use super::CallItem;
 use super::submitter::{Submitter, stopping};
-use super::waiters::{CALL_EVENTS_MAX, Unread};
+use super::waiters::{CALL_EVENTS_MAX, Unread, is_last};
 use crate::queue::Queue;
 use crate::telemetry::spans;
 
@@ -22,6 +23,8 @@ pub(super) struct CallStream<RT: AsyncRuntime> {
     span: Option<ActiveSpan>,
     /// Whether the last event was read, so that nothing is left to cancel.
     has_ended: bool,
+    /// For an HTTP response: the bytes that were read, and those that the agent has been told of.
+    progress: Option<(u64, u64)>,
 }
 
 impl<RT: AsyncRuntime> CallStream<RT> {
@@ -30,7 +33,10 @@ impl<RT: AsyncRuntime> CallStream<RT> {
         call: CallSpec,
         span: Option<ActiveSpan>,
     ) -> Self {
-        let queue = Queue::new(CALL_EVENTS_MAX);
+        // The window bounds an HTTP response, even if each of its chunks is a single byte.
+        let window = usize::try_from(WINDOW_BYTES).unwrap_or_default();
+        let progress = call.http.as_ref().map(|_http| (0, 0));
+        let queue = Queue::new(CALL_EVENTS_MAX + if progress.is_some() { window } else { 0 });
         let (id, unread, is_stopping) = {
             let mut waiters = submitter.waiters.lock();
             let id = CallId(waiters.next_id());
@@ -46,7 +52,17 @@ impl<RT: AsyncRuntime> CallStream<RT> {
             queue.push_always(Err(error));
             queue.close();
         }
-        Self { submitter, id, queue, unread, span, has_ended: false }
+        Self { submitter, id, queue, unread, span, has_ended: false, progress }
+    }
+
+    /// Lets the agent of an HTTP response send more, after each quarter of its window.
+    fn acknowledge(&mut self, chunk: &[u8]) {
+        let Some((read, reported)) = &mut self.progress else { return };
+        *read += u64::try_from(chunk.len()).unwrap_or_default();
+        if *read - *reported >= WINDOW_BYTES / 4 {
+            *reported = *read;
+            self.submitter.inputs.push_always(Input::CallRead(self.id, *read));
+        }
     }
 }
 
@@ -55,7 +71,10 @@ impl<RT: AsyncRuntime> Source<CallItem> for CallStream<RT> {
         Box::pin(async {
             let event = self.queue.pop().await?;
             self.unread.read(&event);
-            self.has_ended = !matches!(event, Ok(CallEvent::Chunk(_)));
+            self.has_ended = is_last(&event);
+            if let Ok(CallEvent::Chunk(chunk)) = &event {
+                self.acknowledge(chunk);
+            }
             spans::on_call_event(&mut self.span, &event);
             Some(event)
         })

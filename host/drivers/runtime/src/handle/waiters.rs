@@ -44,6 +44,11 @@ impl Unread {
     }
 }
 
+/// Whether no further event of the call follows.
+pub(crate) fn is_last(event: &CallItem) -> bool {
+    event.as_ref().map_or(true, CallEvent::is_last)
+}
+
 fn chunk_bytes(event: &CallItem) -> usize {
     if let Ok(CallEvent::Chunk(bytes)) = event { bytes.len() } else { 0 }
 }
@@ -93,7 +98,7 @@ impl<RT: AsyncRuntime> Waiters<RT> {
 
     /// Forwards a call event. Returns false if the caller was cut off for reading too slowly.
     pub(crate) fn send_event(&mut self, id: CallId, event: CallItem) -> bool {
-        let last = !matches!(event, Ok(CallEvent::Chunk(_)));
+        let last = is_last(&event);
         let Some(queue) = self.calls.get(&id) else { return true };
         self.callers.extend(queue.take_reader());
         let taken = self.unread.queue(queue, event);

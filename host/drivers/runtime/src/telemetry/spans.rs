@@ -43,14 +43,14 @@ pub(crate) fn on_call_event(
     span: &mut Option<ActiveSpan>,
     event: &Result<CallEvent, RequestError>,
 ) {
-    let Some(span) = span.take_if(|_span| !matches!(event, Ok(CallEvent::Chunk(_)))) else {
+    let Some(span) = span.take_if(|_span| event.as_ref().map_or(true, CallEvent::is_last)) else {
         return;
     };
     span.end(|span| match event {
         Ok(CallEvent::Done { agent, attempts, .. }) => {
             span.text("quorate.agent", agent).number("quorate.attempts", *attempts)
         }
-        Ok(CallEvent::Chunk(_)) => span,
+        Ok(CallEvent::Chunk(_) | CallEvent::Head { .. }) => span,
         Err(error) => Span { error: Some(error.to_string()), ..span },
     });
 }

@@ -21,6 +21,7 @@ use quorate_storage::{DirectoryId, Identity};
 use quorate_types::member::{Labels, NodeRole};
 use quorate_types::plugin::SignatureStatus;
 use quorate_types::rng::Rng;
+use quorate_types::routing::AgentProfile;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::text::error_chain;
 use quorate_types::{
@@ -217,6 +218,7 @@ impl NodeIncarnation {
             swarms: BTreeSet::new(),
             release: None,
             deployment: None,
+            profile: AgentProfile::default(),
         };
         let mut labels = Labels::new();
         if self.role.is_worker() {

@@ -38,6 +38,8 @@ pub(super) async fn call(api: Api, mut rng: Rng, capability: &str, count: u64) {
         parent: None,
         key: None,
         broadcast: None,
+        hints: None,
+        http: None,
     };
     let due = SimInstant::now() + with_slack(deadline_ms);
     let mut events = endpoint.handle.call(spec);
@@ -48,7 +50,7 @@ pub(super) async fn call(api: Api, mut rng: Rng, capability: &str, count: u64) {
             Ok(Some(Ok(CallEvent::Chunk(part)))) => reply.extend_from_slice(&part),
             Ok(Some(Ok(CallEvent::Done { .. }))) => break CallEnd::Reply(reply.freeze()),
             Ok(Some(Err(error))) => break CallEnd::Failed(error),
-            Ok(None) => break CallEnd::NoResult,
+            Ok(Some(Ok(CallEvent::Head { .. })) | None) => break CallEnd::NoResult,
             Err(_elapsed) => break CallEnd::Late,
         }
     };

@@ -1,52 +1,74 @@
-//! Adapter for a test-only version 0.2, which shows that a new ABI version needs just one file.
+//! Adapter for version 0.2 of the balancer ABI.
 
-use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
+mod endpoints;
+
+use quorate_policy::{Fault, Feature, Inputs, Observation, Outcome, Slot, Snapshot, Work};
+use quorate_types::member::Labels;
+use quorate_types::replay::WorkKind;
+use quorate_types::routing::EndpointDetails;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
+use self::endpoints::{Change, EndpointCopy, pairs};
 use super::{
-    BalancerAbi, Fitted, GuestResult, GuestStore, Lifecycle, Patch, PolicyFactory, RawDescriptor,
+    BalancerAbi, DetailedAbi, Fitted, GuestResult, GuestStore, Lifecycle, Patch, PolicyFactory,
+    RawDescriptor, fault,
 };
+use crate::policy::bindings::policy_v0_2::exports::quorate::balancer::balancing::{
+    self, GuestPool,
+};
+use crate::policy::bindings::policy_v0_2::{Policy, PolicyPre};
 use crate::policy::state::PolicyState;
 
-mod bindings {
-    wasmtime::component::bindgen!({
-        world: "quorate:balancer/policy",
-        path: ["../../../wit/common", "tests/wit/next/balancer"],
-    });
-}
-
-use bindings::exports::quorate::balancer::balancing::{self, GuestPool};
-use bindings::{Policy, PolicyPre};
-
-struct FactoryV2(PolicyPre<PolicyState>);
+/// The columns from which the adapter builds the guest's records.
+const FEATURES: [Feature; 8] = [
+    Feature::Id,
+    Feature::Weight,
+    Feature::Capacity,
+    Feature::Local,
+    Feature::InFlight,
+    Feature::TotalInFlight,
+    Feature::LatencyUs,
+    Feature::SuccessPpm,
+];
 
 pub(super) fn fit(pre: InstancePre<PolicyState>) -> Fitted<dyn BalancerAbi> {
-    Ok(Box::new(FactoryV2(PolicyPre::new(pre)?)))
+    Ok(Box::new(PolicyPre::new(pre)?))
 }
 
-impl PolicyFactory<dyn BalancerAbi> for FactoryV2 {
+impl PolicyFactory<dyn BalancerAbi> for PolicyPre<PolicyState> {
     fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn BalancerAbi>> {
-        Ok(Box::new(AdapterV2(self.0.instantiate(store)?)))
+        Ok(Box::new(AdapterV2 {
+            policy: PolicyPre::instantiate(self, store)?,
+            inputs: Inputs::default(),
+            endpoints: EndpointCopy::default(),
+            staged: None,
+        }))
     }
 
     fn component(&self) -> &Component {
-        self.0.instance_pre().component()
+        self.instance_pre().component()
     }
 }
 
-struct AdapterV2(Policy);
+struct AdapterV2 {
+    policy: Policy,
+    inputs: Inputs,
+    endpoints: EndpointCopy,
+    staged: Option<Change>,
+}
 
 impl AdapterV2 {
     fn pool(&self) -> GuestPool<'_> {
-        self.0.quorate_balancer_balancing().pool()
+        self.policy.quorate_balancer_balancing().pool()
     }
 }
 
 impl Lifecycle for AdapterV2 {
     fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor> {
-        let raw = self.0.quorate_balancer_balancing().call_describe(store)?;
-        let balancing::Descriptor { name, state_schema, reads_schemas, features, max_batch } = raw;
-        Ok(RawDescriptor { name, state_schema, reads_schemas, features, max_batch })
+        let raw = self.policy.quorate_balancer_balancing().call_describe(store)?;
+        let balancing::Descriptor { name, state_schema, reads_schemas } = raw;
+        let features = FEATURES.map(|feature| feature.name().to_owned()).into();
+        Ok(RawDescriptor { name, state_schema, reads_schemas, features, max_batch: 1 })
     }
 
     fn open(
@@ -56,58 +78,74 @@ impl Lifecycle for AdapterV2 {
         seed: u64,
         prior: Option<&Snapshot>,
     ) -> GuestResult<ResourceAny> {
-        assert!(prior.is_none(), "no test restores");
-        Ok(self.pool().call_open(store, config, seed)?.map_err(fault))
+        let opened = match prior.cloned() {
+            None => self.pool().call_open(&mut *store, config, seed),
+            Some(Snapshot { schema, applied, body }) => {
+                let prior = balancing::Snapshot { schema, applied, body };
+                self.pool().call_restore(&mut *store, config, seed, &prior)
+            }
+        };
+        let pool = match opened?.map_err(fault!(balancing)) {
+            Ok(pool) => pool,
+            Err(fault) => return Ok(Err(fault)),
+        };
+
+        let balancing::Inputs { metrics, labels, mut headers, prefix_blocks, block_bytes } =
+            self.pool().call_wanted_inputs(store, pool)?;
+        headers.iter_mut().for_each(|name| name.make_ascii_lowercase());
+        self.inputs = Inputs { metrics, labels, headers, prefix_blocks, block_bytes };
+        Ok(self.inputs.check().map(|()| pool))
     }
 
     fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
         let saved = self.pool().call_save(store, pool)?;
         let snapshot =
             |balancing::Snapshot { schema, applied, body }| Snapshot { schema, applied, body };
-        Ok(saved.map(snapshot).map_err(fault))
+        Ok(saved.map(snapshot).map_err(fault!(balancing)))
     }
 }
 
 impl BalancerAbi for AdapterV2 {
     fn replace(
         &mut self,
-        store: &mut GuestStore,
-        pool: ResourceAny,
-        revision: u64,
+        _store: &mut GuestStore,
+        _pool: ResourceAny,
+        _revision: u64,
         slots: &[Slot],
         columns: &[i64],
     ) -> GuestResult<()> {
-        Ok(self.pool().call_replace(store, pool, revision, slots, columns)?.map_err(fault))
+        self.endpoints.replace(slots, columns);
+        Ok(Ok(()))
     }
 
     fn patch(
         &mut self,
-        store: &mut GuestStore,
-        pool: ResourceAny,
+        _store: &mut GuestStore,
+        _pool: ResourceAny,
         (feature, slots, values): Patch<'_>,
     ) -> GuestResult<()> {
-        Ok(self.pool().call_patch(store, pool, feature, slots, values)?.map_err(fault))
+        self.endpoints.patch(usize::try_from(feature)?, slots, values);
+        Ok(Ok(()))
     }
 
     fn pick(
         &mut self,
-        store: &mut GuestStore,
-        pool: ResourceAny,
-        key: u64,
-        cost: u32,
+        _store: &mut GuestStore,
+        _pool: ResourceAny,
+        _key: u64,
+        _cost: u32,
     ) -> wasmtime::Result<Option<Slot>> {
-        // The host has no value for the new parameter, so it passes the maximum.
-        self.pool().call_pick(store, pool, key, cost, u64::MAX)
+        unreachable!("a policy that reads details is asked with `choose`")
     }
 
     fn pick_batch(
         &mut self,
-        store: &mut GuestStore,
-        pool: ResourceAny,
-        first_key: u64,
-        count: u32,
+        _store: &mut GuestStore,
+        _pool: ResourceAny,
+        _first_key: u64,
+        _count: u32,
     ) -> wasmtime::Result<Vec<Slot>> {
-        self.pool().call_pick_batch(store, pool, first_key, count)
+        unreachable!("a policy that reads details makes one pick at a time")
     }
 
     fn observe(
@@ -116,9 +154,10 @@ impl BalancerAbi for AdapterV2 {
         pool: ResourceAny,
         ended: &[Observation],
     ) -> wasmtime::Result<()> {
-        let end = |one: &Observation| balancing::End {
+        let observation = |one: &Observation| balancing::Observation {
             slot: one.slot,
             latency_us: one.latency_us,
+            duration_us: one.duration_us,
             outcome: match one.outcome {
                 Outcome::Ok => balancing::Outcome::Ok,
                 Outcome::Error => balancing::Outcome::Error,
@@ -127,43 +166,70 @@ impl BalancerAbi for AdapterV2 {
                 Outcome::Unused => balancing::Outcome::Unused,
             },
         };
-        let ended: Vec<balancing::End> = ended.iter().map(end).collect();
+        let ended: Vec<_> = ended.iter().map(observation).collect();
         self.pool().call_observe(store, pool, &ended)
+    }
+
+    fn detailed(&mut self) -> Option<&mut dyn DetailedAbi> {
+        Some(self)
+    }
+
+    fn inputs(&self) -> Option<&Inputs> {
+        Some(&self.inputs)
     }
 }
 
-fn fault(raw: balancing::Fault) -> Fault {
-    Fault::Internal(format!("{raw:?}"))
-}
-
-/// Loads guests of both supported versions and of an unknown version on one host.
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "a failed step is a failed test")]
-
-    use quorate_policy::Balancer as _;
-
-    use super::*;
-    use crate::guests::PolicyGuest;
-    use crate::{AdmitError, PolicyHost, PolicyLimits};
-
-    #[test]
-    fn two_abi_versions_coexist_and_unknown_is_rejected() {
-        let host = PolicyHost::new(PolicyLimits::hot(), None).unwrap();
-        for guest in [PolicyGuest::named("first"), PolicyGuest::named("second").next()] {
-            let admitted = host.admit(&guest.component()).unwrap();
-            let mut policy = admitted.open(b"", 7).unwrap();
-            policy.replace(1, &[3, 5], &[]).unwrap();
-            assert_eq!(policy.pick(1, 1).unwrap(), Some(3), "{}", admitted.descriptor().name);
-            let ended = Observation { slot: 3, latency_us: 9, outcome: Outcome::Timeout };
-            policy.observe(&[ended, Observation { slot: 5, ..ended }]).unwrap();
-            assert_eq!(policy.save().unwrap().schema, 7);
+impl DetailedAbi for AdapterV2 {
+    fn set_details(&mut self, details: &[(Slot, EndpointDetails)]) {
+        for (slot, details) in details {
+            let identity = std::sync::Arc::clone(&details.identity);
+            let metrics = details.metrics.clone().filter(|_metrics| self.inputs.metrics);
+            self.endpoints.set_details(*slot, EndpointDetails { identity, metrics });
         }
-        let later = host.admit(&PolicyGuest::named("third").of_version("0.3.0").component());
-        let error = later.err().unwrap();
-        assert!(matches!(error, AdmitError::OtherVersion { .. }), "{error:?}");
-        let raw = error.to_string();
-        for version in ["balancing@0.3.0", "balancing@0.1.0", "balancing@0.2.0"] {
-            assert!(raw.contains(version), "{raw}");
+    }
+
+    fn set_entry_labels(&mut self, labels: &Labels) {
+        self.endpoints.set_entry_labels(labels);
+    }
+
+    fn stage_changes(&mut self) -> Option<usize> {
+        let (change, items) = self.endpoints.next_change()?;
+        self.staged = Some(change);
+        Some(items)
+    }
+
+    fn send_changes(&mut self, store: &mut GuestStore, pool: ResourceAny) -> wasmtime::Result<()> {
+        match self.staged.take() {
+            Some(Change::Entry(labels)) => self.pool().call_set_entry_labels(store, pool, &labels),
+            Some(Change::Remove(slots)) => self.pool().call_remove(store, pool, &slots),
+            Some(Change::Put(endpoints)) => self.pool().call_put(store, pool, &endpoints),
+            Some(Change::Update(loads)) => self.pool().call_update(store, pool, &loads),
+            None => Ok(()),
         }
+    }
+
+    fn choose(
+        &mut self,
+        store: &mut GuestStore,
+        pool: ResourceAny,
+        Work { kind, inputs, skip }: &Work<'_>,
+    ) -> wasmtime::Result<Option<Slot>> {
+        let work = balancing::Work {
+            kind: match kind {
+                WorkKind::Call => balancing::WorkKind::Call,
+                WorkKind::Task => balancing::WorkKind::Task,
+            },
+            key: inputs.key,
+            cost: inputs.cost.unwrap_or(1),
+            size: inputs.size,
+            priority: inputs.priority,
+            attempt: inputs.attempt.max(1),
+            labels: pairs(&inputs.labels),
+            headers: pairs(&inputs.headers),
+            prefix: inputs.prefix.clone(),
+            skip: skip.to_vec(),
+            now_ms: inputs.now_ms,
+        };
+        self.pool().call_pick(store, pool, &work)
     }
 }

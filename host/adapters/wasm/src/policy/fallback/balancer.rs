@@ -1,6 +1,10 @@
 //! A guarded balancer, which keeps a copy of the endpoint table for its fallback and its restarts.
 
-use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
+use quorate_policy::{
+    Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
+};
+use quorate_types::member::Labels;
+use quorate_types::routing::EndpointDetails;
 
 use super::GuardedBalancer;
 use super::native::BalancerFallback;
@@ -44,6 +48,27 @@ impl Balancer for GuardedBalancer {
         match self.decide(1, |live| live.pick(key, cost)) {
             Some(picked) => Ok(picked),
             None => self.native()?.pick(key, cost),
+        }
+    }
+
+    fn inputs(&self) -> Option<&Inputs> {
+        self.live.as_ref()?.inputs()
+    }
+
+    fn set_details(&mut self, details: &[(Slot, EndpointDetails)]) {
+        self.fallback.table.details.extend(details.iter().cloned());
+        self.live.iter_mut().for_each(|live| live.set_details(details));
+    }
+
+    fn set_entry_labels(&mut self, labels: &Labels) {
+        self.fallback.table.entry_labels.clone_from(labels);
+        self.live.iter_mut().for_each(|live| live.set_entry_labels(labels));
+    }
+
+    fn choose(&mut self, key: u64, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
+        match self.decide(1, |live| live.choose(key, work)) {
+            Some(picked) => Ok(picked),
+            None => self.native()?.choose(key, work),
         }
     }
 

@@ -1,6 +1,10 @@
 //! The native policy that replaces a failed balancer, and the host's copy of the endpoint table.
 
+use std::collections::BTreeMap;
+
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot};
+use quorate_types::member::Labels;
+use quorate_types::routing::EndpointDetails;
 
 use crate::policy::slot_set::SlotSet;
 
@@ -23,6 +27,9 @@ pub(crate) struct Table {
     pub(super) revision: u64,
     pub(super) members: SlotSet,
     pub(super) columns: Vec<i64>,
+    /// Empty unless the policy reads details.
+    pub(super) details: BTreeMap<Slot, EndpointDetails>,
+    pub(super) entry_labels: Labels,
 }
 
 impl Native {
@@ -73,12 +80,16 @@ fn native(name: &str, config: &[u8], seed: u64) -> Result<Box<dyn Balancer>, Fau
 
 impl Table {
     pub(crate) fn copy_to(&self, balancer: &mut dyn Balancer) -> Result<(), Fault> {
-        balancer.replace(self.revision, self.members.slots(), &self.columns)
+        balancer.replace(self.revision, self.members.slots(), &self.columns)?;
+        balancer.set_details(&Vec::from_iter(self.details.clone()));
+        balancer.set_entry_labels(&self.entry_labels);
+        Ok(())
     }
 
     pub(super) fn replace(&mut self, revision: u64, slots: &[Slot], columns: &[i64]) {
         self.revision = revision;
         self.members.replace(slots);
+        self.details.retain(|slot, _details| self.members.contains(*slot));
         self.columns.clear();
         self.columns.extend_from_slice(columns);
     }
@@ -115,7 +126,12 @@ impl Table {
 
 const fn neutral(feature: Feature) -> i64 {
     match feature {
-        Feature::InFlight | Feature::Load | Feature::LatencyUs | Feature::Local => 0,
+        Feature::InFlight
+        | Feature::Load
+        | Feature::LatencyUs
+        | Feature::Local
+        | Feature::Id
+        | Feature::TotalInFlight => 0,
         Feature::SuccessPpm => 1_000_000,
         Feature::Weight | Feature::Capacity => 1,
     }

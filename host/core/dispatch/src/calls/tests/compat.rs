@@ -16,7 +16,7 @@ fn released_policy_state_is_restored() {
 
     let capabilities = vec!["echo".to_owned()].into();
     let pool =
-        Requirements { namespace: "default".into(), capabilities, excluded_nodes: Vec::new() };
+        Requirements { namespace: "default".into(), capabilities, ..Requirements::default() };
     let saved = states.get(&pool).expect("the pool that served the calls");
     assert_eq!(saved.assignments.len(), 3, "one agent per node");
     assert!(saved.state.applied >= 900, "{} observations", saved.state.applied);

@@ -15,7 +15,7 @@ type Ending = Result<u32, RequestError>;
 struct Router {
     calls: Calls,
     registry: Registry,
-    failures: FailureControl,
+    failures: Failures,
     now: Time,
     last_id: u64,
     /// Attempts that have not been answered.
@@ -26,7 +26,8 @@ struct Router {
 }
 
 impl Router {
-    fn new(agents: u64, balancer: &str, failures: FailureControl) -> Self {
+    fn new(agents: u64, balancer: &str, failures: impl Into<Failures>) -> Self {
+        let failures = failures.into();
         let (_calls, mut registry) = calls();
         let entry = registry.get(AgentId(1)).expect("registered").clone();
         let of = |number: u64| {
@@ -59,7 +60,11 @@ impl Router {
                     self.sent.retain(|sent| (sent.0, sent.1) != (call, attempt));
                     self.abandoned += 1;
                 }
-                CallEffect::Reply { event: Ok(CallEvent::Chunk(_)), .. } => {}
+                CallEffect::Reply {
+                    event: Ok(CallEvent::Chunk(_) | CallEvent::Head { .. }),
+                    ..
+                }
+                | CallEffect::Acknowledge { .. } => {}
                 CallEffect::Reply { event: Ok(CallEvent::Done { attempts, .. }), .. } => {
                     self.ended.push(Ok(attempts));
                 }
@@ -185,7 +190,7 @@ fn invalid_input_is_not_retried_and_ejects_nobody() {
         router.start(true);
         router.answer(Delivery::Failed("broken".to_owned()));
     }
-    assert_eq!((router.errors(), router.failures.restricts()), (100, false));
+    assert_eq!((router.errors(), router.failures.cluster().restricts()), (100, false));
 }
 
 #[test]
@@ -200,7 +205,7 @@ fn breaker_opens_admits_limited_probes_and_closes() {
     assert_eq!(to_first(router.sent.iter().map(|sent| sent.2).collect()), 3, "probes in flight");
     (0..20).for_each(|_call| _ = router.answer(Delivery::Done(0)));
     let name = |event| format!("{event:?}").split(' ').next().unwrap_or_default().to_owned();
-    let names: Vec<String> = events(&mut router.failures).into_iter().map(name).collect();
+    let names: Vec<String> = events(router.failures.cluster_mut()).into_iter().map(name).collect();
     let [opened, half_open] = ["BreakerOpened", "BreakerHalfOpen"];
     assert_eq!(names, [opened, half_open, opened, half_open, "BreakerClosed"]);
     assert!((8..=12).contains(&to_first(router.serve(40, false, |_none| false))));
@@ -213,10 +218,10 @@ fn failed_probe_without_another_ejection_closes_the_breaker() {
     router.start(false);
     let failing = router.answer(fault());
     let lenient = PolicyRef { name: "fixed-retry".to_owned(), ..PolicyRef::default() };
-    router.failures.set_versions(router.now, &lenient.into(), &NativeSource);
+    router.failures.cluster_mut().set_versions(router.now, &lenient.into(), &NativeSource);
     router.advance(10);
     router.serve(100, false, |agent| agent == failing);
-    assert!(!router.failures.restricts() && router.errors() < 60, "{}", router.errors());
+    assert!(!router.failures.cluster().restricts() && router.errors() < 60, "{}", router.errors());
 }
 
 #[test]
@@ -245,7 +250,7 @@ fn isolation_spares_a_node_for_its_duration_and_promotion_is_requested() {
         FailureEvent::Promote { agent, policy, epoch },
         FailureEvent::NodeRestored { node },
     ];
-    assert_eq!(events(&mut router.failures), expected);
+    assert_eq!(events(router.failures.cluster_mut()), expected);
 }
 
 #[test]

@@ -96,7 +96,7 @@ struct Node {
     calls: Calls,
     registry: Registry,
     source: Metered,
-    failures: FailureControl,
+    failures: Failures,
     last: u64,
 }
 
@@ -111,6 +111,7 @@ impl Node {
         self.registry.insert(Entry {
             namespace: "default".to_owned(),
             capabilities: capabilities.iter().map(|name| (*name).to_owned()).collect(),
+            passthrough: false,
             candidate: Candidate::plain(agent),
         });
     }

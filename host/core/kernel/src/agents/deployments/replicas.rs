@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_ledger::{Deployment, PlacementInputs};
 use quorate_types::deployment::{DeploymentRequest, DeploymentSpec, LoadStatus, NodeReport};
 use quorate_types::plugin::{SignatureStatus, agent_slot};
+use quorate_types::routing::AgentProfile;
 use quorate_types::text::clipped;
 use quorate_types::{CapabilitySet, Incarnation, Index, Request, Time};
 
@@ -54,6 +55,8 @@ impl Loaded {
             swarms: spec.swarms.clone(),
             release: None,
             deployment: Some(id.name.clone()),
+            // Routers read a replica's profile from its deployment.
+            profile: AgentProfile::default(),
         }
     }
 

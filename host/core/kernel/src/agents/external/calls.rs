@@ -9,6 +9,7 @@
 
 mod one_way;
 mod reports;
+mod responses;
 mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,9 +21,10 @@ use quorate_types::rng::Rng;
 use quorate_types::time::micros;
 use quorate_types::view::CallSpec;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
-use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Payload, Time};
+use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Time};
 
 pub(crate) use self::one_way::{Backlog, OneWay};
+use self::responses::ResponseFlow;
 use self::timeouts::has_other_agents;
 use super::call_polls::PULL_INTERVAL;
 use super::liveness::Liveness;
@@ -62,6 +64,7 @@ struct Call {
     sent_bytes: u64,
     /// How often the worker has handed the call back.
     deferrals: u32,
+    flow: ResponseFlow,
 }
 
 fn wants_reply(spec: &CallSpec) -> bool {
@@ -75,7 +78,8 @@ const fn is_one_way(nonce: u64) -> bool {
 
 fn held_size(spec: &CallSpec) -> usize {
     let names: usize = spec.capabilities.iter().map(String::len).sum();
-    spec.body.len() + spec.content_type.len() + names + CALL_OVERHEAD_BYTES
+    let head = spec.http.as_ref().map_or(0, |http| http.head.size());
+    spec.body.len() + spec.content_type.len() + names + head + CALL_OVERHEAD_BYTES
 }
 
 #[derive(Debug, Default)]
@@ -181,7 +185,11 @@ impl WorkerCalls {
 
     /// Ends a call without its worker's reply, and tells a poll that lists it as running.
     pub(super) fn end(&mut self, cx: &mut Ctx<'_>, nonce: u64, update: Option<CallUpdate>) {
-        let Some(Call { key, worker, taken_at, taken_by, .. }) = self.remove(nonce) else { return };
+        let Some(Call { key, worker, taken_at, taken_by, mut flow, .. }) = self.remove(nonce)
+        else {
+            return;
+        };
+        flow.end(cx);
         if update.is_none() && taken_by.is_some() {
             let now = cx.now.mono;
             self.inbox(now, worker).call_time.record_unfinished(now.since(taken_at));
@@ -230,6 +238,7 @@ impl WorkerCalls {
         let max = usize::try_from(pull.max).unwrap_or(usize::MAX).min(EXCHANGE_ITEMS_MAX);
         let (mut calls, mut bytes, slots) = (Vec::new(), 0, slots_of(cx, worker));
         let mut late = Vec::new();
+        let mut heads = Vec::new();
         let capability =
             cx.view.agent(worker.0).and_then(|it| it.spec.capabilities.names().first());
         while calls.len() < max && bytes < HAND_BYTES_MAX {
@@ -261,9 +270,11 @@ impl WorkerCalls {
             inbox.running.extend((!is_one_way(nonce)).then_some(nonce));
             (call.taken_by, call.taken_at) = (Some(node), now);
             bytes += held_size(&call.spec);
+            let id = WorkerCallId { node: cx.config.node, agent: worker.0, nonce };
+            heads.extend(call.spec.http.as_ref().map(|http| (id, http.head.clone())));
             calls.push(WorkerCall {
-                id: WorkerCallId { node: cx.config.node, agent: worker.0, nonce },
-                input: Payload::Inline(call.spec.body.clone()),
+                id,
+                input: call.spec.input(),
                 content_type: call.spec.content_type.clone(),
                 capabilities: call.spec.capabilities.clone(),
                 deadline_ms: micros(call.deadline.since(now)) / 1000,
@@ -278,7 +289,7 @@ impl WorkerCalls {
         if is_answered {
             inbox.pulls.remove(at);
             inbox.active_at = now;
-            RelayFrame::Hand { poll, calls, cancelled }.send(cx, node);
+            RelayFrame::Hand { poll, calls, cancelled, heads }.send(cx, node);
         }
         late.into_iter().for_each(|nonce| self.refuse_as_late(cx, nonce));
         is_answered
@@ -293,7 +304,8 @@ impl WorkerCalls {
         inbox.active_at = now;
         let at = inbox.pulls.len() - 1;
         if !self.answer_pull(cx, worker, at) && confirm {
-            RelayFrame::Hand { poll, calls: Vec::new(), cancelled: Vec::new() }.send(cx, from);
+            RelayFrame::Hand { poll, calls: Vec::new(), cancelled: Vec::new(), heads: Vec::new() }
+                .send(cx, from);
         }
     }
 
@@ -378,6 +390,7 @@ impl WorkerCalls {
                 && !record.spec.hosted
                 && record.retired.is_none()
                 && !record.is_standby()
+                && (spec.http.is_none() || record.profile.passthrough)
         });
         if !is_here {
             return key.send(cx, CallUpdate::Unknown);
@@ -424,6 +437,7 @@ impl WorkerCalls {
             taken_by,
             sent_bytes: 0,
             deferrals: 0,
+            flow: ResponseFlow::default(),
         };
         let nonce = self.insert(rng, call);
         if let Some(budget) = budget.filter(|_budget| had_to_wait) {

@@ -272,7 +272,11 @@ impl Liveness {
                 changes.push(LivenessChange { agent, incarnation, silent_ms: None });
             }
         }
-        let verdicts = if stats.is_empty() { Vec::new() } else { cx.failures.assess(now, &stats) };
+        let verdicts = if stats.is_empty() {
+            Vec::new()
+        } else {
+            cx.failures.cluster_mut().assess(now, &stats)
+        };
         let is_informed = self.leading_since.is_some_and(|since| since + INTERVAL_MIN <= now);
         for (((agent, incarnation), stats), verdict) in silent.into_iter().zip(stats).zip(verdicts)
         {

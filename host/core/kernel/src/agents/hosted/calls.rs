@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::deadlines::Deadlines;
+use quorate_types::passthrough::ResponseHead;
 use quorate_types::{Incarnation, NodeId, Payload, Time};
 
 use super::supervision::CrashCause;
@@ -31,6 +32,8 @@ struct HostedCall {
     queued: Option<Budget>,
     /// Bytes of the reply that were streamed before the end.
     sent_bytes: u64,
+    /// Whether the head of an HTTP response was sent.
+    has_head: bool,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +60,17 @@ impl HostedCalls {
         true
     }
 
+    /// The index of the agent that runs a call.
+    pub(super) fn agent_of(&self, work: WorkId) -> Option<usize> {
+        self.table.get(&work).map(|call| call.order.agent)
+    }
+
+    pub(super) fn send_head(&mut self, cx: &mut Ctx<'_>, work: WorkId, head: ResponseHead) {
+        let Some(call) = self.table.get_mut(&work) else { return };
+        call.has_head = true;
+        call.key.send(cx, CallUpdate::Head(Box::new(head)));
+    }
+
     pub(super) fn send_chunk(&mut self, cx: &mut Ctx<'_>, work: WorkId, chunk: Bytes) {
         let Some(call) = self.table.get_mut(&work) else { return };
         call.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
@@ -67,7 +81,10 @@ impl HostedCalls {
     fn defer(&mut self, work: WorkId, until: Time) -> bool {
         let call = self.table.get(&work);
         let may = call.is_some_and(|call| {
-            call.started_at.is_some() && call.sent_bytes == 0 && until < call.deadline
+            call.started_at.is_some()
+                && call.sent_bytes == 0
+                && !call.has_head
+                && until < call.deadline
         });
         if may {
             self.redeliveries.set(work, until);
@@ -98,6 +115,7 @@ impl HostedAgents {
         }
         let CallKey { from, call, attempt } = key;
         let caller = cx.view.node(from).map_or_else(Incarnation::default, |node| node.incarnation);
+        let input = spec.input();
         let order = WorkOrder {
             agent: index,
             version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
@@ -109,11 +127,12 @@ impl HostedAgents {
             attempt,
             capability: spec.capabilities.first().cloned().unwrap_or_default(),
             content_type: spec.content_type,
-            input: Payload::Inline(spec.body),
+            input,
             trace: spec.trace,
             parent: spec.parent,
             role: role_of(cx, agent),
             start_within,
+            http: spec.http.map(|http| Box::new(http.head)),
         };
         let (work, deadline, queued) =
             (self.next_work_id(), now + timeout, start_within.and(budget));
@@ -126,6 +145,7 @@ impl HostedAgents {
             started_at: None,
             queued,
             sent_bytes: 0,
+            has_head: false,
         };
         self.calls.table.insert(work, Box::new(call));
         self.calls.by_key.insert(key, work);

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_ledger::{
-    Agent, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_SWARMS,
-    REPLICA_STOPPED,
+    Agent, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_ROUTING,
+    FEATURE_LEVEL_SWARMS, REPLICA_STOPPED,
 };
 use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::error::legacy;
@@ -110,7 +110,8 @@ impl HostedAgents {
             let (standby_for, plugin) = (local.standby_for.clone(), Some(local.plugin.clone()));
             let (deployment, swarms) = (local.deployment.clone(), local.swarms.clone());
             let options = AgentOptions { deployment, swarms, ..AgentOptions::default() };
-            Request::RegisterAgent(Registration { spec, standby_for, plugin, options })
+            let profile = local.profile.clone();
+            Request::RegisterAgent(Registration { spec, standby_for, plugin, options, profile })
         } else {
             Request::Register(spec)
         };
@@ -131,6 +132,7 @@ impl HostedAgents {
         };
         let reason = if local.standby_for.is_some() && !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)
             || !local.swarms.is_empty() && !cx.supports(FEATURE_LEVEL_SWARMS)
+            || !local.profile.is_default() && !cx.supports(FEATURE_LEVEL_ROUTING)
         {
             LEVEL_TOO_LOW
         } else if local.release.is_some() && self.versions.current(index) == Digest::default() {

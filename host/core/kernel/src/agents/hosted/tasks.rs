@@ -91,6 +91,7 @@ impl HostedAgents {
             parent: None,
             role: role_of(cx, lease.agent),
             start_within: None,
+            http: None,
         };
         cx.emit(Effect::StartWork(work, Box::new(order)));
     }

@@ -41,9 +41,12 @@ use crate::frame::{
     Pull, RelayFrame, Response, RevocationFrame, Sighting, Timer, VitalsFrame, decode, encode,
 };
 use quorate_types::deployment::{DeploymentRequest, Replicas};
+use quorate_types::passthrough::{Passthrough, RequestHead, ResponseHead};
+use quorate_types::policy_slot::SlotRequest;
 use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
 use quorate_types::quota::QuotaRequest;
 use quorate_types::rotation::{Phase, RotationStep, SecretId};
+use quorate_types::routing::Metrics;
 use quorate_types::schedule::{ScheduleInfo, ScheduleInfoPage, ScheduleRequest};
 use quorate_types::secret::{SecretRequest, SecretValue, SecretView, Secrets};
 use quorate_types::swarm::{SwarmChange, SwarmReply, SwarmRequest};
@@ -94,6 +97,33 @@ fn worker_requests() -> Samples<WorkerRequest> {
         }),
         "call-output" => CallOutput { call: WORKER_CALL, part: output_part(), is_last: true },
         "defer-call" => DeferCall { call: WORKER_CALL, delay_ms: 1500, reason: "why".into() },
+        "call-response" => CallResponse {
+            call: WORKER_CALL, head: Some(response_head()), part: output_part(), is_last: true,
+        },
+        "metrics" => Metrics(AGENT, INCARNATION, metrics()),
+    )
+}
+
+fn request_head() -> RequestHead {
+    let headers = vec![("accept".into(), "*/*".into())];
+    RequestHead::new("POST".into(), "/v1/chat".into(), Some("a=b".into()), headers)
+}
+
+fn response_head() -> ResponseHead {
+    ResponseHead::new(201, vec![("location".into(), "/made".into())])
+}
+
+fn metrics() -> Metrics {
+    [("queue".into(), 2.5.into()), ("broken".into(), f64::NAN.into())].into()
+}
+
+fn slot_requests() -> Samples<SlotRequest> {
+    let slot = || "balancer/capability=llm".to_owned();
+    variants!(SlotRequest;
+        "stats" => Stats(slot()),
+        "canary-stats" => CanaryStats(slot()),
+        "decisions" => Decisions(slot(), 100),
+        "remove" => Remove(slot()),
     )
 }
 
@@ -102,7 +132,11 @@ fn relay_frames() -> Samples<RelayFrame> {
     variants!(RelayFrame;
         "pull" => Pull(Pull { poll: 1, worker, max: 2, running: vec![WORKER_CALL], confirm: true }),
         "withdraw" => Withdraw(1, worker),
-        "hand" => Hand { poll: 1, calls: vec![worker_call()], cancelled: vec![WORKER_CALL] },
+        "hand" => Hand { poll: 1, calls: vec![worker_call()], cancelled: vec![WORKER_CALL], heads: Vec::new() },
+        "hand-http" => Hand {
+            poll: 1, calls: vec![worker_call()], cancelled: Vec::new(),
+            heads: vec![(WORKER_CALL, request_head())],
+        },
         "taken" => Taken(vec![WORKER_CALL]),
         "return" => Return(vec![WORKER_CALL]),
     )
@@ -379,6 +413,8 @@ fn requests() -> Samples<Request> {
         "schedule" => Schedule(ScheduleRequest::SetPaused(scoped_name(), false)),
         "secret" => Secret(SecretRequest::Remove(scoped_name())),
         "quota" => Quota(QuotaRequest::Change(quota_change())),
+        "slot" => Slot(SlotRequest::Remove("failure/namespace=team".into())),
+        "agent-routing" => AgentRouting(vec![AGENT]),
         "workflow" => Workflow(WorkflowRequest::Fields(Vec::new())),
         "agent-logs" => Deployment(DeploymentRequest::Logs(NODE, log_query())),
         "reserve-chosen" => ReserveChosen(NewVoters { group: GROUP, voters: [NODE].into() }),
@@ -399,6 +435,7 @@ fn requests() -> Samples<Request> {
     requests.extend(wrap("schedule", schedule_requests(), Request::Schedule));
     requests.extend(wrap("secret", secret_requests(), Request::Secret));
     requests.extend(wrap("quota", quota_requests(), Request::Quota));
+    requests.extend(wrap("slot", slot_requests(), Request::Slot));
     requests.extend(wrap("workflow", workflow_requests(), Request::Workflow));
     requests.extend(wrap("worker", worker_requests(), Request::Worker));
     requests
@@ -650,7 +687,10 @@ fn replies() -> Samples<Reply> {
         "leases" => Leases(vec![LeasedTask { lease: lease_view(), spec: task_spec() }]),
         "work" => Work(PolledWork {
             leases: Vec::new(), calls: vec![worker_call()], cancelled: vec![WORKER_CALL],
+            heads: Vec::new(),
         }),
+        "detailed-decisions" => DetailedDecisions(routing_decisions().into_iter().map(Into::into).collect()),
+        "agent-routing" => AgentRouting([(AGENT, Default::default())].into()),
         "reported" => Reported(vec![Ok(()), Err(error())]),
         "renewed" => Renewed(10_000),
         "kv" => Kv(vec![kv_answer()]),
@@ -784,10 +824,18 @@ fn call_frames_match_frozen_samples() {
         // The routing key stays on the caller's node.
         key: None,
         broadcast: None,
+        hints: None,
+        http: None,
     });
     let parent = Some(quorate_types::span::SpanId(0xb7ad));
     let traced = Box::new(CallSpec { parent, ..CallSpec::clone(&spec) });
+    let http = Some(Box::new(Passthrough { head: request_head(), blob: Some((DIGEST, 2 << 20)) }));
+    let request = Box::new(CallSpec { http, ..CallSpec::clone(&spec) });
     let mut frames = variants!(CallFrame;
+        "start-http" => Start {
+            call, attempt, agent: AGENT, incarnation: INCARNATION, timeout_ms: 500, spec: request,
+        },
+        "read" => Read { call, attempt, bytes: 65_536 },
         "compact-start" => CompactStart(call, attempt, AGENT, INCARNATION, 500, spec.clone()),
         "compact-start-traced" => CompactStart(call, attempt, AGENT, INCARNATION, 500, traced.clone()),
         "last-chunk" => LastChunk(call, attempt, 7, "hello".into()),
@@ -803,6 +851,7 @@ fn call_frames_match_frozen_samples() {
         "response" => Update { call, attempt, update: CallUpdate::Done(0) },
     );
     let responses = variants!(CallUpdate;
+        "head" => Head(Box::new(response_head())),
         "chunk" => Chunk("hello".into()),
         "done" => Done(5),
         "busy" => Busy,

@@ -256,7 +256,7 @@ fn policy_is_told_why_a_hosted_agents_attempt_failed() {
             env.feed(Input::WorkEnded(env.work[0].0, Err(fault)));
         }
         env.advance(2 * SECOND);
-        let decisions = env.kernel.failures.decisions(env.now, 2);
+        let decisions = env.kernel.failures.cluster().decisions(env.now, 2);
         assert_eq!(decisions.iter().map(|one| &*one.cause).collect::<Vec<_>>(), [cause]);
         assert_eq!(env.state(task), TaskState::DeadLetter, "{cause} counts as a failure");
     }

@@ -59,8 +59,9 @@ impl Harness {
             let spec = CallSpec { trace: TraceId::default(), ..call("echo") };
             self.feed(Input::Call { id, spec: Box::new(spec) });
             self.advance(Duration::from_millis(50));
-            let newest = self.kernel.subsystems.routing.calls().recorder.newest(self.now, 1);
-            let epoch = newest.last().map_or(0, |decision| decision.epoch.0);
+            let newest =
+                self.kernel.subsystems.routing.calls().recorder.cluster.newest(self.now, 1);
+            let epoch = newest.last().map_or(0, |last| last.decision.epoch.0);
             let (work, _order) = self.work.pop().expect("the call is routed");
             let fault =
                 WorkFailure { retry: false, ..WorkFailure::retryable("injected".to_owned()) };
@@ -69,7 +70,7 @@ impl Harness {
         }
         let events = self.events.drain(..).filter_map(|event| match event {
             Ok(CallEvent::Done { policy_epoch, .. }) => Some(policy_epoch.0),
-            Ok(CallEvent::Chunk(_)) | Err(_) => None,
+            Ok(CallEvent::Chunk(_) | CallEvent::Head { .. }) | Err(_) => None,
         });
         events.collect()
     }

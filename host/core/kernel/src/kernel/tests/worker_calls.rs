@@ -212,7 +212,7 @@ fn another_node_pulls_calls_and_returns_those_that_missed_their_poll() {
     from_peer(&mut env, &CallFrame::Relay(RelayFrame::Return(vec![id])));
     assert_eq!(take_one(&mut env, worker).id, id);
 
-    let late = RelayFrame::Hand { poll: 7, calls, cancelled: Vec::new() };
+    let late = RelayFrame::Hand { poll: 7, calls, cancelled: Vec::new(), heads: Vec::new() };
     let sent = from_peer(&mut env, &CallFrame::Relay(late));
     assert!(matches!(&sent[..], [CallFrame::Relay(RelayFrame::Return(ids))] if *ids == [id]));
 }

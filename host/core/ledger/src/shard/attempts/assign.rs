@@ -6,7 +6,7 @@ use quorate_types::attestation::Attester;
 use quorate_types::view::Decision;
 use quorate_types::{AgentId, PolicyEpoch, Token};
 
-use crate::command::{Assignment, SLOT_BALANCER};
+use crate::command::Assignment;
 use crate::outcome::{AssignError, Outcome};
 use crate::shard::context::Ctx;
 use crate::shard::epochs::Epochs;
@@ -43,7 +43,7 @@ fn assign_one(
 ) -> Result<Token, AssignError> {
     let task = cx.task(assignment.task).ok_or(AssignError::NoTask)?;
     check_ready(cx, task)?;
-    check_epochs(cx, epochs, &assignment)?;
+    check_epochs(cx, epochs, task, &assignment)?;
     if assignment.term_ms == 0 {
         return Err(AssignError::Term);
     }
@@ -93,13 +93,19 @@ fn check_ready(cx: &Ctx<'_>, task: &Task) -> Result<(), AssignError> {
 }
 
 /// Checks that the leader decided under the incarnation and the epoch that the shard has adopted.
-fn check_epochs(cx: &Ctx<'_>, epochs: &Epochs, assignment: &Assignment) -> Result<(), AssignError> {
+fn check_epochs(
+    cx: &Ctx<'_>,
+    epochs: &Epochs,
+    task: &Task,
+    assignment: &Assignment,
+) -> Result<(), AssignError> {
     let recorded = epochs.assignable(assignment.agent);
     if recorded != Some(assignment.incarnation) {
         return Err(AssignError::Agent { recorded });
     }
-    if !epochs.assigns_under(assignment.policy_epoch, cx.faults) {
-        let recorded = epochs.adopted_epoch(SLOT_BALANCER);
+
+    let recorded = epochs.epoch_for(task.wanted());
+    if recorded != assignment.policy_epoch && !cx.faults.injected().epoch_ignored {
         return Err(AssignError::Policy { recorded });
     }
     Ok(())

@@ -53,14 +53,14 @@ impl Agents {
         cx: &mut Ctx<'_>,
         registration: Registration,
     ) -> StepResult {
-        let Registration { spec, standby_for, plugin, options } = registration;
+        let Registration { spec, standby_for, plugin, options, profile } = registration;
         let before = self.named(&spec.namespace, &spec.name).cloned();
         if let Some(before) = &before
             && standby_for.is_none()
             && plugin.is_some()
             && predates_plugin_names(before, &spec)
         {
-            self.store_registered(Agent { plugin, options, ..Agent::clone(before) });
+            self.store_registered(Agent { plugin, options, profile, ..Agent::clone(before) });
             return Ok(Outcome::Registered(before.id, before.incarnation));
         }
 
@@ -94,6 +94,7 @@ impl Agents {
             plugin,
             ended,
             options,
+            profile,
         });
         Ok(Outcome::Registered(id, incarnation))
     }

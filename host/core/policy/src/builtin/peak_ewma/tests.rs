@@ -11,7 +11,7 @@ fn pool(config: &str, seed: u64, slots: u32) -> PeakEwma {
 }
 
 fn end(policy: &mut PeakEwma, slot: Slot, latency_us: u64, outcome: Outcome) {
-    policy.observe(&[Observation { slot, latency_us, outcome }]).unwrap();
+    policy.observe(&[Observation::new(slot, latency_us, outcome)]).unwrap();
 }
 
 fn of(policy: &PeakEwma, slot: Slot) -> Estimate {

@@ -69,8 +69,7 @@ pub struct TaskDefinition {
 impl TaskDefinition {
     /// The conditions that the task's agent must meet.
     pub fn requirements(&self) -> Requirements {
-        let capabilities = self.capabilities.iter().cloned().collect();
-        Requirements { namespace: self.namespace.clone(), capabilities, excluded_nodes: Vec::new() }
+        Requirements::new(&self.namespace, &self.capabilities)
     }
 
     /// Whether the task uses result comparison, which binaries below feature level 9 cannot decode.

@@ -12,6 +12,7 @@ use crate::error::RequestError;
 use crate::id::TraceId;
 use crate::limits::{ATTEMPTS_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, LABELS_MAX, RETENTION_MS_MAX};
 use crate::parse;
+use crate::routing::{LABEL_COST, LABEL_ROUTING_KEY};
 use crate::task::{LABEL_FAIRNESS_KEY, Payload, Retry, TaskDefinition, TaskSpec, Timeouts};
 use crate::time::Time;
 
@@ -60,6 +61,12 @@ pub struct TaskInput {
     /// Within a priority, keys share the slots. The label `quorate.fairness-key` means the same.
     #[schemars(length(min = 1))]
     fairness_key: Option<String>,
+    /// A policy can keep tasks with the same key on one agent. Stored as the label
+    /// `quorate.routing-key`.
+    #[schemars(length(min = 1))]
+    routing_key: Option<String>,
+    /// An estimate of the effort, for the policy. Stored as the label `quorate.cost`.
+    cost: Option<u32>,
     /// The trace id; that of the request if omitted.
     trace: TraceId,
     /// The time for which the finished task is stored, milliseconds; a day if omitted.
@@ -156,9 +163,34 @@ impl TaskInput {
         self.into_definition(namespace).map(TaskSpec::from)
     }
 
+    fn add_routing_labels(&mut self) -> Result<(), RequestError> {
+        if self.routing_key.as_deref() == Some("") {
+            let reason = "the field `routing_key` is empty; omit it for a task without a key";
+            return Err(RequestError::Invalid(reason.to_owned()));
+        }
+
+        let fields = [
+            ("routing_key", LABEL_ROUTING_KEY, self.routing_key.take()),
+            ("cost", LABEL_COST, self.cost.map(|cost| cost.to_string())),
+        ];
+        for (field, label, value) in fields {
+            let Some(value) = value else { continue };
+            if self.labels.insert(label.to_owned(), value.clone()).is_some_and(|it| it != value) {
+                return Err(RequestError::Invalid(format!(
+                    "the field `{field}` differs from the label `{label}`; remove one"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Fills in the defaults. `namespace` is the one that the request or command line names. Fails
     /// with `Invalid` if the input names another.
-    pub fn into_definition(self, namespace: Option<&str>) -> Result<TaskDefinition, RequestError> {
+    pub fn into_definition(
+        mut self,
+        namespace: Option<&str>,
+    ) -> Result<TaskDefinition, RequestError> {
+        self.add_routing_labels()?;
         if self.delay_ms > 0 && self.not_before.is_some() {
             let reason = "the fields `delay_ms` and `not_before` exclude each other; remove one";
             return Err(RequestError::Invalid(reason.to_owned()));

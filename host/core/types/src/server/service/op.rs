@@ -23,14 +23,16 @@ use crate::idempotency::Idempotency;
 use crate::kv::{KvRead, KvReadResult, KvRequest, KvResponse, LeaseId};
 use crate::member::{MemberDetail, NodeRequest};
 use crate::plugin::PluginRegistry;
+use crate::policy_slot::SlotRequest;
 use crate::progress::Progress;
 use crate::query::{Consistency, TaskFilter};
 use crate::queue::{Listing, QueuePage, QueueRequest, ScopedName, TaskQuery, TaskSearch};
 use crate::quota::{QuotaList, QuotaRequest};
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
-use crate::replay::{FailureDecision, RecordedDecision};
+use crate::replay::{DetailedDecision, FailureDecision};
 use crate::restriction::Restriction;
 use crate::rollout::{Plan, VersionStats};
+use crate::routing::AgentRouting;
 use crate::schedule::{ScheduleInfoPage, ScheduleRequest};
 use crate::secret::{EncryptedSecret, SecretRequest, SecretValue, SecretValues, Secrets};
 use crate::swarm::{Envelope, SwarmDetail, SwarmLeader, SwarmReply, SwarmRequest, SwarmSummary};
@@ -223,9 +225,14 @@ table! {
     policies(read: Consistency) -> Vec<PolicyView> = Request::Policies(read), Reply::Policies(it) => it;
     apply_policy(slot: String, name: String, digest: Digest, force: bool, allow_slow: bool, plan: Plan, config: String) -> PolicyView =
         Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config }, Reply::Applied(it) => *it;
-    decisions(limit: u32) -> Vec<RecordedDecision> = Request::Decisions(limit), Reply::Decisions(it) => it;
-    failure_decisions(limit: usize) -> Vec<FailureDecision> =
-        Request::FailureDecisions { limit }, Reply::FailureDecisions(it) => it;
+    decisions(slot: String, limit: u32) -> Vec<DetailedDecision> =
+        Request::Slot(SlotRequest::Decisions(slot, limit)), Reply::DetailedDecisions(it) => it;
+    failure_decisions(slot: String, limit: u32) -> Vec<FailureDecision> =
+        Request::Slot(SlotRequest::Decisions(slot, limit)), Reply::FailureDecisions(it) => it;
+    scoped_canary_stats(slot: String) -> BTreeMap<PolicyEpoch, VersionStats> =
+        Request::Slot(SlotRequest::CanaryStats(slot)), Reply::PolicyStats(it) => it;
+    agent_routing(agents: Vec<AgentId>) -> BTreeMap<AgentId, AgentRouting> =
+        Request::AgentRouting(agents), Reply::AgentRouting(it) => it;
     canary_stats() -> BTreeMap<PolicyEpoch, VersionStats> = Request::CanaryStats, Reply::PolicyStats(it) => it;
     failure_canary_stats() -> BTreeMap<PolicyEpoch, VersionStats> = Request::FailureTrial, Reply::PolicyStats(it) => it;
     plugin_registry(read: Consistency) -> PluginRegistry = Request::Registry(read), Reply::Registry(it) => it;

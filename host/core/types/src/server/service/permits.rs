@@ -10,6 +10,7 @@ use crate::id::{AgentId, NodeId, TaskId};
 use crate::idempotency::{Idempotency, KeyOwner};
 use crate::kv::{KvRead, LeaseId};
 use crate::member::NodeRequest;
+use crate::policy_slot::SlotRequest;
 use crate::queue::{QueueRequest, TaskSearch};
 use crate::quota::QuotaRequest;
 use crate::restriction::Restriction;
@@ -170,12 +171,14 @@ impl Check<'_> {
             Request::RegisterAgent(new) => self.namespace(&new.spec.namespace).and_then(|()| self.own(new.spec.node)),
             Request::Agent(agent, _) | Request::Heartbeat(agent, ..) | Request::Deregister(agent, _)
             | Request::Retire { agent, .. } | Request::Take { agent, .. }
-            | Request::Worker(WorkerRequest::EndWait(agent))
+            | Request::Worker(WorkerRequest::EndWait(agent) | WorkerRequest::Metrics(agent, ..))
             | Request::ChangeSwarm(SwarmChange::StepDown(agent, _)) => self.look_up([Agent(*agent)]),
             Request::Worker(WorkerRequest::Poll(poll)) => self.look_up([Agent(poll.agent)]),
             Request::Worker(WorkerRequest::Reply(replies)) => self.look_up(replies.iter().map(|(call, _)| Agent(call.agent))),
-            Request::Worker(WorkerRequest::CallOutput { call, .. } | WorkerRequest::DeferCall { call, .. }) =>
-                self.look_up([Agent(call.agent)]),
+            Request::Worker(
+                WorkerRequest::CallOutput { call, .. } | WorkerRequest::DeferCall { call, .. } | WorkerRequest::CallResponse { call, .. },
+            ) => self.look_up([Agent(call.agent)]),
+            Request::AgentRouting(agents) => self.look_up(agents.iter().copied().map(Agent)),
             // A poll revives its worker. Only the leader marks an agent as down.
             Request::SetLiveness(changes) if changes.iter().all(|change| change.silent_ms.is_none()) =>
                 self.look_up(changes.iter().map(|change| Agent(change.agent))),
@@ -214,6 +217,7 @@ impl Check<'_> {
             // A viewer's reads of the whole cluster.
             Request::Examine(_) | Request::Policies(_) | Request::Registry(_) | Request::Audit(..)
             | Request::AuditLog(..) | Request::Decisions(_) | Request::FailureDecisions { .. }
+            | Request::Slot(SlotRequest::Decisions(..) | SlotRequest::CanaryStats(_))
             | Request::CanaryStats | Request::FailureTrial => self.restriction.permits_cluster(spec.name),
 
             // The work of servers, and requests whose role was refused above.
@@ -227,6 +231,7 @@ impl Check<'_> {
             | Request::Secret(SecretRequest::Encrypt(..) | SecretRequest::Set(..) | SecretRequest::Remove(_))
             | Request::Secret(SecretRequest::Rotate(_) | SecretRequest::Reencrypt)
             | Request::ApplyPolicy { .. } | Request::ControlRollout { .. } | Request::PreparePolicy { .. }
+            | Request::Slot(SlotRequest::Stats(_) | SlotRequest::Remove(_))
             | Request::PolicyStats | Request::FailureStats | Request::ChangeRegistry(_)
             | Request::ChangeAccess(_) | Request::Access(_) | Request::Membership(_) | Request::Join(..)
             | Request::AdmitMember(..) | Request::Drain(..) | Request::GrowVoters(_) | Request::ReserveChosen(_)

@@ -270,6 +270,10 @@ pub enum Request {
     Workflow(super::WorkflowRequest),
     /// Changes or lists quotas.
     Quota(crate::quota::QuotaRequest),
+    /// Reads the statistics or decisions of one policy slot, or removes a scoped one.
+    Slot(crate::policy_slot::SlotRequest),
+    /// Reads the labels and metrics of agents, as this node knows them.
+    AgentRouting(Vec<AgentId>),
 }
 
 /// The reply to a [`Request`].
@@ -389,6 +393,10 @@ pub enum Reply {
     PartialTree(TaskTree, crate::view::SkippedTasks),
     /// The time that was skipped, milliseconds.
     TimeSkipped(u64),
+    /// To `SlotRequest::Decisions` for a balancer.
+    DetailedDecisions(Vec<crate::replay::DetailedDecision>),
+    /// To `AgentRouting`, without the agents that have nothing to show.
+    AgentRouting(BTreeMap<AgentId, crate::routing::AgentRouting>),
     /// To every other request: success.
     Done,
 }

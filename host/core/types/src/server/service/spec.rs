@@ -10,12 +10,13 @@ use crate::feature_level::{
     FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
     FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
     FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS, FEATURE_LEVEL_ROTATION as ROTATION,
-    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SWARMS as SWARMS,
-    FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_WORKERS as WORKERS,
-    FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
+    FEATURE_LEVEL_ROUTING as ROUTING, FEATURE_LEVEL_SECRETS as SECRETS,
+    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH,
+    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
+use crate::policy_slot::{SlotRequest, is_scoped};
 use crate::queue::QueueRequest;
 use crate::quota::QuotaRequest;
 use crate::schedule::ScheduleRequest;
@@ -166,6 +167,9 @@ impl Request {
                 read("reading agents", ServerOrCopy),
             Self::Register(_) | Self::Deregister(..) =>
                 op("a registration", 1, WORKER, UNAUDITED, Command),
+            Self::AgentRouting(_) => read("reading agents", OwnCopy),
+            Self::RegisterAgent(registration) if !registration.profile.is_default() =>
+                op("an agent with labels, a weight or pass-through", ROUTING, WORKER, UNAUDITED, Command),
             Self::RegisterAgent(registration) =>
                 op("a standby agent", registration.level(), WORKER, UNAUDITED, Command),
             Self::Promote(..) => op("a standby agent", FAILURES, OPERATOR, AUDITED, Command),
@@ -222,6 +226,10 @@ impl Request {
                 | WorkerRequest::CallOutput { .. }
                 | WorkerRequest::DeferCall { .. },
             ) => op("a worker's progress, output or deferral", HANDLERS, WORKER, UNAUDITED, Other),
+            Self::Worker(WorkerRequest::CallResponse { .. }) =>
+                op("a response to an HTTP request", ROUTING, WORKER, UNAUDITED, Other),
+            // Older nodes pass the gossip record on without reading it.
+            Self::Worker(WorkerRequest::Metrics(..)) => op("reporting metrics", 1, WORKER, UNAUDITED, Other),
             Self::Worker(WorkerRequest::DeferTask(_)) =>
                 op("a worker's progress, output or deferral", HANDLERS, WORKER, UNAUDITED, Command),
             Self::Worker(WorkerRequest::ReadOutput(..)) =>
@@ -242,6 +250,12 @@ impl Request {
             Self::FailureStats => op("a failure policy", FAILURES, NODE, UNAUDITED, Other),
             Self::PolicyStats | Self::PreparePolicy { .. } =>
                 op("a rollout", 1, NODE, UNAUDITED, Other),
+            Self::Slot(SlotRequest::Decisions(..)) => op("a policy's statistics", 1, VIEWER, UNAUDITED, Other),
+            Self::Slot(SlotRequest::CanaryStats(_)) => op("a scoped policy", ROUTING, VIEWER, UNAUDITED, Other),
+            Self::Slot(SlotRequest::Stats(_)) => op("a scoped policy", ROUTING, NODE, UNAUDITED, Other),
+            Self::Slot(SlotRequest::Remove(_)) => op("a scoped policy", ROUTING, OPERATOR, AUDITED, Command),
+            Self::ApplyPolicy { slot, .. } if is_scoped(slot) =>
+                op("a scoped policy", ROUTING, OPERATOR, AUDITED, Other),
             Self::ApplyPolicy { .. } | Self::ControlRollout { .. } =>
                 op("a rollout", 1, OPERATOR, AUDITED, Other),
             Self::ChangeRegistry(RegistryChange::Trust(_) | RegistryChange::Distrust(_)) =>

@@ -41,6 +41,7 @@ fn own(agent: &HostedAgent) -> Arc<AgentComponent> {
 fn order() -> WorkOrder {
     WorkOrder {
         role: None,
+        http: None,
         agent: 0,
         version: Digest::default(),
         incarnation: Incarnation(1),

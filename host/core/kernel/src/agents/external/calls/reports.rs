@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
+use quorate_types::passthrough::ResponseHead;
 use quorate_types::rng::Rng;
 use quorate_types::worker::{OutputPart, WorkerCallId};
 use quorate_types::{Payload, Reply, RequestError};
@@ -29,7 +30,12 @@ fn not_awaited(id: WorkerCallId) -> RequestError {
 
 impl Call {
     fn send_chunk(&mut self, cx: &mut Ctx<'_>, chunk: Bytes) {
+        // An ordinary reply to an HTTP request is a success without headers.
+        self.send_head(cx, || ResponseHead::new(200, Vec::new()));
         if !chunk.is_empty() {
+            if self.flow.has_head {
+                self.flow.first_byte_at.get_or_insert(cx.now.mono);
+            }
             self.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
             self.key.send(cx, CallUpdate::Chunk(chunk));
         }
@@ -37,7 +43,11 @@ impl Call {
 }
 
 impl WorkerCalls {
-    fn awaited(&mut self, cx: &Ctx<'_>, id: WorkerCallId) -> Result<&mut Call, RequestError> {
+    pub(super) fn awaited(
+        &mut self,
+        cx: &Ctx<'_>,
+        id: WorkerCallId,
+    ) -> Result<&mut Call, RequestError> {
         let call = self.table.get_mut(&id.nonce).filter(|call| {
             (id.node, id.agent) == (cx.config.node, call.worker.0)
                 && call.taken_by.is_some()
@@ -60,8 +70,13 @@ impl WorkerCalls {
         result: Result<Bytes, AttemptFailure>,
     ) -> Result<Worker, RequestError> {
         let mut call = self.take_awaited(cx, id)?;
+        call.flow.end(cx);
+
+        // A long stream does not make its worker slow.
+        let answered_at = call.flow.first_byte_at.unwrap_or(cx.now.mono);
+        let is_ok = result.is_ok() && !call.flow.is_server_error;
         let inbox = self.inbox(cx.now.mono, call.worker);
-        inbox.record(cx.now.mono.since(call.received_at), result.is_ok());
+        inbox.record(answered_at.since(call.received_at), is_ok);
         inbox.call_time.record(cx.now.mono.since(call.taken_at));
         inbox.active_at = cx.now.mono;
         let last = match result {
@@ -79,7 +94,7 @@ impl WorkerCalls {
     }
 
     /// Sends the bytes of a part that the caller does not have yet.
-    fn stream(
+    pub(super) fn stream(
         &mut self,
         cx: &mut Ctx<'_>,
         id: WorkerCallId,
@@ -123,7 +138,7 @@ impl WorkerCalls {
             let message = format!("the worker asked for a retry in {ms} ms{cause}, but {but}");
             key.send(cx, CallUpdate::Failed(message));
         };
-        if call.sent_bytes > 0 {
+        if call.has_begun() {
             fail(cx, "part of its reply was already sent");
         } else if key.is_routed() && delay.is_zero() {
             key.send(cx, CallUpdate::Busy);
@@ -202,6 +217,12 @@ impl WorkerCalls {
                 format!("call {call} is a broadcast without replies, which is delivered only once"),
             )),
             CallReport::Output { part, is_last } => self.stream(cx, call, &part, is_last),
+            CallReport::Response { head, part, is_last } => {
+                return match self.respond(cx, id, call, head, &part, is_last) {
+                    Ok(worker) => self.on_reported(cx, liveness, worker),
+                    Err(error) => cx.reject(id, error),
+                };
+            }
             CallReport::Defer { delay, reason } => self.defer(cx, rng, call, delay, &reason),
         };
         match accepted {

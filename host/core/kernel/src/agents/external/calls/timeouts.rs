@@ -114,7 +114,11 @@ impl WorkerCalls {
                 ((is_absent || is_silent) && has_waited && can_move()).then_some(CallUpdate::Busy)
             }
             // A reply that has begun cannot move, and its reader should not wait out the deadline.
-            (Some(_), false) if call.sent_bytes > 0 => is_down.then(|| lost("stopped responding")),
+            (Some(_), false) if call.has_begun() => is_down.then(|| lost("stopped responding")),
+            // The same holds for an HTTP request, whose deadline is minutes away.
+            (Some(_), false) if is_down && call.spec.http.is_some() => {
+                Some(lost("stopped responding"))
+            }
             (Some(_), false) => (is_silent && call.spec.idempotent && can_move())
                 .then(|| lost("stopped responding")),
         }
@@ -134,6 +138,7 @@ pub(super) fn has_other_agents(
     let mut others = cx.view.agents_for(&wanted).filter(|other| {
         other.id != worker.0
             && other.takes_calls()
+            && (!wanted.passthrough || cx.view.system().profile_of(other).passthrough)
             && !liveness.is_suspect(other.id)
             && !liveness.is_paused((other.id, other.incarnation))
     });

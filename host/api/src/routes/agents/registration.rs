@@ -1,0 +1,118 @@
+//! `POST /v1/agents`: the registration of an external worker.
+
+use std::collections::BTreeSet;
+
+use quorate_types::agent::{AgentOptions, Registration};
+use quorate_types::http::{Registered, agreed_namespace};
+use quorate_types::limits::{CAPABILITIES_MAX, LABELS_MAX, SLOTS_PER_AGENT_MAX};
+use quorate_types::member::Labels;
+use quorate_types::routing::{AgentProfile, WEIGHT_MAX};
+use quorate_types::service::op;
+use quorate_types::{AgentSpec, Incarnation, NodeId};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::server::answer::{Created, Json};
+use crate::server::input::Warned;
+use crate::server::{ApiError, ApiResult, Input};
+
+/// An external worker.
+// The client's type of this name is exhaustive, and so cannot gain fields.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Registration")]
+pub(crate) struct RegistrationBody {
+    /// The worker's namespace, unless the query names it or it is the default.
+    #[serde(default)]
+    #[schemars(length(min = 1))]
+    namespace: Option<String>,
+    /// A name unique in the namespace. Reusing a name fences the previous incarnation.
+    #[schemars(length(min = 1))]
+    name: String,
+    /// The worker's capabilities.
+    #[schemars(length(min = 1, max = CAPABILITIES_MAX), inner(length(min = 1)))]
+    capabilities: Vec<String>,
+    /// Maximum concurrent leases.
+    #[schemars(range(min = 1, max = SLOTS_PER_AGENT_MAX))]
+    slots: u32,
+    /// The labels that policies see.
+    #[serde(default)]
+    #[schemars(extend(
+        "maxProperties" = LABELS_MAX,
+        "propertyNames" = { "pattern": "^[A-Za-z0-9._/-]{1,63}$" }
+    ))]
+    labels: Labels,
+    /// The worker's share of work under weighted policies; 1 if omitted.
+    #[serde(default)]
+    #[schemars(range(max = WEIGHT_MAX))]
+    weight: Option<u32>,
+    /// The name of the agent that this one replaces on promotion. Until then it gets no work.
+    #[serde(default)]
+    #[schemars(length(min = 1))]
+    standby_for: Option<String>,
+    /// Whether the worker also takes calls.
+    #[serde(default)]
+    calls: bool,
+    /// Whether the worker takes the requests to `/v1/http/CAPABILITY`. Implies `calls`.
+    #[serde(default)]
+    passthrough: bool,
+    /// The queues that the worker takes tasks from. With none, it serves every queue.
+    #[serde(default)]
+    #[schemars(inner(length(min = 1)))]
+    queues: BTreeSet<String>,
+    /// The swarms that the worker joins.
+    #[serde(default)]
+    #[schemars(inner(length(min = 1)))]
+    swarms: BTreeSet<String>,
+}
+
+pub(crate) async fn register(
+    input: &Input,
+    body: RegistrationBody,
+) -> ApiResult<Created<Warned<Registered>>> {
+    if body.name.is_empty() || body.capabilities.is_empty() || body.slots == 0 {
+        return Err(ApiError::invalid(
+            "an agent needs a name, at least one capability and at least one slot",
+            "set `name`, `capabilities` and `slots`",
+        ));
+    }
+    input.warn_of_capabilities(&body.capabilities);
+    let namespace = agreed_namespace(input.named_namespace(), body.namespace)?;
+    input.access.check_namespace(&namespace)?;
+    let profile = AgentProfile::new(body.labels, body.weight, body.passthrough);
+    profile.check()?;
+
+    let spec = AgentSpec {
+        namespace: namespace.clone(),
+        name: body.name,
+        capabilities: body.capabilities.into(),
+        slots: body.slots,
+        hosted: false,
+        // The node that accepts the registration fills in its own id and incarnation.
+        node: NodeId::default(),
+        node_incarnation: Incarnation::default(),
+    };
+    let options = AgentOptions {
+        calls: body.calls || body.passthrough,
+        queues: body.queues,
+        swarms: body.swarms,
+        ..AgentOptions::default()
+    };
+    let standby_for = body.standby_for;
+    let request = if standby_for.is_none() && options.is_default() && profile.is_default() {
+        op::register(spec)
+    } else {
+        op::register_with_options(Registration {
+            spec,
+            standby_for,
+            plugin: None,
+            options,
+            profile,
+        })
+    };
+
+    let identity = input.identity(&namespace, &request.request);
+    let (id, incarnation) = input.write_as(identity, request, input.deadline()).await?;
+    let Json(body) = input.with_warnings(Registered { id, incarnation });
+    Ok(Created { location: format!("/v1/agents/{id}"), body })
+}

@@ -1,0 +1,118 @@
+//! An external worker's response to an HTTP request, with back-pressure from its reader.
+//!
+//! A part is passed on at once. If the worker is then more than a window ahead of the caller, the
+//! answer to its report is held back until the caller has caught up.
+
+use quorate_types::passthrough::{ResponseHead, WINDOW_BYTES};
+use quorate_types::worker::{OutputPart, WorkerCallId};
+use quorate_types::{Reply, RequestError, Time};
+
+use super::{Call, Worker, WorkerCalls};
+use crate::agents::calls::CallKey;
+use crate::context::Ctx;
+use crate::frame::CallUpdate;
+use crate::message::PendingId;
+
+/// The progress of an HTTP response.
+#[derive(Debug, Default)]
+pub(super) struct ResponseFlow {
+    pub(super) has_head: bool,
+    pub(super) is_server_error: bool,
+    pub(super) first_byte_at: Option<Time>,
+    /// The bytes that the caller has read.
+    read_bytes: u64,
+    /// The report that waits for the caller.
+    waiter: Option<PendingId>,
+}
+
+impl ResponseFlow {
+    /// Tells a waiting worker that nobody reads its response any more.
+    pub(super) fn end(&mut self, cx: &mut Ctx<'_>) {
+        if let Some(waiter) = self.waiter.take() {
+            let reason = "the call has ended; discard the rest of the response".to_owned();
+            cx.reject(waiter, RequestError::Conflict(reason));
+        }
+    }
+}
+
+fn too_far_ahead() -> RequestError {
+    RequestError::Busy { what: "the caller's buffer".to_owned(), retry_after_ms: 100 }
+}
+
+impl Call {
+    /// Whether the caller has been sent anything, so that the call cannot start over.
+    pub(super) const fn has_begun(&self) -> bool {
+        self.sent_bytes > 0 || self.flow.has_head
+    }
+
+    const fn is_ahead(&self) -> bool {
+        self.sent_bytes.saturating_sub(self.flow.read_bytes) > WINDOW_BYTES
+    }
+
+    /// Sends the head of an HTTP response, unless one was sent or the call is an ordinary one.
+    pub(super) fn send_head(&mut self, cx: &mut Ctx<'_>, head: impl FnOnce() -> ResponseHead) {
+        if self.spec.http.is_some() && !std::mem::replace(&mut self.flow.has_head, true) {
+            let head = Box::new(head());
+            self.flow.is_server_error = head.is_server_error();
+            self.key.send(cx, CallUpdate::Head(head));
+        }
+    }
+}
+
+impl WorkerCalls {
+    /// Passes a part on, and answers the report now or once the caller has caught up.
+    pub(super) fn respond(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        report: PendingId,
+        id: WorkerCallId,
+        head: Option<ResponseHead>,
+        part: &OutputPart,
+        is_last: bool,
+    ) -> Result<Worker, RequestError> {
+        let call = self.awaited(cx, id)?;
+        if call.spec.http.is_none() {
+            let reason = format!("call {id} is not an HTTP request; send a reply instead");
+            return Err(RequestError::Invalid(reason));
+        }
+        if call.is_ahead() && part.end() > call.sent_bytes {
+            return Err(too_far_ahead());
+        }
+        match head {
+            Some(head) => call.send_head(cx, || head),
+            None if call.flow.has_head => {}
+            None => {
+                let reason = format!("the first part of the response to {id} needs a `head`");
+                return Err(RequestError::Invalid(reason));
+            }
+        }
+
+        let worker = self.stream(cx, id, part, is_last)?;
+        match self.table.get_mut(&id.nonce).filter(|call| call.is_ahead()) {
+            // An earlier report has timed out at the worker, which has now repeated it.
+            Some(call) => {
+                let earlier = call.flow.waiter.replace(report);
+                earlier.into_iter().for_each(|earlier| cx.reject(earlier, too_far_ahead()));
+            }
+            None => cx.reply(report, Reply::Done),
+        }
+        Ok(worker)
+    }
+
+    pub(in crate::agents::external) fn on_response_read(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        key: CallKey,
+        bytes: u64,
+    ) {
+        let call = self.by_key.get(&key).and_then(|nonce| self.table.get_mut(nonce));
+        let Some(call) = call else { return };
+
+        call.flow.read_bytes = call.flow.read_bytes.max(bytes);
+        if !call.is_ahead()
+            && let Some(waiter) = call.flow.waiter.take()
+        {
+            cx.reply(waiter, Reply::Done);
+        }
+    }
+}
