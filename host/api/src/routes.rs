@@ -51,6 +51,7 @@ pub(crate) fn router(api: Shared) -> Router {
     let rest = router.clone().layer(from_fn_with_state(Arc::clone(&api), middleware));
     router = router.route(mcp::PATH, mcp::endpoint(rest.with_state(Arc::clone(&api))));
     router
+        .merge(agents::passthrough::router())
         .merge(crate::ui::router())
         .fallback(no_route)
         .method_not_allowed_fallback(no_method)

@@ -5,6 +5,7 @@ pub(super) mod attempts;
 pub(super) mod calls;
 pub(super) mod deployments;
 pub(super) mod exchange;
+pub(super) mod passthrough;
 pub(super) mod registration;
 pub(super) mod secrets;
 pub(super) mod swarms;

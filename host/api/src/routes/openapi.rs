@@ -71,7 +71,8 @@ fn build() -> Value {
         "Every node serves this API. {STABILITY}.\n\nEvery operation also takes the headers in \
          `components.parameters`: `{HEADER_DEADLINE_MS}`, `{HEADER_API_VERSION}` and \
          `traceparent`.\n\nTexts are limited in bytes, which a schema cannot express. A longer \
-         one gets 413 with `limit_bytes`."
+         one gets 413 with `limit_bytes`.\n\n`/v1/http/{{capability}}/{{path}}` passes any method, \
+         query and headers to an agent, and so has no operation here."
     );
     let mut document = json!({
         "openapi": "3.1.0",

@@ -1,0 +1,76 @@
+//! `/v1/http/{capability}/{path}`: passes any HTTP request to an agent, and streams its response.
+//!
+//! The method, the query and the headers belong to the agent. So this route has no row in the route
+//! table, which would check them, and takes its own options from `quorate-*` headers.
+
+mod request;
+mod response;
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::any;
+use quorate_types::access::Role;
+use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::{ErrorCode, TraceId};
+use tokio::time::Instant;
+
+use super::calls::Events;
+use crate::server::access::Access;
+use crate::server::{ApiError, ApiResult, Shared, body};
+
+const PREFIX: &str = "/v1/http/";
+
+/// With the value `false`, tells the `openai` and `anthropic` packages not to repeat a request.
+const HEADER_SHOULD_RETRY: &str = "x-should-retry";
+
+pub(crate) fn router() -> Router<Shared> {
+    let paths = ["{capability}", "{capability}/", "{capability}/{*path}"];
+    paths.iter().fold(Router::new(), |all, path| all.route(&format!("{PREFIX}{path}"), any(serve)))
+}
+
+async fn serve(State(api): State<Shared>, request: Request) -> Response {
+    let (mut parts, mut content) = request.into_parts();
+    let access = parts.extensions.remove::<Access>().unwrap_or_default();
+    let response = forward(api, access, &parts, &mut content).await.into_response();
+    if body::is_sent_unasked(&parts.headers) {
+        body::drain(&mut content).await;
+    }
+    response
+}
+
+async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body) -> ApiResult {
+    access.check_role(Role::Worker, "an HTTP request to an agent")?;
+    // The first asks for a tunnel, and the second would echo the upstream's credential.
+    if [Method::CONNECT, Method::TRACE].contains(&parts.method) {
+        let detail = format!("the method {} is not passed on", parts.method);
+        let next = "send the request to the server itself";
+        return Err(Problem::new(ProblemKind::MethodNotAllowed, detail, next).into());
+    }
+
+    let trace = parts.extensions.get::<TraceId>().copied().unwrap_or_default();
+    let spec = request::call_of(&api, &access, parts, content, trace).await?;
+    let (deadline, idempotent) = (Duration::from_millis(spec.deadline_ms), spec.idempotent);
+    let events = Events::start(&api, spec, Instant::now() + deadline)?;
+
+    let is_head = parts.method == Method::HEAD;
+    Ok(response::relay(api, access, events, is_head).await.unwrap_or_else(|error| {
+        let forbids_retry = !idempotent && may_have_run(&error);
+        let mut response = error.into_response();
+        if forbids_retry {
+            response.headers_mut().insert(HEADER_SHOULD_RETRY, HeaderValue::from_static("false"));
+        }
+        response
+    }))
+}
+
+fn may_have_run(error: &ApiError) -> bool {
+    let problem = error.problem();
+    let is_refusal = matches!(problem.kind, ProblemKind::Busy | ProblemKind::Unavailable);
+    !is_refusal || problem.code() == ErrorCode::InDoubt
+}

@@ -1,0 +1,142 @@
+//! Turns the events of a call into an HTTP response that never looks complete unless it is.
+
+use axum::body::Body;
+use axum::http::header::{CONTENT_LENGTH, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::Response;
+use bytes::Bytes;
+use futures::stream;
+use quorate_types::RequestError;
+use quorate_types::passthrough::{Headers, drop_hop_by_hop, header_bytes};
+use quorate_types::view::CallEvent;
+
+use crate::routes::agents::calls::{Events, abort, add_headers};
+use crate::server::access::Access;
+use crate::server::connection::CallInProgress;
+use crate::server::{ApiError, ApiResult, Shared};
+
+/// Headers that a browser would apply to the node's whole origin, which the dashboard shares.
+const ORIGIN_WIDE: [&str; 7] = [
+    "alt-svc",
+    "clear-site-data",
+    "nel",
+    "report-to",
+    "service-worker-allowed",
+    "set-cookie",
+    "strict-transport-security",
+];
+
+/// Waits for the head, and returns a response that streams the body.
+pub(super) async fn relay(api: Shared, access: Access, events: Events, is_head: bool) -> ApiResult {
+    let mut source = ResponseBody { api, access, events, bytes_left: None, has_ended: false };
+    let CallEvent::Head { head, agent, policy_epoch, attempts } = source.next_event().await? else {
+        return Err(ApiError::unexpected("the head of a response"));
+    };
+    let status = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
+    let mut headers = passed_on(head.headers);
+    add_headers(&mut headers, (agent, policy_epoch, attempts));
+    source.bytes_left = take_length(&mut headers)?;
+    if let Some(length) = source.bytes_left.filter(|_length| status != StatusCode::NO_CONTENT) {
+        headers.insert(CONTENT_LENGTH, length.into());
+    }
+
+    let has_no_body = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
+    let body = if is_head || has_no_body || source.bytes_left == Some(0) {
+        // The head is then the whole response, so it waits for the call's end.
+        while !source.next_event().await?.is_last() {}
+        Body::from_stream(stream::empty::<Result<Bytes, std::io::Error>>())
+    } else {
+        Body::from_stream(stream::unfold(Some(source), |source| async move {
+            let mut source = source?;
+            match source.next_chunk().await {
+                Ok(chunk) => Some((Ok(chunk?), Some(source))),
+                Err(error) => Some((Err(abort(&error).await), None)),
+            }
+        }))
+    };
+
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+    response.extensions_mut().insert(CallInProgress);
+    Ok(response)
+}
+
+/// The headers that the caller gets.
+fn passed_on(mut headers: Headers) -> HeaderMap {
+    drop_hop_by_hop(&mut headers);
+    let is_passed = |name: &str| !name.starts_with("quorate-") && !ORIGIN_WIDE.contains(&name);
+    let convert = |(name, value): &(String, String)| {
+        let value = HeaderValue::from_bytes(&header_bytes(value)?).ok()?;
+        Some((HeaderName::try_from(name).ok()?, value))
+    };
+    let mut passed: HeaderMap =
+        headers.iter().filter(|(name, _value)| is_passed(name)).filter_map(convert).collect();
+
+    // A browser enforces every policy that it is sent, so the agent's own cannot lift this one.
+    passed.append(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    passed.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    passed
+}
+
+/// Removes `Content-Length`, and returns its value.
+fn take_length(headers: &mut HeaderMap) -> ApiResult<Option<u64>> {
+    let values = headers.get_all(CONTENT_LENGTH).iter();
+    let mut lengths = values.map(|value| value.to_str().ok()?.trim().parse::<u64>().ok());
+    let length = match lengths.next() {
+        None => None,
+        Some(first @ Some(_)) if lengths.all(|other| other == first) => first,
+        Some(_) => return Err(malformed("has an invalid Content-Length")),
+    };
+    headers.remove(CONTENT_LENGTH);
+    Ok(length)
+}
+
+fn malformed(fault: &str) -> ApiError {
+    RequestError::Agent(format!("the agent's response {fault}")).into()
+}
+
+struct ResponseBody {
+    api: Shared,
+    access: Access,
+    events: Events,
+    /// The rest of the length that the head has announced.
+    bytes_left: Option<u64>,
+    has_ended: bool,
+}
+
+impl ResponseBody {
+    async fn next_event(&mut self) -> ApiResult<CallEvent> {
+        self.access.while_valid(&self.api, self.events.next()).await?
+    }
+
+    /// The next chunk, or `None` after the last one.
+    async fn next_chunk(&mut self) -> ApiResult<Option<Bytes>> {
+        let chunk = self.read().await?;
+        // The last announced byte completes the response, so it waits for the call's end.
+        while self.bytes_left == Some(0) && self.read().await?.is_some() {}
+        Ok(chunk)
+    }
+
+    async fn read(&mut self) -> ApiResult<Option<Bytes>> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        match (self.next_event().await?, &mut self.bytes_left) {
+            (CallEvent::Chunk(chunk), Some(left)) => {
+                let rest = u64::try_from(chunk.len()).ok().and_then(|size| left.checked_sub(size));
+                *left = rest.ok_or_else(|| malformed("is longer than its Content-Length"))?;
+                Ok(Some(chunk))
+            }
+            (CallEvent::Chunk(chunk), None) => Ok(Some(chunk)),
+            (CallEvent::Done { .. }, None | Some(0)) => {
+                self.has_ended = true;
+                Ok(None)
+            }
+            (CallEvent::Done { .. }, Some(_)) => {
+                Err(malformed("is shorter than its Content-Length"))
+            }
+            (CallEvent::Head { .. }, _) => Err(ApiError::unexpected("a chunk")),
+        }
+    }
+}
