@@ -1,6 +1,9 @@
 //! Parses a policy's configuration: a flat JSON object of unsigned integers, `{"choices": 2}`.
+//! [`Config::parse_with_text`] also accepts strings.
 //!
-//! A full JSON parser would be larger than most policies. Escape sequences in keys are rejected.
+//! A full JSON parser would be larger than most policies. Escape sequences are rejected.
+
+use core::ops::RangeInclusive;
 
 use crate::{Fault, invalid};
 
@@ -8,22 +11,60 @@ use crate::{Fault, invalid};
 #[derive(Debug, Default)]
 pub struct Config {
     members: Vec<(String, u64)>,
+    texts: Vec<(String, String)>,
 }
 
 impl Config {
     /// Parses a configuration, rejecting any key not in `keys`. Empty input is an empty object.
     pub fn parse(bytes: &[u8], keys: &[&str]) -> Result<Self, Fault> {
+        Self::parse_with_text(bytes, keys, &[])
+    }
+
+    /// Like [`Self::parse`], but the values of `text_keys` are strings.
+    pub fn parse_with_text(bytes: &[u8], keys: &[&str], text_keys: &[&str]) -> Result<Self, Fault> {
         if bytes.is_empty() {
             return Ok(Self::default());
         }
-        let malformed = || invalid("the configuration is not an object of whole numbers");
-        let members = Reader { rest: bytes }.object().ok_or_else(malformed)?;
-        match members.iter().find(|(key, _)| !keys.contains(&key.as_str())) {
+
+        let malformed = || match text_keys {
+            [] => invalid("the configuration is not an object of whole numbers"),
+            _ => Fault::Invalid(
+                [
+                    "the configuration is not an object of whole numbers, with a string for: ",
+                    &text_keys.join(", "),
+                ]
+                .concat(),
+            ),
+        };
+        let config = Reader { rest: bytes }.object(text_keys).ok_or_else(malformed)?;
+
+        match config.members.iter().find(|(key, _)| !keys.contains(&key.as_str())) {
             Some((key, _)) => {
                 Err(Fault::Invalid(["the configuration has an unknown key: ", key].concat()))
             }
-            None => Ok(Self { members }),
+            None => Ok(config),
         }
+    }
+
+    /// Returns the string of `key`, if it is present.
+    pub fn text(&self, key: &str) -> Option<&str> {
+        self.texts.iter().rev().find(|(name, _)| name == key).map(|(_, text)| text.as_str())
+    }
+
+    /// Returns the value of `key`, or `default` if absent. Fails unless it is in `range`.
+    pub fn in_range(
+        &self,
+        key: &str,
+        default: u32,
+        range: RangeInclusive<u32>,
+    ) -> Result<u32, Fault> {
+        let found = self.members.iter().rev().find(|(name, _)| name == key);
+        let number = found.map_or(default.into(), |(_, number)| *number);
+
+        u32::try_from(number).ok().filter(|number| range.contains(number)).ok_or_else(|| {
+            let (min, max) = range.into_inner();
+            Fault::Invalid(format!("`{key}` is {number}; it must be from {min} to {max}"))
+        })
     }
 
     /// Returns the value of `key`, or `default` if absent. Fails unless it is in `1..=max`.
@@ -50,14 +91,18 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn object(mut self) -> Option<Vec<(String, u64)>> {
-        let mut members = Vec::new();
+    fn object(mut self, text_keys: &[&str]) -> Option<Config> {
+        let mut config = Config::default();
         self.expect(b'{')?;
         if !self.taken(b'}') {
             loop {
-                let key = self.key()?;
+                let key = self.string()?;
                 self.expect(b':')?;
-                members.push((key, self.number()?));
+                if text_keys.contains(&key.as_str()) {
+                    config.texts.push((key, self.string()?));
+                } else {
+                    config.members.push((key, self.number()?));
+                }
                 if self.taken(b'}') {
                     break;
                 }
@@ -65,18 +110,18 @@ impl Reader<'_> {
             }
         }
         self.skip_space();
-        self.rest.is_empty().then_some(members)
+        self.rest.is_empty().then_some(config)
     }
 
-    fn key(&mut self) -> Option<String> {
+    fn string(&mut self) -> Option<String> {
         self.expect(b'"')?;
         let end = self.rest.iter().position(|byte| *byte == b'"')?;
-        let (key, rest) = self.rest.split_at(end);
+        let (text, rest) = self.rest.split_at(end);
         self.rest = &rest[1..];
-        if key.iter().any(|byte| *byte == b'\\' || *byte < b' ') {
+        if text.iter().any(|byte| *byte == b'\\' || *byte < b' ') {
             return None;
         }
-        String::from_utf8(key.to_vec()).ok()
+        String::from_utf8(text.to_vec()).ok()
     }
 
     fn number(&mut self) -> Option<u64> {
@@ -152,6 +197,22 @@ mod tests {
             "null",
         ] {
             assert_eq!(read(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_text_keys_take_strings() {
+        let parse = |text: &str| Config::parse_with_text(text.as_bytes(), &["n"], &["s"]).ok();
+        let config = parse(r#"{"s": "rack", "n": 0}"#).unwrap_or_default();
+        assert_eq!(config.text("s"), Some("rack"));
+        assert_eq!(config.in_range("n", 5, 0..=9), Ok(0));
+        assert_eq!(
+            config.in_range("n", 5, 1..=9),
+            Err(invalid("`n` is 0; it must be from 1 to 9"))
+        );
+
+        for text in [r#"{"s": 1}"#, r#"{"n": "1"}"#, r#"{"t": "a"}"#, r#"{"s": "a}"#] {
+            assert!(parse(text).is_none(), "{text}");
         }
     }
 
