@@ -14,6 +14,20 @@ pub mod policy {
     });
 }
 
+pub mod routing {
+    wit_bindgen::generate!({
+        path: ["../../wit/common", "../../wit/balancer-0.2.0"],
+        // The generated macros are named after the world, and both versions share its name.
+        inline: "package quorate:sdk; world router { export quorate:balancer/balancing@0.2.0; }",
+        world: "quorate:sdk/router",
+        generate_all,
+        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+        pub_export_macro: true,
+        export_macro_name: "export_router",
+        default_bindings_module: "quorate_sdk::exported::routing",
+    });
+}
+
 pub mod agent {
     wit_bindgen::generate!({
         path: [

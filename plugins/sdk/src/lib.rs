@@ -1,6 +1,8 @@
 //! SDK for writing Quorate plugins in Rust: implement one trait and call one macro.
 //!
-//! - Balancers implement [`balancer::Balancer`] and call [`export_balancer!`].
+//! - Balancers are one function, or implement [`routing::Policy`], and call [`export_routing!`].
+//! - Balancers for `quorate:balancer@0.1.0` implement [`balancer::Balancer`] and call
+//!   [`export_balancer!`].
 //! - Agents implement [`agent::Agent`] and call [`export_agent!`].
 //! - Failure policies implement [`failure_handling::FailurePolicy`] and call
 //!   [`export_failure_handler!`].
@@ -19,6 +21,7 @@ pub mod failure;
 pub mod failure_handling;
 pub mod leadership;
 pub mod reward;
+pub mod routing;
 pub mod splitmix;
 pub mod tournament;
 pub mod workflow;
@@ -32,7 +35,7 @@ pub use tournament::Tournament;
 /// Internal items used by the export macros.
 #[doc(hidden)]
 pub mod exported {
-    pub use crate::bindings::{agent, failure, handling, policy};
+    pub use crate::bindings::{agent, failure, handling, policy, routing};
 }
 
 /// Creates a fault for invalid input, which is not retried.
