@@ -1,5 +1,6 @@
 """Client and worker library for Quorate. Start with `Worker`, `Client` or `AsyncClient`."""
 
+from ._agents import Agent
 from ._blocking import Client
 from ._client import AsyncClient
 from ._errors import (
@@ -43,6 +44,7 @@ from ._workflow.results import Child, ChildResult, Handle, Winner
 from ._workflows import GraphTask, JournalEntry, TaskTree, TreeTask
 
 __all__ = [
+    "Agent",
     "AsyncClient",
     "AsyncStream",
     "Broadcast",

@@ -166,6 +166,7 @@ class Client:
     stream = _streaming(AsyncClient.stream)
     broadcast = _blocking(AsyncClient.broadcast)
     call_leader = _blocking(AsyncClient.call_leader)
+    agents = _blocking(AsyncClient.agents)
     swarm = _blocking(AsyncClient.swarm)
     swarm_leader = _blocking(AsyncClient.swarm_leader)
     watch_swarm_leader = _watching(AsyncClient.watch_swarm_leader)

@@ -1,13 +1,14 @@
 """Calls, with a whole or a streamed reply."""
 
 import math
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Any
 
 from . import _sse
 from ._connection import Connection
 from ._durations import Duration, invalid, seconds_or
 from ._errors import TimedOutError, UnavailableError
+from ._routing import call_query
 from ._streams import AsyncStream
 from ._task_fields import names
 from ._transport import NETWORK_ERRORS, segment
@@ -23,9 +24,18 @@ class Calls(Connection):
         timeout: Duration = 10,
         idempotent: bool = False,
         key: str | None = None,
+        routing_key: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        cost: int | None = None,
     ) -> Payload:
-        """Calls an agent. A call that may have run is repeated only if it is `idempotent`."""
-        options = self._call(capability, input, timeout, idempotent, key)
+        """Calls an agent. A call that may have run is repeated only if it is `idempotent`.
+
+        The balancer sees `routing_key`, by which it may keep related calls on one agent, `labels`,
+        and `cost`, an estimate of the effort in a unit of your choice. `key` is another name for
+        `routing_key`.
+        """
+        routing = call_query(key, routing_key, labels, cost)
+        options = self._call(capability, input, timeout, idempotent, routing)
         return Payload(await self._http.call(**options))
 
     def stream(
@@ -36,13 +46,17 @@ class Calls(Connection):
         timeout: Duration = 10,
         idempotent: bool = False,
         key: str | None = None,
+        routing_key: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        cost: int | None = None,
     ) -> AsyncStream:
         """Like `call`, but iterates over the reply's bytes as they arrive, or over its `text()`.
 
         The call starts with the iteration, and `timeout` covers the whole reply. A reply that is
         cut short raises an error. Leaving the loop early cancels the call.
         """
-        options = self._call(capability, input, timeout, idempotent, key)
+        routing = call_query(key, routing_key, labels, cost)
+        options = self._call(capability, input, timeout, idempotent, routing)
         options["query"]["stream"] = True
         return AsyncStream(self._chunks(options))
 
@@ -52,10 +66,10 @@ class Calls(Connection):
         input: object,
         timeout: Duration,
         idempotent: bool,
-        key: str | None,
+        routing: Mapping[str, Any],
     ) -> dict[str, Any]:
         first, *more = names("capability", capability) or [""]
-        query = self._scope(capability=more, idempotent=idempotent, key=key)
+        query = self._scope(capability=more, idempotent=idempotent, **routing)
         target = {"path": f"/v1/call/{segment(first)}", "repeatable": idempotent}
         return target | call_options(input, query, timeout, self._http.timeout)
 

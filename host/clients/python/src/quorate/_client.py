@@ -1,5 +1,6 @@
 """The asyncio client."""
 
+from ._agents import Agents
 from ._calls import Calls
 from ._gossip import Gossip
 from ._keys import Keys
@@ -13,7 +14,7 @@ from ._workflows import Workflows
 
 
 class AsyncClient(
-    Submissions, Tasks, Workflows, Queues, Quotas, Schedules, Calls, Swarms, Keys, Gossip
+    Submissions, Tasks, Workflows, Queues, Quotas, Schedules, Calls, Agents, Swarms, Keys, Gossip
 ):
     """A connection to a cluster that fails over between its nodes.
 

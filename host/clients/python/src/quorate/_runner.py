@@ -15,6 +15,7 @@ from ._attempts import Attempts, Json
 from ._client import AsyncClient
 from ._errors import ConflictError, NotFoundError, QuorateError
 from ._execution import Executor
+from ._metrics import MetricsReporter, MetricsSource
 from ._reports import Reports
 from ._stalls import Stalls
 from ._values import shaped
@@ -47,6 +48,7 @@ class Runner:
         registration: Json,
         executors: Mapping[str, Executor],
         settings: Mapping[str, Settings],
+        metrics: MetricsSource,
         drain_timeout: float,
         handler_loop: asyncio.AbstractEventLoop,
     ) -> None:
@@ -57,6 +59,7 @@ class Runner:
         self._slots: int = registration["slots"]
         self._stalls = Stalls(handler_loop)
         self._attempts = Attempts(client, executors, settings, self._slots, self._stalls)
+        self._metrics = MetricsReporter(self._http, metrics, handler_loop)
         self._agent: Json | None = None
         self._jobs: set[asyncio.Task[object]] = set()
         # The jobs that have not been cancelled.
@@ -89,6 +92,7 @@ class Runner:
         stopping, aborting = map(asyncio.wrap_future, (self._stopping, self._aborting))
         polling = asyncio.create_task(self._poll(registered))
         chores = [polling, *map(asyncio.create_task, (self._beat(), self._stalls.run()))]
+        chores.append(asyncio.create_task(self._metrics.run(lambda: self._agent)))
         try:
             await asyncio.wait([polling, stopping], return_when=asyncio.FIRST_COMPLETED)
             if polling.done():

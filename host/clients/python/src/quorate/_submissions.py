@@ -34,6 +34,8 @@ class Submissions(Connection):
         queue: str | None = None,
         priority: int | None = None,
         fairness_key: str | None = None,
+        routing_key: str | None = None,
+        cost: int | None = None,
         labels: Mapping[str, str] | None = None,
         delay: Duration | None = None,
         not_before: datetime | None = None,
@@ -50,7 +52,9 @@ class Submissions(Connection):
         """Submits a task, and returns its id once a quorum has stored it.
 
         `key` is the idempotency key. Within a priority, each `fairness_key`, such as a tenant's
-        name, gets its share of the slots. `fields` sets any other task field of the API.
+        name, gets its share of the slots. The balancer sees `routing_key`, by which it may keep
+        related tasks on one agent, and `cost`, an estimate of the effort in a unit of your choice.
+        `fields` sets any other task field of the API.
 
         Concurrent submissions share requests. Each keeps its own key, error and trace.
         """
@@ -58,6 +62,8 @@ class Submissions(Connection):
             queue=queue,
             priority=priority,
             fairness_key=fairness_key,
+            routing_key=routing_key,
+            cost=cost,
             labels=labels,
             delay=delay,
             not_before=not_before,

@@ -7,6 +7,7 @@ from typing import Any, TypedDict
 
 from ._durations import Duration, invalid, milliseconds, timestamp, warn_of_type
 from ._json_form import json_form
+from ._routing import work_fields
 from ._values import without_none
 
 # The API's default for the longest wait between attempts, which would cut a longer `backoff`.
@@ -19,6 +20,8 @@ class TaskOptions(TypedDict, total=False):
     queue: str | None
     priority: int | None
     fairness_key: str | None
+    routing_key: str | None
+    cost: int | None
     labels: Mapping[str, str] | None
     attempts: int | None
     backoff: Duration | None
@@ -85,6 +88,7 @@ def task_fields(
         not_before=timestamp("not_before", options.get("not_before")),
         deadline=timestamp("deadline", options.get("deadline")),
     )
+    spec |= work_fields(options.get("routing_key"), options.get("cost"))
     spec |= _fields(options.get("fields"))
     for name, given in (("retry", retry), ("timeouts", timeouts)):
         spec[name] = {**given, **spec.get(name, {})}

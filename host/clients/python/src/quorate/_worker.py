@@ -5,7 +5,7 @@ import os
 import secrets
 import socket
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, TypeVar, overload
@@ -17,8 +17,10 @@ from ._errors import QuorateError
 from ._execution import Executor, InProcess
 from ._fork_server import ForkServer
 from ._job import Handler
+from ._metrics import Metrics, MetricsCallback, MetricsSource
 from ._process import InChild, run_child
 from ._replay_check import check
+from ._routing import worker_fields
 from ._runner import Runner
 from ._values import without_none
 from ._workflow.dual import running_loop
@@ -39,13 +41,21 @@ class Worker:
         swarms: Sequence[str] = (),
         calls: bool = True,
         standby_for: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        weight: int | None = None,
+        metrics: MetricsCallback | None = None,
         drain_timeout: Duration = 25,
         url: str | Sequence[str] | None = None,
         token: str | None = None,
         ca_cert: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
     ) -> None:
-        """Runs up to `concurrency` tasks, and as many calls. Each process needs its own `name`."""
+        """Runs up to `concurrency` tasks, and as many calls. Each process needs its own `name`.
+
+        The balancer sees the worker's `labels`, its `weight`, which is 1 by default, and the named
+        numbers that `metrics` returns. That function is called about once a second: on the event
+        loop if it is `async`, and otherwise on a thread. While it fails, nothing is reported.
+        """
         if not isinstance(concurrency, int) or concurrency < 1:
             raise invalid("concurrency", "an integer of at least 1", concurrency)
         self.name = name or f"{socket.gethostname()[:40]}-{os.getpid()}-{secrets.token_hex(2)}"
@@ -57,7 +67,9 @@ class Worker:
             swarms=[swarms] if isinstance(swarms, str) else list(swarms),
             calls=calls,
             standby_for=standby_for,
+            **worker_fields(labels, weight),
         )
+        self._metrics = MetricsSource(metrics)
         self._drain_timeout = limit("drain_timeout", drain_timeout)
         self._handlers: dict[str, Handler] = {}
         self._settings: dict[str, Settings] = {}
@@ -130,6 +142,14 @@ class Worker:
 
         return add(capability) if callable(capability) else add
 
+    def report_metrics(self, metrics: Metrics) -> None:
+        """Replaces all of the worker's metrics, from any thread, and returns at once.
+
+        The worker reports these values about once a second until the next call. A handler that
+        runs with `process` cannot set them, because it has only a copy of the worker.
+        """
+        self._metrics.set(metrics)
+
     def run(self) -> None:
         """Serves until `stop`, SIGTERM or SIGINT, and then drains.
 
@@ -156,7 +176,13 @@ class Worker:
             if handle_signals and is_main:
                 await stack.enter_async_context(_signals.handled_by(self.stop))
             runner = Runner(
-                client, self._registration, executors, self._settings, self._drain_timeout, loop
+                client,
+                self._registration,
+                executors,
+                self._settings,
+                self._metrics,
+                self._drain_timeout,
+                loop,
             )
             self._stop_runner = runner.stop
             self._drain_left = runner.drain_left
