@@ -65,6 +65,11 @@ export function instant(name: string, value: unknown): string | undefined {
   throw invalid(name, "a valid Date, such as `new Date(Date.now() + 60_000)`", value);
 }
 
+/** False for an array, a `Map` and the like, whose contents are not their properties. */
+export function isPlainObject(value: unknown): value is Record<string, unknown> {
+  return Object.prototype.toString.call(value) === "[object Object]";
+}
+
 /** Refuses the options that remain after a method has taken its own. */
 export function noOtherOptions(method: string, others: object): void {
   const [name] = Object.keys(others);

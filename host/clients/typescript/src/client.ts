@@ -11,6 +11,7 @@ import type * as options from "./options.js";
 import * as quotas from "./quotas.js";
 import type * as records from "./records.js";
 import { readReply, ReplyStream } from "./reply-stream.js";
+import { callQuery } from "./routing.js";
 import { addSchedule, SCHEDULE } from "./schedules.js";
 import type { Shape } from "./shape.js";
 import { taskFields } from "./submit.js";
@@ -30,6 +31,7 @@ const INLINE_BYTES_MAX = 64 * 1024;
 // The time for which one node may transfer a blob.
 const BLOB_WAIT_MS = 60_000;
 
+const AGENT: Shape = { id: "number", status: "string", spec: { name: "string" } };
 const QUEUE: Shape = { name: "string", depth: "number" };
 
 /**
@@ -318,8 +320,8 @@ export class Client {
     stream?: true,
   ): Request {
     const [first = "", ...more] = [capability].flat();
-    const { idempotent = false, key } = settings;
-    const query = { capability: more, idempotent, key, stream };
+    const { idempotent = false } = settings;
+    const query = { capability: more, idempotent, ...callQuery(settings), stream };
     const request = this.#call(`/v1/call/${segment(first)}`, input, query, settings);
     return { ...request, repeatable: idempotent };
   }
@@ -343,6 +345,11 @@ export class Client {
       return { name, result: result && new Payload(fromInline(result)), error };
     });
     return { unanswered: [], ...body, replies: decoded };
+  }
+
+  /** Lists the namespace's agents, or those that have a capability. */
+  agents({ capability }: { capability?: string } = {}): Promise<records.Agent[]> {
+    return collect(this.http.pages("/v1/agents", { capability }, "agents", AGENT));
   }
 
   /** Reads a swarm's members and leader. A swarm exists only while it has members. */

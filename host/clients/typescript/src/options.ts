@@ -1,6 +1,6 @@
 /** The options of the client and the worker. */
 
-import type { Overlap } from "./records.js";
+import type { Metrics, Overlap } from "./records.js";
 import type { TaskState } from "./values.js";
 
 /** Omitted settings come from the CLI's variables, and then from its context file. */
@@ -27,6 +27,15 @@ export interface WorkerOptions extends ClientOptions {
   calls?: boolean;
   /** Makes the worker a standby for the agent of this name. */
   standbyFor?: string;
+  /** The labels that the balancer sees, such as `{ zone: "a" }`. */
+  labels?: Record<string, string>;
+  /** The worker's share of work under weighted policies. The default is 1. */
+  weight?: number;
+  /**
+   * Returns the metrics that the balancer sees. It is called about once a second, and must not
+   * block the event loop. While it fails, nothing is reported.
+   */
+  metrics?: () => Metrics | PromiseLike<Metrics>;
   /** The time that running jobs get to finish at shutdown. The default is 25 seconds. */
   drainTimeoutMs?: number;
   /** Receives warnings. The default is `console`. */
@@ -40,6 +49,10 @@ export interface SubmitOptions {
   priority?: number;
   /** Within a priority, each key, such as a tenant's name, gets its share of the slots. */
   fairnessKey?: string;
+  /** Sends tasks with the same key to the same agent, if the policy supports it. */
+  routingKey?: string;
+  /** An estimate of the effort for the balancer: a whole number, in a unit of your choice. */
+  cost?: number;
   labels?: Record<string, string>;
   delayMs?: number;
   notBefore?: Date;
@@ -103,7 +116,13 @@ export interface CallOptions extends WaitOptions {
   /** Allows a repeat even if the call may already have run. */
   idempotent?: boolean;
   /** Sends calls with the same key to the same agent, if the policy supports it. */
+  routingKey?: string;
+  /** Another name for `routingKey`. */
   key?: string;
+  /** The labels that the balancer sees. */
+  labels?: Record<string, string>;
+  /** An estimate of the effort for the balancer: a whole number, in a unit of your choice. */
+  cost?: number;
 }
 
 export interface BroadcastOptions extends WaitOptions {

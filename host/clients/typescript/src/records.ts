@@ -112,6 +112,23 @@ export interface Schedule {
   last_missed: number | null;
 }
 
+/** Numbers by name. A value that is not finite is reported, and read back, as `null`. */
+export type Metrics = Record<string, number | null>;
+
+/** A hosted agent or a worker. */
+export interface Agent {
+  id: number;
+  /** Such as `up`. */
+  status: string;
+  spec: { name: string; namespace: string; capabilities: string[]; slots: number; hosted: boolean };
+  labels?: Record<string, string>;
+  /** Absent if it is 1. */
+  weight?: number;
+  metrics?: Metrics;
+  /** Policies treat metrics older than 10 seconds as stale. */
+  metrics_age_ms?: number;
+}
+
 /** A swarm's leader. Pass the fencing `token` to the resource that only the leader may change. */
 export interface SwarmLeader {
   agent: number;

@@ -2,6 +2,7 @@
 
 import { duration, ignored, instant, noOtherOptions } from "./checks.js";
 import type { SubmitOptions } from "./options.js";
+import { workFields } from "./routing.js";
 
 // The API's default for the longest wait between attempts, which would cut a longer `backoffMs`.
 const BACKOFF_MAX_DEFAULT_MS = 30_000;
@@ -11,6 +12,8 @@ const OPTIONS: Record<keyof SubmitOptions, true> = {
   queue: true,
   priority: true,
   fairnessKey: true,
+  routingKey: true,
+  cost: true,
   labels: true,
   delayMs: true,
   notBefore: true,
@@ -54,6 +57,7 @@ export function taskFields(
     priority: settings.priority,
     // Older nodes reject this field even if it is null.
     fairness_key: settings.fairnessKey ?? undefined,
+    ...workFields(settings),
     labels: settings.labels,
     delay_ms: duration("delayMs", settings.delayMs),
     not_before: instant("notBefore", settings.notBefore),

@@ -7,7 +7,10 @@ import { invalid, noOtherOptions, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
 import { QuorateError } from "./errors.js";
 import type { TaskOptions, WorkerOptions } from "./options.js";
+import type { Metrics } from "./records.js";
+import { type Profile, profileOf } from "./routing.js";
 import type { Registered } from "./worker/handlers.js";
+import { MetricsSource } from "./worker/metrics.js";
 import { checkReplay } from "./worker/replay-check.js";
 import { Runner } from "./worker/runner.js";
 import { StopSignals } from "./worker/signals.js";
@@ -17,6 +20,8 @@ import type { ReplayProblem, TaskJob } from "./workflow/api.js";
 export class Worker {
   readonly name: string;
   readonly #options: WorkerOptions;
+  readonly #profile: Profile;
+  readonly #metrics: MetricsSource;
   readonly #handlers = new Map<string, Registered>();
   #runner?: Runner;
 
@@ -28,6 +33,8 @@ export class Worker {
     this.name =
       name ?? `${hostname().slice(0, 40)}-${process.pid}-${randomBytes(2).toString("hex")}`;
     this.#options = options;
+    this.#profile = profileOf(options);
+    this.#metrics = new MetricsSource(options.metrics);
   }
 
   /** Makes a function the handler of a capability. The type `Handler` says what it may return. */
@@ -43,6 +50,14 @@ export class Worker {
     }
     this.#handlers.set(capability, { handler, strict, stepRetries });
     return this;
+  }
+
+  /**
+   * Replaces all of the worker's metrics, and returns at once. The worker reports these values
+   * about once a second until the next call.
+   */
+  reportMetrics(metrics: Metrics): void {
+    this.#metrics.set(metrics);
   }
 
   /**
@@ -81,7 +96,15 @@ export class Worker {
     }
     if (this.#runner) throw new QuorateError("the worker is already running", "invalid");
     const client = new Client(this.#options);
-    const runner = (this.#runner = new Runner(client, this.name, this.#handlers, this.#options));
+    const runner = new Runner(
+      client,
+      this.name,
+      this.#handlers,
+      this.#options,
+      this.#profile,
+      this.#metrics,
+    );
+    this.#runner = runner;
     const signals = handleSignals ? new StopSignals(() => runner.stop()) : undefined;
     try {
       await runner.run();

@@ -7,6 +7,7 @@ import "./local/leader.js";
 import "./local/quotas.js";
 import "./local/api-versions.js";
 import "./local/current-node.js";
+import "./local/routing.js";
 import "./local/coordination.js";
 import "./local/handlers.js";
 import "./local/workflows.js";

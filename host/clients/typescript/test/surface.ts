@@ -152,6 +152,18 @@ is<{ delivered: number; replies: q.Reply[]; missing: Absent; unanswered: Absent 
   some<q.Broadcast>(),
 );
 
+// The inputs of routing policies.
+const routing = { routingKey: text, cost: number, labels: { zone: text } };
+const metrics = { queue: number, unknown: null };
+options<q.CallOptions>()(routing, {});
+options<q.SubmitOptions>()(routing, {});
+options<q.SpawnOptions>()(routing, {});
+options<q.ScheduleOptions>()(routing, {});
+options<q.WorkerOptions>()({ labels: { zone: text }, weight: number, metrics: () => metrics }, {});
+options<q.WorkerOptions>()({ metrics: async () => metrics }, {});
+is<void>(some<q.Worker>().reportMetrics(metrics));
+is<Promise<q.Agent[]>>(some<q.Client>().agents({ capability: text }));
+
 // Fairness keys, quotas and overlap rules.
 const overlap = some<"allow" | "skip" | "queue" | "cancel">();
 options<q.SubmitOptions>()({ fairnessKey: text }, {});

@@ -4,10 +4,12 @@ import { looseTimeLimit } from "../checks.js";
 import type { Client } from "../client.js";
 import type { WorkerOptions } from "../options.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
+import type { Profile } from "../routing.js";
 import { sleep } from "../time.js";
 import { Attempts } from "./attempts.js";
 import { Handlers, type Registered } from "./handlers.js";
 import { Link } from "./link.js";
+import { MetricsReporter, type MetricsSource } from "./metrics.js";
 import { AGENT, type Agent, WORK, type Work } from "./protocol.js";
 import { Reports } from "./reports.js";
 import { Stalls } from "./stalls.js";
@@ -52,6 +54,8 @@ export class Runner {
     private readonly name: string,
     private readonly handlers: ReadonlyMap<string, Registered>,
     private readonly options: WorkerOptions,
+    private readonly profile: Profile,
+    private readonly metrics: MetricsSource,
   ) {
     this.#slots = options.concurrency ?? 1;
     this.#drainTimeoutMs = looseTimeLimit("drainTimeoutMs", options.drainTimeoutMs) ?? 25_000;
@@ -78,6 +82,8 @@ export class Runner {
     const done = new AbortController();
     const stopContaining = containStrays();
     this.#beat(done.signal).catch(() => undefined);
+    const reporter = new MetricsReporter(this.#link, this.metrics);
+    reporter.run(() => this.#agent, done.signal).catch(() => undefined);
     try {
       await this.#poll(this.#stopping.signal).catch((error: unknown) => {
         if (!this.#stopping.signal.aborted) throw error;
@@ -145,7 +151,7 @@ export class Runner {
   #register(signal: AbortSignal): Promise<Agent> {
     const { queues, swarms, calls = true, standbyFor: standby_for } = this.options;
     const [name, slots, capabilities] = [this.name, this.#slots, [...this.handlers.keys()]];
-    const body = { name, slots, capabilities, queues, swarms, calls, standby_for };
+    const body = { name, slots, capabilities, queues, swarms, calls, standby_for, ...this.profile };
     const query = this.#link.client.http.scope();
     return this.#link.ask("/v1/agents", body, { query, once: true, signal, shape: AGENT });
   }

@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 
-import { invalid, noOtherOptions } from "../checks.js";
+import { invalid, isPlainObject, noOtherOptions } from "../checks.js";
 import type { Client } from "../client.js";
 import type { GraphTask } from "../options.js";
 import type { JournalEntry, TaskTree } from "../records.js";
@@ -35,7 +35,7 @@ export function readJournal(
 
 export async function journal(http: Transport, id: string): Promise<JournalEntry[]> {
   const byName = new Map<string, JournalEntry>();
-  for (let after = 0, more = true; more; ) {
+  for (let after = 0, more = true; more;) {
     const page = await readJournal(http, id, after);
     for (const entry of page.entries) {
       // An entry that changes between two pages appears in both.
@@ -66,7 +66,7 @@ export async function submitGraph(
   { key = randomUUID(), ...others }: { key?: string },
 ): Promise<Record<string, string>> {
   noOtherOptions("submitGraph", others);
-  if (Object.prototype.toString.call(graph) !== "[object Object]") {
+  if (!isPlainObject(graph as unknown)) {
     throw invalid("tasks", "an object with a task for each name", graph);
   }
   const tasks = [];

@@ -88,7 +88,7 @@ export function scenario(title, body) {
       const running = worker.run();
       const stop = () => (worker.stop(), running);
       t.after(stop);
-      return { name: worker.name, stop };
+      return { name: worker.name, stop, reportMetrics: (metrics) => worker.reportMetrics(metrics) };
     }
 
     /** Runs a program of this folder, which finds the cluster through its variables. */
