@@ -55,6 +55,12 @@ export async function startCluster(nodes) {
     return text && JSON.parse(text);
   }
 
+  /** Calls an agent as the admin, and returns the reply's text. */
+  async function call(capability) {
+    const options = { method: "POST", headers: admin, body: "{}" };
+    return (await fetch(`${urls[0]}/v1/call/${capability}`, options)).text();
+  }
+
   const heartbeats = [];
 
   /** Registers an external worker. `lease` waits for its next task, while it holds no other. */
@@ -68,7 +74,7 @@ export async function startCluster(nodes) {
     heartbeats.push(setInterval(beat, 1000));
     const poll = { incarnation, wait_ms: 5000, holding: [] };
     const next = async () => (await request("POST", `/v1/agents/${id}/leases`, poll)).leases[0];
-    return { id, lease: async () => (await until("a lease", next)).lease };
+    return { id, incarnation, lease: async () => (await until("a lease", next)).lease };
   }
 
   async function stop() {
@@ -78,5 +84,5 @@ export async function startCluster(nodes) {
     rmSync(home, { recursive: true, force: true, maxRetries: 5 });
   }
 
-  return { dashboard, request, worker, stop };
+  return { dashboard, request, call, worker, stop };
 }

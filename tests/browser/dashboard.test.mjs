@@ -9,6 +9,7 @@ import test from "node:test";
 
 import { WAIT_MS, startCluster, until } from "./cluster.mjs";
 import { resources } from "./resources.mjs";
+import { routing } from "./routing.mjs";
 import { workflows } from "./workflows.mjs";
 
 // tests/browser/run installs Playwright under target/.
@@ -294,17 +295,20 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
     });
     await submit({ namespace: "team", queue: "private", capabilities: ["absent"] });
     await signInWith(limited.token);
+    await see(".empty", "Your namespaces have no policy of their own.");
+    await open("council");
     await see("h1", "Not found");
     await open("overview");
     await see("td", "private");
     await page.getByRole("alert").first().waitFor({ state: "detached" });
-    assert.equal(await page.locator("a[href='#/policies'], td:has-text('reports')").count(), 0);
+    assert.equal(await page.locator("a[href='#/council'], td:has-text('reports')").count(), 0);
 
     await request("DELETE", "/v1/tokens/team");
     await see("h1", "Sign in");
   });
 
   await resources(t, { cluster, page, base, open, see, button });
+  await routing(t, { cluster, page, base, open, see, confirm });
 }
 
 /** Four nodes are the fewest that form a council. */

@@ -43,6 +43,7 @@ const FILES: &[(&str, &str, &str)] = &[
     embed!("dom.js", SCRIPT),
     embed!("format.js", SCRIPT),
     embed!("samples.js", SCRIPT),
+    embed!("slots.js", SCRIPT),
     embed!("widgets.js", SCRIPT),
     embed!("pages/agents.js", SCRIPT),
     embed!("pages/council.js", SCRIPT),

@@ -53,7 +53,6 @@ const PAGES = [
     name: "policies",
     title: "Policies",
     render: policies,
-    clusterWide: true,
     icon: "M3 6h14M3 14h14M7 3.5v5M13 11.5v5",
   },
   {

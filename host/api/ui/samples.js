@@ -2,6 +2,7 @@
 
 import { get, getText } from "./api.js";
 import { sum } from "./format.js";
+import { inherits, parseSlot, slotPath } from "./slots.js";
 
 /** Five minutes of history. Older samples are dropped. */
 const HISTORY_MS = 300_000;
@@ -50,11 +51,26 @@ function quantile(buckets, share) {
   return 1e6 * lower;
 }
 
+/** The calls that each version has routed, in all balancer slots. */
+async function readCalls() {
+  const { policies } = await get("/v1/policies", { consistency: "stale" });
+  const inUse = policies
+    .map((policy) => ({ ...policy, ...parseSlot(policy.slot) }))
+    .filter((policy) => policy.kind === "balancer" && (policy.rollout || !inherits(policy)));
+
+  const readSlot = async (slot) => {
+    const { arms } = await get(`${slotPath(slot)}/trial`);
+    return arms.map((arm) => [`${arm.epoch} ${slot}`, arm.calls]);
+  };
+  const slots = new Set(["balancer", ...inUse.map(({ slot }) => slot)]);
+  return Object.fromEntries((await Promise.all([...slots].map(readSlot))).flat());
+}
+
 /** Reads the counters, or returns null on a worker node. */
 async function read() {
-  const [text, trial] = await Promise.all([
+  const [text, calls] = await Promise.all([
     getText("/metrics", { scope: "cluster" }),
-    get("/v1/policies/balancer/trial").catch(() => null),
+    readCalls().catch(() => null),
   ]);
   // A worker node stores no tasks, so its page has no samples.
   if (!/^quorate_tasks\{/m.test(text)) return null;
@@ -65,14 +81,14 @@ async function read() {
     agents: sumBy(text, "quorate_agents", "status"),
     wait: sumBy(text, "quorate_task_wait_seconds_bucket", "le"),
     run: sumBy(text, "quorate_task_run_seconds_bucket", "le"),
-    calls: trial && Object.fromEntries(trial.arms.map((arm) => [arm.epoch, arm.calls])),
+    calls,
   };
 }
 
 /** Calls since the last reading. A version's total falls when a node leaves, which is not traffic. */
 function newCalls(before, after) {
   return sum(
-    Object.entries(after).map(([epoch, calls]) => Math.max(0, calls - (before[epoch] ?? 0))),
+    Object.entries(after).map(([version, calls]) => Math.max(0, calls - (before[version] ?? 0))),
   );
 }
 

@@ -46,6 +46,8 @@ const TONES = {
     "timed-out",
     "unread",
     "withdrawn",
+    "stale",
+    "not-finite",
     "node-suspect",
     "breaker-opened",
     "breaker-half-open",

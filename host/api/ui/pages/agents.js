@@ -3,6 +3,7 @@
 import { get } from "../api.js";
 import { h } from "../dom.js";
 import { NONE, duration, percent, sentence } from "../format.js";
+import { readSlots, rolloutFor, rolloutState, servedBy, slotLink } from "../slots.js";
 import {
   PAGE_SIZE,
   badge,
@@ -11,8 +12,10 @@ import {
   facts,
   filters,
   heading,
+  labels,
   link,
   mono,
+  muted,
   notice,
   pager,
   table,
@@ -26,8 +29,19 @@ import {
 /** The agents that one page of a search examines, which is the most that the node returns. */
 const SCAN_MAX = 1000;
 const STATUSES = ["up", "suspect", "down", "ejected", "standby"];
+/** The age at which policies see an agent's metrics as stale. */
+const METRICS_TTL_MS = 10_000;
+
+/** Significant digits, so that a small value is not rounded to zero. */
+const metricFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 12 });
 
 const kind = ({ spec }) => (spec.hosted ? "hosted" : "external");
+
+function takes({ spec, calls, passthrough }) {
+  if (passthrough) return "tasks, calls and HTTP requests";
+  return spec.hosted || calls ? "tasks and calls" : "tasks";
+}
+
 const latency = ({ reading }) => duration(reading?.latency_us || null);
 /** An agent without any measurement has a latency of zero and a success rate of 100%. */
 const success = ({ reading }) =>
@@ -91,6 +105,7 @@ async function list(route) {
           ["Kind", kind, "tight"],
           ["Node", (agent) => nodeName(agent.spec.node), "tight"],
           ["Capabilities", (agent) => tags(agent.spec.capabilities)],
+          page.agents.some((agent) => agent.labels) && ["Labels", (agent) => labels(agent.labels)],
           ["Tasks", slots, "tight"],
           ["Latency", latency, "number"],
           ["Success", success, "number"],
@@ -109,10 +124,56 @@ async function list(route) {
   ];
 }
 
+function metricsCard({ metrics = {}, metrics_age_ms: ageMs }) {
+  const isStale = ageMs >= METRICS_TTL_MS;
+  const value = ([, number]) => {
+    if (number === null) return badge("not-finite");
+
+    const text = metricFormat.format(number);
+    return isStale ? [badge("stale"), " ", muted(`was ${text}`)] : text;
+  };
+
+  return card(
+    "Metrics",
+    ageMs !== undefined && h("small.muted", null, `reported ${duration(ageMs * 1000)} ago`),
+    table(
+      Object.entries(metrics),
+      ([name]) => name,
+      [
+        ["Metric", ([name]) => mono(name)],
+        ["Value", value, "number"],
+      ],
+      empty("The agent reports no metrics."),
+    ),
+  );
+}
+
+function policiesCard({ namespace, capabilities }, slots, params) {
+  const policy = (ofKind) => (capability) => {
+    const work = { namespace, capability };
+    const rolling = rolloutFor(ofKind, work);
+    return [
+      servedBy(ofKind, work, params),
+      rolling && h("p", null, rolloutState(rolling), " in ", slotLink(rolling, params)),
+    ];
+  };
+
+  return card(
+    "Policies",
+    h("small.muted", null, "for work that requires only that capability"),
+    table(capabilities, (capability) => capability, [
+      ["Capability", (capability) => tags([capability])],
+      ["Balancer", policy(slots.balancer)],
+      ["Failure policy", policy(slots.failure)],
+    ]),
+  );
+}
+
 async function one({ path, params }) {
-  const [agent, nodeName] = await Promise.all([
+  const [agent, nodeName, slots] = await Promise.all([
     get(`/v1/agents/${encodeURIComponent(path[1])}`),
     nodeNames(),
+    readSlots(),
   ]);
   const { spec } = agent;
   const swarm = (name) => link(["swarms", name], { namespace: spec.namespace }, name);
@@ -128,7 +189,11 @@ async function one({ path, params }) {
       null,
       tile("Tasks", agent.leases, `concurrency ${spec.slots}`),
       tile("Latency", latency(agent), "recent average"),
-      tile("Success", success(agent), spec.hosted ? "of recent work" : "of calls, or self-reported"),
+      tile(
+        "Success",
+        success(agent),
+        spec.hosted ? "of recent work" : "of calls, or self-reported",
+      ),
       tile("Last seen", time(agent.last_seen), `on ${nodeName(spec.node)}`),
     ),
     card(
@@ -139,13 +204,17 @@ async function one({ path, params }) {
         ["Namespace", spec.namespace],
         ["Kind", kind(agent)],
         ["Capabilities", tags(spec.capabilities)],
-        ["Takes", spec.hosted || agent.calls ? "tasks and calls" : "tasks"],
+        ["Labels", labels(agent.labels)],
+        ["Weight", agent.weight ?? 1],
+        ["Takes", takes(agent)],
         ["Queues", agent.queues ? tags(agent.queues) : "all"],
         ["Swarms", agent.swarms && h("span.tags", null, agent.swarms.map(swarm))],
         ["Deployment", agent.deployment && deployment(agent.deployment)],
         ["Standby for", agent.standby_for],
       ]),
     ),
+    metricsCard(agent),
+    policiesCard(spec, slots, params),
   ];
 }
 

@@ -1,8 +1,20 @@
-// The policy slots: the active version, a rollout's live comparison, and the history.
+// The policy slots by precedence, and one slot's active version, rollout and history.
 
-import { get, post } from "../api.js";
+import { get, post, remove } from "../api.js";
 import { h } from "../dom.js";
 import { NONE, count, duration, percent } from "../format.js";
+import {
+  hasComponent,
+  inherits,
+  isScoped,
+  isSoaking,
+  parseSlot,
+  readSlots,
+  rolloutState,
+  scopeLabel,
+  servedBy,
+  slotPath,
+} from "../slots.js";
 import {
   action,
   badge,
@@ -12,6 +24,7 @@ import {
   empty,
   facts,
   heading,
+  href,
   muted,
   notice,
   table,
@@ -31,25 +44,44 @@ const STEPS = {
   "rolled-back": "rolled back automatically",
 };
 
-const isSoaking = (policy) => policy.rollout?.epoch === policy.epoch;
+/** The active policy of a slot, or the one that it falls back to. */
+function activePolicy(policy, slots, { params }) {
+  if (!inherits(policy)) return h("strong", null, policy.name);
+
+  return [badge("inherited"), " ", servedBy(slots, policy, params)];
+}
+
+function removeButton(policy, { params }) {
+  const run = async () => {
+    await remove(slotPath(policy.slot));
+    location.hash = href(["policies"], { ...params, slot: policy.kind });
+  };
+  return action("Remove", {
+    question: `Remove ${policy.slot} with its history? The next wider slot will serve its work.`,
+    run,
+    done: `Removed ${policy.slot}.`,
+    style: "danger",
+  });
+}
 
 /** Each request names the epoch on display, so it fails if the slot has changed since. */
 function controls(policy) {
   const { slot, rollout } = policy;
   const { name, epoch } = rollout ?? policy;
-  const run = (verb) => () => post(`/v1/policies/${slot}/${verb}`, { epoch });
+  const run = (verb) => () => post(`${slotPath(slot)}/${verb}`, { epoch });
   const promote = isSoaking(policy)
     ? { question: `End the soak period and keep ${name}?`, run: run("keep") }
     : {
         question: `Skip the remaining stages and activate ${name} on every node?`,
         run: run("promote"),
       };
+  const orInherited = isScoped(policy) ? ", or else with the inherited policy" : "";
   const question =
     rollout && !isSoaking(policy)
-      ? `Withdraw ${name}? ${policy.name} stays active.`
-      : `Replace ${name} with the last version that completed its soak?`;
+      ? `Withdraw ${name}? ${inherits(policy) ? "The inherited policy" : policy.name} stays active.`
+      : `Replace ${name} with the last version that completed its soak${orInherited}?`;
   return [
-    (rollout || epoch > 0) &&
+    (rollout || (epoch > 0 && !inherits(policy))) &&
       action("Roll back", {
         question,
         run: run("rollback"),
@@ -118,10 +150,10 @@ function comparison(policy, arms) {
   const candidate = arms.find((arm) => arm.epoch === rollout.epoch) ?? { epoch: rollout.epoch };
   const previous = isSoaking(policy)
     ? arms.findLast((arm) => arm.epoch < rollout.epoch)
-    : arms.find((arm) => arm.epoch === policy.epoch);
+    : (arms.find((arm) => arm.epoch === policy.epoch) ?? { epoch: policy.epoch });
   const name = (arm) =>
     [rollout, policy, ...(policy.history ?? [])].find(({ epoch }) => epoch === arm.epoch)?.name ??
-    "default";
+    (isScoped(policy) ? "inherited" : "default");
   const column = (role, arm) => [
     `${role}: ${name(arm)}`,
     ([, value, format]) => format(value(arm)),
@@ -143,34 +175,70 @@ function comparison(policy, arms) {
   ]);
 }
 
-async function slotCards(slot, policy) {
-  if (!policy)
+function slotTable(slots, selected, route) {
+  const scope = (policy) =>
+    h(
+      "a",
+      {
+        href: href(["policies"], { ...route.params, slot: policy.slot }),
+        "aria-current": policy === selected && "true",
+      },
+      scopeLabel(policy),
+    );
+  const rollout = (policy) => {
+    if (policy.rollout) return rolloutState(policy);
+
+    // Rolling back an active version also activates the previous one, at the same log index.
+    const { history = [] } = policy;
+    const latest = history.filter(({ index }) => index === history.at(-1).index);
+    const step = latest.find(({ turn }) => ["withdrawn", "rolled-back"].includes(turn));
+    return step ? [step.name, " ", badge(step.turn, STEPS[step.turn])] : NONE;
+  };
+
+  return card(
+    "Slots",
+    h("small.muted", null, "the first slot that covers a call or task serves it"),
+    table(slots, (policy) => policy.slot, [
+      ["Serves", scope],
+      ["Active policy", (policy) => activePolicy(policy, slots, route)],
+      ["Rollout", rollout],
+    ]),
+  );
+}
+
+async function slotCards(policy, slots, route) {
+  if (policy.unset)
     return card(
       null,
       null,
-      empty("Nodes use the built-in default until you apply a policy:", EXAMPLES[slot]),
+      empty("Nodes use the built-in default until you apply a policy:", EXAMPLES[policy.kind]),
     );
-  const { rollout } = policy;
+
+  const { slot, rollout } = policy;
   const [nodeName, trial] = await Promise.all([
     nodeNames(),
-    rollout && get(`/v1/policies/${slot}/trial`).catch((error) => ({ error })),
+    rollout && get(`${slotPath(slot)}/trial`).catch((error) => ({ error })),
   ]);
   const statuses = Object.entries(policy.nodes);
   const unready = statuses.filter(([, status]) => status !== "ready");
   return [
     card(
       "Active version",
-      !rollout && controls(policy),
+      [!rollout && controls(policy), isScoped(policy) && removeButton(policy, route)],
       facts([
+        ["Serves", scopeLabel(policy)],
         [
           "Policy",
-          [h("strong", null, policy.name), " ", badge(isSoaking(policy) ? "soaking" : "active")],
+          [
+            activePolicy(policy, slots, route),
+            !inherits(policy) && [" ", badge(isSoaking(policy) ? "soaking" : "active")],
+          ],
         ],
         [
           "Version",
           [
             `epoch ${policy.epoch}`,
-            /[^0]/.test(policy.digest) && [", component ", digest(policy.digest)],
+            hasComponent(policy) && [", component ", digest(policy.digest)],
           ],
         ],
         [
@@ -211,14 +279,26 @@ async function slotCards(slot, policy) {
 }
 
 export async function policies(route) {
-  const slot = route.params.slot === "failure" ? "failure" : "balancer";
-  const policy = (await get("/v1/policies")).policies.find((policy) => policy.slot === slot);
+  const wanted = parseSlot(route.params.slot ?? "") ?? parseSlot("balancer");
+  const { kind } = wanted;
+  const slots = (await readSlots())[kind];
+  // The widest slot is the default. For a token that is limited to namespaces, it has a scope.
+  const selected = isScoped(wanted) ? slots.find(({ slot }) => slot === wanted.slot) : slots.at(-1);
+
+  const missing = isScoped(wanted)
+    ? empty(`The slot ${wanted.slot} does not exist, or your token may not see it.`)
+    : empty(
+        "Your namespaces have no policy of their own. Apply one:",
+        `${EXAMPLES[kind]} --for-namespace ${route.namespace}`,
+      );
+  const kindRoute = { ...route, params: { ...route.params, slot: kind === "failure" ? kind : "" } };
   return [
     heading("Policies", "The plugins that choose agents and handle failures, and their rollouts."),
-    tabs(route, "Slots", "slot", [
+    tabs(kindRoute, "Kinds of policies", "slot", [
       ["", "Balancer"],
       ["failure", "Failure policy"],
     ]),
-    await slotCards(slot, policy),
+    slots.length > 0 && slotTable(slots, selected, route),
+    selected ? await slotCards(selected, slots, route) : card(null, null, missing),
   ];
 }
