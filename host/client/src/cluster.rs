@@ -7,6 +7,7 @@ mod doctor;
 pub(crate) mod events;
 mod membership;
 mod plugins;
+mod policy_scopes;
 mod rotation;
 
 use std::sync::Arc;
@@ -25,7 +26,6 @@ use quorate_types::rollout::RolloutAction;
 use quorate_types::view::{MemberView, NodeView, PolicyView};
 use quorate_types::{Digest, PolicyEpoch};
 use reqwest::Method;
-use serde::Deserialize;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -225,12 +225,7 @@ impl Client {
 
     /// Lists up to `limit` of the responding node's latest failure policy decisions, oldest first.
     pub async fn failure_decisions(&self, limit: u32) -> Result<Vec<FailureDecision>, ClientError> {
-        #[derive(Deserialize)]
-        struct Listed {
-            decisions: Vec<FailureDecision>,
-        }
-        let request = HttpRequest::get(&["v1", "policies", "failure", "decisions"]);
-        Ok(self.send::<Listed>(request.query("limit", limit)).await?.decisions)
+        self.failure_decisions_in("failure", limit).await
     }
 
     /// Lists up to `limit` of the latest traps and other failures of a slot's policies, from all
