@@ -1,10 +1,15 @@
 //! A simulated calling node, which drives its own policy instance as a router does: picks are
 //! leased in batches, a load update voids the batch, the in-flight column is patched before each
-//! batch, and every pick is closed once.
+//! batch, and every pick is closed once. A policy that reads details is asked for each request.
 
-use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot};
-use quorate_types::LoadSample;
+use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot, Work};
+use quorate_types::routing::WorkInputs;
+use quorate_types::{LoadSample, Time};
 
+use crate::table::{self, Row};
+
+/// The priority that policies see for a call.
+const CALL_PRIORITY: u8 = 5;
 /// Picks that a node leases at a time for calls.
 const LEASED: u32 = 8;
 /// Observations are buffered up to this count, or until the next batch.
@@ -13,38 +18,28 @@ const OBSERVED: usize = 64;
 /// A node and its policy. Endpoint `i` is slot `i`.
 pub(crate) struct Caller {
     policy: Box<dyn Balancer>,
-    features: Vec<Feature>,
     batch: u32,
-    capacity: u32,
-    slots: Vec<Slot>,
-    /// This node's open picks, by endpoint.
-    in_flight: Vec<i64>,
+    rows: Vec<Row>,
     revision: u64,
     key: u64,
     /// Leased picks in reverse order.
     leased: Vec<Slot>,
     ended: Vec<Observation>,
-    columns: Vec<i64>,
     picks: u64,
 }
 
 impl Caller {
     /// Creates a caller. Its policy sees no endpoints until the first `update_load`.
     pub(crate) fn new(policy: Box<dyn Balancer>, endpoints: usize, capacity: u32) -> Self {
-        let descriptor = policy.describe();
-        let (features, batch) = (descriptor.features.clone(), LEASED.min(descriptor.batch_max));
+        let batch = LEASED.min(policy.describe().batch_max).max(1);
         Self {
             policy,
-            features,
-            batch: batch.max(1),
-            capacity,
-            slots: (0..).take(endpoints).collect(),
-            in_flight: vec![0; endpoints],
+            batch,
+            rows: Row::pool(endpoints, capacity),
             revision: 0,
             key: 0,
             leased: Vec::new(),
             ended: Vec::new(),
-            columns: Vec::new(),
             picks: 0,
         }
     }
@@ -53,35 +48,47 @@ impl Caller {
     pub(crate) fn update_load(&mut self, readings: &[LoadSample]) -> Result<(), Fault> {
         self.void()?;
         self.revision += 1;
-        self.columns.clear();
-        for feature in &self.features {
-            let rows = readings.iter().zip(&self.in_flight);
-            let column = rows.map(|(reading, own)| value(*feature, reading, *own, self.capacity));
-            self.columns.extend(column);
+        for (row, reading) in self.rows.iter_mut().zip(readings) {
+            row.reading = *reading;
         }
-        self.policy.replace(self.revision, &self.slots, &self.columns)
+        table::replace(self.policy.as_mut(), self.revision, &self.rows)
     }
 
-    pub(crate) fn pick(&mut self) -> Result<usize, Fault> {
-        if self.leased.is_empty() {
-            self.lease()?;
+    /// Picks an endpoint, or `None` if the policy declines.
+    pub(crate) fn pick(&mut self, now: Time) -> Result<Option<usize>, Fault> {
+        let picked = if self.policy.inputs().is_some() {
+            self.pick_alone(now)?
+        } else {
+            if self.leased.is_empty() {
+                self.lease()?;
+            }
+            self.leased.pop()
+        };
+
+        let endpoint = table::find(self.policy.as_ref(), &self.rows, picked)?;
+        if let Some(endpoint) = endpoint {
+            self.rows[endpoint].in_flight += 1;
         }
-        let Some(slot) = self.leased.pop() else {
-            return Err(Fault::Internal("no slot was picked from a non-empty pool".to_owned()));
-        };
-        let endpoint = usize::try_from(slot).unwrap_or(usize::MAX);
-        let Some(own) = self.in_flight.get_mut(endpoint) else {
-            return Err(Fault::Internal(format!("the picked slot {slot} is not in the pool")));
-        };
-        *own += 1;
         Ok(endpoint)
+    }
+
+    /// Asks a policy that reads details about one call, which has no key.
+    fn pick_alone(&mut self, now: Time) -> Result<Option<Slot>, Fault> {
+        self.flush()?;
+        table::patch(
+            self.policy.as_mut(),
+            &[Feature::InFlight, Feature::TotalInFlight],
+            &self.rows,
+        )?;
+
+        self.key += 1;
+        self.picks += 1;
+        self.policy.choose(self.key, &Work { inputs: call_inputs(now), ..Work::default() })
     }
 
     fn lease(&mut self) -> Result<(), Fault> {
         self.flush()?;
-        if self.features.contains(&Feature::InFlight) {
-            self.policy.patch(Feature::InFlight, &self.slots, &self.in_flight)?;
-        }
+        table::patch(self.policy.as_mut(), &[Feature::InFlight], &self.rows)?;
         self.policy.pick_batch(self.key, self.batch, &mut self.leased)?;
         self.key += u64::from(self.batch);
         self.picks += u64::from(self.batch);
@@ -95,8 +102,8 @@ impl Caller {
         latency_us: u64,
         outcome: Outcome,
     ) -> Result<(), Fault> {
-        self.in_flight[endpoint] -= 1;
-        self.ended.push(Observation::new(self.slots[endpoint], latency_us, outcome));
+        self.rows[endpoint].in_flight -= 1;
+        self.ended.push(Observation::new(self.rows[endpoint].slot, latency_us, outcome));
         if self.ended.len() >= OBSERVED { self.flush() } else { Ok(()) }
     }
 
@@ -120,17 +127,12 @@ impl Caller {
     }
 }
 
-/// Computes a feature of an endpoint in the same way as a node's endpoint table.
-pub(crate) fn value(feature: Feature, reading: &LoadSample, own: i64, capacity: u32) -> i64 {
-    match feature {
-        Feature::InFlight => own,
-        Feature::Load => i64::from(reading.load).max(10 * own / i64::from(capacity)),
-        Feature::LatencyUs => i64::try_from(reading.latency_us).unwrap_or(i64::MAX),
-        Feature::SuccessPpm => i64::from(reading.success_ppm),
-        Feature::Weight => 1,
-        Feature::Capacity => i64::from(capacity),
-        // The simulated endpoints are equally far from every caller.
-        Feature::Local | Feature::Id => 0,
-        Feature::TotalInFlight => own.max(reading.in_flight.into()),
+/// The inputs of the first attempt of an empty call.
+pub(crate) fn call_inputs(now: Time) -> WorkInputs {
+    WorkInputs {
+        priority: CALL_PRIORITY,
+        attempt: 1,
+        now_ms: now.as_millis(),
+        ..WorkInputs::default()
     }
 }

@@ -1,5 +1,5 @@
-//! Runs and ranks policies: an optional candidate, and the native implementation of every built-in
-//! policy, which agrees with its component bit for bit.
+//! Runs and ranks policies: an optional candidate, and the native implementations of built-in
+//! policies, which agree with their components bit for bit.
 
 use quorate_policy::{Balancer, Fault, native};
 use serde::Serialize;
@@ -39,7 +39,13 @@ impl ComparedPolicy {
         Self { name, candidate: true, open: Box::new(open) }
     }
 
-    /// Every built-in policy.
+    /// Gives the policy another name in results.
+    #[must_use]
+    pub fn named(self, name: String) -> Self {
+        Self { name, ..self }
+    }
+
+    /// Every built-in policy that has a native implementation.
     pub fn built_in() -> impl Iterator<Item = Self> {
         native::NAMES.into_iter().map(|name| {
             let open = move |seed| {

@@ -14,6 +14,7 @@ use crate::distributions::uniform;
 use crate::endpoint::{Admission, Endpoint};
 use crate::scenario::{Conditions, FaultKind};
 use crate::stats::Record;
+use crate::table::retry_after_us;
 
 /// The callers' timeout: fifty times the mean service time.
 const TIMEOUT_US: u64 = 1_000_000;
@@ -50,9 +51,18 @@ struct Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Arrives(Arrival),
-    Ends { request: usize, ok: bool },
-    TimesOut { request: usize },
-    LoadUpdate { caller: usize },
+    /// The policy is asked again about a request that it declined.
+    Retry(Arrival),
+    Ends {
+        request: usize,
+        ok: bool,
+    },
+    TimesOut {
+        request: usize,
+    },
+    LoadUpdate {
+        caller: usize,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -149,6 +159,7 @@ impl Engine {
                     self.arrive(arrival)?;
                     self.await_arrival();
                 }
+                Event::Retry(arrival) => self.arrive(arrival)?,
                 Event::Ends { request, ok } => self.end(request, ok)?,
                 Event::TimesOut { request } => self.time_out(request)?,
                 Event::LoadUpdate { caller } => self.update_load(caller)?,
@@ -175,7 +186,18 @@ impl Engine {
     }
 
     fn arrive(&mut self, arrival: Arrival) -> Result<(), Fault> {
-        let endpoint = self.callers[arrival.caller].pick()?;
+        let waited_us = self.now.0 - arrival.at.0;
+        if waited_us >= TIMEOUT_US {
+            self.record.close(waited_us, Outcome::Timeout);
+            return Ok(());
+        }
+
+        let remaining_us = TIMEOUT_US - waited_us;
+        let Some(endpoint) = self.callers[arrival.caller].pick(self.now)? else {
+            self.schedule(retry_after_us(waited_us).min(remaining_us), Event::Retry(arrival));
+            return Ok(());
+        };
+
         if let Some(fault_window) =
             self.fault_window.filter(|fault_window| fault_window.is_on(self.now))
         {
@@ -189,7 +211,7 @@ impl Engine {
             Admission::Queued => {}
             Admission::Refused => return self.close(request, Outcome::Refused),
         }
-        self.schedule(TIMEOUT_US, Event::TimesOut { request });
+        self.schedule(remaining_us, Event::TimesOut { request });
         Ok(())
     }
 
@@ -227,7 +249,7 @@ impl Engine {
         self.close(request, Outcome::Timeout)
     }
 
-    /// Ends a request for its caller. Every outcome passes through here.
+    /// Ends a request for its caller. Every outcome of a pick passes through here.
     fn close(&mut self, request: usize, outcome: Outcome) -> Result<(), Fault> {
         let Request { arrival, endpoint, open } = &mut self.requests[request];
         assert!(*open, "a request ends once");

@@ -131,10 +131,7 @@ impl Record {
     pub(crate) fn figures(mut self) -> RunStats<u64> {
         self.latencies_us.sort_unstable();
         let latencies = &self.latencies_us;
-        let below = |percent: usize| {
-            let rank = (latencies.len() * percent).div_ceil(100);
-            latencies.get(rank.saturating_sub(1)).copied().unwrap_or(0)
-        };
+        let below = |percent| percentile(latencies, percent);
         let count = u64::try_from(latencies.len()).unwrap_or(u64::MAX);
         let per_s = |count: u64| count * 1_000_000 / self.last.0.max(1);
         let failed = self.errors + self.timeouts + self.refused;
@@ -154,6 +151,12 @@ impl Record {
             to_faulty_ppm: (meanwhile > 0).then(|| ppm(to_faulty, meanwhile)),
         }
     }
+}
+
+/// The nearest-rank percentile of sorted values, or 0 if there are none.
+pub(crate) fn percentile(sorted: &[u64], percent: usize) -> u64 {
+    let rank = (sorted.len() * percent).div_ceil(100);
+    sorted.get(rank.saturating_sub(1)).copied().unwrap_or(0)
 }
 
 pub(crate) fn ppm(part: u64, whole: u64) -> u64 {

@@ -193,3 +193,25 @@ fn policy_error_ends_run() {
     let closed = ComparedPolicy::candidate("closed".to_owned(), |_| Err("no".to_owned()));
     assert_eq!(closed.run(&setup, 3), Err(RunError::Open("no".to_owned())));
 }
+
+#[test]
+fn declined_requests_wait_and_then_time_out() {
+    let figures = |choose| {
+        let policy = crate::scripted::scripted(quorate_policy::Inputs::default(), choose);
+        policy.run(&Setup { load_ppm: 10_000, ..setup(Scenario::Homogeneous) }, 1).unwrap().figures
+    };
+    assert_eq!(figures(|_pool, _work| None).timeouts_ppm.median, 1_000_000);
+
+    let pausing = figures(|_pool, work| (work.inputs.now_ms % 200 >= 50).then_some(0));
+    let prompt = figures(|_pool, _work| Some(0));
+    assert!(pausing.mean_us.median > prompt.mean_us.median, "{pausing:?}");
+    assert!(pausing.errors_ppm.median < 10_000, "{pausing:?}");
+}
+
+#[test]
+fn endpoints_have_distinct_ids() {
+    let rows = crate::table::Row::pool(1_000, 1);
+    let ids: std::collections::BTreeSet<i64> =
+        rows.iter().map(|row| row.value(Feature::Id)).collect();
+    assert_eq!(ids.len(), rows.len());
+}
