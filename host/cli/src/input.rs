@@ -103,7 +103,7 @@ fn syntax_cause(text: &str, error: &serde_json::Error) -> Option<&'static str> {
     found.map(|(_starts, cause)| *cause)
 }
 
-fn name(path: &Path) -> String {
+pub(crate) fn name(path: &Path) -> String {
     if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
 }
 

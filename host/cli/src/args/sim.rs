@@ -1,5 +1,7 @@
 //! Arguments of `quorate sim`.
 
+mod trace;
+
 use std::time::Duration;
 
 use clap::builder::TypedValueParser;
@@ -8,6 +10,7 @@ use quorate_balancer_sim::Scenario;
 use quorate_balancer_sim::failure::FailureScenario;
 use quorate_sim::{BUGS, Bug, PROFILES};
 
+pub(crate) use self::trace::{NamedPolicy, TraceArgs};
 use super::strings::{Name, Text};
 use super::value::{self, Choice, HOUR, MINUTE, SECOND};
 
@@ -26,15 +29,18 @@ Examples:
   quorate sim injected-bugs --seeds 1000
   quorate sim injected-bugs early-vote")]
     InjectedBugs(SimBugsArgs),
-    /// Compare a balancing or failure policy with the built-in ones on a simulated pool under load.
+    /// Compare a balancing or failure policy with the built-in ones on a simulated pool under load,
+    /// or on a trace of LLM requests.
     #[command(after_help = "\
 Examples:
   quorate sim policy ./mine.wasm
   quorate sim policy ./mine.wasm --scenario all --endpoints 100 --chart mine.svg
   quorate sim policy --scenario failing-node --load 0.9 -o json
   quorate sim policy --slot failure
-  quorate sim policy standard --config '{\"open-ms\": 5000}' --scenario flap")]
-    Policy(SimPolicyArgs),
+  quorate sim policy standard --config '{\"open-ms\": 5000}' --scenario flap
+  quorate sim policy ./mine.wasm --trace requests.jsonl --entry-nodes 3
+  xz -dc requests.jsonl.xz | quorate sim policy --trace - --against prefix-cache")]
+    Policy(Box<SimPolicyArgs>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -82,6 +88,8 @@ pub(crate) struct SimPolicyArgs {
     /// Also write an SVG latency chart of the balancers to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) chart: Option<std::path::PathBuf>,
+    #[command(flatten)]
+    pub(crate) trace: TraceArgs,
 }
 
 #[derive(Debug, Args)]

@@ -4,6 +4,8 @@
 
 mod failure;
 pub(crate) mod policy;
+mod trace;
+mod trace_file;
 
 use std::time::Duration;
 

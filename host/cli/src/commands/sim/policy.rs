@@ -18,7 +18,7 @@ use crate::args::sim::{ScenarioArg, SimPolicyArgs, SimSlot};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
 use crate::output::{Output, Table};
-use crate::plugin::project::try_component_of;
+use crate::plugin::project::{is_component, try_component_of};
 
 const THREADS: usize = 2;
 
@@ -56,6 +56,10 @@ impl Candidate {
 }
 
 pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
+    if let Some(file) = &args.trace.file {
+        return super::trace::run(file, args, output);
+    }
+
     let is_failure_scenario = matches!(args.scenario, Some(Ok(ScenarioArg::Failure(_))));
     // A misspelt scenario is reported before the component is read.
     if !is_failure_scenario && args.slot != Some(SimSlot::Failure) {
@@ -110,14 +114,32 @@ pub(super) fn unknown_scenario(wanted: &str, slot: &str) -> anyhow::Error {
     fatal(Exit::Usage, message, format!("quorate sim policy --scenario all --slot {slot}"))
 }
 
-/// Loads a balancer from a component file.
-pub(crate) fn candidate(path: &Path) -> anyhow::Result<ComparedPolicy> {
-    Candidate::load(path, "")?.into_balancer()
+/// Resolves a built-in balancer's name, a component file or a plugin directory.
+pub(crate) fn balancer(policy: &str, config: &str) -> anyhow::Result<ComparedPolicy> {
+    // A native build makes the same choices, and needs no compilation.
+    let native = ComparedPolicy::built_in().find(|native| native.name() == policy);
+    if let Some(native) = native.filter(|_native| config.is_empty()) {
+        return Ok(native);
+    }
+    if let Some(built_in) = builtin::find(policy) {
+        return entrant(built_in.bytes, policy.to_owned(), config);
+    }
+
+    let path = try_component_of(policy.into())?;
+    if path.is_file() || is_component(&path) {
+        return Candidate::load(&path, config)?.into_balancer();
+    }
+    let known: Vec<&str> = quorate_node::builtin_balancers().map(|(name, _bytes)| name).collect();
+    let next = format!(
+        "pass a component file, a NAME@VERSION from `quorate plugin ls`, or one of {}",
+        known.join(", ")
+    );
+    Err(fatal(Exit::NotFound, format!("unknown built-in policy `{policy}`"), next))
 }
 
 /// Validates and compiles a balancer as a node would.
-pub(crate) fn entrant(bytes: &[u8], name: String) -> anyhow::Result<ComparedPolicy> {
-    Candidate { name, bytes: bytes.to_vec(), config: Vec::new() }.into_balancer()
+pub(crate) fn entrant(bytes: &[u8], name: String, config: &str) -> anyhow::Result<ComparedPolicy> {
+    Candidate { name, bytes: bytes.to_vec(), config: config.into() }.into_balancer()
 }
 
 /// Calls `admit` on a host with the limits of the component's class.
