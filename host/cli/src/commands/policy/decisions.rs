@@ -1,142 +1,161 @@
-//! `quorate policy explain` and `replay`: show recent decisions, or replay routing decisions on
-//! another balancer.
+//! Reads the recorded decisions about the work of a slot from each node.
 
 use std::time::Duration;
 
-use quorate_balancer_sim::stats::latency;
-use quorate_balancer_sim::{ComparedPolicy, Replay};
 use quorate_client::{Client, ClientError};
-use quorate_types::agent_log::LogLine;
-use quorate_types::replay::{EndpointSnapshot, FailureDecision, RecordedDecision};
+use quorate_types::policy_slot::{PolicyScope, PolicySlotName, is_scoped};
+use quorate_types::problem::ProblemKind;
+use quorate_types::replay::{DetailedDecision, FailureDecision};
+use quorate_types::service::Consistency;
+use quorate_types::view::PolicyView;
 use serde::Serialize;
 
-use super::failures::failures_table;
-use crate::args::policy::{SLOT_BALANCER, SLOT_FAILURE};
-use crate::commands::{Session, resolve_context, sim, time_text, timeout};
+use super::scopes::{command, is_in_use};
+use crate::commands::Session;
 use crate::context::Context;
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, notice, warn};
-use crate::plugin::project::{is_component, try_component_of};
-
-/// Request timeout during hot reload. A local node answers much sooner.
-const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A little longer than a node waits for the log lines of a member that is down.
-const LOGS_TIMEOUT: Duration = Duration::from_secs(4);
-const FAILURES_SHOWN: u32 = 3;
+use crate::output::notice;
 
 #[derive(Serialize)]
-struct History<T = RecordedDecision> {
-    url: String,
-    decisions: Vec<T>,
+pub(super) struct History<T = DetailedDecision> {
+    pub(super) url: String,
+    pub(super) decisions: Vec<T>,
     /// The failure policy's decisions, if both slots are shown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    failures: Vec<FailureDecision>,
+    pub(super) failures: Vec<FailureDecision>,
 }
 
-#[derive(Serialize)]
-struct PolicyReplay<'a> {
-    candidate: &'a str,
-    #[serde(flatten)]
-    replay: Replay,
+/// The place where the decisions about a slot's work are recorded.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The slot itself.
+    Own(String),
+    /// The scope has no policy, so its work is among that of these other slots.
+    Shared { scope: PolicyScope, slots: Vec<String> },
+}
+
+impl Source {
+    pub(super) fn of(slot: &str, policies: &[PolicyView]) -> Self {
+        let in_use = policies.iter().filter(|policy| is_in_use(policy));
+        Self::among(slot, in_use.filter_map(|policy| PolicySlotName::parse(&policy.slot)).collect())
+    }
+
+    fn among(slot: &str, in_use: Vec<PolicySlotName>) -> Self {
+        let missing =
+            PolicySlotName::parse(slot).filter(|it| is_scoped(slot) && !in_use.contains(it));
+        let Some(PolicySlotName { kind, scope }) = missing else {
+            return Self::Own(slot.to_owned());
+        };
+
+        // A new slot would take work only from slots of lower precedence.
+        let loses_work = |other: &PolicySlotName| {
+            let namespaces = scope.namespace.as_ref().zip(other.scope.namespace.as_ref());
+            other.kind == kind && other.scope > scope && namespaces.is_none_or(|(a, b)| a == b)
+        };
+        let mut others: Vec<_> = in_use.into_iter().filter(loses_work).collect();
+        others.push(kind.into());
+        others.sort();
+        others.dedup();
+
+        // A slot that encloses the scope leaves none of its work to later ones.
+        if let Some(last) = others.iter().position(|other| other.scope.encloses(&scope)) {
+            others.truncate(last + 1);
+        }
+        Self::Shared { scope, slots: others.iter().map(ToString::to_string).collect() }
+    }
+
+    pub(super) fn slots(&self) -> &[String] {
+        match self {
+            Self::Own(slot) => std::slice::from_ref(slot),
+            Self::Shared { slots, .. } => slots,
+        }
+    }
+
+    /// Reads a node's latest routing decisions, oldest first.
+    pub(super) async fn routing(
+        &self,
+        client: &Client,
+        last: u32,
+    ) -> Result<Vec<DetailedDecision>, ClientError> {
+        let (scope, slots) = match self {
+            Self::Own(slot) => return client.detailed_decisions(slot, last).await,
+            Self::Shared { scope, slots } => (scope, slots),
+        };
+
+        let mut found = Vec::new();
+        for slot in slots {
+            let all = client.detailed_decisions(slot, u32::MAX).await?;
+            found.extend(all.into_iter().filter(|record| covers(scope, &record.decision.pool)));
+        }
+        Ok(latest(found, last, |record| record.decision.ago_ms))
+    }
+
+    /// Reads a node's latest decisions on failures, oldest first. They name neither a namespace nor
+    /// a capability, so those of a shared slot include other work.
+    pub(super) async fn failures(
+        &self,
+        client: &Client,
+        last: u32,
+    ) -> Result<Vec<FailureDecision>, ClientError> {
+        let mut found = Vec::new();
+        for slot in self.slots() {
+            found.extend(client.failure_decisions_in(slot, last).await?);
+        }
+        Ok(latest(found, last, |record| record.ago_ms))
+    }
+}
+
+fn latest<T>(mut records: Vec<T>, last: u32, ago_ms: impl Fn(&T) -> u64) -> Vec<T> {
+    records.sort_by_key(|record| std::cmp::Reverse(ago_ms(record)));
+    let older = records.len().saturating_sub(usize::try_from(last).unwrap_or(usize::MAX));
+    records.split_off(older)
+}
+
+/// Whether a scope includes a decision's `pool`, which is the text of the work's `Requirements`.
+fn covers(scope: &PolicyScope, pool: &str) -> bool {
+    let parts = pool.strip_prefix('[').and_then(|rest| rest.split_once("] in namespace `"));
+    let Some((capabilities, rest)) = parts else { return false };
+
+    let is_namespace = |name: &String| rest.rsplit_once('`').is_some_and(|(own, _)| own == name);
+    let is_required =
+        |name: &String| format!(", {capabilities}, ").contains(&format!(", {name}, "));
+    scope.namespace.as_ref().is_none_or(is_namespace)
+        && scope.capability.as_ref().is_none_or(is_required)
 }
 
 impl Session<'_> {
-    /// Shows recent decisions, and then the latest failures of the policies themselves.
-    pub(crate) async fn explain(&self, last: u32, slot: Option<&str>) -> anyhow::Result<()> {
-        self.print_decisions(last, slot).await?;
-        for slot in slot.map_or(vec![SLOT_BALANCER, SLOT_FAILURE], |slot| vec![slot]) {
-            // An older node lacks the route, and decisions can be explained without a leader.
-            let logs =
-                tokio::time::timeout(LOGS_TIMEOUT, self.client.policy_logs(slot, FAILURES_SHOWN));
-            let Ok(Ok(logs)) = logs.await else { continue };
-            for LogLine { at, node, agent, text, .. } in logs.lines {
-                warn(format!("policy `{agent}` failed on {node} at {}: {text}", time_text(at)));
-            }
-        }
-        Ok(())
+    /// Lists the slots from a node's own state, because decisions can be read without a leader.
+    pub(super) async fn known_slots(&self) -> anyhow::Result<Vec<PolicyView>> {
+        Ok(self.client.policies(Consistency::Stale).await?.policies)
     }
 
-    /// Shows the decisions of one slot, or else those of the balancer and then any on failures.
-    async fn print_decisions(&self, last: u32, slot: Option<&str>) -> anyhow::Result<()> {
-        let (context, timeout) = (resolve_context(self.global)?, timeout(self.global));
-        if slot == Some(SLOT_FAILURE) {
-            let read =
-                async |client: &Client| Ok((client.failure_decisions(last).await?, Vec::new()));
-            let nodes = gather(&context, timeout, read).await?;
-            return self.output.list(&nodes, &nodes, |nodes| {
-                failures_table(nodes.iter().map(|node| (&*node.url, &*node.decisions)))
-            });
-        }
-        let read = async |client: &Client| {
-            let decisions = client.decisions(slot.unwrap_or(SLOT_BALANCER), last).await?;
-            // An older node has no failure slot, and its other decisions are still worth showing.
-            let failures =
-                if slot.is_none() { client.failure_decisions(last).await.ok() } else { None };
-            Ok((decisions, failures.unwrap_or_default()))
+    /// Finds the decisions about a slot's work, and says so if other slots made them.
+    pub(super) async fn locate(&self, slot: &str, known: &[PolicyView]) -> anyhow::Result<Source> {
+        let source = Source::of(slot, known);
+        let (Source::Shared { slots, .. }, Some(widest)) = (&source, source.slots().last()) else {
+            return Ok(source);
         };
-        let nodes = gather(&context, timeout, read).await?;
-        self.output.list(&nodes, &nodes, explain_table)?;
-        if self.output.is_json() || nodes.iter().all(|node| node.failures.is_empty()) {
-            return Ok(());
+
+        // The first refusal means that the token cannot use the slot at all.
+        self.client.decisions(slot, 0).await?;
+        if let Err(error) = self.client.decisions(widest, 0).await
+            && error.kind() == Some(ProblemKind::Denied)
+        {
+            let message = format!(
+                "slot `{slot}` has no policy, and this token cannot read the decisions of slot \
+                 `{widest}`, which serves its work"
+            );
+            return Err(fatal(Exit::Denied, message, command("apply POLICY --shadow 10m", slot)));
         }
-        self.output.info("")?;
-        self.output.list(&nodes, &nodes, |nodes| {
-            failures_table(nodes.iter().map(|node| (&*node.url, &*node.failures)))
-        })
+
+        let slots = slots.join(" and ");
+        notice(&format!("note: slot {slot} has no policy; using the decisions of {slots}"));
+        Ok(source)
     }
-
-    pub(crate) async fn replay(&self, candidate: &str, since_ms: u64) -> anyhow::Result<()> {
-        let entrant = match self.stored_plugin(candidate).await? {
-            Some(release) => {
-                let component = self.client.get_blob(release.digest).await?;
-                sim::policy::entrant(&component, candidate.to_owned())?
-            }
-            None => entrant(candidate)?,
-        };
-        let nodes = decisions(&resolve_context(self.global)?, timeout(self.global)).await?;
-        let Some(replay) = replay(&entrant, nodes, since_ms)? else {
-            let message = "no routing decisions were recorded in that period";
-            let next = "make a call with `quorate call CAPABILITY`, or pass a longer --since";
-            return Err(fatal(Exit::NotFound, message, next));
-        };
-        self.output
-            .item(&PolicyReplay { candidate, replay }, |replayed| replay_table(&replayed.replay))
-    }
-}
-
-/// Replays the last ten minutes against `candidate`. Returns `None` if there were no decisions.
-pub(crate) async fn compare(candidate: &str, cluster: &Context) -> anyhow::Result<Option<Replay>> {
-    replay(&entrant(candidate)?, decisions(cluster, LOCAL_TIMEOUT).await?, u64::MAX)
-}
-
-fn replay(
-    entrant: &ComparedPolicy,
-    nodes: Vec<History>,
-    since_ms: u64,
-) -> anyhow::Result<Option<Replay>> {
-    let is_recent = |record: &RecordedDecision| record.ago_ms <= since_ms;
-    let of_node = |node: History| node.decisions.into_iter().filter(is_recent).collect();
-    let nodes: Vec<Vec<RecordedDecision>> = nodes.into_iter().map(of_node).collect();
-    if nodes.iter().all(Vec::is_empty) {
-        return Ok(None);
-    }
-    let replay = entrant.replay(&nodes).map_err(|error| {
-        let message = format!("cannot replay with `{}`: {error}", entrant.name());
-        fatal(Exit::CheckFailed, message, "quorate plugin check FILE")
-    })?;
-    Ok(Some(replay))
-}
-
-/// Fetches all recorded routing decisions.
-async fn decisions(context: &Context, timeout: Duration) -> anyhow::Result<Vec<History>> {
-    let read =
-        async |client: &Client| Ok((client.decisions(SLOT_BALANCER, u32::MAX).await?, Vec::new()));
-    gather(context, timeout, read).await
 }
 
 /// Reads from each node of the context separately, because each records its own decisions.
-async fn gather<T>(
+pub(super) async fn gather<T>(
     context: &Context,
     timeout: Duration,
     read: impl AsyncFn(&Client) -> Result<(Vec<T>, Vec<FailureDecision>), ClientError>,
@@ -160,86 +179,43 @@ async fn gather<T>(
     Ok(nodes)
 }
 
-/// Resolves a built-in policy's name, a component file or a plugin directory.
-fn entrant(candidate: &str) -> anyhow::Result<ComparedPolicy> {
-    if let Some(found) = ComparedPolicy::built_in().find(|entrant| entrant.name() == candidate) {
-        return Ok(found);
-    }
-    if quorate_node::builtin_policies().any(|(name, _bytes)| name == candidate) {
-        let message = format!("`{candidate}` is a failure policy, and only balancers are replayed");
-        let next = format!("quorate policy apply {candidate} --slot failure --shadow 5m");
-        return Err(fatal(Exit::Usage, message, next));
-    }
-    let path = try_component_of(candidate.into())?;
-    if path.is_file() || is_component(&path) {
-        return sim::policy::candidate(&path);
-    }
-    let known: Vec<String> =
-        ComparedPolicy::built_in().map(|policy| policy.name().to_owned()).collect();
-    let next = format!(
-        "pass a component file, a NAME@VERSION from `quorate plugin ls`, or one of {}",
-        known.join(", ")
-    );
-    Err(fatal(Exit::NotFound, format!("unknown built-in policy `{candidate}`"), next))
-}
+#[cfg(test)]
+mod tests {
+    use quorate_types::{NodeId, Requirements};
 
-fn explain_table(nodes: &[History]) -> Table {
-    let headers = [
-        "NODE",
-        "AGO",
-        "EPOCH",
-        "WORK",
-        "CAPABILITIES",
-        "AGENT",
-        "",
-        "IN FLIGHT",
-        "LATENCY",
-        "SUCCESS",
-        "OUTCOME",
-    ];
-    let mut table = Table::new(&headers);
-    for History { url, decisions, .. } in nodes {
-        for record in decisions {
-            for seen in &record.endpoints {
-                table.row(row(url, record, seen));
+    use super::*;
+
+    fn name(slot: &str) -> PolicySlotName {
+        PolicySlotName::parse(slot).expect("a policy slot")
+    }
+
+    #[test]
+    fn pool_text_matches_like_its_requirements() {
+        let capabilities = ["gpu".to_owned(), "llm".to_owned()];
+        let plain = Requirements::new("shop", &capabilities);
+        let http =
+            Requirements { passthrough: true, excluded_nodes: vec![NodeId(2)], ..plain.clone() };
+
+        for wanted in [plain, http, Requirements::new("shops", &["llm2".to_owned()])] {
+            for scope in
+                ["capability=llm", "capability=gp", "namespace=shop", "namespace=a/capability=gpu"]
+            {
+                let scope = name(&format!("balancer/{scope}")).scope;
+                assert_eq!(covers(&scope, &wanted.to_string()), scope.covers(&wanted), "{wanted}");
             }
         }
     }
-    table
-}
 
-fn row(url: &str, record: &RecordedDecision, seen: &EndpointSnapshot) -> [String; 11] {
-    let is_chosen = seen.agent == record.chosen;
-    let outcome = match record.ended {
-        Some(end) if is_chosen => format!("{:?} after {}", end.how, latency(end.took_us)),
-        None if is_chosen => "in flight".to_owned(),
-        Some(_) | None => String::new(),
-    };
-    [
-        url.trim_start_matches("http://").to_owned(),
-        format!("{} ms", record.ago_ms),
-        record.epoch.to_string(),
-        record.work.to_string(),
-        record.pool.clone(),
-        seen.agent.to_string(),
-        if is_chosen { "chosen".to_owned() } else { String::new() },
-        format!("{}/{}", seen.in_flight, seen.capacity),
-        latency(seen.reading.latency_us),
-        format!("{:.1} %", f64::from(seen.reading.success_ppm) / 1e4),
-        outcome,
-    ]
-}
+    #[test]
+    fn scope_without_slot_reads_the_slots_that_would_lose_its_work() {
+        let in_use =
+            ["balancer/namespace=a", "balancer/namespace=a/capability=x", "failure/namespace=b"];
+        let slots = |slot| Source::among(slot, in_use.map(name).into()).slots().join(" ");
 
-fn replay_table(replay: &Replay) -> Table {
-    let mut table = Table::new(&["", "RECORDED", "CANDIDATE"]);
-    let mut row =
-        |label: String, recorded: String, expected: String| table.row([label, recorded, expected]);
-    row("decisions".to_owned(), replay.decisions.to_string(), format!("{} differ", replay.changed));
-    for (work, took) in &replay.took {
-        row(format!("{work} latency"), latency(took.was_us), latency(took.expected_us));
+        assert_eq!(slots("balancer"), "balancer");
+        assert_eq!(slots("balancer/namespace=a"), "balancer/namespace=a");
+        assert_eq!(slots("balancer/namespace=b"), "balancer");
+        assert_eq!(slots("balancer/capability=x"), "balancer/namespace=a balancer");
+        assert_eq!(slots("balancer/namespace=a/capability=y"), "balancer/namespace=a");
     }
-    for (agent, [recorded, expected]) in &replay.shares {
-        row(format!("to {agent}"), recorded.to_string(), expected.to_string());
-    }
-    table
 }
