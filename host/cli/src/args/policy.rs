@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_types::Digest;
+use quorate_types::policy_slot::{PolicyScope, PolicySlotName};
 use quorate_types::rollout::{Limits, Plan, Stage, WHOLE_PPM, parse_share};
 
 use super::strings::{Name, PathOrName, Text};
@@ -45,7 +46,7 @@ impl Deref for Slot {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
-    /// List the policy slots in use, `balancer` and `failure`, with their active policy and any rollout.
+    /// List the policy slots in order of precedence, with their active policy and any rollout.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate policy ls -o json")]
     Ls {
         /// Read the node's local state without contacting the leader. May be out of date.
@@ -57,6 +58,8 @@ pub(crate) enum PolicyCommand {
 Examples:
   quorate policy apply load-aware --slot balancer
   quorate policy apply adaptive-retry --slot failure
+  quorate policy apply prefix-cache --capability llm
+  quorate policy apply fixed-retry --slot failure --for-namespace shop
   quorate policy apply peak-ewma --config '{\"choices\": 3}'
   quorate policy apply ./mine.wasm --shadow 60s --canary 5%,25%,100% --rollback-if 'error>0.5%,p99>+20%' --wait")]
     Apply(ApplyArgs),
@@ -71,6 +74,7 @@ Examples:
 Examples:
   quorate policy explain
   quorate policy explain --slot failure
+  quorate policy explain --capability llm
   quorate policy explain --last 100 -o jsonl")]
     Explain {
         /// Number of decisions to show per node.
@@ -79,23 +83,16 @@ Examples:
         /// Show only the decisions of this slot.
         #[arg(short, long, value_parser = Slot::parser())]
         slot: Option<Slot>,
+        #[command(flatten)]
+        scope: ScopeArgs,
     },
     /// Replay recent routing decisions against another policy and compare the choices.
     #[command(after_help = "\
 Examples:
   quorate policy replay ./mine.wasm
-  quorate policy replay least-used --since 2m")]
-    Replay {
-        /// Component file, built-in policy, or plugin stored in the cluster.
-        #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = value::path_or_name, required_unless_present = "candidate")]
-        policy: Option<PathOrName>,
-        /// The policy to replay, as a flag instead of an argument.
-        #[arg(long, value_name = "FILE|NAME", value_parser = value::path_or_name, conflicts_with = "policy")]
-        candidate: Option<PathOrName>,
-        /// How far back to replay. Nodes keep ten minutes of decisions.
-        #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "10m", value_name = "DURATION")]
-        since: Duration,
-    },
+  quorate policy replay least-used --since 2m
+  quorate policy replay bounded-hash --capability llm")]
+    Replay(ReplayArgs),
     /// Activate the candidate now, skipping its remaining stages, or stop monitoring a new policy.
     #[command(after_help = "Example:\n  quorate policy promote")]
     Promote(SlotArgs),
@@ -105,13 +102,86 @@ Examples:
     /// replaced while still soaking are skipped.
     #[command(after_help = "Example:\n  quorate policy rollback")]
     Rollback(SlotArgs),
+    /// Remove a scoped slot with its history. The next wider slot then serves its work.
+    #[command(visible_alias = "delete")]
+    #[command(after_help = "\
+Examples:
+  quorate policy rm --capability llm
+  quorate policy rm --slot failure --for-namespace shop")]
+    Rm(SlotArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SlotArgs {
     /// Policy slot.
     #[arg(short, long, default_value = "balancer", value_parser = Slot::parser())]
-    pub(crate) slot: Slot,
+    slot: Slot,
+    #[command(flatten)]
+    scope: ScopeArgs,
+}
+
+impl SlotArgs {
+    /// The slot's full name, with its scope.
+    pub(crate) fn name(&self) -> anyhow::Result<String> {
+        self.scope.narrow(&self.slot)
+    }
+}
+
+/// The work that a slot serves. The global `--namespace` is not part of it, because a context or
+/// QUORATE_NAMESPACE would silently narrow a command that was meant for the whole cluster.
+#[derive(Debug, Args)]
+pub(crate) struct ScopeArgs {
+    /// Use the slot for work that requires this capability.
+    #[arg(short, long, value_name = "NAME")]
+    capability: Option<Name>,
+    /// Use the slot for work in this namespace. `--namespace` never scopes a policy.
+    #[arg(long, value_name = "NAME")]
+    for_namespace: Option<Name>,
+}
+
+impl ScopeArgs {
+    pub(crate) fn scope(&self) -> PolicyScope {
+        PolicyScope {
+            namespace: self.for_namespace.as_ref().map(String::from),
+            capability: self.capability.as_ref().map(String::from),
+        }
+    }
+
+    /// Adds the scope to a slot's name.
+    pub(crate) fn narrow(&self, slot: &str) -> anyhow::Result<String> {
+        let scope = self.scope();
+        if scope == PolicyScope::default() {
+            return Ok(slot.to_owned());
+        }
+
+        let unscoped = PolicySlotName::parse(slot).filter(|it| it.scope == PolicyScope::default());
+        let Some(PolicySlotName { kind, .. }) = unscoped else {
+            let message = format!("slot `{slot}` takes neither --capability nor --for-namespace");
+            return Err(fatal(Exit::Usage, message, "pass --slot balancer or --slot failure"));
+        };
+
+        let name = PolicySlotName { kind, scope };
+        name.check().map_err(|error| fatal(Exit::Usage, error.to_string(), ""))?;
+        Ok(name.to_string())
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReplayArgs {
+    /// Component file, built-in policy, or plugin stored in the cluster.
+    #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = value::path_or_name, required_unless_present = "candidate")]
+    pub(crate) policy: Option<PathOrName>,
+    /// The policy to replay, as a flag instead of an argument.
+    #[arg(long, value_name = "FILE|NAME", value_parser = value::path_or_name, conflicts_with = "policy")]
+    pub(crate) candidate: Option<PathOrName>,
+    /// Configuration of that policy.
+    #[arg(long, value_name = "JSON")]
+    pub(crate) config: Option<Text>,
+    /// How far back to replay. Nodes keep ten minutes of decisions.
+    #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "10m", value_name = "DURATION")]
+    pub(crate) since: Duration,
+    #[command(flatten)]
+    pub(crate) scope: ScopeArgs,
 }
 
 #[derive(Debug, Args)]
@@ -122,9 +192,8 @@ pub(crate) struct ApplyArgs {
     /// Digest of a component that is already stored as a blob.
     #[arg(long, conflicts_with = "policy", requires = "name")]
     pub(crate) digest: Option<Digest>,
-    /// Policy slot.
-    #[arg(short, long, default_value = "balancer", value_parser = Slot::parser())]
-    pub(crate) slot: Slot,
+    #[command(flatten)]
+    pub(crate) slot: SlotArgs,
     /// Policy name. Defaults to the file name without its extension.
     #[arg(long)]
     pub(crate) name: Option<Name>,
@@ -222,6 +291,29 @@ mod tests {
         );
         assert_eq!(plan("--shadow 0 --canary 100% --soak 0").stages, []);
         assert_eq!(plan("--step 1s"), Plan::default());
+    }
+
+    #[test]
+    fn only_scope_flags_scope_a_slot() {
+        let slot = |flags: &str| {
+            let cli = Cli::try_parse_from(format!("quorate policy history {flags}").split(' '));
+            let Command::Policy(PolicyCommand::History(args)) = cli.expect("flags").command else {
+                panic!("expected `policy history`")
+            };
+            args.name().ok()
+        };
+
+        for (flags, name) in [
+            ("-n shop", Some("balancer")),
+            ("-n shop --capability llm", Some("balancer/capability=llm")),
+            ("-s failure -c a --for-namespace b", Some("failure/namespace=b/capability=a")),
+            ("--slot balancer/capability=llm", Some("balancer/capability=llm")),
+            ("--slot balancer/capability=llm --for-namespace b", None),
+            ("--slot agent/x --capability llm", None),
+            ("--capability=", None),
+        ] {
+            assert_eq!(slot(flags).as_deref(), name, "{flags}");
+        }
     }
 
     #[test]

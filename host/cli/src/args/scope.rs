@@ -62,6 +62,7 @@ impl Command {
             Self::Agent(AgentCommand::Apply { .. } | AgentCommand::Rollback { .. }) => {
                 global(Request, AGENTS)
             }
+            Self::Agent(AgentCommand::Proxy(_)) => namespaced(Stream, AGENTS),
             Self::Agent(_) => namespaced(Request, AGENTS),
             Self::Swarm(SwarmCommand::Broadcast(args)) => {
                 namespaced(stream_if(args.deadline_ms.is_some()), SWARMS)
@@ -167,8 +168,13 @@ impl Cli {
         let takes_cluster = self.command.uses_cluster()
             || matches!(self.command, Command::Context(ContextCommand::Add { .. }));
         let offline = "this command does not connect to a cluster";
+        let global = if matches!(self.command, Command::Policy(_)) {
+            "only --for-namespace scopes a policy"
+        } else {
+            "this command has no namespace"
+        };
         [
-            ("namespace", self.command.rules().has_namespace, "this command has no namespace"),
+            ("namespace", self.command.rules().has_namespace, global),
             ("url", takes_cluster, offline),
             ("token", takes_cluster, offline),
             ("ca_cert", takes_cluster, offline),

@@ -17,7 +17,7 @@ use quorate_types::rollout::Plan;
 use quorate_types::service::Consistency;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-use crate::commands::policy::decisions;
+use crate::commands::policy::replay;
 use crate::context::Context;
 use crate::exit::{Exit, fatal};
 use crate::local::LocalAgent;
@@ -150,7 +150,7 @@ impl LivePlugin {
         if self.project.world == World::Balancer
             && self.last_error.is_empty()
             && let Some(replay) =
-                decisions::compare(&self.file.display().to_string(), cluster).await?
+                replay::compare(&self.file.display().to_string(), cluster).await?
         {
             let (changed, all) = (replay.changed, replay.decisions);
             notice(&format!("{changed} of the last {all} decisions would have been different"));

@@ -1,29 +1,33 @@
-//! `quorate policy`: applies policies, follows and controls rollouts, and prints their tables.
+//! `quorate policy`: applies policies, and follows and controls their rollouts.
 
-pub(crate) mod decisions;
+mod decisions;
+mod explain;
 mod failures;
+pub(crate) mod replay;
+mod scopes;
+mod tables;
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_client::{ClientError, PolicyOptions, PolicySource};
-use quorate_types::council::PolicyPin;
-use quorate_types::http::VersionStatsView;
 use quorate_types::plugin::Release;
+use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
 use quorate_types::problem::ProblemKind;
 use quorate_types::rollout::{RolloutEvent, RolloutView, Stage, Step, share_text};
 use quorate_types::service::{Consistency, RolloutAction};
 use quorate_types::view::PolicyView;
-use quorate_types::{Digest, PolicyEpoch, Time};
+use quorate_types::{PolicyEpoch, Time};
 
+use self::scopes::{command, is_inherited};
+use self::tables::{Versions, listing, rows, stats_table, step_text, steps};
 use super::plugin::catalog;
 use super::wait_hint::with_hint;
 use super::{Session, consistency};
-use crate::args::policy::{ApplyArgs, PolicyCommand, SLOT_BALANCER, SLOT_FAILURE};
-use crate::args::value::millis;
+use crate::args::policy::{ApplyArgs, PolicyCommand};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
-use crate::output::{Table, notice, quote};
+use crate::output::{notice, quote};
 use crate::plugin::project::{is_component, try_component_of};
 use crate::plugin::{self, PluginRef};
 
@@ -36,37 +40,38 @@ impl Session<'_> {
     pub(super) async fn policy(&self, cmd: &PolicyCommand) -> anyhow::Result<()> {
         match cmd {
             PolicyCommand::Ls { stale } => {
-                let all = self.client.policies(consistency(*stale)).await?;
+                let mut all = self.client.policies(consistency(*stale)).await?;
+                all.policies.sort_by_cached_key(|policy| PolicySlotName::parse(&policy.slot));
                 let versions = self.versions().await;
-                self.output.list(&all, &all.policies, |policies| rows(policies, &versions))
+                self.output.list(&all, &all.policies, |policies| listing(policies, &versions))
             }
             PolicyCommand::Apply(args) => self.apply(args).await,
             PolicyCommand::History(args) => {
-                let policy = self.slot(&args.slot).await?;
+                let policy = self.slot(&args.name()?).await?;
                 let versions = self.versions().await;
                 self.output.list(&policy.history, &policy.history, |all| steps(all, &versions))
             }
             PolicyCommand::Diff(args) => {
-                let (policy, trial) =
-                    (self.slot(&args.slot).await?, self.client.canary_report(&args.slot).await?);
+                let policy = self.slot(&args.name()?).await?;
+                let trial = self.client.canary_report(&policy.slot).await?;
                 let versions = self.versions().await;
                 self.output.list(&trial, &trial.arms, |arms| stats_table(&policy, arms, &versions))
             }
-            PolicyCommand::Explain { last, slot } => self.explain(*last, slot.as_deref()).await,
-            PolicyCommand::Replay { policy, candidate, since } => {
-                let candidate = policy.as_deref().or(candidate.as_deref());
-                self.replay(candidate.unwrap_or_default(), millis(*since)).await
+            PolicyCommand::Explain { last, slot, scope } => {
+                self.explain(*last, slot.as_deref(), scope).await
             }
+            PolicyCommand::Replay(args) => self.replay(args).await,
             PolicyCommand::Promote(args) => {
-                let policy = self.slot(&args.slot).await?;
+                let policy = self.slot(&args.name()?).await?;
                 let Some(rollout) = &policy.rollout else {
                     return self.report_settled(&policy).await;
                 };
                 let is_soaking = rollout.epoch == policy.epoch;
                 let action = if is_soaking { RolloutAction::Keep } else { RolloutAction::Promote };
-                self.control_rollout(&args.slot, rollout.epoch, action).await
+                self.control_rollout(&policy.slot, rollout.epoch, action).await
             }
-            PolicyCommand::Rollback(args) => self.roll_back(&args.slot).await,
+            PolicyCommand::Rollback(args) => self.roll_back(&args.name()?).await,
+            PolicyCommand::Rm(args) => self.remove_slot(&args.name()?).await,
         }
     }
 
@@ -100,6 +105,11 @@ impl Session<'_> {
 
     pub(super) async fn roll_back(&self, slot: &str) -> anyhow::Result<()> {
         let policy = self.slot(slot).await?;
+        if is_inherited(&policy) && policy.rollout.is_none() {
+            let message = format!("slot `{slot}` has no policy of its own to roll back");
+            return Err(fatal(Exit::Conflict, message, command("history", slot)));
+        }
+
         let epoch = policy.rollout.map_or(policy.epoch, |rollout| rollout.epoch);
         self.control_rollout(slot, epoch, RolloutAction::RollBack).await
     }
@@ -116,11 +126,18 @@ impl Session<'_> {
     }
 
     async fn slot(&self, slot: &str) -> anyhow::Result<PolicyView> {
-        let empty = || {
-            let message = format!("no policy has been applied to slot `{slot}`");
-            fatal(Exit::NotFound, message, "quorate policy ls")
-        };
-        self.find_slot(slot).await?.ok_or_else(empty)
+        if let Some(policy) = self.find_slot(slot).await? {
+            return Ok(policy);
+        }
+
+        // The list omits the slots that this token may not use, so ask about this one directly.
+        if let Err(error) = self.client.decisions(slot, 0).await
+            && error.kind() == Some(ProblemKind::Denied)
+        {
+            return Err(error.into());
+        }
+        let message = format!("no policy has been applied to slot `{slot}`");
+        Err(fatal(Exit::NotFound, message, "quorate policy ls"))
     }
 
     async fn find_slot(&self, slot: &str) -> anyhow::Result<Option<PolicyView>> {
@@ -130,19 +147,22 @@ impl Session<'_> {
 
     async fn apply(&self, args: &ApplyArgs) -> anyhow::Result<()> {
         let ApplyArgs { force, allow_slow, .. } = *args;
+        let slot = args.slot.name()?;
         let config = args.config.to_string();
         let terms = PolicyOptions { force, allow_slow, plan: args.rollout.plan()?, config };
         let source = self.source(args).await?;
         let builtin =
             if let PolicySource::Builtin(name) = &source { Some(name.clone()) } else { None };
-        let before = self.find_slot(&args.slot).await?.map(|policy| policy.epoch);
+        let before = self.find_slot(&slot).await?.map(|policy| policy.epoch);
         let progress = Progress::spinner("uploading and compiling the policy");
-        let applied = self.client.apply_policy(&args.slot, source, terms);
+        let applied = self.client.apply_policy(&slot, source, terms);
         let policy = match with_hint(applied, async { notice(COMPILING) }).await {
             Ok(policy) => policy,
-            Err(error) => return Err(self.explain_unknown(builtin, &args.slot, error).await),
+            Err(error) => return Err(self.explain_unknown(builtin, &slot, error).await),
         };
         drop(progress);
+        self.warn_of_unserved(&slot).await;
+
         let staged = policy.rollout.as_ref().is_some_and(|rollout| rollout.epoch != policy.epoch);
         if before == Some(policy.epoch) && !staged {
             let (name, slot) = (&policy.name, &policy.slot);
@@ -153,7 +173,7 @@ impl Session<'_> {
         }
         warn_unready(&policy);
         let epoch = policy.rollout.as_ref().map_or(policy.epoch, |rollout| rollout.epoch);
-        self.follow_rollout(&args.slot, epoch).await
+        self.follow_rollout(&slot, epoch).await
     }
 
     /// Explains an unknown built-in name if the cluster stores a plugin with that name.
@@ -268,43 +288,6 @@ impl Session<'_> {
     }
 }
 
-/// Stored plugin versions and the council's pins, used to label components in tables.
-#[derive(Default)]
-pub(super) struct Versions {
-    releases: Vec<Release>,
-    pins: Vec<PolicyPin>,
-}
-
-impl Versions {
-    /// The applied name, with `@VERSION` if the cluster stores that component.
-    fn label(&self, name: &str, component: Digest) -> String {
-        let release = self.releases.iter().rfind(|r| r.digest == component && r.name == name);
-        release.map_or(name.to_owned(), |release| format!("{name}@{}", release.version))
-    }
-
-    pub(super) fn pins(&self) -> impl Iterator<Item = (&str, String)> {
-        self.pins.iter().filter_map(|mandate| {
-            let (slot, component) = (mandate.slot.as_str(), mandate.component?);
-            let release = self.releases.iter().rfind(|release| release.digest == component);
-            let find_builtin = || {
-                let mut builtin = quorate_node::builtin_policies();
-                builtin.find(|(_, bytes)| Digest::of(bytes) == component)
-            };
-            let label = release.map(|release| format!("{}@{}", release.name, release.version));
-            let label = label.or_else(|| find_builtin().map(|(name, _)| name.to_owned()));
-            let label = label.unwrap_or_else(|| component.short());
-            let config = &mandate.config;
-            let config_arg = if config.is_empty() {
-                String::new()
-            } else {
-                format!(" --config {}", quote(config))
-            };
-            let line = format!("slot {slot} is pinned to {label}{config_arg} by the council");
-            Some((slot, line))
-        })
-    }
-}
-
 /// Formats the calls that each version still needs. Empty if neither needs any.
 fn missing_text([before, new]: [u64; 2]) -> String {
     match (before, new) {
@@ -313,55 +296,6 @@ fn missing_text([before, new]: [u64; 2]) -> String {
         (before, 0) => format!(" ({before} more on the previous version)"),
         (before, new) => format!(" ({new} more, and {before} on the previous version)"),
     }
-}
-
-const fn step_text(step: &Step) -> &'static str {
-    match step.turn {
-        RolloutEvent::OnTrial => "staged",
-        RolloutEvent::Activated => "activated",
-        RolloutEvent::Kept => "kept",
-        RolloutEvent::RolledBack => "rolled back",
-        RolloutEvent::Withdrawn => "withdrawn",
-    }
-}
-
-fn steps(history: &[Step], versions: &Versions) -> Table {
-    let mut table = Table::new(&["INDEX", "EPOCH", "POLICY", "DIGEST", "STEP", "TIME", "NOTE"]);
-    for step in history {
-        table.row([
-            step.index.to_string(),
-            step.epoch.to_string(),
-            versions.label(&step.name, step.digest),
-            step.digest.short(),
-            step_text(step).to_owned(),
-            super::time_text(step.at),
-            step.note.clone(),
-        ]);
-    }
-    table
-}
-
-fn stats_table(policy: &PolicyView, arms: &[VersionStatsView], versions: &Versions) -> Table {
-    let mut table = Table::new(&[
-        "EPOCH", "POLICY", "CHOICES", "DIFFERED", "TRAPS", "CALLS", "ERRORS", "P50 MS", "P99 MS",
-    ]);
-    let ms =
-        |us: Option<u64>| us.map_or("-".to_owned(), |us| format!("{}.{:03}", us / 1000, us % 1000));
-    for arm in arms {
-        let step = policy.history.iter().rfind(|step| step.epoch == arm.epoch);
-        table.row([
-            arm.epoch.to_string(),
-            step.map_or("-".to_owned(), |step| versions.label(&step.name, step.digest)),
-            arm.choices.to_string(),
-            arm.differed.to_string(),
-            arm.traps.to_string(),
-            arm.calls.to_string(),
-            arm.errors.to_string(),
-            ms(arm.p50_us),
-            ms(arm.p99_us),
-        ]);
-    }
-    table
 }
 
 /// The current shadow or canary stage, or `None` once the policy is active.
@@ -384,7 +318,9 @@ fn is_overdue(rollout: &RolloutView) -> bool {
 
 /// Whether an overdue rollout is an active failure policy that has had nothing to decide yet.
 fn is_idle(slot: &str, rollout: &RolloutView) -> bool {
-    slot == SLOT_FAILURE && stage_of(rollout).is_none() && !is_compared(rollout)
+    PolicyKind::of_slot(slot) == Some(PolicyKind::Failure)
+        && stage_of(rollout).is_none()
+        && !is_compared(rollout)
 }
 
 fn stage_text(slot: &str, rollout: &RolloutView) -> String {
@@ -402,13 +338,6 @@ fn stage_text(slot: &str, rollout: &RolloutView) -> String {
     } else {
         format!("{status}, waiting for a first call")
     }
-}
-
-/// A `quorate policy` command to suggest for a slot.
-fn command(words: &str, slot: &str) -> String {
-    let flag =
-        if slot == SLOT_BALANCER { String::new() } else { format!(" --slot {}", quote(slot)) };
-    format!("quorate policy {words}{flag}")
 }
 
 fn warn_unready(policy: &PolicyView) {
@@ -434,26 +363,4 @@ fn source(policy: &str, name: Option<&str>) -> anyhow::Result<PolicySource> {
     let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
     let name = name.map(str::to_owned).or(stem).unwrap_or_else(|| policy.to_owned());
     Ok(PolicySource::Component(plugin::read_for_upload(path)?.into(), name))
-}
-
-fn rows(policies: &[PolicyView], versions: &Versions) -> Table {
-    let mut table = Table::new(&["SLOT", "POLICY", "NODES READY", "ROLLOUT"]);
-    for policy in policies {
-        let ready = policy.nodes.values().filter(|state| *state == "ready").count();
-        table.row([
-            policy.slot.clone(),
-            versions.label(&policy.name, policy.digest),
-            match policy.nodes.len() {
-                // The current leader has not polled the nodes.
-                0 => "-".to_owned(),
-                nodes => format!("{ready}/{nodes}"),
-            },
-            policy.rollout.as_ref().map_or_else(String::new, |it| stage_text(&policy.slot, it)),
-        ]);
-    }
-    let is_listed = |slot| policies.iter().any(|policy| policy.slot == slot);
-    for (_, line) in versions.pins().filter(|(slot, _)| is_listed(*slot)) {
-        table.note(line);
-    }
-    table
 }
