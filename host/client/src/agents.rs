@@ -8,8 +8,9 @@ pub(crate) mod swarms;
 
 use quorate_types::AgentId;
 use quorate_types::agent::{AgentDetail, AgentStatus, Promoted};
-use quorate_types::http::{AgentResponse, Register, Registered};
+use quorate_types::http::{AgentInfo, AgentResponse, Register, Registered};
 use quorate_types::query::Consistency;
+use quorate_types::routing::AgentRouting;
 use quorate_types::view::AgentView;
 use serde::Deserialize;
 use serde_json::json;
@@ -23,7 +24,7 @@ use crate::tasks::consistency_name;
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Listed {
-    Detail(AgentDetail),
+    Info(AgentInfo),
     Plain(AgentView),
 }
 
@@ -39,21 +40,34 @@ impl Client {
         capabilities: &[String],
         consistency: Consistency,
     ) -> Result<Vec<AgentDetail>, ClientError> {
+        let agents = self.agent_infos(capabilities, consistency).await?;
+        Ok(agents.into_iter().map(|info| info.detail).collect())
+    }
+
+    /// Like [`Self::agent_details`], with each agent's labels, weight and metrics.
+    pub async fn agent_infos(
+        &self,
+        capabilities: &[String],
+        consistency: Consistency,
+    ) -> Result<Vec<AgentInfo>, ClientError> {
         let listing: Listing = self.send(list_request(capabilities, consistency)).await?;
-        let detail = |listed| match listed {
-            Listed::Detail(detail) => detail,
-            Listed::Plain(agent) => AgentDetail {
-                agent,
-                status: AgentStatus::Up,
-                last_seen: None,
-                standby_for: None,
-                role: None,
-                keys: None,
-                reason: None,
-                options: Default::default(),
-            },
+        let info = |listed| match listed {
+            Listed::Info(info) => info,
+            Listed::Plain(agent) => {
+                let detail = AgentDetail {
+                    agent,
+                    status: AgentStatus::Up,
+                    last_seen: None,
+                    standby_for: None,
+                    role: None,
+                    keys: None,
+                    reason: None,
+                    options: Default::default(),
+                };
+                AgentInfo::new(detail, AgentRouting::default())
+            }
         };
-        Ok(listing.agents.into_iter().map(detail).collect())
+        Ok(listing.agents.into_iter().map(info).collect())
     }
 
     /// Reads one agent and its status.
@@ -62,6 +76,16 @@ impl Client {
         id: AgentId,
         consistency: Consistency,
     ) -> Result<AgentResponse, ClientError> {
+        let request = HttpRequest::get(&["v1", "agents", &id.to_string()]);
+        self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
+    /// Like [`Self::agent`], with the agent's labels, weight and metrics.
+    pub async fn agent_info(
+        &self,
+        id: AgentId,
+        consistency: Consistency,
+    ) -> Result<AgentInfo, ClientError> {
         let request = HttpRequest::get(&["v1", "agents", &id.to_string()]);
         self.send(request.query("consistency", consistency_name(consistency))).await
     }

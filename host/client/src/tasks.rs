@@ -3,6 +3,7 @@
 pub(crate) mod output;
 pub(crate) mod queues;
 mod quotas;
+pub(crate) mod routing;
 mod schedules;
 mod submit;
 pub(crate) mod watch;

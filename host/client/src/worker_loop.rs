@@ -5,8 +5,9 @@ mod failure;
 mod feed;
 mod functions;
 mod job;
-mod persist;
-mod poll;
+pub(crate) mod metrics;
+pub(crate) mod persist;
+pub(crate) mod poll;
 mod replay_check;
 mod results;
 mod slots;
@@ -15,6 +16,7 @@ mod workflow;
 
 use std::fmt;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 #[cfg(unix)]
 use std::time::Instant;
@@ -22,12 +24,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use quorate_types::http::Registration;
+use quorate_types::routing::AgentProfile;
 use quorate_types::task::NAMESPACE_DEFAULT;
 
 use self::attempt::Attempts;
 pub use self::failure::{JobError, WorkflowFailure};
 use self::functions::{Function, Functions};
 pub use self::job::Job;
+use self::metrics::MetricsSource;
 use self::poll::Poller;
 pub use self::replay_check::ReplayProblem;
 use self::workflow::Mode;
@@ -58,6 +62,8 @@ const SIGNAL_REPEAT: Duration = Duration::from_secs(1);
 pub struct Worker {
     client: Client,
     registration: Registration,
+    profile: AgentProfile,
+    metrics: Option<MetricsSource>,
     functions: Functions,
     drain_timeout: Duration,
 }
@@ -75,7 +81,14 @@ impl Worker {
         let name = format!("worker-{:012x}", (unique >> 64) & 0xffff_ffff_ffff);
         let registration =
             Registration { calls: true, ..Registration::new(name, Vec::<String>::new(), 1) };
-        Self { client, registration, functions: Functions::default(), drain_timeout: DRAIN_TIMEOUT }
+        Self {
+            client,
+            registration,
+            profile: AgentProfile::default(),
+            metrics: None,
+            functions: Functions::default(),
+            drain_timeout: DRAIN_TIMEOUT,
+        }
     }
 
     /// Sets the agent's name. Two processes with one name evict each other.
@@ -117,6 +130,40 @@ impl Worker {
     /// Makes the worker a standby for the agent of this name.
     pub fn standby_for(mut self, primary: impl Into<String>) -> Self {
         self.registration.standby_for = Some(primary.into());
+        self
+    }
+
+    /// Adds a label, which balancing policies see.
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.profile.labels.insert(name.into(), value.into());
+        self
+    }
+
+    /// Sets the worker's share of work under weighted policies. The default is 1.
+    pub fn weight(mut self, weight: u32) -> Self {
+        self.profile.weight = Some(weight);
+        self
+    }
+
+    /// Sets a function whose values the worker reports to balancing policies about once a second.
+    ///
+    /// The function may block. A panic or an invalid report is logged and never stops the worker,
+    /// whose last values then go stale.
+    ///
+    /// ```no_run
+    /// # fn add(worker: quorate_client::Worker, queue: fn() -> f64) -> quorate_client::Worker {
+    /// worker.label("zone", "a").metrics(move || [("queue", queue())])
+    /// # }
+    /// ```
+    pub fn metrics<F, I, N>(mut self, read: F) -> Self
+    where
+        F: Fn() -> I + Send + Sync + 'static,
+        I: IntoIterator<Item = (N, f64)>,
+        N: Into<String>,
+    {
+        self.metrics = Some(Arc::new(move || {
+            read().into_iter().map(|(name, value)| (name.into(), value.into())).collect()
+        }));
         self
     }
 
@@ -170,23 +217,7 @@ impl Worker {
     /// revoked token.
     #[cfg(unix)]
     pub async fn run(self) -> Result<(), ClientError> {
-        use tokio::signal::unix::{SignalKind, signal};
-        let listen = |kind| signal(kind).map_err(|error| ClientError::Setup(error.into()));
-        let mut terminate = listen(SignalKind::terminate())?;
-        let mut interrupt = listen(SignalKind::interrupt())?;
-        let signals = stream::poll_fn(move |context| {
-            if terminate.poll_recv(context).is_ready() {
-                return std::task::Poll::Ready(Some(SignalKind::terminate()));
-            }
-            interrupt.poll_recv(context).map(|_signal| Some(SignalKind::interrupt()))
-        });
-
-        // A parent that passes a signal on repeats the same one, so each kind has its own time.
-        let mut first = std::collections::HashMap::new();
-        let is_new = move |kind: &SignalKind| {
-            std::future::ready(is_new_signal(first.entry(*kind).or_default(), Instant::now()))
-        };
-        self.serve(signals.filter(is_new).map(drop)).await
+        self.serve(stop_signals()?).await
     }
 
     /// Serves until `shutdown` completes, and then drains. Installs no signal handler.
@@ -195,10 +226,10 @@ impl Worker {
     }
 
     async fn serve(self, stops: impl Stream<Item = ()>) -> Result<(), ClientError> {
-        let Self { client, mut registration, functions, drain_timeout } = self;
+        let Self { client, mut registration, profile, metrics, functions, drain_timeout } = self;
         registration.capabilities = functions.capabilities().into_iter().collect();
         let attempts = Attempts::new(client.clone(), functions, registration.slots);
-        let mut poller = Poller::new(client, registration, attempts);
+        let mut poller = Poller::new(client, registration, profile, metrics, attempts);
         let mut stops = pin!(stops);
         let outcome = tokio::select! {
             error = poller.run() => Err(error),
@@ -213,6 +244,28 @@ impl Worker {
         poller.leave().await;
         outcome
     }
+}
+
+/// Yields for each SIGTERM or SIGINT that is more than a copy of the first.
+#[cfg(unix)]
+pub(crate) fn stop_signals() -> Result<impl Stream<Item = ()>, ClientError> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let listen = |kind| signal(kind).map_err(|error| ClientError::Setup(error.into()));
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let signals = stream::poll_fn(move |context| {
+        if terminate.poll_recv(context).is_ready() {
+            return std::task::Poll::Ready(Some(SignalKind::terminate()));
+        }
+        interrupt.poll_recv(context).map(|_signal| Some(SignalKind::interrupt()))
+    });
+
+    // A parent that passes a signal on repeats the same one, so each kind has its own time.
+    let mut first = std::collections::HashMap::new();
+    let is_new = move |kind: &SignalKind| {
+        std::future::ready(is_new_signal(first.entry(*kind).or_default(), Instant::now()))
+    };
+    Ok(signals.filter(is_new).map(drop))
 }
 
 /// Whether a signal that arrives `now` is more than a copy of the `first`.

@@ -9,6 +9,7 @@ use quorate_types::http::{
     ReplyChunk, ReplyEnd,
 };
 use quorate_types::problem::Problem;
+use quorate_types::routing::CallHints;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::tolerant::read_response;
 use quorate_types::{AgentId, Payload, PolicyEpoch, TraceId};
@@ -53,6 +54,36 @@ impl CallRequest {
             idempotent: false,
             key: None,
         }
+    }
+}
+
+/// The inputs of routing that a call has besides its [key](CallRequest::key). Only balancing
+/// policies read them, and they need feature level 26.
+///
+/// ```no_run
+/// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+/// use quorate_client::{CallOptions, CallRequest};
+/// let options = CallOptions::default().label("tier", "gold").cost(900);
+/// client.call_with(&CallRequest::new("chat", "hello"), &options).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
+pub struct CallOptions {
+    pub(crate) hints: CallHints,
+}
+
+impl CallOptions {
+    /// Adds a label.
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.hints.labels.insert(name.into(), value.into());
+        self
+    }
+
+    /// Sets an estimate of the effort, in a unit that the policy expects.
+    pub fn cost(mut self, cost: u32) -> Self {
+        self.hints.cost = Some(cost);
+        self
     }
 }
 
@@ -154,13 +185,31 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn call(&self, call: &CallRequest) -> Result<CallReply, ClientError> {
-        self.send_call(call_request(call, false)).await
+        self.call_with(call, &CallOptions::default()).await
+    }
+
+    /// Like [`Self::call`], with labels and a cost.
+    pub async fn call_with(
+        &self,
+        call: &CallRequest,
+        options: &CallOptions,
+    ) -> Result<CallReply, ClientError> {
+        self.send_call(call_request(call, options, false)).await
     }
 
     /// Like [`Self::call`], but fails at once, as not found, if no registered agent could ever serve
     /// the call. [`Self::call`] waits for such an agent to register.
     pub async fn try_call(&self, call: &CallRequest) -> Result<CallReply, ClientError> {
-        self.send_call(call_request(call, false).query("wait", false)).await
+        self.try_call_with(call, &CallOptions::default()).await
+    }
+
+    /// Like [`Self::try_call`], with labels and a cost.
+    pub async fn try_call_with(
+        &self,
+        call: &CallRequest,
+        options: &CallOptions,
+    ) -> Result<CallReply, ClientError> {
+        self.send_call(call_request(call, options, false).query("wait", false)).await
     }
 
     async fn send_call(&self, request: HttpRequest) -> Result<CallReply, ClientError> {
@@ -189,12 +238,30 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn call_stream(&self, call: &CallRequest) -> Result<CallStream, ClientError> {
-        self.open_call(call_request(call, true), call.deadline).await
+        self.call_stream_with(call, &CallOptions::default()).await
+    }
+
+    /// Like [`Self::call_stream`], with labels and a cost.
+    pub async fn call_stream_with(
+        &self,
+        call: &CallRequest,
+        options: &CallOptions,
+    ) -> Result<CallStream, ClientError> {
+        self.open_call(call_request(call, options, true), call.deadline).await
     }
 
     /// Like [`Self::try_call`], but streams the reply.
     pub async fn try_call_stream(&self, call: &CallRequest) -> Result<CallStream, ClientError> {
-        self.open_call(call_request(call, true).query("wait", false), call.deadline).await
+        self.try_call_stream_with(call, &CallOptions::default()).await
+    }
+
+    /// Like [`Self::try_call_stream`], with labels and a cost.
+    pub async fn try_call_stream_with(
+        &self,
+        call: &CallRequest,
+        options: &CallOptions,
+    ) -> Result<CallStream, ClientError> {
+        self.open_call(call_request(call, options, true).query("wait", false), call.deadline).await
     }
 
     async fn open_call(
@@ -221,7 +288,7 @@ impl Client {
     }
 }
 
-fn call_request(call: &CallRequest, stream: bool) -> HttpRequest {
+fn call_request(call: &CallRequest, options: &CallOptions, stream: bool) -> HttpRequest {
     let (first, more) = call
         .capabilities
         .split_first()
@@ -230,9 +297,12 @@ fn call_request(call: &CallRequest, stream: bool) -> HttpRequest {
         .query("namespace", &call.namespace)
         .query("idempotent", call.idempotent)
         .query("stream", stream)
+        .query_if("cost", options.hints.cost)
         .body(&call.content_type, call.body.clone())
         .timeout(call.deadline);
     let request = call.key.iter().fold(request, |request, key| request.query("key", key));
+    let labels = options.hints.labels.iter().map(|(name, value)| format!("{name}={value}"));
+    let request = labels.fold(request, |request, label| request.query("label", label));
     more.iter()
         .fold(request, |request, name| request.query("capability", name))
         .retry(if call.idempotent { RetryMode::Always } else { RetryMode::IfNotAccepted })

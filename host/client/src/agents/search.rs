@@ -1,7 +1,7 @@
 //! Searches of the agent registry, page by page.
 
 use quorate_types::agent::{AgentPage, AgentQuery};
-use quorate_types::http::AgentDetails;
+use quorate_types::http::AgentInfoPage;
 use quorate_types::query::Consistency;
 
 use crate::agents::list_request;
@@ -30,15 +30,26 @@ impl Client {
         query: &AgentQuery,
         consistency: Consistency,
     ) -> Result<AgentPage, ClientError> {
+        let page = self.find_agent_infos(query, consistency).await?;
+        let agents: Vec<_> = page.agents.into_iter().map(|info| info.detail).collect();
+        // The cursor is the id of the page's last agent.
+        let cursor = page.cursor.and(agents.last()).map(|last| last.agent.id);
+        Ok(AgentPage { agents, cursor })
+    }
+
+    /// Like [`Self::find_agents`], with each agent's labels, weight and metrics. If the page has a
+    /// cursor, continue after the id of its last agent.
+    pub async fn find_agent_infos(
+        &self,
+        query: &AgentQuery,
+        consistency: Consistency,
+    ) -> Result<AgentInfoPage, ClientError> {
         let AgentQuery { namespace, capabilities, callable, after, limit } = query;
         let request = list_request(capabilities.names(), consistency)
             .query_if("namespace", namespace.as_ref())
             .query_if("callable", callable.then_some(true))
             .query_if("cursor", *after)
             .query_if("limit", *limit);
-        let AgentDetails { agents, cursor, .. } = self.send(request).await?;
-        // The cursor is the id of the page's last agent.
-        let cursor = cursor.and(agents.last()).map(|last| last.agent.id);
-        Ok(AgentPage { agents, cursor })
+        self.send(request).await
     }
 }

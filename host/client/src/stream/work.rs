@@ -5,13 +5,14 @@ use std::time::Duration;
 use quorate_types::http::{DEADLINE_MS_MAX, Exchange, Exchanged};
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::problem::Problem;
+use quorate_types::routing::CallHints;
 use quorate_types::stream_protocol::{CallOutput, ClientFrame, ServerFrame, permits_for};
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, RequestError};
 
 use super::StreamSession;
 use super::session::Command;
-use crate::agents::calls::{CallReply, CallRequest};
+use crate::agents::calls::{CallOptions, CallReply, CallRequest};
 use crate::error::ClientError;
 use crate::worker::exchange::wait_of;
 
@@ -39,6 +40,15 @@ impl StreamSession {
     /// # Ok(()) }
     /// ```
     pub async fn call(&self, call: &CallRequest) -> Result<CallReply, ClientError> {
+        self.call_with(call, &CallOptions::default()).await
+    }
+
+    /// Like [`Self::call`], with labels and a cost.
+    pub async fn call_with(
+        &self,
+        call: &CallRequest,
+        options: &CallOptions,
+    ) -> Result<CallReply, ClientError> {
         let bytes = call.body.len();
         quorate_types::error::check_size("the body of a call", bytes, CALL_BYTES_MAX)
             .map_err(rejected)?;
@@ -65,7 +75,7 @@ impl StreamSession {
                 parent: None,
                 key: None,
                 broadcast: None,
-                hints: None,
+                hints: CallHints::of(options.hints.labels.clone(), options.hints.cost),
                 http: None,
             };
             ClientFrame::Call { id, spec: Box::new(spec), key }

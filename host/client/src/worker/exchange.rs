@@ -2,19 +2,54 @@
 
 use std::time::Duration;
 
-use quorate_types::AgentId;
 use quorate_types::attestation::AttemptResult;
-use quorate_types::http::{CallAnswer, Exchange, Exchanged, Registered, Registration};
+use quorate_types::http::{
+    CallAnswer, Exchange, Exchanged, Registered, Registration, ReportMetrics,
+};
+use quorate_types::routing::{AgentProfile, Metrics};
 use quorate_types::worker::WorkerCallId;
+use quorate_types::{AgentId, Incarnation};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
 
+/// An unset part of the profile is left out, so that older nodes accept the body.
+#[derive(Serialize)]
+struct RegistrationBody<'a> {
+    #[serde(flatten)]
+    worker: &'a Registration,
+    #[serde(flatten)]
+    profile: &'a AgentProfile,
+}
+
 impl Client {
     /// Like [`Self::register`], with the options to take calls, name queues and join swarms.
     pub async fn register_worker(&self, worker: &Registration) -> Result<Registered, ClientError> {
         self.send(self.once(HttpRequest::post(&["v1", "agents"]).json(worker)?)).await
+    }
+
+    /// Like [`Self::register_worker`], with labels and a weight. Those need feature level 26.
+    pub async fn register_worker_with(
+        &self,
+        worker: &Registration,
+        profile: &AgentProfile,
+    ) -> Result<Registered, ClientError> {
+        let body = RegistrationBody { worker, profile };
+        self.send(self.once(HttpRequest::post(&["v1", "agents"]).json(&body)?)).await
+    }
+
+    /// Replaces all of a worker's metrics. They are stale after 10 s, so report about every second.
+    pub async fn report_metrics(
+        &self,
+        agent: AgentId,
+        incarnation: Incarnation,
+        metrics: Metrics,
+    ) -> Result<(), ClientError> {
+        let request = HttpRequest::post(&["v1", "agents", &agent.to_string(), "metrics"]);
+        self.send_discarding(request.json(&ReportMetrics::new(incarnation, metrics))?).await
     }
 
     /// Reports results and replies, then waits for the next leases or calls. The response has a
@@ -40,6 +75,15 @@ impl Client {
         agent: AgentId,
         exchange: &Exchange,
     ) -> Result<Exchanged, ClientError> {
+        self.exchange_as(agent, exchange).await
+    }
+
+    /// Like [`Self::exchange`], for a reader of fields that [`Exchanged`] lacks.
+    pub(crate) async fn exchange_as<T: DeserializeOwned>(
+        &self,
+        agent: AgentId,
+        exchange: &Exchange,
+    ) -> Result<T, ClientError> {
         let wait = wait_of(exchange);
         let request = HttpRequest::post(&["v1", "agents", &agent.to_string(), "exchange"])
             .timeout(wait + self.0.timeout)

@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::is_outage;
 
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Tries at each node before a proxy's 413 is believed.
 const TOO_LARGE_TRIES: u32 = 3;
 /// Answers that a blob is unavailable before its task is deferred. The first node may be cut off.
@@ -23,7 +23,7 @@ const OUTAGE_DELAY: Duration = Duration::from_secs(5);
 
 /// The response of an attempt to a blob that no reachable server has.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnOutage {
+pub(crate) enum OnOutage {
     /// Ends with an error that defers the task.
     Defer,
     /// Waits in its slot, because the work cannot be deferred.
@@ -31,11 +31,11 @@ pub(super) enum OnOutage {
 }
 
 /// Whether the error says that a lease or a registration has ended.
-pub(super) fn has_ended(error: &ClientError) -> bool {
+pub(crate) fn has_ended(error: &ClientError) -> bool {
     matches!(error.kind(), Some(ProblemKind::NotFound | ProblemKind::Conflict))
 }
 
-pub(super) fn is_transient(error: &ClientError) -> bool {
+pub(crate) fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Refused(problem) => matches!(
             problem.kind,
@@ -51,7 +51,7 @@ pub(super) fn is_transient(error: &ClientError) -> bool {
 }
 
 /// Repeats a request for as long as the cluster is unavailable.
-pub(super) async fn persist<T, F>(
+pub(crate) async fn persist<T, F>(
     action: &'static str,
     request: impl Fn() -> F,
 ) -> Result<T, ClientError>
@@ -62,7 +62,7 @@ where
 }
 
 /// Like [`persist`], but gives up at a proxy's size limit, which would hold the task for ever.
-pub(super) async fn persist_upload<T, F>(
+pub(crate) async fn persist_upload<T, F>(
     action: &'static str,
     request: impl Fn() -> F,
 ) -> Result<T, ClientError>
@@ -78,7 +78,7 @@ where
 }
 
 /// Returns the bytes of an input or of a journal's value.
-pub(super) async fn load(
+pub(crate) async fn load(
     client: &Client,
     payload: Payload,
     on_outage: OnOutage,

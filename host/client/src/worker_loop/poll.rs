@@ -7,12 +7,14 @@ use std::time::Duration;
 use futures::future::join;
 use quorate_types::http::{Exchange, Exchanged, Registered, Registration};
 use quorate_types::problem::ProblemKind;
+use quorate_types::routing::AgentProfile;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCallId};
 use quorate_types::{TaskId, Token};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::attempt::Attempts;
+use super::metrics::{MetricsSource, report_from};
 use super::persist::{RETRY_PAUSE, has_ended, persist};
 use crate::client::Client;
 use crate::error::ClientError;
@@ -28,13 +30,15 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time that cancelled functions get to run their destructors before the worker leaves.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest pause between registrations that end before their first poll is answered.
-const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(8);
+pub(crate) const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(8);
 
 type LeaseKey = (TaskId, Token);
 
 pub(super) struct Poller {
     client: Client,
     registration: Registration,
+    profile: AgentProfile,
+    metrics: Option<MetricsSource>,
     attempts: Arc<Attempts>,
     agent: Option<Registered>,
     /// Each job returns its lease if it had one and its outcome was recorded.
@@ -47,10 +51,18 @@ pub(super) struct Poller {
 }
 
 impl Poller {
-    pub(super) fn new(client: Client, registration: Registration, attempts: Attempts) -> Self {
+    pub(super) fn new(
+        client: Client,
+        registration: Registration,
+        profile: AgentProfile,
+        metrics: Option<MetricsSource>,
+        attempts: Attempts,
+    ) -> Self {
         Self {
             client,
             registration,
+            profile,
+            metrics,
             attempts: Arc::new(attempts),
             agent: None,
             jobs: JoinSet::new(),
@@ -64,13 +76,18 @@ impl Poller {
     /// Takes work until a retry cannot help. The jobs go on if this future is dropped.
     pub(super) async fn run(&mut self) -> ClientError {
         loop {
-            let (client, registration) = (&self.client, &self.registration);
-            let agent = match persist("register", || client.register_worker(registration)).await {
+            let register = || self.client.register_worker_with(&self.registration, &self.profile);
+            let agent = match persist("register", register).await {
                 Ok(agent) => agent,
                 Err(error) => return error,
             };
             self.agent = Some(agent);
-            let error = self.poll(agent).await;
+
+            let reports = report_from(self.client.clone(), agent, self.metrics.clone());
+            let error = tokio::select! {
+                error = self.poll(agent) => error,
+                never = reports => match never {},
+            };
             if !has_ended(&error) {
                 return error;
             }
@@ -209,11 +226,17 @@ impl Poller {
         timeout(LEAVE_TIMEOUT, self.jobs.shutdown()).await.ok();
         let stopped = join(self.attempts.task_slots.stopped(), self.attempts.call_slots.stopped());
         timeout(STOP_TIMEOUT, stopped).await.ok();
-        let Some(agent) = self.agent else { return };
-        match timeout(LEAVE_TIMEOUT, self.client.deregister(agent.id, agent.incarnation)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "cannot deregister"),
-            Err(error) => tracing::warn!(%error, "cannot deregister"),
+        if let Some(agent) = self.agent {
+            deregister(&self.client, agent).await;
         }
+    }
+}
+
+/// Deregisters, or logs why not. The cluster then finds the agent silent.
+pub(crate) async fn deregister(client: &Client, agent: Registered) {
+    match timeout(LEAVE_TIMEOUT, client.deregister(agent.id, agent.incarnation)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(%error, "cannot deregister"),
+        Err(error) => tracing::warn!(%error, "cannot deregister"),
     }
 }
