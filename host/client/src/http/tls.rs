@@ -43,6 +43,11 @@ pub(crate) fn default_config() -> Result<ClientConfig, ClientError> {
             |error| setup(format!("{CA_VARIABLE}: cannot read {}: {error}", path.display()));
         return tls_config(Some(&std::fs::read(&path).map_err(unreadable)?));
     }
+    system_config()
+}
+
+/// Trusts the system's root certificates.
+pub(crate) fn system_config() -> Result<ClientConfig, ClientError> {
     trusting(rustls_native_certs::load_native_certs().certs)
 }
 
