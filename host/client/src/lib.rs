@@ -19,12 +19,14 @@ mod events;
 mod gossip;
 mod http;
 mod mcp;
+#[doc(hidden)]
+pub mod proxy;
 mod stream;
 mod tasks;
 mod worker;
 mod worker_loop;
 
-pub use agents::calls::{CallReply, CallRequest, CallStream};
+pub use agents::calls::{CallOptions, CallReply, CallRequest, CallStream};
 pub use agents::swarms::{LeaderStream, Message};
 pub use client::{Client, ClientOptions};
 pub use cluster::backup::BackupStream;
@@ -40,6 +42,7 @@ pub use stream::{
     Campaign, HolderStream, KvStream, LeaseOptions, LockGuard, SessionLease, StreamSession,
 };
 pub use tasks::output::{OutputEvent, TaskOutput};
+pub use tasks::routing::TaskRouting;
 pub use tasks::watch::TaskStream;
 pub use tasks::workflows::{GraphTask, WithWorkflow, WorkflowPage, WorkflowTree};
 pub use worker_loop::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::http::{
-    CallAnswer, CallOutput, DeferCall, DeferTask, ReportProgress, TaskOutput,
+    CallAnswer, CallOutput, DeferCall, DeferTask, ReportProgress, ResponsePart, TaskOutput,
 };
 use quorate_types::progress::Progress;
 use quorate_types::worker::WorkerCallId;
@@ -16,6 +16,10 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
 use crate::tasks::millis;
+
+/// A node holds a part's answer back while the caller reads slowly. Each timeout moves the client to
+/// another node, so this one is long.
+const RESPONSE_PART_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
     /// Reports the progress of a leased task.
@@ -75,6 +79,16 @@ impl Client {
     ) -> Result<(), ClientError> {
         let request = about_call(call, "reply").query("offset", offset);
         self.send_discarding(request.json(&CallAnswer::from(Ok(Payload::Inline(rest))))?).await
+    }
+
+    /// Sends a part of the response to an HTTP request. It is safe to repeat after a timeout.
+    pub(crate) async fn write_response(
+        &self,
+        call: WorkerCallId,
+        part: &ResponsePart,
+    ) -> Result<(), ClientError> {
+        let request = about_call(call, "response").timeout(RESPONSE_PART_TIMEOUT);
+        self.send_discarding(request.json(part)?).await
     }
 
     /// Gives a call back, to get it again after `delay` if its deadline allows.

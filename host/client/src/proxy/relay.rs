@@ -1,0 +1,275 @@
+//! Sends one call to the upstream, and streams the response to the node.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::FutureExt as _;
+use quorate_types::Payload;
+use quorate_types::attestation::AttemptFailure;
+use quorate_types::http::{HandedCall, ResponsePart};
+use quorate_types::passthrough::{
+    Headers, RequestHead, ResponseHead, drop_hop_by_hop, header_text,
+};
+use quorate_types::text::{error_chain, printable};
+use quorate_types::worker::WorkerCall;
+use reqwest::Response;
+use reqwest::header::TRANSFER_ENCODING;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use super::upstream::{Upstream, UpstreamError};
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::worker_loop::persist::{OnOutage, has_ended, load, persist, persist_upload};
+
+/// The largest part, bytes. Even with every byte escaped, it fits the 1 MiB that proxies often allow
+/// a request. The upstream is not read while this much is unsent.
+const PART_BYTES_MAX: usize = 128 << 10;
+/// The part of an error's body that the caller of an ordinary call is shown, bytes.
+const EXCERPT_BYTES: usize = 512;
+
+/// The reason why a response was not delivered.
+#[derive(Debug, thiserror::Error)]
+enum RelayError {
+    #[error(transparent)]
+    Upstream(#[from] UpstreamError),
+    #[error("cannot fetch the body of the request: {0}")]
+    Input(String),
+    /// The upstream has answered an ordinary call, which has no status, with a failure.
+    #[error("the upstream answered {status}: {excerpt}")]
+    Status { status: u16, excerpt: String },
+    #[error("cannot pass the upstream's response on: {}", error_chain(.0))]
+    Node(#[from] ClientError),
+}
+
+pub(super) struct Relay {
+    client: Client,
+    upstream: Arc<Upstream>,
+    call: WorkerCall,
+    /// Absent from an ordinary call.
+    head: Option<RequestHead>,
+}
+
+impl Relay {
+    pub(super) fn new(client: Client, upstream: Arc<Upstream>, handed: HandedCall) -> Self {
+        Self { client, upstream, call: handed.call, head: handed.http }
+    }
+
+    /// Serves the call until its deadline. Dropping the future closes the upstream's connection.
+    pub(super) async fn run(self) {
+        timeout(Duration::from_millis(self.call.deadline_ms), self.serve()).await.ok();
+    }
+
+    /// Tells the node that the request never started, so that any method may go to another agent.
+    pub(super) async fn hand_back(&self, reason: &str) {
+        let defer = || self.client.defer_call(self.call.id, Duration::ZERO, reason);
+        if let Err(error) = persist("hand a call back", defer).await {
+            tracing::debug!(call = %self.call.id, %error, "the call was not handed back");
+        }
+    }
+
+    async fn serve(&self) {
+        if !self.upstream.is_available() {
+            return self.hand_back("the upstream is unavailable").await;
+        }
+        let Err(error) = self.forward().await else { return };
+
+        let retry = match &error {
+            RelayError::Upstream(UpstreamError::NotConnected(_)) => {
+                self.upstream.set_unavailable(&error);
+                return self.hand_back(&error.to_string()).await;
+            }
+            // The caller has gone.
+            RelayError::Node(cause) if has_ended(cause) => return,
+            RelayError::Upstream(UpstreamError::BadRequest(_)) => false,
+            RelayError::Status { status, .. } => *status >= 500,
+            // This only blames the agent. The node never repeats a call that is not idempotent.
+            RelayError::Upstream(_) | RelayError::Input(_) | RelayError::Node(_) => true,
+        };
+        tracing::warn!(call = %self.call.id, %error, "request failed");
+
+        let failure = AttemptFailure { error: error.to_string(), retry };
+        let reply = || self.client.reply(self.call.id, Err(failure.clone()));
+        if let Err(error) = persist("reply", reply).await {
+            tracing::debug!(call = %self.call.id, %error, "the failure was not delivered");
+        }
+    }
+
+    async fn forward(&self) -> Result<(), RelayError> {
+        let input = load(&self.client, self.call.input.clone(), OnOutage::Wait).await;
+        let input = input.map_err(|error| RelayError::Input(error.to_string()))?;
+
+        let response = self.upstream.send(self.request_head(), input).await?;
+        let head = response_head(&response);
+        let mut body = Body::new(response, self.upstream.idle_timeout());
+
+        if self.head.is_none() && !(200..300).contains(&head.status) {
+            return Err(RelayError::Status { status: head.status, excerpt: body.excerpt().await });
+        }
+        self.stream(head, body).await
+    }
+
+    /// An ordinary call becomes a POST to the base URL.
+    fn request_head(&self) -> RequestHead {
+        let mut head = self.head.clone().unwrap_or_else(|| {
+            let headers = vec![("content-type".to_owned(), self.call.content_type.clone())];
+            RequestHead::new("POST".to_owned(), String::new(), None, headers)
+        });
+
+        // The upstream's span belongs under the node's, and not beside it.
+        if let Some(parent) = &self.call.traceparent {
+            head.headers.retain(|(name, _value)| name != "traceparent");
+            head.headers.push(("traceparent".to_owned(), parent.clone()));
+        }
+        head
+    }
+
+    /// Keeps one part in flight. Whatever arrives meanwhile forms the next part.
+    async fn stream(&self, head: ResponseHead, mut body: Body) -> Result<(), RelayError> {
+        let mut head = Some(head);
+        let mut offset = 0;
+        loop {
+            if head.is_none() {
+                body.wait_for_data().await;
+            }
+            body.read_ready().await;
+
+            // Until the head is sent, the node can still retry, or give the error a status.
+            if (head.is_some() || body.unsent.is_empty())
+                && let Some(error) = body.failure.take()
+            {
+                return Err(error.into());
+            }
+
+            let chunk = body.take_part();
+            let size = chunk.len() as u64;
+            let end = body.is_complete && body.unsent.is_empty();
+            tokio::select! {
+                biased;
+                sent = self.send_part(head.take(), offset, chunk, end) => sent?,
+                never = body.read_ahead() => match never {},
+            }
+
+            if end {
+                return Ok(());
+            }
+            offset += size;
+        }
+    }
+
+    /// Returns once the caller is ready for the next part.
+    async fn send_part(
+        &self,
+        head: Option<ResponseHead>,
+        offset: u64,
+        chunk: Bytes,
+        end: bool,
+    ) -> Result<(), ClientError> {
+        const ACTION: &str = "send a part of a response";
+        let client = &self.client;
+        let id = self.call.id;
+
+        if self.head.is_some() {
+            let mut part = ResponsePart::default();
+            part.head = head;
+            part.offset = offset;
+            part.chunk = Payload::Inline(chunk);
+            part.end = end;
+            persist_upload(ACTION, || client.write_response(id, &part)).await
+        } else if end {
+            persist_upload(ACTION, || client.reply_from(id, offset, chunk.clone())).await
+        } else if chunk.is_empty() {
+            Ok(())
+        } else {
+            persist_upload(ACTION, || client.write_call_output(id, offset, chunk.clone())).await
+        }
+    }
+}
+
+fn response_head(response: &Response) -> ResponseHead {
+    let fields = response.headers().iter();
+    let mut headers: Headers =
+        fields.map(|(name, value)| (name.to_string(), header_text(value.as_bytes()))).collect();
+
+    // A transfer coding overrides the length (RFC 9112, 6.3).
+    if response.headers().contains_key(TRANSFER_ENCODING) {
+        headers.retain(|(name, _value)| name != "content-length");
+    }
+    drop_hop_by_hop(&mut headers);
+    ResponseHead::new(response.status().as_u16(), headers)
+}
+
+/// The body of the upstream's response, and the bytes that have been read ahead.
+struct Body {
+    response: Response,
+    idle_timeout: Duration,
+    unsent: BytesMut,
+    is_complete: bool,
+    failure: Option<UpstreamError>,
+}
+
+impl Body {
+    fn new(response: Response, idle_timeout: Duration) -> Self {
+        Self { response, idle_timeout, unsent: BytesMut::new(), is_complete: false, failure: None }
+    }
+
+    fn wants_more(&self) -> bool {
+        !self.is_complete && self.failure.is_none() && self.unsent.len() < PART_BYTES_MAX
+    }
+
+    /// Reads one chunk. Dropping the future loses nothing.
+    async fn read(&mut self) {
+        match self.response.chunk().await {
+            Ok(Some(chunk)) => self.unsent.extend_from_slice(&chunk),
+            Ok(None) => self.is_complete = true,
+            Err(error) => self.failure = Some(UpstreamError::cut(error)),
+        }
+    }
+
+    /// Only this wait has a timeout, so a slow reader never makes the upstream look stalled.
+    async fn wait_for_data(&mut self) {
+        while self.unsent.is_empty() && self.wants_more() {
+            if timeout(self.idle_timeout, self.read()).await.is_err() {
+                self.failure = Some(UpstreamError::Stalled(self.idle_timeout));
+            }
+        }
+    }
+
+    /// Reads what has already arrived, so that a small response takes one part.
+    async fn read_ready(&mut self) {
+        while self.wants_more() {
+            if self.read().now_or_never().is_some() {
+                continue;
+            }
+            // The connection's own task passes on one chunk each time that it runs.
+            yield_now().await;
+            if self.read().now_or_never().is_none() {
+                return;
+            }
+        }
+    }
+
+    async fn read_ahead(&mut self) -> Infallible {
+        while self.wants_more() {
+            self.read().await;
+        }
+        pending().await
+    }
+
+    fn take_part(&mut self) -> Bytes {
+        self.unsent.split_to(self.unsent.len().min(PART_BYTES_MAX)).freeze()
+    }
+
+    /// The start of the body, on one line.
+    async fn excerpt(&mut self) -> String {
+        self.wait_for_data().await;
+        self.read_ready().await;
+
+        self.unsent.truncate(EXCERPT_BYTES);
+        let text = String::from_utf8_lossy(&self.unsent);
+        printable(&text.split_whitespace().collect::<Vec<_>>().join(" "))
+    }
+}
