@@ -10,7 +10,7 @@ use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
 use crate::args::run::NodeCommand;
-use crate::args::{Cli, Command};
+use crate::args::{AgentCommand, Cli, Command};
 use crate::exit::{Exit, fatal};
 use crate::output::{self, Output, escape};
 
@@ -18,6 +18,8 @@ use crate::output::{self, Output, escape};
 const NODE_LOG: &str = "info,libp2p=warn,libp2p_swarm=warn";
 /// The default of an interactive `node start`: problems, and what a join is waiting for.
 const INTERACTIVE_LOG: &str = "warn,quorate_cli::commands::node::start=info";
+/// The default of `agent proxy`: problems, and when they end.
+const PROXY_LOG: &str = "warn,quorate_client::proxy=info";
 /// openraft logs each clean stop as an error, and each message to a stopped peer as a warning. The
 /// `raft` crate reports its real failures, with their causes.
 const SILENT_LIBRARIES: &str = "openraft=off";
@@ -47,6 +49,8 @@ pub(crate) fn init(cli: &Cli, output: Output) -> anyhow::Result<()> {
     let default = if is_node && !is_quiet { NODE_LOG } else { "warn" };
     let is_start = matches!(cli.command, Command::Node(NodeCommand::Start(_)));
     let default = if is_start && is_interactive(output) { INTERACTIVE_LOG } else { default };
+    let is_proxy = matches!(cli.command, Command::Agent(AgentCommand::Proxy(_)));
+    let default = if is_proxy && !is_quiet { PROXY_LOG } else { default };
     let filter = EnvFilter::try_new(format!("{default},{SILENT_LIBRARIES},{directives}")).map_err(
         |error| {
             let message = format!("invalid log filter {LOG_VARIABLE}=`{directives}`: {error}");

@@ -13,6 +13,7 @@ mod manual;
 pub(crate) mod node;
 pub(crate) mod plugin;
 pub(crate) mod policy;
+pub(crate) mod proxy;
 pub(crate) mod queue;
 pub(crate) mod quota;
 mod redaction;
@@ -45,7 +46,7 @@ use self::policy::PolicyCommand;
 use self::run::{DemoArgs, DevArgs, NodeCommand, StorageCommand};
 pub(crate) use self::scope::Scope;
 use self::sim::SimCommand;
-use self::strings::{Key, Name, PathOrName, Sensitive, Text};
+use self::strings::{Key, Label, Name, PathOrName, Sensitive, Text};
 use self::task::TaskCommand;
 use self::value::{MILLISECOND, SECOND};
 use crate::context::store;
@@ -324,6 +325,15 @@ pub(crate) struct CallArgs {
     /// Affinity key. A policy such as `bounded-hash` routes calls with equal keys to one agent.
     #[arg(long)]
     pub(crate) key: Option<Key>,
+    /// Label that the balancing policy sees. Repeatable.
+    #[arg(
+        short, long = "label", value_parser = Label::of_task, value_name = "NAME=VALUE",
+        conflicts_with_all = ["agent", "leader"]
+    )]
+    pub(crate) labels: Vec<Label>,
+    /// Estimate of the effort, for the balancing policy.
+    #[arg(long, conflicts_with_all = ["agent", "leader"])]
+    pub(crate) cost: Option<u32>,
     /// Fail at once if no registered agent could serve the call, instead of waiting for one.
     #[arg(long)]
     pub(crate) no_wait: bool,
@@ -355,7 +365,7 @@ Examples:
         #[arg(long)]
         stale: bool,
     },
-    /// Show an agent: its status, when it was last seen, and its standby role.
+    /// Show an agent: its status, when it was last seen, its standby role, labels and metrics.
     #[command(
         after_help = "Examples:\n  quorate agent get a3\n  quorate agent get indexer -o json"
     )]
@@ -369,6 +379,8 @@ Examples:
     },
     #[command(flatten)]
     Deployment(deploy::DeploymentCommand),
+    /// Serve a capability from an unchanged HTTP server, until SIGTERM.
+    Proxy(Box<proxy::ProxyArgs>),
     /// Make a standby the primary. The previous primary is fenced, and returns as the standby.
     #[command(
         after_help = "Examples:\n  quorate agent promote a4\n  quorate agent promote indexer-2"

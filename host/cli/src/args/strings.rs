@@ -4,6 +4,7 @@
 //! Text is always used as it is written. A warning changes neither the value nor the exit code.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 
@@ -112,6 +113,17 @@ impl Label {
     pub(super) fn of_node(text: &str) -> Result<Self, String> {
         parse_label(text).map(|(name, value)| Self { name, value })
     }
+}
+
+/// Collects labels, and warns of a name that has two values.
+pub(crate) fn label_map(labels: &[Label]) -> BTreeMap<String, String> {
+    let mut map = BTreeMap::new();
+    for Label { name, value } in labels {
+        if map.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
+            crate::output::warn(format!("label `{name}` is given twice; the last value is used"));
+        }
+    }
+    map
 }
 
 /// Parses a name that has rules of its own.

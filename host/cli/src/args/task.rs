@@ -186,13 +186,15 @@ pub(crate) struct TaskSelection {
 }
 
 /// The flags of [`TaskArgs`] that a file replaces.
-const TASK_FLAGS: [&str; 17] = [
+const TASK_FLAGS: [&str; 19] = [
     "capabilities",
     "content",
     "queue",
     "priority",
     "labels",
     "fairness_key",
+    "routing_key",
+    "cost",
     "content_type",
     "deterministic",
     "byzantine",
@@ -272,6 +274,13 @@ pub(crate) struct TaskArgs {
     #[arg(long, value_name = "KEY")]
     #[arg(value_parser = NonEmptyStringValueParser::new().map(Name::from))]
     pub(crate) fairness_key: Option<Name>,
+    /// Affinity key. A policy such as `bounded-hash` routes tasks with equal keys to one agent.
+    #[arg(long, value_name = "KEY")]
+    #[arg(value_parser = NonEmptyStringValueParser::new().map(Key::from))]
+    pub(crate) routing_key: Option<Key>,
+    /// Estimate of the effort, for the balancing policy.
+    #[arg(long)]
+    pub(crate) cost: Option<u32>,
     /// Media type of the input.
     #[arg(long, default_value = "application/octet-stream")]
     pub(crate) content_type: Text,

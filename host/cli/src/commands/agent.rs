@@ -1,10 +1,14 @@
-//! `quorate agent`: lists, inspects, deploys, promotes, upgrades, rolls back and removes agents.
+//! `quorate agent`: lists, inspects, deploys, proxies, promotes, upgrades, rolls back and removes agents.
 
 pub(super) mod deploy;
 mod logs;
+mod proxy;
+
+use std::time::Duration;
 
 use quorate_types::agent::{AgentDetail, Promoted};
-use quorate_types::http::AgentDetails;
+use quorate_types::http::{AgentInfo, AgentInfoPage};
+use quorate_types::routing::{AgentRouting, METRICS_TTL};
 use quorate_types::service::Consistency;
 use quorate_types::view::AgentView;
 use quorate_types::{AgentId, Time};
@@ -27,6 +31,13 @@ struct AgentRemoved {
     retired: bool,
 }
 
+#[derive(Serialize)]
+struct OneAgent {
+    #[serde(flatten)]
+    info: AgentInfo,
+    stale: bool,
+}
+
 impl Session<'_> {
     pub(super) async fn agent(&self, cmd: &AgentCommand) -> anyhow::Result<()> {
         match cmd {
@@ -40,9 +51,7 @@ impl Session<'_> {
                     after: *cursor,
                     limit: *limit,
                 };
-                let page = self.client.find_agents(&query, consistency(*stale)).await?;
-                let cursor = page.cursor.map(|cursor| cursor.to_string());
-                let response = AgentDetails { agents: page.agents, cursor, stale: *stale };
+                let response = self.client.find_agent_infos(&query, consistency(*stale)).await?;
                 self.output.list(&response, &response.agents, rows)?;
                 self.output.more(response.cursor.as_deref());
                 Ok(())
@@ -50,11 +59,11 @@ impl Session<'_> {
             AgentCommand::Ls { capabilities, stale, .. } => {
                 let capabilities = to_strings(capabilities);
                 let mut agents =
-                    self.client.agent_details(&capabilities, consistency(*stale)).await?;
+                    self.client.agent_infos(&capabilities, consistency(*stale)).await?;
                 if let Some(namespace) = self.global.given_namespace() {
-                    agents.retain(|detail| detail.agent.spec.namespace == namespace);
+                    agents.retain(|info| info.detail.agent.spec.namespace == namespace);
                 }
-                let response = AgentDetails { agents, cursor: None, stale: *stale };
+                let response = AgentInfoPage { agents, cursor: None, stale: *stale };
                 self.output.list(&response, &response.agents, rows)
             }
             AgentCommand::Get { agent, stale } => {
@@ -62,9 +71,9 @@ impl Session<'_> {
                     Ok(id) => id,
                     Err(_name) => self.find_agent(agent, consistency(*stale)).await?.id,
                 };
-                let response = self.client.agent(id, consistency(*stale)).await?;
-                self.check_namespace(id, &response.agent.agent.spec.namespace)?;
-                self.output.item(&response, |response| fields(&response.agent))
+                let info = self.client.agent_info(id, consistency(*stale)).await?;
+                self.check_namespace(id, &info.detail.agent.spec.namespace)?;
+                self.output.item(&OneAgent { info, stale: *stale }, |one| fields(&one.info))
             }
             AgentCommand::Promote { agent } => {
                 let standby = self.find_agent(agent, Consistency::Linearizable).await?;
@@ -78,6 +87,7 @@ impl Session<'_> {
                 self.await_upgrade(plugin).await.map(drop)
             }
             AgentCommand::Deployment(cmd) => self.deployment(cmd).await,
+            AgentCommand::Proxy(args) => self.proxy(args).await,
             AgentCommand::Rm { agent } => self.remove_agent(agent).await,
         }
     }
@@ -198,8 +208,8 @@ fn promoted_line(Promoted { agent, name, previous, .. }: &Promoted) -> String {
     format!("{agent} `{name}` is the primary{replaced}")
 }
 
-fn rows(agents: &[AgentDetail]) -> Table {
-    let mut table = Table::new(&[
+fn rows(agents: &[AgentInfo]) -> Table {
+    let mut headers = vec![
         "ID",
         "NAME",
         "NODE",
@@ -210,9 +220,17 @@ fn rows(agents: &[AgentDetail]) -> Table {
         "LATENCY US",
         "STATUS",
         "LAST SEEN",
-    ]);
-    for AgentDetail { agent, status, last_seen, .. } in agents {
-        table.row([
+    ];
+
+    // The table is wide already, so a column that no agent fills is left out.
+    let mut columns = ROUTING_COLUMNS.to_vec();
+    columns.retain(|(_header, cell)| agents.iter().any(|info| cell(&info.routing).is_some()));
+    headers.extend(columns.iter().map(|(header, _cell)| header));
+
+    let mut table = Table::new(&headers);
+    for AgentInfo { detail, routing, .. } in agents {
+        let AgentDetail { agent, status, last_seen, .. } = detail;
+        let cells = [
             agent.id.to_string(),
             agent.spec.name.clone(),
             agent.spec.node.to_string(),
@@ -223,12 +241,44 @@ fn rows(agents: &[AgentDetail]) -> Table {
             or_dash(agent.reading.map(|load| load.latency_us)),
             status.to_string(),
             or_dash(last_seen.map(ago)),
-        ]);
+        ];
+        let routing_cells = columns.iter().map(|(_header, cell)| or_dash(cell(routing)));
+        table.row(cells.into_iter().chain(routing_cells));
     }
     table
 }
 
-fn fields(detail: &AgentDetail) -> Table {
+/// The text of one input of routing, if the agent has it.
+type RoutingCell = fn(&AgentRouting) -> Option<String>;
+
+const ROUTING_COLUMNS: [(&str, RoutingCell); 3] =
+    [("WEIGHT", weight_cell), ("LABELS", labels_cell), ("METRICS", metrics_cell)];
+
+fn weight_cell(routing: &AgentRouting) -> Option<String> {
+    routing.weight.map(|weight| weight.to_string())
+}
+
+fn labels_cell(routing: &AgentRouting) -> Option<String> {
+    let pairs = routing.labels.iter().map(|(name, value)| format!("{name}={value}"));
+    (!routing.labels.is_empty()).then(|| pairs.collect::<Vec<_>>().join(","))
+}
+
+fn metrics_cell(routing: &AgentRouting) -> Option<String> {
+    if routing.metrics.is_empty() {
+        return None;
+    }
+
+    let pairs = routing.metrics.iter().map(|(name, value)| match value.get() {
+        Some(value) => format!("{name}={value}"),
+        None => format!("{name}=non-finite"),
+    });
+    let text = pairs.collect::<Vec<_>>().join(",");
+
+    let age = Duration::from_millis(routing.metrics_age_ms.unwrap_or_default());
+    Some(if age < METRICS_TTL { text } else { format!("{text} (stale, {}s old)", age.as_secs()) })
+}
+
+fn fields(AgentInfo { detail, routing, .. }: &AgentInfo) -> Table {
     let AgentDetail { agent, status, last_seen, .. } = detail;
     let mut table = Table::fields();
     table.field("id", agent.id);
@@ -245,6 +295,12 @@ fn fields(detail: &AgentDetail) -> Table {
     table.field("slots", agent.spec.slots);
     if !agent.spec.hosted {
         table.field("takes calls", if detail.options.calls { "yes" } else { "no" });
+    }
+    if routing.passthrough {
+        table.field("takes HTTP requests", "yes");
+    }
+    for (header, cell) in ROUTING_COLUMNS {
+        cell(routing).iter().for_each(|text| table.field(&header.to_lowercase(), text));
     }
     for (name, values) in [("swarms", &detail.options.swarms), ("queues", &detail.options.queues)] {
         if !values.is_empty() {
@@ -270,5 +326,23 @@ fn ago(time: Time) -> String {
         seconds @ ..120 => format!("{seconds}s ago"),
         seconds @ ..7_200 => format!("{}m ago", seconds / 60),
         seconds => format!("{}h ago", seconds / 3_600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stale_and_non_finite_metrics_are_marked() {
+        let mut routing = AgentRouting::default();
+        assert_eq!(metrics_cell(&routing), None);
+
+        routing.metrics = [("a".into(), 0.0.into()), ("b".into(), f64::NAN.into())].into();
+        routing.metrics_age_ms = Some(900);
+        assert_eq!(metrics_cell(&routing).as_deref(), Some("a=0,b=non-finite"));
+
+        routing.metrics_age_ms = Some(12_000);
+        assert_eq!(metrics_cell(&routing).as_deref(), Some("a=0,b=non-finite (stale, 12s old)"));
     }
 }

@@ -1,7 +1,7 @@
 //! `quorate call`: sends a call and prints the reply as it arrives.
 
 use bytes::Bytes;
-use quorate_client::{CallReply, CallRequest, CallStream};
+use quorate_client::{CallOptions, CallReply, CallRequest, CallStream};
 use quorate_types::http::{ReplyChunk, ReplyEnd};
 use quorate_types::task::Payload;
 use quorate_types::{AgentId, PolicyEpoch, TraceId};
@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::wait_hint::with_hint;
 use super::{Session, content, timeout};
 use crate::args::CallArgs;
-use crate::args::strings::to_strings;
+use crate::args::strings::{label_map, to_strings};
 use crate::output::{self, Table, notice, raw};
 
 /// A shell's exit code for a process that wrote to a closed pipe.
@@ -37,16 +37,21 @@ impl Session<'_> {
             idempotent: args.idempotent,
             key: args.key.as_deref().map(str::to_owned),
         };
+        let options = call_options(args);
+        let client = &self.client;
+
         let calling = async {
             // Only one JSON document needs the whole reply.
             match (args.stream || !self.output.is_json(), args.no_wait) {
-                (false, false) => self.print_json(self.client.call(&request).await?),
-                (false, true) => self.print_json(self.client.try_call(&request).await?),
+                (false, false) => self.print_json(client.call_with(&request, &options).await?),
+                (false, true) => self.print_json(client.try_call_with(&request, &options).await?),
                 (true, false) => {
-                    self.stream(self.client.call_stream(&request).await?, args.stream).await
+                    self.stream(client.call_stream_with(&request, &options).await?, args.stream)
+                        .await
                 }
                 (true, true) => {
-                    self.stream(self.client.try_call_stream(&request).await?, args.stream).await
+                    self.stream(client.try_call_stream_with(&request, &options).await?, args.stream)
+                        .await
                 }
             }
         };
@@ -97,4 +102,15 @@ impl Session<'_> {
         }
         Ok(outcome?)
     }
+}
+
+fn call_options(args: &CallArgs) -> CallOptions {
+    let mut options = CallOptions::default();
+    for (name, value) in label_map(&args.labels) {
+        options = options.label(name, value);
+    }
+    if let Some(cost) = args.cost {
+        options = options.cost(cost);
+    }
+    options
 }

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use quorate_client::GraphTask;
 use quorate_types::http::{GraphInput, GraphTaskInput, TaskInput};
 use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::routing::{LABEL_COST, LABEL_ROUTING_KEY};
 use quorate_types::task::LABEL_FAIRNESS_KEY;
 use quorate_types::{Payload, Retry, TaskSpec, Timeouts};
 
-use crate::args::strings::{Label, to_strings};
+use crate::args::strings::{label_map, to_strings};
 use crate::args::task::{SubmitArgs, TaskArgs};
 use crate::args::value::millis;
 use crate::commands::{Session, content, now, time_text, upload, warn_of_capabilities};
@@ -126,14 +127,13 @@ impl Session<'_> {
     }
 
     async fn spec_from_flags(&self, args: &TaskArgs) -> anyhow::Result<TaskSpec> {
-        let mut labels = BTreeMap::new();
-        for Label { name, value } in &args.labels {
-            if labels.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
-                warn(format!("label `{name}` is given twice; the last value is used"));
-            }
-        }
+        let mut labels = label_map(&args.labels);
         let fairness_key = args.fairness_key.as_ref().map(String::from);
         labels.extend(fairness_key.map(|key| (LABEL_FAIRNESS_KEY.to_owned(), key)));
+        let routing_key = args.routing_key.as_ref().map(String::from);
+        labels.extend(routing_key.map(|key| (LABEL_ROUTING_KEY.to_owned(), key)));
+        labels.extend(args.cost.map(|cost| (LABEL_COST.to_owned(), cost.to_string())));
+
         let (default, retry) = (TaskSpec::default(), retry(args)?);
         let input = content(args.input.as_deref(), args.file.as_deref())?;
         Ok(TaskSpec {
