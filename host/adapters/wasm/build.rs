@@ -20,7 +20,7 @@ use std::process::{Command, ExitCode};
 const GUEST_TARGET: &str = "wasm32-unknown-unknown";
 
 /// Folders in `plugins/`, each named after its package. Each becomes `OUT_DIR/<package>.wasm`.
-const PLUGINS: [&str; 22] = [
+const PLUGINS: [&str; 24] = [
     "round-robin",
     "least-used",
     "load-aware",
@@ -29,6 +29,8 @@ const PLUGINS: [&str; 22] = [
     "least-connections",
     "prequal",
     "bounded-hash",
+    "prefix-cache",
+    "zone",
     "softmax",
     "q-learning",
     "bandit",

@@ -43,7 +43,7 @@ macro_rules! builtin {
     };
 }
 
-static BUILTINS: [Builtin; 17] = [
+static BUILTINS: [Builtin; 19] = [
     builtin!("round-robin", Balancer),
     builtin!("least-used", Balancer),
     builtin!("load-aware", Balancer),
@@ -55,6 +55,8 @@ static BUILTINS: [Builtin; 17] = [
     builtin!("least-connections", Balancer),
     builtin!("prequal", Balancer),
     builtin!("bounded-hash", Balancer),
+    builtin!("prefix-cache", Balancer),
+    builtin!("zone", Balancer),
     builtin!("standard", Failure),
     builtin!("fixed-retry", Failure),
     builtin!("adaptive-retry", Failure),

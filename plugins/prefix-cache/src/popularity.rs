@@ -1,0 +1,226 @@
+//! Learns which prefixes are popular: those after which many recent requests diverge.
+//!
+//! Counting requests alone would not do. The turns of a long conversation repeat its blocks just as
+//! often as all requests repeat a system prompt, but they continue along one path.
+//!
+//! The saved state has 16 bytes for each popular prefix, in little-endian order: its hash (8), its
+//! length in blocks (4) and the number of requests until it expires (4).
+
+use std::collections::{BinaryHeap, VecDeque};
+
+use quorate_sdk::{Fault, invalid};
+
+/// The number of recent requests that are kept, at up to 4 KiB each. The oldest is dropped.
+const WINDOW: usize = 512;
+/// The fewest diverging requests that make a prefix popular. A conversation leaves a few dead ends
+/// of its own, because the JSON after its last message is replaced in the next turn.
+const DIVERGING_MIN: usize = 8;
+/// A prefix stays popular for this many requests after it last met half of the threshold.
+const LIFETIME: u32 = 2048;
+/// The most popular prefixes: twice as many as one window can confirm at the full threshold.
+/// Further ones are not learned until others expire.
+const POPULAR_MAX: usize = 2 * WINDOW / DIVERGING_MIN;
+/// The number of recent requests that make a block frequent.
+const FREQUENT_MIN: usize = 8;
+const SAVED_BYTES: usize = 16;
+
+struct PopularPrefix {
+    hash: u64,
+    /// The length in blocks; at least 1.
+    blocks: u32,
+    expires_in: u32,
+}
+
+pub(crate) struct Popularity {
+    /// The budget, in blocks, for the prefixes that every server has to cache.
+    shared_blocks: f64,
+    /// The fingerprints of the blocks of recent requests, oldest first.
+    recent: VecDeque<Vec<u32>>,
+    popular: Vec<PopularPrefix>,
+}
+
+/// The point at which an earlier request leaves the current one's path: the number of shared blocks,
+/// then whether it continues, then its next block. Sorting these is most of a pick's cost, and one
+/// integer compares much faster than a tuple.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Departure(u64);
+
+impl Departure {
+    const CONTINUES: u64 = 1 << 32;
+
+    fn new(shared: usize, next: Option<u32>) -> Self {
+        let next = next.map_or(0, |block| Self::CONTINUES | u64::from(block));
+        Self(((shared as u64) << 33) | next)
+    }
+
+    fn shared(self) -> usize {
+        (self.0 >> 33) as usize
+    }
+
+    fn continues(self) -> bool {
+        self.0 & Self::CONTINUES != 0
+    }
+}
+
+/// Half of a hash is enough to compare a few hundred requests.
+fn fingerprint(hash: u64) -> u32 {
+    (hash >> 32) as u32
+}
+
+/// Returns the number of leading blocks that two requests share. The hashes are chained, so a
+/// binary search finds the first difference.
+fn common_blocks(one: &[u32], other: &[u32]) -> usize {
+    if one.first() != other.first() {
+        return 0;
+    }
+
+    let mut low = 0;
+    let mut high = one.len().min(other.len());
+    while low < high {
+        let middle = low.midpoint(high);
+        if one[middle] == other[middle] {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    low
+}
+
+impl Popularity {
+    pub(crate) fn new(shared_blocks: f64) -> Self {
+        Self { shared_blocks, recent: VecDeque::new(), popular: Vec::new() }
+    }
+
+    /// Returns the length in blocks of the request's longest popular prefix.
+    pub(crate) fn popular_blocks(&self, prefix: &[u64]) -> usize {
+        let matching = self
+            .popular
+            .iter()
+            .filter(|one| prefix.get(one.blocks as usize - 1) == Some(&one.hash));
+        matching.map(|one| one.blocks as usize).max().unwrap_or(0)
+    }
+
+    /// Whether many recent requests have the block `hash` at `index`.
+    pub(crate) fn is_frequent(&self, index: usize, hash: u64) -> bool {
+        let wanted = fingerprint(hash);
+        self.recent.iter().filter(|one| one.get(index) == Some(&wanted)).count() >= FREQUENT_MIN
+    }
+
+    /// Learns from one request to a pool of `servers`.
+    pub(crate) fn record(&mut self, prefix: &[u64], servers: usize) {
+        let request: Vec<u32> = prefix.iter().copied().map(fingerprint).collect();
+
+        // A request that is retried, or waits for a busy pool, is picked for again and again.
+        if request.is_empty() || self.recent.contains(&request) {
+            return;
+        }
+
+        self.popular.retain_mut(|one| {
+            one.expires_in = one.expires_in.saturating_sub(1);
+            one.expires_in > 0
+        });
+        for (blocks, diverging) in self.forks(&request) {
+            let threshold = self.threshold(blocks, servers);
+            self.confirm(prefix[blocks - 1], blocks, diverging as f64 / threshold);
+        }
+
+        if self.recent.len() == WINDOW {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(request);
+    }
+
+    /// Finds the points at which recent requests leave the path of `request`. Returns the length of
+    /// each such prefix, and the number of requests that do not take its most common continuation.
+    fn forks(&self, request: &[u32]) -> Vec<(usize, usize)> {
+        let mut departures = BinaryHeap::with_capacity(self.recent.len());
+        for earlier in &self.recent {
+            let shared = common_blocks(request, earlier);
+            if shared > 0 {
+                departures.push(Departure::new(shared, earlier.get(shared).copied()));
+            }
+        }
+        // Heapsort makes the component several kilobytes smaller than `sort` does.
+        let departures = departures.into_sorted_vec();
+
+        let mut forks = Vec::new();
+        let mut on_path = departures.len();
+        for fork in departures.chunk_by(|one, other| one.shared() == other.shared()) {
+            let blocks = fork[0].shared();
+            on_path -= fork.len();
+
+            let mut continuing = on_path + usize::from(request.len() > blocks);
+            let mut largest = continuing;
+            for branch in fork.chunk_by(PartialEq::eq).filter(|branch| branch[0].continues()) {
+                continuing += branch.len();
+                largest = largest.max(branch.len());
+            }
+
+            if continuing > largest {
+                forks.push((blocks, continuing - largest));
+            }
+        }
+        forks
+    }
+
+    /// Returns the number of diverging requests that make a prefix of this length popular.
+    fn threshold(&self, blocks: usize, servers: usize) -> f64 {
+        // Every server ends up caching a popular prefix, so a longer one needs a larger share of the
+        // traffic. A share that is clearly too much for one server always suffices.
+        let share = (blocks as f64 / self.shared_blocks).min(1.5 / servers as f64).min(0.5);
+        (share * self.recent.len() as f64).max(DIVERGING_MIN as f64)
+    }
+
+    /// Renews or adds a prefix that has reached the fraction `reached` of its threshold.
+    fn confirm(&mut self, hash: u64, blocks: usize, reached: f64) {
+        // The lower bar for renewal keeps a borderline prefix from moving its requests to and fro.
+        if reached < 0.5 {
+            return;
+        }
+
+        if let Some(known) = self.popular.iter_mut().find(|one| one.hash == hash) {
+            known.expires_in = LIFETIME;
+        } else if reached >= 1.0
+            && self.popular.len() < POPULAR_MAX
+            && let Ok(blocks) = u32::try_from(blocks)
+        {
+            self.popular.push(PopularPrefix { hash, blocks, expires_in: LIFETIME });
+        }
+    }
+
+    /// Saves the popular prefixes. The window refills before any that is still in use expires.
+    pub(crate) fn save(&self) -> Vec<u8> {
+        let mut state = Vec::with_capacity(self.popular.len() * SAVED_BYTES);
+        for one in &self.popular {
+            state.extend(one.hash.to_le_bytes());
+            state.extend(one.blocks.to_le_bytes());
+            state.extend(one.expires_in.to_le_bytes());
+        }
+        state
+    }
+
+    pub(crate) fn restore(&mut self, state: &[u8]) -> Result<(), Fault> {
+        let malformed = || invalid("the saved state is not a list of popular prefixes");
+        if state.len() > POPULAR_MAX * SAVED_BYTES {
+            return Err(malformed());
+        }
+
+        let popular: Option<_> = state.chunks(SAVED_BYTES).map(PopularPrefix::decode).collect();
+        self.popular = popular.ok_or_else(malformed)?;
+        Ok(())
+    }
+}
+
+impl PopularPrefix {
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (hash, rest) = bytes.split_first_chunk()?;
+        let (blocks, rest) = rest.split_first_chunk()?;
+        let prefix = Self {
+            hash: u64::from_le_bytes(*hash),
+            blocks: u32::from_le_bytes(*blocks),
+            expires_in: u32::from_le_bytes(*rest.first_chunk()?),
+        };
+        (prefix.blocks > 0 && prefix.expires_in <= LIFETIME).then_some(prefix)
+    }
+}
