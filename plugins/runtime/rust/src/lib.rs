@@ -1,0 +1,34 @@
+//! The part of `quorate-sdk` that balancers use. Start with [`routing`].
+
+pub mod config;
+pub mod routing;
+pub mod splitmix;
+
+mod bindings {
+    pub mod routing {
+        wit_bindgen::generate!({
+            path: "../wit",
+            world: "policy",
+            generate_all,
+            additional_derives: [PartialEq],
+            pub_export_macro: true,
+            export_macro_name: "export_router",
+            default_bindings_module: "quorate_sdk::exported::routing",
+        });
+    }
+}
+
+pub use bindings::routing::quorate::common::types::{Fault, Outcome, Slot, Snapshot};
+pub use config::Config;
+pub use splitmix::SplitMix64;
+
+/// Internal items used by the export macro.
+#[doc(hidden)]
+pub mod exported {
+    pub use crate::bindings::routing;
+}
+
+/// Creates a fault for invalid input, which is not retried.
+pub fn invalid(why: &str) -> Fault {
+    Fault::Invalid(why.into())
+}
