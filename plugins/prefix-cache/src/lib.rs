@@ -48,13 +48,13 @@ impl PrefixCache {
         let limit_per_weight = f64::from(self.load_factor) / 100.0 * in_flight / weights;
         let within_bound = endpoints.iter().filter(|endpoint| {
             let limit = limit_per_weight * f64::from(endpoint.weight) + f64::from(slack);
-            has_room(endpoint) && f64::from(endpoint.total_in_flight) < limit
+            has_capacity(endpoint) && f64::from(endpoint.total_in_flight) < limit
         });
         rendezvous(key, within_bound)
     }
 }
 
-fn has_room(endpoint: &Endpoint) -> bool {
+fn has_capacity(endpoint: &Endpoint) -> bool {
     endpoint.total_in_flight < endpoint.capacity
 }
 
@@ -62,10 +62,10 @@ fn has_room(endpoint: &Endpoint) -> bool {
 fn least_loaded<'a>(work: &Work, endpoints: &'a [Endpoint]) -> Option<&'a Endpoint> {
     let load =
         |one: &Endpoint| Some((f64::from(one.total_in_flight) + 1.0) / f64::from(one.weight));
-    let with_room = endpoints.iter().filter(|one| one.weight > 0 && has_room(one));
+    let available = endpoints.iter().filter(|one| one.weight > 0 && has_capacity(one));
 
     // The loads are slightly out of date, so an endpoint that seems full is still worth a try.
-    lowest_score(work, with_room, load).or_else(|| lowest_score(work, endpoints, load))
+    lowest_score(work, available, load).or_else(|| lowest_score(work, endpoints, load))
 }
 
 impl Policy for PrefixCache {

@@ -11,7 +11,7 @@ struct Zone {
 }
 
 impl Zone {
-    fn has_room(&self, endpoint: &Endpoint) -> bool {
+    fn is_available(&self, endpoint: &Endpoint) -> bool {
         let limit = u64::from(endpoint.capacity) * u64::from(self.spill_at);
         endpoint.weight > 0 && u64::from(endpoint.total_in_flight) * 100 < limit
     }
@@ -37,15 +37,15 @@ impl Policy for Zone {
     }
 
     fn choose<'a>(&mut self, work: &Work, endpoints: &'a [Endpoint]) -> Option<&'a Endpoint> {
-        let with_room = endpoints.iter().filter(|endpoint| self.has_room(endpoint));
+        let available = endpoints.iter().filter(|endpoint| self.is_available(endpoint));
         let by_weight = |endpoint: &Endpoint| Some(load_per(endpoint, endpoint.weight));
 
         let nearby = work.entry_label(&self.label).and_then(|zone| {
-            let in_zone = with_room.clone().filter(|one| one.label(&self.label) == Some(zone));
+            let in_zone = available.clone().filter(|one| one.label(&self.label) == Some(zone));
             lowest_score(work, in_zone, by_weight)
         });
 
-        nearby.or_else(|| lowest_score(work, with_room, by_weight)).or_else(|| {
+        nearby.or_else(|| lowest_score(work, available, by_weight)).or_else(|| {
             // The loads are slightly out of date, so the endpoint decides whether it is full.
             lowest_score(work, endpoints, |one| {
                 Some(load_per(one, if one.weight == 0 { 0 } else { one.capacity }))

@@ -5,10 +5,10 @@ use quorate_sdk::routing::{Endpoint, Work};
 /// The lowest score wins, and `None` excludes the endpoint.
 fn score(work: &Work, endpoint: &Endpoint) -> Option<f64> {
     let is_near = endpoint.label("zone")? == work.entry_label("zone")?;
-    let has_room = endpoint.metric("queue")? < 5.0;
+    let has_short_queue = endpoint.metric("queue")? < 5.0;
     let price = endpoint.label("price")?.parse().ok()?;
 
-    (is_near && has_room).then_some(price)
+    (is_near && has_short_queue).then_some(price)
 }
 
 quorate_sdk::export_routing!("cheapest", score = score, metrics = true);
