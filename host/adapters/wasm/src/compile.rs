@@ -2,9 +2,9 @@
 //!
 //! Each engine has one thread that compiles components in turn and merges concurrent requests for
 //! the same digest. The thread uses a subprocess if one is configured (`subprocess`). Otherwise it
-//! compiles in-process and finishes even after the caller has timed out. Results are cached in
-//! memory and on disk (`cache`). Large components are compiled without optimization first and
-//! optimized later (`tiered_code`).
+//! compiles in-process. Either way it finishes even after the caller has timed out. Results are
+//! cached in memory and on disk (`cache`). Large components are compiled without optimization first
+//! and optimized later (`tiered_code`).
 
 pub(crate) mod cache;
 pub(crate) mod code;
@@ -41,15 +41,15 @@ const CACHED_MAX: usize = 64;
 /// Evicted components are reloaded from disk.
 const CACHED_BYTES_MAX: usize = 256 << 20;
 
-/// Wall-clock timeout of the subprocess as a multiple of its CPU limit. The subprocess has low
-/// priority, and competes with other nodes' compilers in a single-machine cluster.
-const WALL_TIME_FACTOR: u32 = 2;
-/// Extra time that the caller waits beyond the subprocess timeout.
-const REPLY_GRACE: Duration = Duration::from_secs(2);
+/// The subprocess is limited by CPU time, and this backstop only ends one that hangs. It outlasts
+/// the caller's wait, so that on a saturated machine a second request finds the code in the cache.
+const WALL_TIME_MAX: Duration = Duration::from_mins(15);
+/// A caller waits for the subprocess as long as a preparation allows, less the time to fetch and
+/// test the component.
+const WAIT_MAX: Duration = PREPARE_TIMEOUT.saturating_sub(Duration::from_secs(20));
 const _: () = assert!(
-    COMPILE_TIME_MAX.as_secs() * WALL_TIME_FACTOR as u64 + REPLY_GRACE.as_secs()
-        < PREPARE_TIMEOUT.as_secs(),
-    "compilation must end before the prepare timeout"
+    2 * COMPILE_TIME_MAX.as_secs() < WAIT_MAX.as_secs(),
+    "a compiler with half a core must reach its CPU limit before its caller gives up"
 );
 
 /// Compile cost in bytes² (a few seconds) above which unoptimized code is produced first.
@@ -199,12 +199,13 @@ impl Compiler {
         self.submit(digest, wasm, quick, answer)?;
         let time_max = self.state.time_max;
         let in_subprocess = self.state.program.get().is_some();
-        let timeout =
-            if in_subprocess { time_max * WALL_TIME_FACTOR + REPLY_GRACE } else { time_max };
-        match answered.recv_timeout(timeout) {
+        match answered.recv_timeout(if in_subprocess { WAIT_MAX } else { time_max }) {
             Ok(result) => result.map_err(AdmitError::from),
             // The thread replies to every waiter, so the only possible error is a timeout.
-            Err(_timeout) => Err(AdmitError::CompileTooSlow { limit_ms: timeout.as_millis() }),
+            Err(_timeout) if in_subprocess => {
+                Err(AdmitError::CompileDelayed { seconds: WAIT_MAX.as_secs() })
+            }
+            Err(_timeout) => Err(AdmitError::CompileTooSlow { limit_ms: time_max.as_millis() }),
         }
     }
 
@@ -285,15 +286,16 @@ impl CompileState {
 
     /// Compiles through the disk cache. Of the nodes that share it, one compiles and the rest wait.
     fn compile_shared(&self, digest: Digest, wasm: &[u8], quick: bool) -> CompileResult {
-        let Some(disk) = &self.disk else { return self.compile_uncached(wasm, quick) };
+        let Some(disk) = &self.disk else { return self.compile_uncached(digest, wasm, quick) };
         // Unoptimized code has its own entry, or it would never be replaced.
         let quick_entry = Digest::of(&[b"unoptimized", &digest.0[..]].concat());
         let entry = if quick { quick_entry } else { digest };
-        let _turn = disk.lock(&self.key, entry, self.time_max * WALL_TIME_FACTOR);
+        // The holder may be a frozen node. Giving up on it only duplicates the work.
+        let _turn = disk.lock(&self.key, entry, 2 * self.time_max);
         if let Some(component) = disk.load(&self.engine, &self.key, entry) {
             return Ok(component);
         }
-        let component = self.compile_uncached(wasm, quick)?;
+        let component = self.compile_uncached(digest, wasm, quick)?;
         disk.store(&self.key, entry, &component);
         if !quick {
             disk.remove(&self.key, quick_entry);
@@ -301,12 +303,14 @@ impl CompileState {
         Ok(component)
     }
 
-    fn compile_uncached(&self, wasm: &[u8], quick: bool) -> CompileResult {
+    fn compile_uncached(&self, digest: Digest, wasm: &[u8], quick: bool) -> CompileResult {
         let refused = |error: wasmtime::Error| CompileError::Rejected(reason(&error));
         if let Some(program) = self.program.get() {
             let seconds_max = self.time_max.as_secs().max(1);
-            let request = CompileRequest { metering: self.metering, quick, seconds_max };
-            let code = program.compile(&request, wasm, self.time_max * WALL_TIME_FACTOR)?;
+            let is_awaited = self.waiters.lock().contains_key(&digest);
+            let request =
+                CompileRequest { metering: self.metering, quick, is_awaited, seconds_max };
+            let code = program.compile(&request, wasm, WALL_TIME_MAX)?;
             return cache::trusted(&self.engine, &code).map_err(refused);
         }
         let compile = || {
@@ -424,6 +428,31 @@ mod tests {
         assert!(other.state.compile_shared(digest, b"not compiled", false).is_ok());
         let orders = fs::read_to_string(at("orders")).expect("read the requests");
         assert_eq!(orders, "1001-60\n1000-60\n");
+    }
+
+    #[test]
+    fn time_without_a_processor_does_not_count_against_the_limit() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let metering = Metering { fuel: true, epoch: false, frames: false, bounds: false };
+        let engine = engine::compiling(metering, false).expect("an engine");
+        let wasm = wat::parse_str("(component (core module (func)))").expect("valid text");
+        let code = engine.precompile_component(&wasm).expect("compile");
+        fs::write(folder.path().join("answer"), [&[0], &code[..]].concat()).expect("written");
+
+        // A fake compiler that is stopped for ten times its limit.
+        let script = "cd $0; echo $1 > order; cat > /dev/null
+            (while sleep 1 && kill -CONT $$; do :; done) > /dev/null &
+            kill -STOP $$; kill $!; cat answer";
+        let arguments = ["-c".into(), script.into(), folder.path().into()].to_vec();
+        let compiler = Compiler::new((&engine, metering), Duration::from_millis(100), None);
+        compiler.set_program(CompilerCommand { path: "/bin/sh".into(), arguments });
+
+        assert_eq!(
+            compiler.compile((Digest::of(&wasm), &wasm), 0).err().map(|it| it.to_string()),
+            None
+        );
+        let order = fs::read_to_string(folder.path().join("order")).expect("read the request");
+        assert_eq!(order, "1000w-1\n", "the compiler has a CPU limit, and the higher priority");
     }
 
     #[test]

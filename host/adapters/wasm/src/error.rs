@@ -147,6 +147,24 @@ pub enum AdmitError {
         /// Timeout in milliseconds.
         limit_ms: u128,
     },
+    /// The caller timed out waiting for a compiler process that is within its CPU limit.
+    #[error(
+        "compilation has not finished after {seconds} s, because the machine is overloaded or other \
+         components were queued first; it continues in the background, so try again later"
+    )]
+    CompileDelayed {
+        /// The time that the caller waited.
+        seconds: u64,
+    },
+    /// The compiler process got so little CPU time that it was taken to hang.
+    #[error(
+        "the compiler got too little processor time to finish within {seconds} s; reduce the \
+         machine's load, and try again"
+    )]
+    CompilerStalled {
+        /// The time after which the process was killed.
+        seconds: u64,
+    },
     /// The compiler process was killed or died.
     #[error(
         "compilation was aborted: {how}; split its largest functions, or build it with \

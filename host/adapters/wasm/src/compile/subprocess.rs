@@ -2,9 +2,12 @@
 //!
 //! In-process compilation cannot be cancelled, and a crafted component can take minutes or
 //! gigabytes. A node therefore re-executes its own binary for each component, at low priority, with
-//! memory and CPU limits, and kills it at a deadline. The child reads the component from stdin and
-//! writes native code to stdout. Large components are first compiled without optimization, in a
-//! third of the time, and recompiled later.
+//! limits on memory and CPU time. The child reads the component from stdin and writes native code
+//! to stdout. Large components are first compiled without optimization, in a third of the time, and
+//! recompiled later.
+//!
+//! Wall-clock time says nothing about a component, because the machine may be saturated. The
+//! deadline at which the child is killed is only a backstop for a child that hangs.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -29,8 +32,10 @@ const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// Output limit of the subprocess. Native code is a few times larger than its component.
 const CODE_BYTES_MAX: u64 = 512 << 20;
 
-/// Gives the subprocess lower priority than the node.
-const NICENESS: i32 = 10;
+/// On a saturated machine, a compiler that somebody waits for gets half the share of one of the
+/// node's threads, and one that optimizes in the background gets a tenth.
+const NICENESS_AWAITED: i32 = 3;
+const NICENESS_BACKGROUND: i32 = 10;
 
 /// Stack size of the compiling thread. The compiler recurses on deeply nested blocks.
 pub(crate) const STACK_BYTES: usize = 16 << 20;
@@ -54,8 +59,10 @@ pub struct CompilerCommand {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CompileError {
     Rejected(String),
-    /// The subprocess timed out, died or could not start.
+    /// The subprocess exceeded a limit, died or could not start.
     Aborted(String),
+    /// The subprocess was killed after this time, within its CPU limit.
+    Stalled(Duration),
 }
 
 impl From<CompileError> for AdmitError {
@@ -63,6 +70,7 @@ impl From<CompileError> for AdmitError {
         match error {
             CompileError::Rejected(reason) => Self::DoesNotCompile { reason },
             CompileError::Aborted(how) => Self::CompileAborted { how },
+            CompileError::Stalled(after) => Self::CompilerStalled { seconds: after.as_secs() },
         }
     }
 }
@@ -72,6 +80,8 @@ impl From<CompileError> for AdmitError {
 pub(crate) struct CompileRequest {
     pub(crate) metering: Metering,
     pub(crate) quick: bool,
+    /// Whether a caller waits for the code.
+    pub(crate) is_awaited: bool,
     /// CPU time limit.
     pub(crate) seconds_max: u64,
 }
@@ -81,7 +91,9 @@ impl fmt::Display for CompileRequest {
         let Metering { fuel, epoch, frames, bounds } = self.metering;
         let flags = [fuel, epoch, frames, self.quick].map(u8::from);
         flags.iter().try_for_each(|flag| write!(f, "{flag}"))?;
-        write!(f, "{}-{}", if bounds { "b" } else { "" }, self.seconds_max)
+        f.write_str(if bounds { "b" } else { "" })?;
+        f.write_str(if self.is_awaited { "w" } else { "" })?;
+        write!(f, "-{}", self.seconds_max)
     }
 }
 
@@ -91,6 +103,8 @@ impl FromStr for CompileRequest {
     fn from_str(text: &str) -> Result<Self, String> {
         let bad = || format!("`{text}` is not a valid compile request");
         let (flags, seconds) = text.split_once('-').ok_or_else(bad)?;
+        let (flags, is_awaited) =
+            flags.strip_suffix('w').map_or((flags, false), |rest| (rest, true));
         let (flags, bounds) = flags.strip_suffix('b').map_or((flags, false), |rest| (rest, true));
         let [fuel, epoch, frames, quick] = flags.as_bytes() else { return Err(bad()) };
         let is_on = |flag: &u8| match flag {
@@ -101,7 +115,7 @@ impl FromStr for CompileRequest {
         let metering =
             Metering { fuel: is_on(fuel)?, epoch: is_on(epoch)?, frames: is_on(frames)?, bounds };
         let seconds_max = seconds.parse().map_err(|_error| bad())?;
-        Ok(Self { metering, quick: is_on(quick)?, seconds_max })
+        Ok(Self { metering, quick: is_on(quick)?, is_awaited, seconds_max })
     }
 }
 
@@ -145,7 +159,7 @@ fn limit(request: &CompileRequest) -> io::Result<()> {
     lower(Resource::Data, MEMORY_BYTES_MAX, MEMORY_BYTES_MAX)?;
     lower(Resource::Core, 0, 0)?;
     lower(Resource::Fsize, 0, 0)?;
-    nice(NICENESS)?;
+    nice(if request.is_awaited { NICENESS_AWAITED } else { NICENESS_BACKGROUND })?;
     // Ends the compiler if its node is killed. On other systems the CPU limit ends it later.
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
@@ -170,10 +184,7 @@ impl CompilerCommand {
             CompileError::Aborted(format!("cannot start the compiler ({error})"))
         })?;
         let (answer, status) = communicate(&mut child, component, timeout);
-        let Some(answer) = answer else {
-            let seconds = timeout.as_secs();
-            return Err(CompileError::Aborted(format!("the compiler ran longer than {seconds} s")));
-        };
+        let Some(answer) = answer else { return Err(CompileError::Stalled(timeout)) };
         match (status, answer.split_first()) {
             (Ok(status), Some((&CODE, code))) if status.success() => Ok(code.to_vec()),
             (Ok(status), Some((&REJECTED, reason))) if status.success() => {
@@ -233,10 +244,14 @@ mod tests {
     #[test]
     fn request_round_trips_and_rejects_garbage() {
         let metering = Metering { fuel: true, epoch: false, frames: true, bounds: false };
-        let request = CompileRequest { metering, quick: true, seconds_max: 30 };
+        let request = CompileRequest { metering, quick: true, is_awaited: false, seconds_max: 30 };
         assert_eq!(request.to_string(), "1011-30");
         assert_eq!(request.to_string().parse(), Ok(request));
-        let checked = CompileRequest { metering: Metering { bounds: true, ..metering }, ..request };
+        let checked = CompileRequest {
+            metering: Metering { bounds: true, ..metering },
+            is_awaited: true,
+            ..request
+        };
         assert_eq!(checked.to_string().parse(), Ok(checked));
         for text in ["", "1011", "101-30", "1012-30", "1011-x", "10111-30"] {
             assert!(text.parse::<CompileRequest>().is_err(), "{text}");
@@ -275,7 +290,7 @@ mod tests {
 
     fn failure_within(timeout: Duration, script: &str) -> String {
         let metering = Metering { fuel: true, epoch: true, frames: false, bounds: false };
-        let request = CompileRequest { metering, quick: false, seconds_max: 1 };
+        let request = CompileRequest { metering, quick: false, is_awaited: true, seconds_max: 1 };
         let result = program(script).compile(&request, &[7; 1 << 20], timeout);
         format!("{:?}", result.expect_err("compilation fails"))
     }
@@ -283,7 +298,7 @@ mod tests {
     #[test]
     fn hung_crashed_or_garbled_child_gives_no_code() {
         let hung = failure_within(Duration::from_secs(2), "exec sleep 600");
-        assert!(hung.contains("longer than 2 s"));
+        assert_eq!(hung, "Stalled(2s)");
         let failure = |script| failure_within(Duration::from_secs(60), script);
         assert!(failure("kill -ABRT $$").contains("4 GiB of memory"));
         assert!(failure("kill -XCPU $$").contains("processor time"));

@@ -5,6 +5,8 @@
 //! Short calls are sampled together: a policy that is running at nearly every epoch tick is
 //! starving the event loop. Time spent descheduled does not count against a call.
 
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use wasmtime::{StoreContextMut, Trap, UpdateDeadline};
 
@@ -52,10 +54,16 @@ pub(crate) fn on_epoch_deadline(
 ) -> wasmtime::Result<UpdateDeadline> {
     let Some(now) = thread_cpu_ns() else { return Err(Trap::Interrupt.into()) };
     let late_since = *store.data_mut().late_since.get_or_insert(now);
-    if u128::from(now - late_since) * 2 >= POLICY_TICK.as_nanos() {
+    if u128::from(now.saturating_sub(late_since)) * 2 >= POLICY_TICK.as_nanos() {
         return Err(Trap::Interrupt.into());
     }
     Ok(UpdateDeadline::Continue(1))
+}
+
+/// Returns the thread's CPU time at which a call that starts now is late. Such a call gets all of
+/// `timeout`, however long it is descheduled. Reading that clock is too slow for every decision.
+pub(crate) fn cpu_deadline(timeout: Duration) -> Option<u64> {
+    thread_cpu_ns()?.checked_add(u64::try_from(timeout.as_nanos()).ok()?)
 }
 
 #[cfg(target_os = "linux")]

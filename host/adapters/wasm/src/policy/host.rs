@@ -233,6 +233,7 @@ impl PolicyRuntime {
         if let Some(ticks) = timeout_ticks {
             store.epoch_deadline_callback(cpu_share::on_epoch_deadline);
             store.set_epoch_deadline(ticks);
+            store.data_mut().late_since = self.limits.net.and_then(cpu_share::cpu_deadline);
         }
         let abi =
             store.set_fuel(self.limits.open_fuel).and_then(|()| factory.instantiate(&mut store));

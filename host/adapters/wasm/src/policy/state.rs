@@ -9,7 +9,7 @@ use crate::trap::Abort;
 
 pub(crate) struct PolicyState {
     pub(super) limiter: MemoryLimiter,
-    /// The thread's CPU time, in nanoseconds, when the current call passed its timeout.
+    /// The thread's CPU time, in nanoseconds, from which the current call is past its timeout.
     pub(super) late_since: Option<u64>,
     pub(super) rng: Rng,
     /// The current call's standard error. Once it is not empty, the call has borrowed `report_fuel`.
