@@ -53,6 +53,16 @@ pub mod replay {
     });
 }
 
+pub mod metrics {
+    wit_bindgen::generate!({
+        path: ["../../wit/common", "../../wit/metrics"],
+        inline: "package quorate:sdk; world reporting { import quorate:metrics/metrics@0.1.0; }",
+        world: "quorate:sdk/reporting",
+        generate_all,
+        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+    });
+}
+
 pub mod failure {
     wit_bindgen::generate!({
         path: ["../../wit/common", "../../wit/failure-0.0.1"],

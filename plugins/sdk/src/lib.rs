@@ -20,6 +20,7 @@ pub mod config;
 pub mod failure;
 pub mod failure_handling;
 pub mod leadership;
+pub mod metrics;
 pub mod reward;
 pub mod routing;
 pub mod splitmix;

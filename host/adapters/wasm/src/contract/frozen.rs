@@ -11,15 +11,17 @@ use std::path::{Path, PathBuf};
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
 /// In dependency order.
-const PACKAGES: [&str; 10] = [
+const PACKAGES: [&str; 12] = [
     "common",
     "host",
     "balancer",
+    "balancer-0.2.0",
     "agent",
     "cluster",
     "actions",
     "workflow",
     "replay",
+    "metrics",
     "failure-0.0.1",
     "failure",
 ];
@@ -44,7 +46,8 @@ fn read(packages: &Path) -> Items {
     }
     for (_id, interface) in &resolve.interfaces {
         let Some(name) = &interface.name else { continue };
-        let package = &resolve.packages[interface.package.unwrap()].name.name;
+        // The version keeps the two interfaces that are named `balancing` apart.
+        let package = &resolve.packages[interface.package.unwrap()].name;
         for (of, id) in &interface.types {
             items.insert(format!("{package}/{name}.{of}"), definition(&resolve, *id));
         }
@@ -137,8 +140,13 @@ fn incompatibilities(published: &Items, now: &Items) -> Vec<String> {
         }
     }
     let exported = |name: &str| {
-        let interface = name.split(['/', '.']).nth(1).unwrap_or_default();
-        published.iter().any(|(world, exports)| world.starts_with("world ") && exports == interface)
+        let Some((package, item)) = name.split_once('/') else { return false };
+        let interface = item.split('.').next().unwrap_or_default();
+        // A new version of a package is a new contract.
+        published.contains_key(&format!("package {package}"))
+            && published
+                .iter()
+                .any(|(world, exports)| world.starts_with("world ") && exports == interface)
     };
     let added = now.keys().filter(|name| !published.contains_key(*name) && exported(name));
     incompatibilities
@@ -152,7 +160,7 @@ fn published_wit_is_unchanged() {
     let versions: Vec<PathBuf> =
         fs::read_dir(published).unwrap().map(|dir| dir.unwrap().path()).collect();
     let now = read(&own().join("../../../wit"));
-    assert!(now.contains_key("balancer/balancing.[method]pool.pick"), "{now:?}");
+    assert!(now.contains_key("quorate:balancer@0.1.0/balancing.[method]pool.pick"), "{now:?}");
     let mut compared = 0;
     for version in &versions {
         assert_eq!(
@@ -172,6 +180,7 @@ fn changed_records_and_new_exports_are_incompatible() {
         pairs.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect()
     };
     let published = items(&[
+        ("package balancer", ""),
         ("world policy", "balancing"),
         ("balancer/balancing.pick", "()"),
         ("host/log.line", "record { a }"),
@@ -183,5 +192,6 @@ fn changed_records_and_new_exports_are_incompatible() {
     };
     assert_eq!(with("host/log.line", "record { a, b }"), 1);
     assert_eq!(with("balancer/balancing.explain", "()"), 1);
+    assert_eq!(with("balancer@0.2.0/balancing.explain", "()"), 0);
     assert_eq!(with("host/log.flush", "()"), 0);
 }
