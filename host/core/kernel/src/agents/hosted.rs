@@ -4,6 +4,7 @@
 
 mod calls;
 mod lifecycle;
+mod metrics;
 mod running_tasks;
 mod supervision;
 mod table;
@@ -16,11 +17,13 @@ use std::time::Duration;
 use quorate_ledger::REPLICA_STOPPED;
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::progress::{AgentUpdate, Progress};
+use quorate_types::routing::Metrics;
 use quorate_types::text::clipped;
 use quorate_types::{AgentId, Digest, Incarnation, Request, TaskId, Time};
 
 use self::calls::HostedCalls;
 use self::lifecycle::Lifecycle;
+use self::metrics::MetricReports;
 use self::running_tasks::RunningTasks;
 use self::table::AgentTable;
 use self::versions::AgentVersions;
@@ -45,6 +48,7 @@ pub(crate) struct HostedAgents {
     versions: AgentVersions,
     tasks: RunningTasks,
     calls: HostedCalls,
+    metrics: MetricReports,
     last_work: u64,
     replicas: BTreeMap<usize, LocalAgent>,
     /// Replicas that get no new work, and the time from which each may stop.
@@ -156,13 +160,18 @@ impl HostedAgents {
             AgentUpdate::Progress(progress) => self.tasks.set_progress(work, progress),
             AgentUpdate::Chunk(chunk) => self.calls.send_chunk(cx, work, chunk),
             AgentUpdate::Head(head) => self.calls.send_head(cx, work, head),
-            AgentUpdate::Metrics(metrics) => {
-                let task = self.tasks.get(work).map(|task| task.agent);
-                let index = task.or_else(|| self.calls.agent_of(work));
-                if let Some(agent) = index.and_then(|index| self.table.registration(index)) {
-                    cx.post(crate::message::Message::MetricsReported(None, agent, metrics));
-                }
-            }
+            AgentUpdate::Metrics(metrics) => self.on_metrics(cx, work, metrics),
+        }
+    }
+
+    fn on_metrics(&mut self, cx: &mut Ctx<'_>, work: WorkId, metrics: Metrics) {
+        let task = self.tasks.get(work).map(|task| task.agent);
+        let Some(index) = task.or_else(|| self.calls.agent_of(work)) else { return };
+        let Some(agent) = self.table.registration(index) else { return };
+
+        let reporter = (agent, self.versions.current(index));
+        if let Some(metrics) = self.metrics.record(cx.now.mono, index, reporter, metrics) {
+            cx.post(Message::MetricsReported(None, agent, metrics));
         }
     }
 
@@ -180,13 +189,19 @@ impl HostedAgents {
         }
     }
 
-    /// Renews the agents' leases, and repeats the starts of their tasks.
-    pub(super) fn send_heartbeat(&self, cx: &mut Ctx<'_>, starts: &mut Starts) {
+    /// Renews the agents' leases, and repeats the starts of their tasks and their metrics.
+    pub(super) fn send_heartbeat(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts) {
         let busy = self.table.with_tasks();
         if !busy.is_empty() {
             send_to_shard_leaders(cx, &ControlFrame::Alive(busy));
         }
         starts.queue(cx, self.tasks.started());
+
+        let reporter =
+            |index| Some((self.table.registration(index)?, self.versions.current(index)));
+        for (agent, metrics) in self.metrics.take_due(cx.now.mono, reporter) {
+            cx.post(Message::MetricsReported(None, agent, metrics));
+        }
     }
 
     pub(super) fn publish_loads(&mut self, cx: &mut Ctx<'_>) {
