@@ -37,12 +37,15 @@ pub(super) fn create<RT: AsyncRuntime, D: Disk, W: Network>(
     let updates = inputs.clone();
     let listener = Arc::new(move |update: AgentUpdate| {
         let is_start = update == AgentUpdate::Started;
+        let is_head = matches!(update, AgentUpdate::Head(_));
         let input = Input::WorkUpdate(work, update);
         // A start is sent only once, so it must not be lost. A task's deadlines depend on it,
         // whereas the kernel needs a call's start only when the call ends.
         match (is_start, is_task) {
             (true, true) => updates.push_always(input),
             (true, false) => updates.push_quietly(input),
+            // Without its head, a response to a request that has already run would be lost.
+            (false, _) if is_head => updates.push_always(input),
             (false, _) => updates.push(input).map_err(|_full| {
                 let what = "the node's mailbox".to_owned();
                 RequestError::Busy { what, retry_after_ms: 50 }

@@ -34,6 +34,8 @@ struct HostedCall {
     sent_bytes: u64,
     /// Whether the head of an HTTP response was sent.
     has_head: bool,
+    /// Whether its status counts as a failure of the agent.
+    is_server_error: bool,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +70,7 @@ impl HostedCalls {
     pub(super) fn send_head(&mut self, cx: &mut Ctx<'_>, work: WorkId, head: ResponseHead) {
         let Some(call) = self.table.get_mut(&work) else { return };
         call.has_head = true;
+        call.is_server_error = head.is_server_error();
         call.key.send(cx, CallUpdate::Head(Box::new(head)));
     }
 
@@ -146,6 +149,7 @@ impl HostedAgents {
             queued,
             sent_bytes: 0,
             has_head: false,
+            is_server_error: false,
         };
         self.calls.table.insert(work, Box::new(call));
         self.calls.by_key.insert(key, work);
@@ -205,7 +209,8 @@ impl HostedAgents {
             return;
         }
         let Some(call) = self.remove_call(work) else { return };
-        let HostedCall { key, order, received_at, started_at, sent_bytes, .. } = *call;
+        let HostedCall { key, order, received_at, started_at, sent_bytes, is_server_error, .. } =
+            *call;
         if started_at.is_none() && delay.is_some() {
             // This node is overloaded, but another may not be.
             return key.send(cx, CallUpdate::Busy);
@@ -213,7 +218,7 @@ impl HostedAgents {
         if let Some((at, time)) = started_at.zip(self.table.call_time(order.agent)) {
             time.record(now.since(at));
         }
-        self.table.record(order.agent, now.since(received_at), result.is_ok());
+        self.table.record(order.agent, now.since(received_at), result.is_ok() && !is_server_error);
         self.supervise(cx, order.agent, CrashCause::Call(order.trace), &result);
         let last = match result {
             Ok(Payload::Inline(rest)) => return key.send_reply(cx, sent_bytes, rest),
