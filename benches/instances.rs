@@ -59,6 +59,7 @@ fn work() -> Work {
         input: Payload::Inline(Bytes::new()),
         trace: TraceId(1),
         deadline_ms: 10_000,
+        http: None,
     }
 }
 

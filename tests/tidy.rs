@@ -237,6 +237,7 @@ const AGENT_MODULES: &[&str] = &[
     "action_calls",
     "workflow_calls",
     "replay_calls",
+    "metric_calls",
     "wasi_calls",
     "program",
     "shape",

@@ -69,6 +69,7 @@ fn hosted(module: &[u8]) -> impl FnMut() -> Payload {
         input: Payload::Inline(INPUT),
         trace: TraceId(1),
         deadline_ms: u64::MAX,
+        http: None,
     };
     move || runtime.block_on(agent.handle(work.clone())).unwrap()
 }

@@ -12,7 +12,7 @@
 //! 3. The parts of a store: `rate`, `redact`, `console`, `wasi`, `workflow_run`, and `state`, which
 //!    holds them.
 //! 4. The host interfaces: `host_calls`, `blobs`, `cluster_calls`, `action_calls`,
-//!    `workflow_calls`, `wasi_calls`.
+//!    `workflow_calls`, `metric_calls`, `wasi_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
 
 mod action_calls;
@@ -27,6 +27,7 @@ mod host;
 mod host_calls;
 mod instance;
 mod message;
+mod metric_calls;
 mod program;
 mod rate;
 mod redact;

@@ -381,7 +381,7 @@ impl NodeConfig {
                 "agent `{name}` has weight {weight}; it must be from 0 to {WEIGHT_MAX}"
             ));
         }
-        self.check_swarms_and_variables().or_else(invalid)?;
+        self.check_agent_settings().or_else(invalid)?;
         self.check_supervisors().and_then(|()| self.check_standbys()).or_else(invalid)
     }
 

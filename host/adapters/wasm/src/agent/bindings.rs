@@ -5,11 +5,13 @@ wasmtime::component::bindgen!({
     inline: "package quorate:node; world agent {
         include quorate:workflow/agent@0.1.0;
         import quorate:replay/replay@0.1.0;
+        import quorate:metrics/metrics@0.1.0;
     }",
     world: "quorate:node/agent",
     path: [
         "../../../wit/common", "../../../wit/host", "../../../wit/agent", "../../../wit/cluster",
         "../../../wit/actions", "../../../wit/workflow", "../../../wit/replay",
+        "../../../wit/metrics",
     ],
     imports: {
         "quorate:host/clock.sleep-ms": async | trappable,

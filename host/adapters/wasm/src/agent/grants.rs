@@ -8,6 +8,8 @@ use crate::error::AdmitError;
 pub(crate) const WORLD: &str = "quorate:agent/agent@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
 const REPLAY: &str = "quorate:replay/replay@0.1.0";
+/// Needs no grant, because it affects only the work that the agent itself gets.
+const METRICS: &str = "quorate:metrics/metrics@0.1.0";
 
 /// An interface of `quorate:host`, `quorate:cluster`, `quorate:actions` or `quorate:workflow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,7 +177,7 @@ impl Grants {
     }
 
     pub(crate) fn check(self, import: &str) -> Result<(), AdmitError> {
-        if same_contract(import, TYPES) {
+        if same_contract(import, TYPES) || same_contract(import, METRICS) {
             return Ok(());
         }
         let found = Grant::of_import(import);
@@ -192,8 +194,10 @@ impl Grants {
                     return Err(AdmitError::OtherVersion { found: import, known });
                 }
                 let names = Grant::ALL.map(Grant::interface);
-                let allowed =
-                    format!("WASI 0.2, `{TYPES}` and, where granted, `{}`", names.join("`, `"));
+                let allowed = format!(
+                    "WASI 0.2, `{TYPES}`, `{METRICS}` and, where granted, `{}`",
+                    names.join("`, `")
+                );
                 Err(AdmitError::UnknownImport { import, world: WORLD, allowed })
             }
         }

@@ -146,6 +146,11 @@ impl AgentComponent {
         self.shape != Shape::Working
     }
 
+    /// Whether this is a `wasi:http` handler, the only shape that can take an HTTP request.
+    pub fn serves_http(&self) -> bool {
+        self.shape == Shape::Handler
+    }
+
     /// Returns the component's SHA-256 digest.
     pub fn digest(&self) -> Digest {
         self.digest

@@ -192,6 +192,10 @@ impl calls::Host for AgentState {
 
 impl output::Host for AgentState {
     fn write(&mut self, bytes: Vec<u8>) -> HostResult<()> {
+        if self.is_http {
+            let why = "the reply to an HTTP request is the body of its `wasi:http` response";
+            return Ok(Err(Fault::Invalid(why.to_owned())));
+        }
         let Some(listener) = self.listener.as_ref().filter(|_listener| self.is_call) else {
             let why = "a task has one result and no parts; write a blob and give its digest";
             return Ok(Err(Fault::Invalid(why.to_owned())));

@@ -98,6 +98,12 @@ impl AgentInstance {
         work: Work,
         listener: Option<Listener>,
     ) -> Result<Payload, AgentFault> {
+        if work.http.is_some() && !self.component.serves_http() {
+            return Err(AgentFault::Invalid(
+                "only a `wasi:http` handler takes HTTP requests".into(),
+            ));
+        }
+
         let _hold = self.component.shared.hold();
         let span = tracing::enabled!(tracing::Level::DEBUG).then(|| {
             let mut label = WorkLabel::default();
@@ -157,6 +163,7 @@ impl AgentInstance {
         };
         let ended = working.call_handle(&mut instance.store, &to_guest(work)).await;
         let state = instance.store.data_mut();
+        state.flush_metrics();
         match ended {
             Ok(answer) => {
                 let written = state.finish_workflow(answer.is_ok()).await;

@@ -4,6 +4,7 @@
 //! failure of that work item and not as a crash of the agent.
 
 mod exit;
+mod passthrough;
 mod proxy;
 
 use std::sync::Arc;
@@ -57,7 +58,10 @@ impl Program {
         }
         *state.ctx().ctx = wasi.build();
         let ended = match self {
-            Self::Handler(proxy) => proxy::serve(&proxy, store, &work, input, &output).await,
+            Self::Handler(proxy) => match &work.http {
+                Some(head) => passthrough::serve(&proxy, store, &work, head, input, &output).await,
+                None => proxy::serve(&proxy, store, &work, input, &output).await,
+            },
             Self::Command(command) => {
                 let ended = command.wasi_cli_run().call_run(&mut store).await;
                 exited(store, ended.and_then(|status| status.map_err(|()| I32Exit(1).into())))

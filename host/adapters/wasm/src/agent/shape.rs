@@ -5,7 +5,7 @@ use wasmtime::{InstancePre, Store};
 use wasmtime_wasi::p2::bindings::CommandPre;
 use wasmtime_wasi_http::p2::bindings::ProxyPre;
 
-use super::bindings::quorate::{actions, cluster, host, workflow};
+use super::bindings::quorate::{actions, cluster, host, metrics, workflow};
 use super::bindings::{Agent, AgentPre};
 use super::grants::{Grant, Grants, WORLD};
 use super::program::Program;
@@ -99,10 +99,11 @@ impl Shape {
     }
 }
 
-/// Adds only the granted interfaces to the linker.
+/// Adds the granted interfaces to the linker, and `metrics`, which needs no grant.
 fn link_granted(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime::Result<()> {
     type Own = HasSelf<AgentState>;
 
+    metrics::metrics::add_to_linker::<_, Own>(linker, |state| state)?;
     Grant::ALL.into_iter().filter(|grant| grants.has(*grant)).try_for_each(|grant| match grant {
         Grant::Log => host::log::add_to_linker::<_, Own>(linker, |state| state),
         Grant::Clock => host::clock::add_to_linker::<_, Own>(linker, |state| state),

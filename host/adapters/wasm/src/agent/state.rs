@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
+use quorate_types::routing::Metrics;
 use quorate_types::{Digest, Payload, TraceId};
 use wasmtime::component::ResourceTable;
 use wasmtime_wasi::{WasiCtxView, WasiView};
@@ -46,11 +47,16 @@ pub(crate) struct AgentState {
     pub(super) input_blob: Option<Digest>,
     pub(crate) listener: Option<Listener>,
     pub(crate) is_call: bool,
+    /// Whether the current work is an HTTP request that is passed through.
+    pub(super) is_http: bool,
     pub(crate) trace: TraceId,
     /// False until the first work item starts.
     pub(super) has_worked: bool,
     pub(crate) streamed_bytes: u64,
     output_rate: RateLimiter,
+    /// The latest report of metrics, until the listener has it.
+    pub(super) unsent_metrics: Option<Metrics>,
+    pub(super) report_rate: RateLimiter,
 }
 
 impl AgentState {
@@ -86,10 +92,13 @@ impl AgentState {
             input_blob: None,
             listener: None,
             is_call: false,
+            is_http: false,
             trace: TraceId::default(),
             has_worked: false,
             streamed_bytes: 0,
             output_rate: RateLimiter::default(),
+            unsent_metrics: None,
+            report_rate: RateLimiter::default(),
         }
     }
 
@@ -114,6 +123,7 @@ impl AgentState {
         self.console.lock().start_work(agent, work);
 
         self.is_call = work.kind == WorkKind::Call;
+        self.is_http = work.http.is_some();
         self.trace = work.trace;
         self.listener = listener;
         self.streamed_bytes = 0;

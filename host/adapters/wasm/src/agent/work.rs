@@ -1,5 +1,6 @@
 //! A work item, which is one task attempt or one call, and the ways in which it can fail.
 
+use quorate_types::passthrough::RequestHead;
 use quorate_types::{Payload, TaskId, Token, TraceId};
 
 /// The kind of a work item, which determines its result size limit.
@@ -32,6 +33,9 @@ pub struct Work {
     pub trace: TraceId,
     /// Timeout in milliseconds, or `u64::MAX` for none.
     pub deadline_ms: u64,
+    /// The head of the request, if the work is an HTTP request that is passed through. The head of
+    /// the response then goes to the listener, and the result is its body.
+    pub http: Option<Box<RequestHead>>,
 }
 
 impl Work {

@@ -56,6 +56,7 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
         input: Payload::Inline(input),
         trace: TraceId(1),
         deadline_ms: WORK_MS_MAX,
+        http: None,
     };
     let mut instance = agent.start(Arc::clone(&env) as Arc<dyn AgentEnv>, 7);
     let first = instance.handle(work.clone()).await;

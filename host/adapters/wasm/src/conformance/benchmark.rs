@@ -197,6 +197,7 @@ pub async fn benchmark_agent(component: &[u8], input: Bytes) -> Result<AgentTimi
         input: Payload::Inline(input),
         trace: TraceId(1),
         deadline_ms: WORK_MS_MAX,
+        http: None,
     };
     let mut instance = agent.start(Arc::new(InMemoryEnv::default()), SEED);
     let mut took = Vec::new();

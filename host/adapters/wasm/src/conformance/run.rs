@@ -6,6 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_types::http_egress::{EgressRequest, EgressResponse};
 use quorate_types::progress::{AgentUpdate, Listener};
+use quorate_types::routing::Metrics;
 use quorate_types::service::ReplyFuture;
 use quorate_types::text::error_chain;
 use quorate_types::{Payload, RequestError};
@@ -50,9 +51,12 @@ pub async fn run_agent(
     let env: Arc<dyn AgentEnv> = Arc::new(InMemoryEnv::on(machine));
     let parts = Arc::new(Mutex::new(Vec::new()));
     let streamed = Arc::clone(&parts);
+    let console = Arc::clone(&env);
     let listener: Listener = Arc::new(move |update| {
-        if let AgentUpdate::Chunk(part) = update {
-            streamed.lock().push(part);
+        match update {
+            AgentUpdate::Chunk(part) => streamed.lock().push(part),
+            AgentUpdate::Metrics(metrics) => console.log(Level::Info, &metrics_line(&metrics)),
+            AgentUpdate::Started | AgentUpdate::Progress(_) | AgentUpdate::Head(_) => {}
         }
         Ok(())
     });
@@ -68,4 +72,12 @@ pub async fn run_agent(
     let mut parts = parts.lock();
     parts.push(last);
     Ok(parts.concat().into())
+}
+
+fn metrics_line(metrics: &Metrics) -> String {
+    let values = metrics.iter().map(|(name, value)| match value.get() {
+        Some(value) => format!("{name}={value}"),
+        None => format!("{name}=(not finite)"),
+    });
+    format!("reported the metrics [{}]", values.collect::<Vec<_>>().join(", "))
 }

@@ -103,6 +103,7 @@ pub(crate) fn work(input: impl Into<Bytes>) -> Work {
         input: Payload::Inline(input.into()),
         trace: TraceId(1),
         deadline_ms: 60_000,
+        http: None,
     }
 }
 

@@ -29,6 +29,7 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
         input: Payload::Inline(content(args.input.as_deref(), args.file.as_deref())?),
         trace: TraceId(1),
         deadline_ms: u64::try_from(args.deadline_ms.as_millis())?,
+        http: None,
     };
     let usage = |message| fatal(Exit::Usage, message, "");
     let env = parse_env(&args.env).map_err(usage)?;

@@ -8,6 +8,7 @@ use quorate_kernel::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
 use quorate_types::CapabilitySet;
 use quorate_types::http::capability_warning;
 use quorate_types::plugin::Version;
+use quorate_types::routing::check_agent_labels;
 use quorate_types::secret::check_variables;
 use quorate_types::swarm::check_swarms;
 use quorate_wasm::{Grant, Grants};
@@ -52,6 +53,12 @@ pub struct AgentSection {
     /// The agent's environment variables.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
+    /// The agent's labels, which policies see.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// Whether the agent takes the requests to `/v1/http/CAPABILITY`. Needs a `wasi:http` handler.
+    #[serde(default)]
+    pub passthrough: bool,
 }
 
 pub(crate) fn parse_grants<'a>(
@@ -149,10 +156,11 @@ impl NodeConfig {
         }
     }
 
-    pub(super) fn check_swarms_and_variables(&self) -> Result<(), String> {
-        self.agents.iter().try_for_each(|AgentSection { name, swarms, env, .. }| {
-            let checked =
-                check_swarms(swarms).and_then(|()| check_variables(env, &BTreeSet::new()));
+    pub(super) fn check_agent_settings(&self) -> Result<(), String> {
+        self.agents.iter().try_for_each(|AgentSection { name, swarms, env, labels, .. }| {
+            let checked = check_swarms(swarms)
+                .and_then(|()| check_variables(env, &BTreeSet::new()))
+                .and_then(|()| check_agent_labels(labels));
             checked.map_err(|error| format!("agent `{name}`: {error}"))
         })
     }

@@ -42,6 +42,9 @@ fn invalid_values_are_reported() {
     let agent = "\n[[agent]]\nname = \"a\"\nplugin = \"echo\"\nweight = 1000001\n";
     let message = refused(&format!("{GOOD}{agent}"));
     assert!(message.contains("weight 1000001; it must be from 0 to 1000000"), "{message}");
+    let agent = "\n[[agent]]\nname = \"a\"\nplugin = \"echo\"\nlabels = { 'a b' = 'c' }\n";
+    let message = refused(&format!("{GOOD}{agent}"));
+    assert!(message.contains("agent `a`: ") && message.contains("label"), "{message}");
     let message = refused(&format!("{GOOD}\n[plugins]\nmemory_mib = 100"));
     assert!(message.contains("memory_mib is 100; it must be at least 256"), "{message}");
     let message = refused(&GOOD.replace("[api]", "[api]\ntls_cert = 'cert.pem'"));

@@ -13,7 +13,7 @@ use quorate_types::{Digest, Index};
 use quorate_wasm::{AgentComponent, AgentFault, Grants};
 
 use super::component_cache::ComponentCache;
-use super::hosted_agent::{AgentServices, HostedAgent, check_slots, evict_idle};
+use super::hosted_agent::{AgentServices, HostedAgent, check_passthrough, check_slots, evict_idle};
 use super::leadership::{Subscribers, component_subscribes, subscribes};
 use super::variables::Variables;
 use crate::config::parse_grants;
@@ -119,6 +119,7 @@ impl Deployed {
         };
         check_slots(load.spec.slots, 0, component.slots_max())
             .map_err(PreparationError::Misconfigured)?;
+        check_passthrough(load.spec.passthrough, &component).map_err(PreparationError::NotReady)?;
         Ok(component)
     }
 

@@ -33,6 +33,7 @@ use crate::secrets::entropy;
 /// seconds on a loaded machine.
 const READY_TIMEOUT_MS: u64 = 30_000;
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
+const UPGRADE_RETRY_MS: u64 = 100;
 
 /// The parts of the node that all its agents share.
 #[derive(Clone)]
@@ -73,6 +74,8 @@ pub(crate) struct HostedAgent {
     /// Whether every call and task gets a new instance.
     fresh: bool,
     slots: u32,
+    /// Whether the config file gives the agent HTTP requests, which every version must then take.
+    passthrough: bool,
     /// The component that the config file names, unless the component comes from the cluster.
     own: Option<Arc<AgentComponent>>,
     pub(crate) signature: SignatureStatus,
@@ -143,7 +146,11 @@ impl HostedAgent {
             let names = (&*section.namespace, &*section.name, &*section.name);
             let variables = Arc::new(Variables::from_settings(&section.env));
             let env = services.env(names, plugin, &section.http, variables);
-            Self { grants, ..Self::without_component(env, section.slots, section.fresh) }
+            Self {
+                grants,
+                passthrough: section.passthrough,
+                ..Self::without_component(env, section.slots, section.fresh)
+            }
         };
         if let Some((plugin, _version)) = section.release() {
             return Ok(of_plugin(plugin));
@@ -170,6 +177,7 @@ impl HostedAgent {
             .admit_named(&component, grants.and(limit), &name)
             .map_err(|error| error.to_string())?;
         check_name(manifest, &own.descriptor().name)?;
+        check_passthrough(section.passthrough, &own)?;
         let beside = others.iter().filter(|other| {
             other.own.as_ref().is_some_and(|other| other.shares_instance_pool(&own))
         });
@@ -199,6 +207,7 @@ impl HostedAgent {
             grants: Grants::ALL,
             fresh,
             slots,
+            passthrough: false,
             own: None,
             signature: SignatureStatus::NotRequired,
             versions: Arc::default(),
@@ -267,6 +276,7 @@ impl HostedAgent {
                 before.names().join(", ")
             )));
         }
+        check_passthrough(self.passthrough, &component).map_err(PreparationError::NotReady)?;
         // The version may use another class's pool, whose use by other agents varies over time.
         check_slots(self.slots, 0, component.slots_max()).map_err(PreparationError::NotReady)?;
         self.versions.put(component.digest(), component, in_use);
@@ -282,6 +292,12 @@ impl HostedAgent {
         listener: Listener,
         evict: impl Fn(&AgentComponent) -> bool,
     ) -> Result<Payload, AgentFault> {
+        // Routers see a deployment's `passthrough` before this node has loaded the new component.
+        // The request has not started, so its router may wait or try another replica.
+        if order.http.is_some() && !component.serves_http() {
+            return Err(AgentFault::Unavailable(UPGRADE_RETRY_MS));
+        }
+
         let permit = match order.start_within {
             Some(limit) => tokio::time::timeout(limit, self.free.acquire()).await,
             None => Ok(self.free.acquire().await),
@@ -349,6 +365,21 @@ impl HostedAgent {
     }
 }
 
+/// Checks that a component can take HTTP requests, if its agent is to get them.
+pub(crate) fn check_passthrough(
+    passthrough: bool,
+    component: &AgentComponent,
+) -> Result<(), String> {
+    if !passthrough || component.serves_http() {
+        return Ok(());
+    }
+    Err(format!(
+        "`passthrough` needs a `wasi:http` handler, and `{}` is not one; turn it off, or use a \
+         component that exports `wasi:http/incoming-handler`",
+        component.descriptor().name
+    ))
+}
+
 /// Checks that `slots` fit in the pool beside those of the class's other agents.
 pub(crate) fn check_slots(slots: u32, others: u32, limit: u32) -> Result<(), String> {
     if slots.saturating_add(others) <= limit {
@@ -386,6 +417,7 @@ fn work_of(order: WorkOrder) -> Work {
         trace: order.trace,
         // The kernel enforces the deadline, measured from the start, by dropping the work.
         deadline_ms: u64::MAX,
+        http: order.http,
     }
 }
 

@@ -90,7 +90,7 @@ impl LocalAgents {
             swarms: section.swarms.clone(),
             release: section.release().map(|(_name, version)| version),
             deployment: None,
-            profile: AgentProfile::default(),
+            profile: AgentProfile::new(section.labels.clone(), None, section.passthrough),
         });
         agents.collect()
     }

@@ -16,9 +16,11 @@ pub(super) const RETRY_MS: u64 = 1_000;
 
 /// Interprets the way in which a program ended, and frees its instance.
 pub(super) fn exited(
-    store: Store<AgentState>,
+    mut store: Store<AgentState>,
     ended: wasmtime::Result<()>,
 ) -> Result<(), AgentFault> {
+    store.data_mut().flush_metrics();
+
     let Err(error) = ended else { return Ok(()) };
     if let Some(error) = error.downcast_ref::<BufferError>() {
         return Err(overflow(*error));

@@ -5,19 +5,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::try_join;
 use http::response::Parts;
-use http::{HeaderValue, Request, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use wasmtime::Store;
 use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::p2::bindings::Proxy;
-use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
+use wasmtime_wasi_http::p2::bindings::http::types::{ErrorCode, Scheme};
+use wasmtime_wasi_http::p2::body::HyperOutgoingBody;
 
 use super::exit::{RETRY_MS, exited, overflow};
 use crate::agent::state::AgentState;
 use crate::agent::work::{AgentFault, Work};
 use crate::memory::buffer::Buffer;
+
+type HandlerResult = Result<Response<HyperOutgoingBody>, ErrorCode>;
 
 /// Runs the handler to its end, and leaves the body of a successful response in `output`.
 pub(super) async fn serve(
@@ -31,30 +34,16 @@ pub(super) async fn serve(
     let (sender, receiver) = oneshot::channel();
     // `exited` drops the store, which ends the wait for a response that the handler never finished.
     let handle = async move {
-        let call = async {
-            let mut http = store.data_mut().http();
-            let request = http.new_incoming_request(Scheme::Http, request(work, input)?)?;
-            let response = http.new_response_outparam(sender)?;
-            proxy.wasi_http_incoming_handler().call_handle(&mut store, request, response).await
-        };
-        let ended = call.await;
+        let ended = call(proxy, &mut store, request(work, input), sender).await;
         exited(store, ended)
     };
     // Only an overflow stops the handler. After other errors it may still print their cause.
     let read = async {
-        let (head, mut body) = match receiver.await {
-            Ok(Ok(response)) => response.into_parts(),
-            Ok(Err(code)) => return Ok(Err(format!("the handler reported {code}"))),
-            Err(_dropped) => return Ok(Err("the handler sent no response".to_owned())),
+        let (head, body) = match response_of(receiver).await {
+            Ok(response) => response.into_parts(),
+            Err(cause) => return Ok(Err(cause)),
         };
-        while let Some(frame) = body.frame().await {
-            match frame.map(|frame| frame.into_data()) {
-                Ok(Ok(data)) => output.lock().push(&data).map_err(overflow)?,
-                Ok(Err(_trailers)) => {}
-                Err(error) => return Ok(Err(format!("the response is incomplete: {error}"))),
-            }
-        }
-        Ok(Ok(head))
+        Ok(read_body(body, output).await?.map(|()| head))
     };
     let ((), head) = try_join(handle, read).await?;
     let Parts { status, headers, .. } =
@@ -77,6 +66,45 @@ pub(super) async fn serve(
     } else {
         AgentFault::Failed(message)
     })
+}
+
+/// Calls the handler, which sends its response to `sender` while it runs.
+pub(super) async fn call(
+    proxy: &Proxy,
+    store: &mut Store<AgentState>,
+    request: http::Result<Request<Full<Bytes>>>,
+    sender: oneshot::Sender<HandlerResult>,
+) -> wasmtime::Result<()> {
+    let mut http = store.data_mut().http();
+    let request = http.new_incoming_request(Scheme::Http, request?)?;
+    let response = http.new_response_outparam(sender)?;
+    proxy.wasi_http_incoming_handler().call_handle(store, request, response).await
+}
+
+/// Waits for the head of the response. The error says why there is none.
+pub(super) async fn response_of(
+    receiver: oneshot::Receiver<HandlerResult>,
+) -> Result<Response<HyperOutgoingBody>, String> {
+    match receiver.await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(code)) => Err(format!("the handler reported {code}")),
+        Err(_dropped) => Err("the handler sent no response".to_owned()),
+    }
+}
+
+/// Appends the body to `output`. The outer error is an overflow, and the inner one an aborted body.
+pub(super) async fn read_body(
+    mut body: HyperOutgoingBody,
+    output: &Mutex<Buffer>,
+) -> Result<Result<(), String>, AgentFault> {
+    while let Some(frame) = body.frame().await {
+        match frame.map(|frame| frame.into_data()) {
+            Ok(Ok(data)) => output.lock().push(&data).map_err(overflow)?,
+            Ok(Err(_trailers)) => {}
+            Err(error) => return Ok(Err(format!("the response is incomplete: {error}"))),
+        }
+    }
+    Ok(Ok(()))
 }
 
 fn request(work: &Work, input: Bytes) -> http::Result<Request<Full<Bytes>>> {

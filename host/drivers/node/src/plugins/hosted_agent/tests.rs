@@ -59,6 +59,14 @@ fn order() -> WorkOrder {
 }
 
 #[test]
+fn passthrough_needs_an_http_handler() {
+    let Fixture { services, trust_policy } = Fixture::new();
+    let section = AgentSection { passthrough: true, ..section("indexer", 1) };
+    let error = HostedAgent::new(&section, &services, &trust_policy, &[]).err().expect("refused");
+    assert!(error.contains("`passthrough` needs a `wasi:http` handler"), "{error}");
+}
+
+#[test]
 fn slots_of_one_class_must_fit_its_pool() {
     let fixture = Fixture::new();
     let alone = fixture.agent(2_000, &[]).err().expect("too many");
