@@ -17,6 +17,7 @@ Examples:
   quorate agent deploy ./crier.wasm --replicas 3
   quorate agent deploy crier@1.2.0 --every-node --on zone=a --concurrency 8
   quorate agent deploy ./chat.wasm --env MODEL=small --secret API_KEY
+  quorate agent deploy ./site.wasm --passthrough --label tier=cheap
   quorate agent deploy ./fetch.wasm --grant log --grant http --http example.org")]
     Deploy(Box<DeployArgs>),
     /// Change a deployment's number of replicas. Surplus replicas finish their work first.
@@ -89,6 +90,12 @@ pub(crate) struct DeployArgs {
     /// Each replica's share of work under weighted policies.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) weight: u32,
+    /// Label of the replicas, which balancing policies see. Repeatable.
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = Label::of_node)]
+    pub(crate) labels: Vec<Label>,
+    /// Pass the requests to /v1/http/CAPABILITY to the replicas. Needs a `wasi:http` handler.
+    #[arg(long)]
+    pub(crate) passthrough: bool,
     /// Serve this capability instead of those that the component declares. Repeatable.
     #[arg(short, long = "capability", value_name = "NAME")]
     pub(crate) capabilities: Vec<Name>,

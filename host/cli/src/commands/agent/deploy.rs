@@ -12,6 +12,7 @@ use quorate_types::deployment::{
     DeploymentName, DeploymentSpec, DeploymentState, DeploymentView, Replicas,
 };
 use quorate_types::problem::ProblemKind;
+use quorate_types::routing::check_agent_labels;
 use quorate_types::secret::check_variables;
 use quorate_types::service::Consistency;
 use serde_json::json;
@@ -203,14 +204,19 @@ pub(crate) fn parse_env(settings: &[Setting]) -> Result<BTreeMap<String, String>
     Ok(env)
 }
 
-fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
-    let usage = |message: String| fatal(Exit::Usage, message, "quorate agent deploy --help");
-    let mut on = BTreeMap::new();
-    for Label { name: key, value } in &args.on {
-        if on.insert(key.clone(), value.clone()).is_some_and(|other| other != *value) {
-            return Err(usage(format!("--on gives the label `{key}` two values")));
+fn label_map(flag: &str, labels: &[Label]) -> Result<BTreeMap<String, String>, String> {
+    let mut map = BTreeMap::new();
+    for Label { name, value } in labels {
+        if map.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
+            return Err(format!("{flag} gives the label `{name}` two values"));
         }
     }
+    Ok(map)
+}
+
+fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
+    let usage = |message: String| fatal(Exit::Usage, message, "quorate agent deploy --help");
+    let on = label_map("--on", &args.on).map_err(usage)?;
     let grant = |choice: &Choice<Grant>| match choice {
         Ok(grant) => Ok(grant.name().to_owned()),
         Err(name) => {
@@ -232,7 +238,11 @@ fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
     spec.swarms = args.swarms.iter().map(String::from).collect();
     spec.env = parse_env(&args.env).map_err(usage)?;
     spec.secrets = args.secrets.iter().map(|name| name.expose().to_owned()).collect();
+    spec.labels = label_map("--label", &args.labels).map_err(usage)?;
+    spec.passthrough = args.passthrough;
+
     check_variables(&spec.env, &spec.secrets).map_err(|error| usage(error.to_string()))?;
+    check_agent_labels(&spec.labels).map_err(|error| usage(error.to_string()))?;
     Ok(spec)
 }
 
@@ -251,21 +261,27 @@ fn plugin_text(view: &DeploymentView) -> String {
 }
 
 /// Each setting's name, and its value if it has one.
-fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 12] {
+fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 14] {
     let list = |values: Vec<String>| (!values.is_empty()).then(|| comma_list(values));
+    let pairs = |map: &BTreeMap<String, String>| {
+        list(map.iter().map(|(name, value)| format!("{name}={value}")).collect())
+    };
+
     [
         ("replicas", Some(spec.replicas.to_string())),
         ("concurrency", Some(spec.slots.to_string())),
         ("weight", Some(spec.weight.to_string())),
         ("grants", Some(spec.grants.as_ref().map_or("all".to_owned(), comma_list))),
-        ("on", list(spec.on.iter().map(|(key, value)| format!("{key}={value}")).collect())),
+        ("on", pairs(&spec.on)),
+        ("labels", pairs(&spec.labels)),
         ("capabilities", list(spec.capabilities.clone().unwrap_or_default().into())),
         ("http", list(spec.http.clone())),
-        ("env", list(spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect())),
+        ("env", pairs(&spec.env)),
         ("secrets", list(spec.secrets.iter().cloned().collect())),
         ("swarms", list(spec.swarms.iter().cloned().collect())),
         ("standby for", spec.standby_for.clone()),
         ("fresh", spec.fresh.then(|| "true".to_owned())),
+        ("passthrough", spec.passthrough.then(|| "true".to_owned())),
     ]
 }
 
