@@ -41,6 +41,7 @@ pub(super) fn test(dir: &Path, project: &Project) -> anyhow::Result<()> {
     run(program("cc")
         .args(["-Wall", "-o", "target/test"])
         .args(sources(dir, |stem| stem != project.world.export())?)
+        .arg("-lm")
         .current_dir(dir))?;
     run(&mut program(target.canonicalize()?.join("test")))
 }
