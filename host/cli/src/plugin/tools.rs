@@ -32,6 +32,9 @@ enum ToolSource {
 /// Compiles JavaScript to a component that embeds QuickJS.
 pub(super) const COMPONENTIZE_JS: Tool =
     Tool { name: "componentize-qjs", version: "0.4.5", source: ToolSource::Npm };
+/// Like [`COMPONENTIZE_JS`], but a 64-bit integer is an exact `BigInt` instead of a number.
+pub(super) const COMPONENTIZE_JS_BIGINT: Tool =
+    Tool { name: "componentize-qjs", version: "0.5.0", source: ToolSource::Npm };
 /// Bundles a JavaScript agent with its npm packages.
 pub(super) const ESBUILD: Tool =
     Tool { name: "esbuild", version: "0.28.2", source: ToolSource::Npm };

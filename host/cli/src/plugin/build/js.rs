@@ -4,15 +4,18 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context as _;
+use quorate_node::WitWorld;
 use serde_json::Value;
 
 use super::install_if_changed;
 use crate::plugin::project::{Project, World};
-use crate::plugin::tools::{COMPONENTIZE_JS, CORE_JS, ESBUILD, program, run};
+use crate::plugin::tools::{
+    COMPONENTIZE_JS, COMPONENTIZE_JS_BIGINT, CORE_JS, ESBUILD, Tool, program, run,
+};
 
 pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
     install_packages(dir)?;
-    let mut tools = vec![COMPONENTIZE_JS.install_dir()?];
+    let mut tools = vec![compiler(dir, project.world)?.install_dir()?];
     if project.world == World::Agent {
         tools.extend([ESBUILD.install_dir()?, CORE_JS.install_dir()?]);
     }
@@ -22,6 +25,18 @@ pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
         .arg(project.component())
         .env("NODE_PATH", path.context("the cache directory's path contains a colon")?)
         .current_dir(dir))
+}
+
+/// Chooses the compiler by the project's interface. A balancer needs exact hashes, but code that
+/// was written for the other interfaces calculates with numbers, and would throw on a `BigInt`.
+fn compiler(dir: &Path, world: World) -> anyhow::Result<Tool> {
+    if world != World::Balancer {
+        return Ok(COMPONENTIZE_JS);
+    }
+
+    let interfaces = WitWorld::read(&dir.join("wit"), world.wit())?.interfaces();
+    let expects_numbers = interfaces.iter().any(|name| name == "quorate:balancer/balancing@0.1.0");
+    Ok(if expects_numbers { COMPONENTIZE_JS } else { COMPONENTIZE_JS_BIGINT })
 }
 
 pub(super) fn test(dir: &Path) -> anyhow::Result<()> {
