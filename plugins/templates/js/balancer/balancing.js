@@ -1,43 +1,165 @@
-// Implements wit/balancing.wit. The algorithm is in fewest.js.
+// Implements wit/balancing.wit for policy.js. You should not need to edit this file.
 
-import { Fewest } from "./fewest.js";
+import * as exported from "./policy.js";
+import { Endpoint, Work, pick, splitMix } from "./routing.js";
+
+const NAME = "my-plugin";
+const policy = { inputs: {}, stateSchema: 1, ...exported };
+
+// This runs during the build.
+if (Boolean(policy.score) === Boolean(policy.choose)) {
+  throw new Error("policy.js must export either `score` or `choose`");
+}
+
+const invalid = (reason) => ({ tag: "invalid", val: reason });
+const parseJson = (bytes) => JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(bytes));
+const toMap = (pairs) => (pairs?.length > 0 ? new Map(pairs) : undefined);
+// The bindings pass a `u32` of 2 ** 31 or more as a negative number.
+const unsigned = (value) => value >>> 0;
+
+function setLoad(endpoint, load) {
+  endpoint.inFlight = load.inFlight;
+  endpoint.totalInFlight = load.totalInFlight;
+  endpoint.latencyUs = Number(load.latencyUs);
+  endpoint.successPpm = load.successPpm;
+}
 
 class Pool {
-  fewest = new Fewest();
+  // Not a `Map`, in which the engine gives all small integers the same hash.
+  #bySlot = {};
+  // Ordered by id, so that all nodes show a policy the same list.
+  #endpoints = [];
+  #entryLabels;
+  #seed;
+  #draws = 0;
 
   static open(config, seed) {
-    if (config.length > 0) throw { tag: "invalid", val: "there is nothing to configure" };
-    return new Pool();
+    if (config.length > 0 && !policy.configure) throw invalid("there is nothing to configure");
+    try {
+      policy.configure?.(config.length > 0 ? parseJson(config) : {});
+    } catch (error) {
+      throw invalid(String(error?.message ?? error));
+    }
+
+    const pool = new Pool();
+    pool.#seed = splitMix(seed);
+    return pool;
   }
 
   static restore(config, seed, prior) {
-    return Pool.open(config, seed);
+    if (prior.schema !== policy.stateSchema) throw { tag: "unsupported-schema", val: prior.schema };
+
+    const pool = Pool.open(config, seed);
+    try {
+      const saved = parseJson(prior.body);
+      // Unrelated policies may use the same schema number.
+      if (saved.name !== NAME) throw new Error("another policy saved it");
+
+      pool.#draws = saved.draws;
+      if (saved.state !== undefined) policy.restore?.(saved.state);
+    } catch (error) {
+      throw invalid(`cannot restore the snapshot: ${error?.message ?? error}`);
+    }
+    return pool;
   }
 
-  replace(revision, slots, columns) {
-    this.fewest.slots = slots;
-    this.fewest.inFlight = columns;
-  }
-
-  patch(feature, slots, values) {
-    this.fewest.update(slots, values);
-  }
-
-  pick(key, cost) {
-    return this.fewest.pick();
-  }
-
-  pickBatch(firstKey, count) {
-    return Array.from({ length: count }, () => this.fewest.pick()).filter((slot) => slot !== null);
-  }
-
-  observe(slots, latencyUs, outcomes) {
-    this.fewest.ended(slots);
-  }
-
-  // The snapshot is empty, because the node sends the in-flight counts again.
   save() {
-    return { schema: 1, applied: 0, body: [] };
+    const json = JSON.stringify({ name: NAME, draws: this.#draws, state: policy.save?.() });
+    return { schema: policy.stateSchema, applied: 0n, body: new TextEncoder().encode(json) };
+  }
+
+  wantedInputs() {
+    const none = { metrics: false, labels: [], headers: [], prefixBlocks: 0, blockBytes: 0 };
+    return { ...none, ...policy.inputs };
+  }
+
+  setEntryLabels(labels) {
+    this.#entryLabels = toMap(labels);
+  }
+
+  put(records) {
+    for (const record of records) {
+      record.capacity = unsigned(record.capacity);
+      record.labels = toMap(record.labels);
+      record.nodeLabels = toMap(record.nodeLabels);
+      record.stale = record.metrics?.stale;
+      record.metrics = toMap(record.metrics?.values);
+      const endpoint = new Endpoint(record);
+      setLoad(endpoint, record.load);
+
+      this.#forget(endpoint.slot);
+      this.#bySlot[endpoint.slot] = endpoint;
+      this.#endpoints.splice(this.#position(endpoint), 0, endpoint);
+    }
+  }
+
+  update(loads) {
+    for (const [slot, load] of loads) setLoad(this.#bySlot[slot], load);
+  }
+
+  remove(slots) {
+    for (const slot of slots) this.#forget(slot);
+  }
+
+  pick(record) {
+    // Only hashes need all 64 bits, and numbers are easier to calculate with.
+    record.size = Number(record.size);
+    record.nowMs = Number(record.nowMs);
+    record.cost = unsigned(record.cost);
+    record.labels = toMap(record.labels);
+    record.headers = toMap(record.headers);
+    record.entryLabels = this.#entryLabels;
+
+    let endpoints = this.#endpoints;
+    if (record.skip.length > 0) {
+      endpoints = endpoints.filter((endpoint) => !record.skip.includes(endpoint.slot));
+    }
+
+    const picked = pick(policy, new Work(record), endpoints, this.#draw);
+    if (picked === undefined) return null;
+    if (!(picked instanceof Endpoint)) {
+      throw new TypeError("`choose` must return one of the endpoints, or undefined");
+    }
+    return picked.slot;
+  }
+
+  observe(ended) {
+    if (!policy.observe) return;
+
+    for (const { slot, outcome, latencyUs, durationUs } of ended) {
+      const endpoint = this.#bySlot[slot];
+      if (!endpoint) continue;
+
+      const observation = { outcome, latencyUs: Number(latencyUs), durationUs: Number(durationUs) };
+      policy.observe(endpoint, observation);
+    }
+  }
+
+  #draw = (count) => {
+    this.#draws += 1;
+    return Number(splitMix(this.#seed + BigInt(this.#draws)) % BigInt(count));
+  };
+
+  #forget(slot) {
+    const endpoint = this.#bySlot[slot];
+    if (!endpoint) return;
+
+    delete this.#bySlot[slot];
+    this.#endpoints.splice(this.#position(endpoint), 1);
+  }
+
+  // Returns the index that an endpoint has, or would have, in the ordered list.
+  #position({ id, slot }) {
+    let low = 0;
+    let high = this.#endpoints.length;
+
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      const other = this.#endpoints[middle];
+      if (other.id < id || (other.id === id && other.slot < slot)) low = middle + 1;
+      else high = middle;
+    }
+    return low;
   }
 }
 
@@ -45,10 +167,8 @@ export const balancing = {
   Pool,
 
   describe: () => ({
-    name: "my-plugin",
-    stateSchema: 1,
-    readsSchemas: [1],
-    features: ["in-flight"],
-    maxBatch: 1024,
+    name: NAME,
+    stateSchema: policy.stateSchema,
+    readsSchemas: [policy.stateSchema],
   }),
 };

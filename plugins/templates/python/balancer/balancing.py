@@ -1,54 +1,153 @@
-"""Implements wit/balancing.wit. The algorithm is in fewest.py."""
+"""Implements wit/balancing.wit for policy.py. You should not need to edit this file."""
+
+import json
+from operator import attrgetter
 
 from componentize_py_types import Err
-from wit_world.exports.balancing import Descriptor
-from wit_world.imports.types import Fault_Invalid, Outcome, Snapshot
+from wit_world.exports import balancing as wit
+from wit_world.imports.types import Fault_Invalid, Fault_UnsupportedSchema, Snapshot
 
-from fewest import Fewest
+import policy
+from routing import Endpoint, Inputs, Observation, Work, pick, split_mix
+
+NAME = "my-plugin"
+STATE_SCHEMA: int = getattr(policy, "state_schema", 1)
+
+# This runs during the build.
+if hasattr(policy, "score") == hasattr(policy, "choose"):
+    raise TypeError("policy.py must define either `score` or `choose`")
+
+
+def set_load(endpoint: Endpoint, load: wit.Load) -> None:
+    endpoint.in_flight = load.in_flight
+    endpoint.total_in_flight = load.total_in_flight
+    endpoint.latency_us = load.latency_us
+    endpoint.success_ppm = load.success_ppm
 
 
 class Balancing:
-    def describe(self) -> Descriptor:
-        return Descriptor(
-            name="my-plugin",
-            state_schema=1,
-            reads_schemas=[1],
-            features=["in-flight"],
-            max_batch=1024,
-        )
+    def describe(self) -> wit.Descriptor:
+        return wit.Descriptor(name=NAME, state_schema=STATE_SCHEMA, reads_schemas=[STATE_SCHEMA])
 
 
 class Pool:
-    def __init__(self) -> None:
-        self.fewest = Fewest()
+    def __init__(self, seed: int) -> None:
+        self.by_slot: dict[int, Endpoint] = {}
+        # Ordered by id, so that all nodes show a policy the same list. None after a change.
+        self.ordered: list[Endpoint] | None = None
+        self.entry_labels: dict[str, str] = {}
+        self.seed = split_mix(seed)
+        self.draws = 0
 
     @classmethod
     def open(cls, config: bytes, seed: int) -> "Pool":
-        if config:
+        if hasattr(policy, "configure"):
+            try:
+                policy.configure(json.loads(config.decode()) if config else {})
+            except Exception as error:
+                raise Err(Fault_Invalid(f"{type(error).__name__}: {error}")) from error
+        elif config:
             raise Err(Fault_Invalid("there is nothing to configure"))
-        return cls()
+
+        return cls(seed)
 
     @classmethod
     def restore(cls, config: bytes, seed: int, prior: Snapshot) -> "Pool":
-        return cls.open(config, seed)
+        if prior.schema != STATE_SCHEMA:
+            raise Err(Fault_UnsupportedSchema(prior.schema))
 
-    def replace(self, revision: int, slots: list[int], columns: list[int]) -> None:
-        self.fewest.in_flight = dict(zip(slots, columns))
+        pool = cls.open(config, seed)
+        try:
+            saved = json.loads(prior.body.decode())
+            # Unrelated policies may use the same schema number.
+            if saved["name"] != NAME:
+                raise ValueError("another policy saved it")
 
-    def patch(self, feature: int, slots: list[int], values: list[int]) -> None:
-        self.fewest.in_flight.update(zip(slots, values))
-
-    def pick(self, key: int, cost: int) -> int | None:
-        return self.fewest.pick()
-
-    def pick_batch(self, first_key: int, count: int) -> list[int]:
-        picks = [self.fewest.pick() for _ in range(count)]
-        return [slot for slot in picks if slot is not None]
-
-    def observe(self, slots: list[int], latency_us: list[int], outcomes: list[Outcome]) -> None:
-        for slot in slots:
-            self.fewest.ended(slot)
+            pool.draws = saved["draws"]
+            if "state" in saved and hasattr(policy, "restore"):
+                policy.restore(saved["state"])
+        except Exception as error:
+            raise Err(Fault_Invalid(f"cannot restore the snapshot: {error}")) from error
+        return pool
 
     def save(self) -> Snapshot:
-        """Returns an empty snapshot, because the node sends the in-flight counts again."""
-        return Snapshot(schema=1, applied=0, body=b"")
+        saved = {"name": NAME, "draws": self.draws}
+        if hasattr(policy, "save"):
+            saved["state"] = policy.save()
+        return Snapshot(schema=STATE_SCHEMA, applied=0, body=json.dumps(saved).encode())
+
+    def wanted_inputs(self) -> wit.Inputs:
+        return wit.Inputs(**vars(getattr(policy, "inputs", Inputs())))
+
+    def set_entry_labels(self, labels: list[tuple[str, str]]) -> None:
+        self.entry_labels = dict(labels)
+
+    def put(self, endpoints: list[wit.Endpoint]) -> None:
+        self.ordered = None
+
+        for record in endpoints:
+            endpoint = Endpoint(
+                slot=record.slot,
+                id=record.id,
+                name=record.name,
+                weight=record.weight,
+                capacity=record.capacity,
+                local=record.local,
+                labels=dict(record.labels),
+                node_labels=dict(record.node_labels),
+            )
+            set_load(endpoint, record.load)
+            if record.metrics is not None:
+                endpoint.metrics = dict(record.metrics.values)
+                endpoint.stale = record.metrics.stale
+
+            self.by_slot[record.slot] = endpoint
+
+    def update(self, loads: list[tuple[int, wit.Load]]) -> None:
+        for slot, load in loads:
+            set_load(self.by_slot[slot], load)
+
+    def remove(self, slots: list[int]) -> None:
+        self.ordered = None
+
+        for slot in slots:
+            self.by_slot.pop(slot, None)
+
+    def pick(self, record: wit.Work) -> int | None:
+        work = Work(
+            kind=record.kind.name.lower(),
+            key=record.key,
+            cost=record.cost,
+            size=record.size,
+            priority=record.priority,
+            attempt=record.attempt,
+            prefix=record.prefix,
+            now_ms=record.now_ms,
+            labels=dict(record.labels),
+            headers=dict(record.headers),
+            entry_labels=self.entry_labels,
+        )
+
+        if self.ordered is None:
+            self.ordered = sorted(self.by_slot.values(), key=attrgetter("id", "slot"))
+        endpoints = self.ordered
+        if record.skip:
+            skip = set(record.skip)
+            endpoints = [endpoint for endpoint in endpoints if endpoint.slot not in skip]
+
+        picked = pick(policy, work, endpoints, self.draw)
+        return None if picked is None else picked.slot
+
+    def observe(self, ended: list[wit.Observation]) -> None:
+        if not hasattr(policy, "observe"):
+            return
+
+        for record in ended:
+            if endpoint := self.by_slot.get(record.slot):
+                outcome = record.outcome.name.lower()
+                observation = Observation(outcome, record.latency_us, record.duration_us)
+                policy.observe(endpoint, observation)
+
+    def draw(self, count: int) -> int:
+        self.draws += 1
+        return split_mix(self.seed + self.draws) % count
