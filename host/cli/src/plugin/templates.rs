@@ -25,28 +25,54 @@ macro_rules! contract {
     };
 }
 
+macro_rules! sourced {
+    ($($file:literal from $path:literal),+) => {
+        &[$(($file, include_str!(concat!("../../../../plugins/", $path)))),+]
+    };
+}
+
+/// The project gets its own copy of the SDK's balancer API. Under `target/runtime`, the copy would
+/// be missing for a plain `cargo test` and after `cargo clean`.
+const RUST_BALANCER: &[TemplateFile] = sourced!(
+    "README.md" from "templates/rust/balancer/README.md",
+    "Cargo.toml" from "templates/rust/balancer/Cargo.toml",
+    "src/lib.rs" from "templates/rust/balancer/src/lib.rs",
+    "sdk/Cargo.toml" from "runtime/rust/Cargo.toml",
+    "sdk/src/lib.rs" from "runtime/rust/src/lib.rs",
+    "sdk/src/config.rs" from "sdk/src/config.rs",
+    "sdk/src/splitmix.rs" from "sdk/src/splitmix.rs",
+    "sdk/src/routing.rs" from "sdk/src/routing.rs",
+    "sdk/src/routing/component.rs" from "sdk/src/routing/component.rs",
+    "sdk/src/routing/endpoint.rs" from "sdk/src/routing/endpoint.rs",
+    "sdk/src/routing/pool.rs" from "sdk/src/routing/pool.rs",
+    "sdk/src/routing/select.rs" from "sdk/src/routing/select.rs",
+    "sdk/src/routing/testing.rs" from "sdk/src/routing/testing.rs",
+    "sdk/src/routing/work.rs" from "sdk/src/routing/work.rs"
+);
+
 pub(super) fn files(lang: Lang, world: World) -> &'static [TemplateFile] {
     match (lang, world) {
-        (Lang::Rust, World::Balancer) => {
-            template!("rust/balancer": "README.md", "Cargo.toml", "src/lib.rs", "src/fewest.rs")
-        }
+        (Lang::Rust, World::Balancer) => RUST_BALANCER,
         (Lang::Rust, World::Agent) => {
             template!("rust/agent": "README.md", "Cargo.toml", "src/lib.rs")
         }
         (Lang::Js, World::Balancer) => template!(
-            "js/balancer": "README.md", "package.json", "balancing.js", "fewest.js", "fewest.test.js"
+            "js/balancer": "README.md", "package.json", "policy.js", "policy.test.js", "routing.js",
+            "balancing.js"
         ),
         (Lang::Js, World::Agent) => template!(
             "js/agent": "README.md", "package.json", "working.js", "shout.js", "shout.test.js"
         ),
-        (Lang::Python, World::Balancer) => {
-            template!("python/balancer": "README.md", "balancing.py", "fewest.py", "test_fewest.py")
-        }
+        (Lang::Python, World::Balancer) => template!(
+            "python/balancer": "README.md", "policy.py", "test_policy.py", "routing.py",
+            "balancing.py"
+        ),
         (Lang::Python, World::Agent) => {
             template!("python/agent": "README.md", "working.py", "shout.py", "test_shout.py")
         }
         (Lang::C, World::Balancer) => template!(
-            "c/balancer": "README.md", "balancing.c", "fewest.h", "fewest.c", "test_fewest.c"
+            "c/balancer": "README.md", "policy.c", "test_policy.c", "routing.h", "routing.c",
+            "balancing.c"
         ),
         (Lang::C, World::Agent) => template!(
             "c/agent": "README.md", "working.c", "shout.h", "shout.c", "test_shout.c"
@@ -64,7 +90,8 @@ pub(super) fn files(lang: Lang, world: World) -> &'static [TemplateFile] {
             "c/failure": "README.md", "handling.c", "retries.h", "retries.c", "test_retries.c"
         ),
         (Lang::Go, World::Balancer) => template!(
-            "go/balancer": "README.md", "go.mod", "balancing.go", "fewest.go", "fewest_test.go"
+            "go/balancer": "README.md", "go.mod", "policy.go", "policy_test.go", "routing.go",
+            "balancing.go"
         ),
         (Lang::Go, World::Agent) => template!(
             "go/agent": "README.md", "go.mod", "working.go", "shout.go", "shout_test.go"
@@ -95,7 +122,7 @@ pub(super) fn runtime(lang: Lang) -> &'static [TemplateFile] {
 pub(super) fn wit(world: World) -> &'static [TemplateFile] {
     match world {
         World::Balancer => contract!(
-            "balancing.wit" from "balancer/balancing.wit",
+            "balancing.wit" from "balancer-0.2.0/balancing.wit",
             "deps/common/types.wit" from "common/types.wit"
         ),
         World::Failure => contract!(
@@ -105,6 +132,7 @@ pub(super) fn wit(world: World) -> &'static [TemplateFile] {
         World::Agent => contract!(
             "workflow.wit" from "workflow/workflow.wit",
             "deps/replay/replay.wit" from "replay/replay.wit",
+            "deps/metrics/metrics.wit" from "metrics/metrics.wit",
             "deps/actions/actions.wit" from "actions/actions.wit",
             "deps/cluster/cluster.wit" from "cluster/cluster.wit",
             "deps/agent/working.wit" from "agent/working.wit",
