@@ -6,7 +6,7 @@
 //! The saved state has 16 bytes for each popular prefix, in little-endian order: its hash (8), its
 //! length in blocks (4) and the number of requests until it expires (4).
 
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::VecDeque;
 
 use quorate_sdk::{Fault, invalid};
 
@@ -39,26 +39,40 @@ pub(crate) struct Popularity {
     popular: Vec<PopularPrefix>,
 }
 
-/// The point at which an earlier request leaves the current one's path: the number of shared blocks,
-/// then whether it continues, then its next block. Sorting these is most of a pick's cost, and one
-/// integer compares much faster than a tuple.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Departure(u64);
+/// The recent requests that leave the current one's path after the same block.
+#[derive(Clone, Copy, Default)]
+struct Fork {
+    /// All of them, including those that end there.
+    leaving: usize,
+    /// Those that continue with another block.
+    continuing: usize,
+    /// The most that continue with the same block.
+    largest: usize,
+}
 
-impl Departure {
-    const CONTINUES: u64 = 1 << 32;
+/// Counts the blocks of one window by open addressing, which takes far less fuel than a sort.
+struct BlockCounts(Vec<(u32, u16)>);
 
-    fn new(shared: usize, next: Option<u32>) -> Self {
-        let next = next.map_or(0, |block| Self::CONTINUES | u64::from(block));
-        Self(((shared as u64) << 33) | next)
+impl BlockCounts {
+    /// At most half of the slots are ever used, so a search always ends.
+    const SLOTS: usize = 2 * WINDOW;
+
+    fn new() -> Self {
+        Self(vec![(0, 0); Self::SLOTS])
     }
 
-    fn shared(self) -> usize {
-        (self.0 >> 33) as usize
-    }
-
-    fn continues(self) -> bool {
-        self.0 & Self::CONTINUES != 0
+    /// Counts one more request with this block, and returns their number.
+    fn add(&mut self, block: u32) -> usize {
+        let mut slot = block as usize % Self::SLOTS;
+        loop {
+            let (known, count) = &mut self.0[slot];
+            if *count == 0 || *known == block {
+                *known = block;
+                *count += 1;
+                return usize::from(*count);
+            }
+            slot = (slot + 1) % Self::SLOTS;
+        }
     }
 }
 
@@ -112,7 +126,8 @@ impl Popularity {
         let request: Vec<u32> = prefix.iter().copied().map(fingerprint).collect();
 
         // A request that is retried, or waits for a busy pool, is picked for again and again.
-        if request.is_empty() || self.recent.contains(&request) {
+        // The last hash covers the whole request.
+        if request.is_empty() || self.recent.iter().any(|one| one.last() == request.last()) {
             return;
         }
 
@@ -134,34 +149,30 @@ impl Popularity {
     /// Finds the points at which recent requests leave the path of `request`. Returns the length of
     /// each such prefix, and the number of requests that do not take its most common continuation.
     fn forks(&self, request: &[u32]) -> Vec<(usize, usize)> {
-        let mut departures = BinaryHeap::with_capacity(self.recent.len());
+        let mut forks = vec![Fork::default(); request.len() + 1];
+        let mut branches = BlockCounts::new();
         for earlier in &self.recent {
             let shared = common_blocks(request, earlier);
-            if shared > 0 {
-                departures.push(Departure::new(shared, earlier.get(shared).copied()));
+            let fork = &mut forks[shared];
+            fork.leaving += 1;
+
+            if let Some(next) = earlier.get(shared).filter(|_next| shared > 0) {
+                fork.continuing += 1;
+                fork.largest = fork.largest.max(branches.add(*next));
             }
         }
-        // Heapsort makes the component several kilobytes smaller than `sort` does.
-        let departures = departures.into_sorted_vec();
 
-        let mut forks = Vec::new();
-        let mut on_path = departures.len();
-        for fork in departures.chunk_by(|one, other| one.shared() == other.shared()) {
-            let blocks = fork[0].shared();
-            on_path -= fork.len();
-
-            let mut continuing = on_path + usize::from(request.len() > blocks);
-            let mut largest = continuing;
-            for branch in fork.chunk_by(PartialEq::eq).filter(|branch| branch[0].continues()) {
-                continuing += branch.len();
-                largest = largest.max(branch.len());
+        // From the end backwards, `on_path` counts the requests that share the next block too.
+        let mut found = Vec::new();
+        let mut on_path = 0;
+        for (blocks, fork) in forks.iter().enumerate().skip(1).rev() {
+            let diverging = fork.continuing + on_path - fork.largest.max(on_path);
+            if diverging > 0 {
+                found.push((blocks, diverging));
             }
-
-            if continuing > largest {
-                forks.push((blocks, continuing - largest));
-            }
+            on_path += fork.leaving + usize::from(blocks == request.len());
         }
-        forks
+        found
     }
 
     /// Returns the number of diverging requests that make a prefix of this length popular.
