@@ -32,7 +32,7 @@ pub enum Invariant {
     /// lost lease within the TTL, and the result of that work is never accepted. A stale token
     /// writes no journal entry.
     Fencing,
-    /// No task is assigned under a policy older than the adopted one.
+    /// Each task is assigned under the adopted policy of the most specific scope that covers it.
     PolicyEpoch,
     /// The history of KV operations is linearizable.
     Linearizable,

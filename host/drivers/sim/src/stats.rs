@@ -7,7 +7,7 @@ use std::ops::AddAssign;
 pub const RARE_COUNTERS: [&str; 2] = ["nodes repaired", "nodes refused"];
 
 /// The names of the counters that only seeds with worker nodes raise.
-pub const WORKER_COUNTERS: [&str; 9] = [
+pub const WORKER_COUNTERS: [&str; 10] = [
     "workers joined",
     "deployment changes",
     "results of workers",
@@ -17,6 +17,7 @@ pub const WORKER_COUNTERS: [&str; 9] = [
     "external replies",
     "schedule firings",
     "tasks run behind a cut link",
+    "scoped policy swaps",
 ];
 
 /// The names of the counters that only seeds with workflows raise.
@@ -134,6 +135,8 @@ counters! {
         firings: WORKER_COUNTERS[7],
         /// Tasks that one end of a cut link accepted and ran in time.
         relayed_tasks: WORKER_COUNTERS[8],
+        /// Policies applied to one scope.
+        scoped_swaps: WORKER_COUNTERS[9],
         /// Results of workflow tasks that were compared with the interpreter's.
         workflow_results: WORKFLOW_COUNTERS[0],
         /// Attempts that ended by suspending their task.

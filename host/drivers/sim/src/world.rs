@@ -272,7 +272,9 @@ impl World {
             journal.trace.annotate(elapsed(), || format!("g{group} {index}: {event:?}"));
             let verdict = checkers.tasks.observe(index, event, &mut journal.stats);
             journal.record(verdict);
-            journal.record_in(group, checkers.policies.observe(group, index, event));
+            let capability_of = |task| view.task(task)?.spec.capabilities.pop();
+            journal
+                .record_in(group, checkers.policies.observe((group, index), event, capability_of));
             let verdict = checkers.priority.observe(event, &mut journal.stats);
             journal.record(verdict);
             let verdict =

@@ -11,7 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_ledger::{AdoptedStatus, AgentAdoption, Assignment, Command, Ledger, ShardCommand};
+use quorate_ledger::{
+    AdoptedStatus, AgentAdoption, Assignment, Command, Ledger, PolicyAdoption, ShardCommand,
+};
 use quorate_types::{
     AgentId, EventKind, GroupId, Incarnation, Index, PolicyEpoch, TaskId, TaskState,
 };
@@ -61,6 +63,7 @@ impl Epochs {
         let activated = |slot: &str| self.activated.get(slot).copied().unwrap_or_default();
         let shard = self.shards.entry(group).or_default();
         let mut adopted: &[AgentAdoption] = &[];
+        let mut policies: &[PolicyAdoption] = &[];
         let chosen = entry.map(assignments).unwrap_or_default();
         if let Some(Command::Shard(ShardCommand::AdoptAgents { from, agents })) = entry {
             shard.is_new = true;
@@ -71,8 +74,13 @@ impl Epochs {
                     shard.adopt(&self.decided, (index, *from), adoption)?;
                 }
             }
-        } else if let Some(Command::Shard(ShardCommand::AdoptPolicy(policy))) = entry
-            && policy.epoch > activated(&policy.slot)
+        } else if let Some(Command::Shard(ShardCommand::AdoptPolicy(policy))) = entry {
+            policies = std::slice::from_ref(policy);
+        } else if let Some(Command::Shard(ShardCommand::AdoptScopes { from, slots })) = entry {
+            shard.from = shard.from.max(*from);
+            policies = slots;
+        }
+        if let Some(policy) = policies.iter().find(|policy| policy.epoch > activated(&policy.slot))
         {
             let (epoch, newest) = (policy.epoch, activated(&policy.slot));
             return Invariant::Adoption.violated(format!(

@@ -147,10 +147,15 @@ impl GroupChecker {
 
 /// Decodes the kinds of command that a checker reads.
 fn decode_checked(record: Record) -> Option<Command> {
-    use CommandKind::{AdoptAgents, AdoptPolicy, Assign, Batch, Kv, PauseQueue, SetClock};
+    use CommandKind::{
+        AdoptAgents, AdoptPolicy, AdoptScopes, Assign, Batch, Kv, PauseQueue, SetClock,
+    };
     let Ok(LogEntry::Command(entry)) = log_entry(record.payload) else { return None };
     let kind = CommandKind::of(&entry)?;
-    if !matches!(kind, Batch | Assign | AdoptAgents | AdoptPolicy | PauseQueue | Kv | SetClock) {
+    if !matches!(
+        kind,
+        Batch | Assign | AdoptAgents | AdoptPolicy | AdoptScopes | PauseQueue | Kv | SetClock
+    ) {
         return None;
     }
     Command::decode(&entry).ok().map(|(command, _at)| command)

@@ -3,6 +3,7 @@
 use crate::runtime::{SimInstant, SimRuntime};
 use bytes::{Bytes, BytesMut};
 use openraft_rt::{AsyncRuntime as _, Instant as _};
+use quorate_types::passthrough::{Passthrough, RequestHead};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{CallEvent, CallSpec};
@@ -16,12 +17,29 @@ use crate::invariant::Invariant;
 enum CallEnd {
     Reply(Bytes),
     Failed(RequestError),
-    /// The stream ended without a final event.
+    /// The stream ended without a final event, or had a head too few or too many.
     NoResult,
     Late,
 }
 
-pub(super) async fn call(api: Api, mut rng: Rng, capability: &str, count: u64) {
+pub(super) async fn call(api: Api, rng: Rng, capability: &str, count: u64) {
+    send(api, rng, capability, count, None).await;
+}
+
+/// Makes a call that is an HTTP request, whose reply must start with exactly one head.
+pub(super) async fn http_request(api: Api, rng: Rng, capability: &str, count: u64) {
+    let head = RequestHead::new("POST".to_owned(), String::new(), None, Vec::new());
+    send(api, rng, capability, count, Some(Box::new(Passthrough { head, blob: None }))).await;
+}
+
+async fn send(
+    api: Api,
+    mut rng: Rng,
+    capability: &str,
+    count: u64,
+    http: Option<Box<Passthrough>>,
+) {
+    let mut awaits_head = http.is_some();
     let Some(endpoint) = api.any(&mut rng) else { return };
     let idempotent = rng.bernoulli(500_000);
     let body =
@@ -39,7 +57,7 @@ pub(super) async fn call(api: Api, mut rng: Rng, capability: &str, count: u64) {
         key: None,
         broadcast: None,
         hints: None,
-        http: None,
+        http,
     };
     let due = SimInstant::now() + with_slack(deadline_ms);
     let mut events = endpoint.handle.call(spec);
@@ -47,6 +65,8 @@ pub(super) async fn call(api: Api, mut rng: Rng, capability: &str, count: u64) {
     let end = loop {
         let left = due - SimInstant::now();
         match SimRuntime::timeout(left, events.next()).await {
+            Ok(Some(Ok(CallEvent::Head { .. }))) if awaits_head => awaits_head = false,
+            Ok(Some(Ok(_headless))) if awaits_head => break CallEnd::NoResult,
             Ok(Some(Ok(CallEvent::Chunk(part)))) => reply.extend_from_slice(&part),
             Ok(Some(Ok(CallEvent::Done { .. }))) => break CallEnd::Reply(reply.freeze()),
             Ok(Some(Err(error))) => break CallEnd::Failed(error),

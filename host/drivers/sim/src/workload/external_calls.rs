@@ -7,6 +7,7 @@ use openraft_rt::AsyncRuntime as _;
 use quorate_types::ErrorCode;
 use quorate_types::agent::Registration;
 use quorate_types::attestation::AttemptResult;
+use quorate_types::passthrough::ResponseHead;
 use quorate_types::rng::Rng;
 use quorate_types::worker::{OutputPart, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
 use quorate_types::{Payload, Reply, Request, RequestError};
@@ -27,7 +28,16 @@ pub(super) async fn call(api: Api, mut rng: Rng) {
         if api.is_over() {
             return;
         }
-        drop(SimRuntime::spawn(calls::call(api.clone(), rng.fork(), CAPABILITY, count)));
+        if rng.bernoulli(300_000) {
+            drop(SimRuntime::spawn(calls::http_request(
+                api.clone(),
+                rng.fork(),
+                CAPABILITY,
+                count,
+            )));
+        } else {
+            drop(SimRuntime::spawn(calls::call(api.clone(), rng.fork(), CAPABILITY, count)));
+        }
     }
 }
 
@@ -44,6 +54,8 @@ async fn poll(api: &Api, rng: &mut Rng) -> Option<()> {
     let mut registration =
         Registration::from(external_spec("answerer", home.node, &[CAPABILITY], 4));
     registration.options.calls = true;
+    // Below the feature level this is refused, and a later registration goes without.
+    registration.profile.passthrough = rng.bernoulli(700_000);
     let request = Request::RegisterAgent(registration);
     let Ok(Reply::Registered(agent, incarnation)) =
         api.request(&home, "register", request, TIMEOUT_MS).await?
@@ -58,7 +70,8 @@ async fn poll(api: &Api, rng: &mut Rng) -> Option<()> {
         let reply = api.request(endpoint, "poll", request, WAIT_MS + TIMEOUT_MS).await?.ok()?;
         if let Reply::Work(work) = reply {
             for call in work.calls {
-                drop(SimRuntime::spawn(answer(api.clone(), rng.fork(), call)));
+                let is_http = work.heads.iter().any(|(id, _head)| *id == call.id);
+                drop(SimRuntime::spawn(answer(api.clone(), rng.fork(), call, is_http)));
             }
         }
     }
@@ -66,7 +79,7 @@ async fn poll(api: &Api, rng: &mut Rng) -> Option<()> {
 }
 
 /// Replies to a call, and sometimes again, which must be refused.
-async fn answer(api: Api, mut rng: Rng, call: WorkerCall) {
+async fn answer(api: Api, mut rng: Rng, call: WorkerCall, is_http: bool) {
     let Payload::Inline(body) = call.input else { return };
     if !api.is_over() && rng.bernoulli(100_000) {
         let (delay_ms, reason) = (rng.below(3) * 100, String::new());
@@ -80,7 +93,9 @@ async fn answer(api: Api, mut rng: Rng, call: WorkerCall) {
     }
     api.world().check(|checkers| checkers.calls.ran(&body, call.attempt));
     let output = output_of(&body);
-    if rng.bernoulli(300_000) && stream(&api, &mut rng, call.id, &output).await {
+    let status = is_http.then(|| if rng.bernoulli(200_000) { 503 } else { 200 });
+    let is_streamed = is_http || rng.bernoulli(300_000);
+    if is_streamed && stream(&api, &mut rng, call.id, status, &output).await {
         return;
     }
     let result: AttemptResult = Ok(Payload::Inline(output));
@@ -99,11 +114,21 @@ async fn answer(api: Api, mut rng: Rng, call: WorkerCall) {
 
 /// Sends a reply in parts that overlap, as after lost responses. Returns false if the first part
 /// was refused, which happens below the feature level.
-async fn stream(api: &Api, rng: &mut Rng, call: WorkerCallId, output: &Bytes) -> bool {
+async fn stream(
+    api: &Api,
+    rng: &mut Rng,
+    call: WorkerCallId,
+    status: Option<u16>,
+    output: &Bytes,
+) -> bool {
     let length = output.len();
     for (index, end) in [length / 3, length / 2, length].into_iter().enumerate() {
         let part = OutputPart { offset: 0, bytes: output.slice(..end) };
-        let request = WorkerRequest::CallOutput { call, part, is_last: index == 2 };
+        let is_last = index == 2;
+        let request = match status.map(|status| ResponseHead::new(status, Vec::new())) {
+            head @ Some(_) => WorkerRequest::CallResponse { call, head, part, is_last },
+            None => WorkerRequest::CallOutput { call, part, is_last },
+        };
         match api.request_any(rng, "output", Request::Worker(request)).await {
             Some(Err(RequestError::Conflict(_))) => return index > 0,
             Some(_) | None => SimRuntime::sleep(Duration::from_millis(rng.below(50))).await,

@@ -250,6 +250,9 @@ pub(crate) fn start_deployed(api: &Api, rng: &mut Rng) {
     drop(SimRuntime::spawn(swarms::run(api.clone(), rng.fork())));
     drop(SimRuntime::spawn(external_calls::serve(api.clone(), rng.fork())));
     drop(SimRuntime::spawn(external_calls::call(api.clone(), rng.fork())));
+    for slot in policies::SCOPED_SLOTS {
+        drop(SimRuntime::spawn(policies::run(api.clone(), rng.fork(), slot)));
+    }
 }
 
 async fn generate_requests(api: Api, mut rng: Rng, rate: u64) {

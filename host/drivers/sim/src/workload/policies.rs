@@ -1,4 +1,5 @@
-//! The policy workload: an operator replaces the balancer or the failure policy every few seconds.
+//! The policy workload: an operator replaces the balancer or the failure policy every few seconds,
+//! for the whole cluster or for one scope.
 
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use crate::runtime::SimRuntime;
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use quorate_ledger::{SLOT_BALANCER, SLOT_FAILURE};
+use quorate_types::policy_slot::{SlotRequest, is_scoped};
 use quorate_types::rng::Rng;
 use quorate_types::rollout::{Plan, Stage};
 use quorate_types::{Digest, NodeService as _, Reply, Request};
@@ -16,6 +18,12 @@ use super::Api;
 pub(super) const SLOTS: [(&str, &[&str]); 2] = [
     (SLOT_BALANCER, &["round-robin", "least-used", "load-aware", "peak-ewma"]),
     (SLOT_FAILURE, &["standard", "fixed-retry", "adaptive-retry"]),
+];
+/// Scopes that overlap, so that their precedence matters. `outside` is the external workers'.
+pub(super) const SCOPED_SLOTS: [(&str, &[&str]); 3] = [
+    ("balancer/capability=outside", SLOTS[0].1),
+    ("balancer/namespace=default", SLOTS[0].1),
+    ("failure/capability=outside", SLOTS[1].1),
 ];
 /// A swap first prepares the policy on every member.
 const TIMEOUT_MS: u64 = 10_000;
@@ -33,6 +41,11 @@ pub(super) async fn run(api: Api, mut rng: Rng, (slot, policies): (&str, &[&str]
         SimRuntime::sleep(Duration::from_millis(4_000 + rng.below(12_000))).await;
         if api.is_over() {
             return;
+        }
+        if is_scoped(slot) && rng.bernoulli(300_000) {
+            let remove = Request::Slot(SlotRequest::Remove(slot.to_owned()));
+            api.request_any(&mut rng, "remove policy", remove).await;
+            continue;
         }
         count += 1;
         let name = policies[count % policies.len()];
@@ -52,9 +65,15 @@ pub(super) async fn run(api: Api, mut rng: Rng, (slot, policies): (&str, &[&str]
         let Some(endpoint) = api.any(&mut rng) else { continue };
         let answer = api.request(&endpoint, "apply policy", request, TIMEOUT_MS).await;
         if let Some(Ok(Reply::Applied(view))) = answer {
-            api.world().count(|stats| {
-                if slot == SLOT_BALANCER { stats.swaps += 1 } else { stats.failure_swaps += 1 }
+            api.world().count(|stats| match slot {
+                SLOT_BALANCER => stats.swaps += 1,
+                SLOT_FAILURE => stats.failure_swaps += 1,
+                _scoped => stats.scoped_swaps += 1,
             });
+            // A scope that inherits its policy has no epoch for the shards to adopt.
+            if is_scoped(slot) && view.digest == Digest::default() {
+                continue;
+            }
             let layout = endpoint.handle.layout();
             api.world()
                 .check(|checkers| checkers.policies.applied(slot, view.epoch, layout.shards()));
