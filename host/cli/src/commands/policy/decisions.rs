@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_client::{Client, ClientError};
+use quorate_types::ErrorCode;
 use quorate_types::policy_slot::{PolicyScope, PolicySlotName, is_scoped};
-use quorate_types::problem::ProblemKind;
 use quorate_types::replay::{DetailedDecision, FailureDecision};
 use quorate_types::service::Consistency;
 use quorate_types::view::PolicyView;
@@ -139,7 +139,7 @@ impl Session<'_> {
         // The first refusal means that the token cannot use the slot at all.
         self.client.decisions(slot, 0).await?;
         if let Err(error) = self.client.decisions(widest, 0).await
-            && error.kind() == Some(ProblemKind::Denied)
+            && error.code() == Some(ErrorCode::PermissionDenied)
         {
             let message = format!(
                 "slot `{slot}` has no policy, and this token cannot read the decisions of slot \
@@ -148,8 +148,8 @@ impl Session<'_> {
             return Err(fatal(Exit::Denied, message, command("apply POLICY --shadow 10m", slot)));
         }
 
-        let slots = slots.join(" and ");
-        notice(&format!("note: slot {slot} has no policy; using the decisions of {slots}"));
+        let slots = slots.join(", ");
+        notice(&format!("note: slot {slot} has no policy; looking for its work in: {slots}"));
         Ok(source)
     }
 }

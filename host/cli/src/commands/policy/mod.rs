@@ -12,14 +12,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_client::{ClientError, PolicyOptions, PolicySource};
 use quorate_types::plugin::Release;
-use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
+use quorate_types::policy_slot::{PolicyKind, PolicySlotName, is_scoped};
 use quorate_types::problem::ProblemKind;
 use quorate_types::rollout::{RolloutEvent, RolloutView, Stage, Step, share_text};
 use quorate_types::service::{Consistency, RolloutAction};
 use quorate_types::view::PolicyView;
-use quorate_types::{PolicyEpoch, Time};
+use quorate_types::{ErrorCode, PolicyEpoch, Time};
 
-use self::scopes::{command, is_inherited};
+use self::scopes::{command, is_inherited, suggest_namespace};
 use self::tables::{Versions, listing, rows, stats_table, step_text, steps};
 use super::plugin::catalog;
 use super::wait_hint::with_hint;
@@ -38,6 +38,10 @@ const GRACE: Duration = Duration::from_secs(3);
 
 impl Session<'_> {
     pub(super) async fn policy(&self, cmd: &PolicyCommand) -> anyhow::Result<()> {
+        self.run_policy(cmd).await.map_err(suggest_namespace)
+    }
+
+    async fn run_policy(&self, cmd: &PolicyCommand) -> anyhow::Result<()> {
         match cmd {
             PolicyCommand::Ls { stale } => {
                 let mut all = self.client.policies(consistency(*stale)).await?;
@@ -132,7 +136,7 @@ impl Session<'_> {
 
         // The list omits the slots that this token may not use, so ask about this one directly.
         if let Err(error) = self.client.decisions(slot, 0).await
-            && error.kind() == Some(ProblemKind::Denied)
+            && error.code() == Some(ErrorCode::PermissionDenied)
         {
             return Err(error.into());
         }
@@ -158,6 +162,12 @@ impl Session<'_> {
         let applied = self.client.apply_policy(&slot, source, terms);
         let policy = match with_hint(applied, async { notice(COMPILING) }).await {
             Ok(policy) => policy,
+            // The usual advice after a conflict would lead to the cluster's slot.
+            Err(ClientError::Refused(problem))
+                if problem.kind == ProblemKind::Conflict && is_scoped(&slot) =>
+            {
+                return Err(fatal(Exit::Conflict, problem.detail, command("history", &slot)));
+            }
             Err(error) => return Err(self.explain_unknown(builtin, &slot, error).await),
         };
         drop(progress);

@@ -1,10 +1,11 @@
 //! Slots that serve only a namespace or a capability: their removal, and their names in messages.
 
-use quorate_types::Digest;
+use quorate_client::ClientError;
 use quorate_types::agent::AgentQuery;
 use quorate_types::policy_slot::{PolicyScope, PolicySlotName, is_scoped};
 use quorate_types::service::Consistency;
 use quorate_types::view::PolicyView;
+use quorate_types::{Digest, ErrorCode};
 use serde::Serialize;
 
 use crate::commands::Session;
@@ -48,6 +49,16 @@ impl Session<'_> {
             ));
         }
     }
+}
+
+/// Names the flag that a refused token may need, which the API's own advice cannot do.
+pub(super) fn suggest_namespace(mut error: anyhow::Error) -> anyhow::Error {
+    if let Some(ClientError::Refused(problem)) = error.downcast_mut()
+        && problem.code() == ErrorCode::PermissionDenied
+    {
+        problem.next.push_str("; a token that is limited to a namespace needs --for-namespace");
+    }
+    error
 }
 
 /// Whether a scoped slot has no active policy of its own.
