@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_balancer_sim::trace::TraceSetup;
 
-use crate::args::value::{self, MILLISECOND, MINUTE, millis};
+use crate::args::value::{self, HOUR, MILLISECOND, millis};
 
 #[derive(Debug, Args)]
 pub(crate) struct TraceArgs {
@@ -32,20 +32,30 @@ pub(crate) struct TraceArgs {
     #[arg(long, requires = "trace", default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     block_tokens: u32,
     /// Time to compute a block that is not cached. A bare number counts milliseconds.
-    #[arg(long, requires = "trace", default_value = "50ms", value_name = "DURATION")]
-    #[arg(value_parser = value::duration(MILLISECOND, ..=MINUTE))]
-    miss_time: Duration,
+    #[arg(long = "miss-time", requires = "trace", default_value = "50ms", value_name = "DURATION")]
+    #[arg(value_parser = value::duration(MILLISECOND, ..=HOUR))]
+    miss_time_ms: Duration,
     /// Time to generate an output token. A bare number counts milliseconds.
-    #[arg(long, requires = "trace", default_value = "30ms", value_name = "DURATION")]
-    #[arg(value_parser = value::duration(MILLISECOND, ..=MINUTE))]
-    token_time: Duration,
+    #[arg(
+        long = "token-time",
+        requires = "trace",
+        default_value = "30ms",
+        value_name = "DURATION"
+    )]
+    #[arg(value_parser = value::duration(MILLISECOND, ..=HOUR))]
+    token_time_ms: Duration,
     /// Number of nodes that route the trace, each with its own instance of the policy.
     #[arg(long, requires = "trace", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=64))]
     entry_nodes: u32,
     /// Delay until the entry nodes learn of a backend's load. A bare number counts milliseconds.
-    #[arg(long, requires = "trace", default_value = "200ms", value_name = "DURATION")]
-    #[arg(value_parser = value::duration(MILLISECOND, ..=MINUTE))]
-    load_delay: Duration,
+    #[arg(
+        long = "load-delay",
+        requires = "trace",
+        default_value = "200ms",
+        value_name = "DURATION"
+    )]
+    #[arg(value_parser = value::duration(MILLISECOND, ..=HOUR))]
+    load_delay_ms: Duration,
 }
 
 impl TraceArgs {
@@ -55,10 +65,10 @@ impl TraceArgs {
             concurrency: self.concurrency,
             cache_blocks: self.cache_blocks,
             block_tokens: self.block_tokens,
-            miss_us: 1_000 * millis(self.miss_time),
-            token_us: 1_000 * millis(self.token_time),
+            miss_us: 1_000 * millis(self.miss_time_ms),
+            token_us: 1_000 * millis(self.token_time_ms),
             entry_nodes: self.entry_nodes,
-            load_delay_us: 1_000 * millis(self.load_delay),
+            load_delay_us: 1_000 * millis(self.load_delay_ms),
         }
     }
 }

@@ -68,6 +68,10 @@ pub(super) fn read(path: &Path, block_tokens: u32) -> anyhow::Result<Vec<TraceRe
 
 fn parse_trace(bytes: &[u8]) -> Result<Vec<TraceRequest>, String> {
     let text = parse::text(bytes).map_err(|error| error.to_string())?;
+    if parse::trim(&text).starts_with('[') {
+        return Err("it is a JSON array; convert it with: jq -c '.[]'".to_owned());
+    }
+
     let mut trace = Vec::new();
     for (number, line) in (1_u64..).zip(text.lines().map(parse::trim)) {
         if !line.is_empty() {
@@ -133,6 +137,7 @@ mod tests {
             assert!(error.starts_with("line 3: ") && error.contains(cause), "{error}");
             assert!(!error.contains("line 1"), "{error}");
         }
+        assert!(parse_trace(format!("[{LINE}]").as_bytes()).is_err_and(|it| it.contains("array")));
         assert_eq!(parse_trace(b" \n"), Err("it has no requests".to_owned()));
     }
 }
