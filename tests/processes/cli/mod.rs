@@ -12,5 +12,6 @@ mod recovery;
 mod shared;
 mod sim;
 mod sim_policy;
+mod sim_trace;
 mod terminal;
 mod workflows;

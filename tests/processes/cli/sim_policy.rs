@@ -19,7 +19,8 @@ fn quorate(folder: &Path, arguments: &str) -> (i32, String, String) {
 #[test]
 fn plugin_matches_its_native_reference() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (twin, bytes) = quorate_node::builtin_balancers().last().expect("some are built in");
+    let twin = "bounded-hash";
+    let bytes = quorate_node::builtin::find(twin).expect("built in").bytes;
     std::fs::write(folder.path().join("mine.wasm"), bytes).expect("written");
     let tried = "sim policy mine.wasm --scenario failing-node --endpoints 10 --load 0.5 --seeds 1 \
                  --chart mine.svg -o json";
@@ -28,7 +29,7 @@ fn plugin_matches_its_native_reference() {
     let compared: Value = serde_json::from_str(&out).expect("one JSON document");
     assert_eq!((&compared["endpoints"], &compared["load_ppm"]), (&10.into(), &500_000.into()));
     let policies = compared["policies"].as_array().expect("a list");
-    assert_eq!(policies.len(), quorate_node::builtin_balancers().count() + 1);
+    assert_eq!(policies.len(), quorate_balancer_sim::ComparedPolicy::built_in().count() + 1);
     let metrics = |name: &str| {
         let found = policies.iter().find(|status| status["policy"] == name);
         let mut status =
