@@ -71,6 +71,8 @@ async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body)
 
 fn may_have_run(error: &ApiError) -> bool {
     let problem = error.problem();
-    let is_refusal = matches!(problem.kind, ProblemKind::Busy | ProblemKind::Unavailable);
-    !is_refusal || problem.code() == ErrorCode::InDoubt
+    // These kinds have the code `InDoubt` unless no attempt has started.
+    let reports_doubt =
+        matches!(problem.kind, ProblemKind::Busy | ProblemKind::Unavailable | ProblemKind::Timeout);
+    !reports_doubt || problem.code() == ErrorCode::InDoubt
 }
