@@ -6,6 +6,7 @@ mod moves;
 mod output;
 mod protocol;
 mod replay;
+mod routing_inputs;
 mod steps;
 mod worker_loop;
 mod workflows;
