@@ -244,8 +244,12 @@ impl Program {
         send_signal(self.pid(), name);
     }
 
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.0.try_wait().expect("a child")
+    }
+
     pub(crate) fn end(&mut self) -> ExitStatus {
-        until("the program ends", || self.child.0.try_wait().expect("a child"))
+        until("the program ends", || self.exit_status())
     }
 }
 
