@@ -1,0 +1,167 @@
+//! Upstreams that fail, stall, cut their responses or are down.
+
+use reqwest::{Method, Response};
+use tokio::task::JoinHandle;
+
+use super::mock::Mock;
+use super::{exit_code, logged, proxy, request, send, served, status_and_text, times_logged};
+use crate::harness::{Program, TestCluster, assert_mentions, until_async};
+
+const UNAVAILABLE: &str = "the upstream is unavailable";
+
+/// The first such message is from the proxy's start.
+async fn until_recovered(proxy: &Program) {
+    let has_recovered = || times_logged(proxy, "the upstream is available") > 1;
+    until_async("a recovery", async || has_recovered().then_some(())).await;
+}
+
+/// Expects our own error for a POST that may have run.
+async fn assert_final_error(sent: JoinHandle<Response>, cause: &str) {
+    let response = sent.await.expect("no panic");
+    assert_eq!(response.status(), 502);
+    assert_eq!(response.headers()["x-should-retry"], "false");
+    assert_mentions(&response.text().await.expect("a problem"), &[cause]);
+}
+
+pub(super) async fn only_a_get_is_repeated_after_a_5xx(cluster: &TestCluster) {
+    let (mut mock, _first) = served(cluster, "status", "");
+    let _second = proxy(cluster, "status", &mock.url(), "");
+
+    let sent = send(request(cluster, Method::GET, "status"));
+    mock.next().await.answer(503, "loading").await;
+    mock.next().await.answer(200, "ready").await;
+    let response = sent.await.expect("no panic");
+    assert_eq!(response.headers()["quorate-attempts"], "2");
+    assert_eq!(response.text().await.expect("a body"), "ready");
+
+    let sent = send(request(cluster, Method::POST, "status"));
+    mock.next().await.answer(503, "loading").await;
+    assert_eq!(status_and_text(sent).await, (503, "loading".to_owned()));
+    mock.assert_no_request();
+}
+
+pub(super) async fn only_a_get_is_repeated_after_a_cut(cluster: &TestCluster) {
+    let (mut mock, _first) = served(cluster, "cut", "");
+    let _second = proxy(cluster, "cut", &mock.url(), "");
+
+    let sent = send(request(cluster, Method::GET, "cut"));
+    drop(mock.next().await);
+    mock.next().await.answer(200, "whole").await;
+    assert_eq!(status_and_text(sent).await, (200, "whole".to_owned()));
+
+    let sent = send(request(cluster, Method::POST, "cut"));
+    drop(mock.next().await);
+    assert_final_error(sent, "the upstream did not complete its response").await;
+    mock.assert_no_request();
+}
+
+pub(super) async fn cut_body_never_looks_complete(cluster: &TestCluster) {
+    let (mut mock, _proxy) = served(cluster, "cut-body", "");
+
+    for framing in
+        ["content-length: 9\r\n\r\nhalf", "transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n"]
+    {
+        let sent = send(request(cluster, Method::GET, "cut-body"));
+        let mut received = mock.next().await;
+        received.write(&format!("HTTP/1.1 200 OK\r\n{framing}")).await;
+        let mut response = sent.await.expect("no panic");
+        assert_eq!(response.chunk().await.expect("no cut yet").expect("a chunk"), "half");
+
+        drop(received);
+        response.chunk().await.expect_err("a cut");
+        mock.assert_no_request();
+    }
+}
+
+pub(super) async fn stall_is_an_error(cluster: &TestCluster) {
+    let (mut mock, _proxy) = served(cluster, "stall", "--idle-timeout 2s");
+
+    let before_head = send(request(cluster, Method::POST, "stall"));
+    let mut silent = mock.next().await;
+    let within_body = send(request(cluster, Method::POST, "stall"));
+    let mut begun = mock.next().await;
+    begun.begin("first").await;
+
+    assert_final_error(before_head, "the upstream sent nothing for 2s").await;
+    let response = within_body.await.expect("no panic");
+    assert_eq!(response.status(), 200);
+    response.text().await.expect_err("a cut");
+
+    silent.closed().await;
+    begun.closed().await;
+}
+
+pub(super) async fn refused_post_moves_to_another_agent(cluster: &TestCluster) {
+    let (mut dead, dead_proxy) = served(cluster, "refused", "");
+    let (mut alive, _alive_proxy) = served(cluster, "refused", "");
+    dead.stop().await;
+
+    // The requests stay open, so that the balancer soon prefers the other agent.
+    let mut open = Vec::new();
+    while times_logged(&dead_proxy, UNAVAILABLE) == 0 {
+        assert!(open.len() < 60, "the dead upstream was never tried");
+        let sent = send(request(cluster, Method::POST, "refused"));
+        open.push((sent, alive.next().await));
+    }
+    for (sent, mut received) in open {
+        received.answer(200, "moved").await;
+        assert_eq!(status_and_text(sent).await, (200, "moved".to_owned()));
+    }
+
+    // With no upstream left, the caller learns that its request has not run.
+    alive.stop().await;
+    for (deadline_ms, status) in [(600_000, 503), (100, 504)] {
+        let post = request(cluster, Method::POST, "refused");
+        let response =
+            post.header("quorate-deadline-ms", deadline_ms).send().await.expect("a head");
+        assert_eq!(response.status(), status);
+        assert_eq!(response.headers().get("x-should-retry"), None);
+    }
+
+    dead.listen();
+    until_recovered(&dead_proxy).await;
+    let sent = send(request(cluster, Method::POST, "refused"));
+    dead.next().await.answer(200, "back").await;
+    assert_eq!(status_and_text(sent).await, (200, "back".to_owned()));
+}
+
+pub(super) async fn post_never_meets_a_stale_connection(cluster: &TestCluster) {
+    let (mut mock, _proxy) = served(cluster, "fresh", "");
+
+    // The mock reads one request per connection. It leaves each open, as if it had not yet closed it.
+    let mut connections = Vec::new();
+    for _round in 0..3 {
+        let sent = send(request(cluster, Method::POST, "fresh"));
+        let mut received = mock.next().await;
+        received.answer(200, "ok").await;
+        assert_eq!(status_and_text(sent).await, (200, "ok".to_owned()));
+        connections.push(received);
+    }
+}
+
+pub(super) async fn unhealthy_upstream_gets_no_work(cluster: &TestCluster) {
+    let mut sick = Mock::start();
+    sick.set_page("/health", 200, "");
+    let url = format!("{}/v1", sick.url());
+    let sick_proxy = proxy(cluster, "health", &url, "--health-path /health");
+    let (mut well, mut well_proxy) = served(cluster, "health", "");
+
+    sick.set_page("/health", 503, "loading");
+    logged(&sick_proxy, UNAVAILABLE).await;
+    let sent: Vec<_> = (0..8).map(|_| send(request(cluster, Method::POST, "health"))).collect();
+    for _request in &sent {
+        well.next().await.answer(200, "well").await;
+    }
+    for sent in sent {
+        assert_eq!(status_and_text(sent).await, (200, "well".to_owned()));
+    }
+    sick.assert_no_request();
+
+    well_proxy.signal("TERM");
+    assert_eq!(exit_code(&mut well_proxy).await, Some(0));
+    sick.set_page("/health", 200, "");
+    until_recovered(&sick_proxy).await;
+    let sent = send(request(cluster, Method::POST, "health"));
+    sick.next().await.answer(200, "recovered").await;
+    assert_eq!(status_and_text(sent).await, (200, "recovered".to_owned()));
+}
