@@ -78,7 +78,7 @@ def _read(client: OpenAI, stream: Stream) -> None:
         stream.epoch = int(chunks.response.headers["quorate-policy-epoch"])
         for chunk in chunks:
             stream.tokens.append(chunk.choices[0].delta.content or "")
-    except Exception as error:  # noqa: BLE001 - `violations` judges it
+    except Exception as error:  # noqa: BLE001 - `violations` reports it
         stream.error = error
     finally:
         stream.ended.set()
