@@ -1,5 +1,7 @@
 //! Creates, builds and runs plugins on a live node with each language's real toolchain.
 
+mod balancers;
+mod cheapest;
 mod ordinary_code;
 mod policy_errors;
 mod programs;
@@ -364,8 +366,8 @@ fn balancer_reloads_when_source_changes() {
 /// The balancer's main source, with the plugin's name changed.
 fn changed(folder: &Path) -> String {
     let text = fs::read_to_string(folder.join("mine/balancing.js")).expect("a source");
-    assert!(text.contains("name: \"mine\""), "{text}");
-    text.replace("name: \"mine\"", "name: \"mine-again\"")
+    assert!(text.contains("NAME = \"mine\""), "{text}");
+    text.replace("NAME = \"mine\"", "NAME = \"mine-again\"")
 }
 
 /// Replaces the sources that `plugin new` created with those in `from`.

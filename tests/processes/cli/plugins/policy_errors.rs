@@ -5,7 +5,7 @@ use std::fs;
 use super::{MESSAGE, can_build, done, location, quorate};
 use crate::harness::assert_mentions;
 
-/// Makes `statement` the first of the templates' `pick` and `plan`, whose declarations contain
+/// Makes `statement` the first of the templates' `score` and `plan`, whose declarations contain
 /// `functions`, and checks the plugins.
 fn assert_reported(lang: &str, files: [&str; 2], functions: [&str; 2], statement: &str) {
     if !can_build(lang) {
@@ -36,33 +36,28 @@ fn assert_reported(lang: &str, files: [&str; 2], functions: [&str; 2], statement
 #[ignore = "soak suite: toolchains"]
 fn rust_panic_is_located() {
     let statement = format!("panic!({MESSAGE:?});");
-    assert_reported("rust", ["src/lib.rs"; 2], ["fn pick(", "fn plan("], &statement);
+    assert_reported("rust", ["src/lib.rs"; 2], ["fn score(", "fn plan("], &statement);
 }
 
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn c_assertion_is_located() {
     let statement = format!("assert(!{MESSAGE:?});");
-    assert_reported(
-        "c",
-        ["balancing.c", "handling.c"],
-        ["pool_pick(", "handler_plan("],
-        &statement,
-    );
+    assert_reported("c", ["policy.c", "handling.c"], ["score(", "handler_plan("], &statement);
 }
 
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn go_panic_is_located() {
     let statement = format!("panic({MESSAGE:?})");
-    assert_reported("go", ["balancing.go", "handling.go"], ["Pick(", "Plan("], &statement);
+    assert_reported("go", ["policy.go", "handling.go"], ["score(", "Plan("], &statement);
 }
 
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn javascript_exception_is_located() {
     let statement = format!("throw new Error({MESSAGE:?});");
-    assert_reported("js", ["balancing.js", "handling.js"], ["pick(", "plan("], &statement);
+    assert_reported("js", ["policy.js", "handling.js"], ["score(", "plan("], &statement);
 }
 
 #[test]
@@ -71,8 +66,8 @@ fn python_exception_is_located() {
     let statement = format!("raise ValueError({MESSAGE:?})");
     assert_reported(
         "python",
-        ["balancing.py", "handling.py"],
-        ["def pick(", "def plan("],
+        ["policy.py", "handling.py"],
+        ["def score(", "def plan("],
         &statement,
     );
 }
