@@ -161,9 +161,9 @@ pub(super) async fn slow_reader_slows_the_upstream(cluster: &TestCluster) {
 
     // A busy machine may end this loop early, which cannot fail the test.
     let mut written = 0;
-    let patience = Duration::from_millis(500);
+    let write_timeout = Duration::from_millis(500);
     while let Ok(count) =
-        timeout(patience, received.socket.write(&pattern[written % PERIOD..])).await
+        timeout(write_timeout, received.socket.write(&pattern[written % PERIOD..])).await
     {
         written += count.expect("an open connection");
         assert!(written < BUFFERED_MAX, "the upstream is not held back");
