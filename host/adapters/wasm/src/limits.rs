@@ -45,7 +45,7 @@ const COMPILE_TIME_HOT_MAX: Duration = Duration::from_secs(60);
 /// A component's limit class. Each class has its own engines and instance pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// Rust, C, and JavaScript that leaves loops to its engine.
+    /// Rust, C and JavaScript.
     Hot,
     /// A component that embeds an interpreter and its libraries, such as Python. Calls are a few
     /// hundred times slower, and compiling takes up to half a minute.
@@ -118,6 +118,9 @@ pub struct PolicyLimits {
     pub bulk_fuel: u64,
     /// Additional fuel for each item passed to such a call.
     pub item_fuel: u64,
+    /// The most unused fuel that an instance keeps for later calls, and the amount that it starts
+    /// with. It pays for rare, costly steps, such as a garbage collection or the growth of a map.
+    pub reserve_fuel: u64,
     /// Fuel to instantiate, describe, open or restore.
     pub open_fuel: u64,
     /// Size limit for snapshots in `save` and `restore`.
@@ -131,7 +134,7 @@ pub struct PolicyLimits {
 }
 
 impl PolicyLimits {
-    /// The class `hot`: Rust, C, and JavaScript that leaves loops to its engine.
+    /// The class `hot`: Rust, C and JavaScript.
     pub const fn hot() -> Self {
         Self {
             shape: ShapeLimits {
@@ -150,11 +153,14 @@ impl PolicyLimits {
                 pooled: true,
                 compile_time_max: COMPILE_TIME_HOT_MAX,
             },
-            pick_fuel: 50_000,
+            // An empty pick costs JavaScript about 30,000, and a few lines double that.
+            pick_fuel: 500_000,
             slot_fuel: 500,
             bulk_fuel: 500_000,
             // An observation costs JavaScript about 17,000, mostly to copy it into the guest.
             item_fuel: 30_000,
+            // As much as fits into the timeout below.
+            reserve_fuel: 20_000_000,
             // 50 ms at about one instruction a nanosecond.
             open_fuel: 50_000_000,
             snapshot_bytes_max: 1 << 20,
@@ -174,6 +180,7 @@ impl PolicyLimits {
             slot_fuel: 5_000,
             bulk_fuel: 50_000_000,
             item_fuel: 300_000,
+            reserve_fuel: 200_000_000,
             open_fuel: 500_000_000,
             snapshot_bytes_max: hot.snapshot_bytes_max,
             // Long enough to cost the node its leadership, as `--allow-slow` warns.
@@ -207,6 +214,7 @@ impl PolicyLimits {
             slot_fuel: 0,
             bulk_fuel: 4_000_000_000,
             item_fuel: 0,
+            reserve_fuel: 0,
             open_fuel: 4_000_000_000,
             snapshot_bytes_max: 1 << 20,
             net: Some(Duration::from_secs(30)),

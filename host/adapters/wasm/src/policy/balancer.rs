@@ -43,8 +43,8 @@ pub type ComponentBalancer = PolicyInstance<BalancerWorld>;
 
 impl ComponentBalancer {
     #[inline]
-    fn fuel_for_picks(&mut self, picks: usize) -> u64 {
-        self.limits.fuel_for_picks(picks, self.state.len()).saturating_add(self.warm_up_fuel())
+    fn fuel_for_picks(&self, picks: usize) -> u64 {
+        self.limits.fuel_for_picks(picks, self.state.len())
     }
 
     /// Passes the collected changes of the endpoints to a policy that reads details. A pick does
@@ -53,28 +53,46 @@ impl ComponentBalancer {
     /// # Errors
     /// The policy trapped or exceeded its budget.
     pub fn send_changes(&mut self) -> Result<(), Fault> {
-        while let Some(items) = self.sandbox.abi.detailed().and_then(|abi| abi.stage_changes()) {
-            // A policy may have to look through all of its endpoints.
-            let fuel = self.limits.fuel_for_items(items + self.state.len());
-            self.enter(fuel, |guest, store, pool| {
-                guest.detailed().map_or(Ok(()), |guest| guest.send_changes(store, pool))
-            })?;
-        }
+        while self.send_next_change()?.is_some() {}
         Ok(())
+    }
+
+    /// Makes one of those calls, if any is left. Returns the items for which it got fuel.
+    pub(crate) fn send_next_change(&mut self) -> Result<Option<usize>, Fault> {
+        let Some(changed) = self.sandbox.abi.detailed().and_then(|abi| abi.stage_changes()) else {
+            return Ok(None);
+        };
+
+        // A policy may have to look through all of its endpoints.
+        let items = changed + self.state.len();
+        self.enter(self.limits.fuel_for_items(items), |guest, store, pool| {
+            guest.detailed().map_or(Ok(()), |guest| guest.send_changes(store, pool))
+        })?;
+        Ok(Some(items))
+    }
+
+    /// Returns the items for which a policy that reads details gets fuel in a pick.
+    pub(crate) fn items_of_pick(&self, work: &Work<'_>) -> usize {
+        let WorkInputs { labels, headers, prefix, .. } = &work.inputs;
+        4 * (labels.len() + headers.len()) + prefix.len() + work.skip.len() + self.state.len()
     }
 
     /// Asks a policy that reads details, which may decline all endpoints.
     fn choose_with_details(&mut self, work: &Work<'_>) -> Result<Option<Slot>, Fault> {
         self.send_changes()?;
 
-        let WorkInputs { labels, headers, prefix, .. } = &work.inputs;
-        let items = 4 * (labels.len() + headers.len()) + prefix.len() + work.skip.len();
-        let fuel = self.limits.fuel_for_items(items + self.state.len());
-        let fuel = fuel.saturating_add(self.warm_up_fuel());
+        let fuel = self.limits.fuel_for_items(self.items_of_pick(work));
         let picked = self.enter(fuel, |guest, store, pool| {
             guest.detailed().map_or(Ok(None), |guest| guest.choose(store, pool, work))
         })?;
-        if picked.is_none() { Ok(None) } else { self.check(picked) }
+
+        match picked {
+            None => Ok(None),
+            Some(slot) if work.skip.contains(&slot) => {
+                Err(self.illegal(format!("the policy picked slot {slot}, which is in `skip`")))
+            }
+            Some(_) => self.check(picked),
+        }
     }
 
     #[cold]

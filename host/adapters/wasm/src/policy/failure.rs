@@ -33,8 +33,8 @@ pub type FailureComponent = PolicyComponent<FailureWorld>;
 pub type ComponentFailurePolicy = PolicyInstance<FailureWorld>;
 
 impl ComponentFailurePolicy {
-    fn fuel(&mut self, items: usize) -> u64 {
-        self.limits.fuel_for_items(items).saturating_add(self.warm_up_fuel())
+    fn fuel(&self, items: usize) -> u64 {
+        self.limits.fuel_for_items(items)
     }
 
     /// Returns the number of items for which `succeeded` gets fuel.

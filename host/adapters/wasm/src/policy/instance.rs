@@ -5,6 +5,7 @@
 //! result, the instance's state is unknown and it is never called again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_policy::{Descriptor, Fault, Snapshot};
 use wasmtime::Store;
@@ -12,7 +13,7 @@ use wasmtime::component::ResourceAny;
 
 use crate::limits::PolicyLimits;
 use crate::policy::abi::Lifecycle as _;
-use crate::policy::cpu_share::CpuShare;
+use crate::policy::cpu_share::{CpuShare, cpu_deadline};
 use crate::policy::state::PolicyState;
 use crate::policy::world::World;
 use crate::ticker::TickGuard;
@@ -63,9 +64,12 @@ pub struct PolicyInstance<W: World> {
     pub(super) failure: Option<Failure>,
     /// Set when the policy shares its thread with the event loop.
     share: Option<Arc<CpuShare>>,
+    /// The CPU time that each call gets, if its timeout is not measured by the wall clock.
+    cpu_timeout: Option<Duration>,
     /// Fuel given to the last call.
     given: u64,
-    has_decided: bool,
+    /// Fuel that earlier calls left over, and that the next may use beyond its own budget.
+    reserve: u64,
 }
 
 impl<W: World> PolicyInstance<W> {
@@ -77,8 +81,19 @@ impl<W: World> PolicyInstance<W> {
         share: Option<Arc<CpuShare>>,
     ) -> Self {
         let given = limits.open_fuel;
-        let (state, failure, has_decided) = (W::State::default(), None, false);
-        Self { sandbox, resource, descriptor, limits, state, failure, share, given, has_decided }
+        let reserve = limits.reserve_fuel;
+        Self {
+            sandbox,
+            resource,
+            descriptor,
+            limits,
+            state: W::State::default(),
+            failure: None,
+            share,
+            cpu_timeout: None,
+            given,
+            reserve,
+        }
     }
 
     /// Returns why this instance failed, or `None` while it is healthy.
@@ -92,20 +107,15 @@ impl<W: World> PolicyInstance<W> {
     }
 
     /// Exempts the instance from the component's share of the event loop. A smoke test makes its
-    /// calls back to back on another thread, and would use up that share on a busy machine.
+    /// calls back to back on another thread, and would use up that share on a busy machine. Its
+    /// timeouts are measured in CPU time, so that the machine's load cannot fail it.
     pub(crate) fn on_own_thread(self) -> Self {
-        Self { share: None, ..self }
+        Self { share: None, cpu_timeout: self.limits.net, ..self }
     }
 
     /// Returns the total size of the instance's linear memories.
     pub fn memory_bytes(&self) -> usize {
         self.sandbox.store.data().limiter.memory_bytes()
-    }
-
-    /// Returns extra fuel for the first decision, because interpreters initialize lazily.
-    #[inline]
-    pub(super) fn warm_up_fuel(&mut self) -> u64 {
-        if std::mem::replace(&mut self.has_decided, true) { 0 } else { self.limits.bulk_fuel }
     }
 
     pub(crate) fn snapshot(&mut self) -> Result<Snapshot, Fault> {
@@ -129,12 +139,13 @@ impl<W: World> PolicyInstance<W> {
         if self.failure.is_some() {
             return Err(Fault::Internal("the instance has failed before".to_owned()));
         }
+        let fuel = fuel.saturating_add(self.reserve);
         self.given = fuel;
         let started = self.ticks();
         let Sandbox { store, abi, timeout_ticks, .. } = &mut self.sandbox;
         let ready = store.set_fuel(fuel);
         if let Some(ticks) = *timeout_ticks {
-            store.data_mut().late_since = None;
+            store.data_mut().late_since = self.cpu_timeout.and_then(cpu_deadline);
             store.set_epoch_deadline(ticks);
         }
         let answer = match ready.and_then(|()| call(abi.as_mut(), store, self.resource)) {
@@ -142,6 +153,8 @@ impl<W: World> PolicyInstance<W> {
             Err(error) => return Err(self.abort(&error)),
         };
         self.sandbox.repay_fuel().inspect_err(|_fault| self.failure = Some(Failure::OverBudget))?;
+        self.reserve = self.sandbox.store.get_fuel().unwrap_or(0).min(self.limits.reserve_fuel);
+
         let ended = self.ticks();
         if ended != started
             && let Some(share) = &self.share

@@ -29,7 +29,7 @@ async fn builtins_pass() {
 
 #[test]
 fn slow_pick_is_reported_with_fuel() {
-    let slow = "(local.set 2 (i32.const 50000))
+    let slow = "(local.set 2 (i32.const 150000))
         (loop $more
           (local.set 2 (i32.sub (local.get 2) (i32.const 1)))
           (br_if $more (local.get 2)))
@@ -38,7 +38,7 @@ fn slow_pick_is_reported_with_fuel() {
     let component = PolicyGuest::named("slow").body("pick", slow).component();
     let message = failure_of(&component, "cost of a pick").unwrap();
     assert!(message.starts_with("too slow for a hot slot: "), "{message}");
-    assert!(message.ends_with(" fuel where 100000 is allowed"), "{message}");
+    assert!(message.ends_with(" fuel where 550000 is allowed"), "{message}");
     assert_eq!(failure_of(&component, "equal picks twice"), None, "slow, and the same");
 }
 

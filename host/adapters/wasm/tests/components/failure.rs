@@ -269,7 +269,10 @@ fn panic_of_a_policy_has_its_message_and_line() {
 
 #[test]
 fn printing_buys_a_policy_no_fuel() {
-    let mut policy = wasi_probe().open(b"", 1).unwrap();
+    let limits = PolicyLimits { reserve_fuel: 0, ..PolicyLimits::simulated() };
+    let host = PolicyHost::new(limits, None).unwrap();
+    let probe = host.admit_failure(&crate::guests::wasi::Probe::Policy.bytes()).unwrap();
+    let mut policy = probe.open(b"", 1).unwrap();
     let steps = |silent_ms| [HeartbeatStats { silent_ms, ..SILENT }];
     for _call in 0..2 {
         assert_eq!(policy.assess(&steps(1_000)), Ok(vec![0]));

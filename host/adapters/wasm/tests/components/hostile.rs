@@ -277,6 +277,32 @@ fn looping_pick_runs_out_of_fuel() {
 }
 
 #[test]
+fn reserve_pays_for_rare_costly_picks_but_not_for_constant_ones() {
+    // Each step of the key costs about six units of fuel.
+    let steps = "(loop $more
+          (local.set 1 (i64.sub (local.get 1) (i64.const 1)))
+          (br_if $more (i64.gt_s (local.get 1) (i64.const 0))))";
+    let guest = PolicyGuest::named("collector").before("pick", steps).component();
+    let limits = PolicyLimits::simulated();
+    let budget = limits.fuel_for_picks(1, 1);
+    let host = PolicyHost::new(limits, None).unwrap();
+    let mut policy = host.admit(&guest).unwrap().open(b"", 1).unwrap();
+    policy.replace(1, &[3], &[]).unwrap();
+    let costly = 1_000_000;
+
+    for _round in 0..10 {
+        assert_eq!(policy.pick(costly, 1), Ok(Some(3)));
+        assert!(policy.fuel_used() > 10 * budget, "{}", policy.fuel_used());
+        for _cheap in 0..50 {
+            assert_eq!(policy.pick(0, 1), Ok(Some(3)));
+        }
+    }
+
+    let fault = (0..10).find_map(|_pick| policy.pick(costly, 1).err());
+    assert_eq!(fault, Some(Fault::OverBudget));
+}
+
+#[test]
 fn looping_pick_with_unlimited_fuel_times_out() {
     let mut limits = PolicyLimits::hot();
     limits.pick_fuel = u64::MAX / 2;
@@ -287,7 +313,7 @@ fn looping_pick_with_unlimited_fuel_times_out() {
 
 #[test]
 fn slow_pick_using_little_fuel_times_out() {
-    // One instruction fills 16 MiB, so that 50,000 units of fuel would last for minutes.
+    // One instruction fills 16 MiB, so that 500,000 units of fuel would last for minutes.
     let fill = "(drop (memory.grow (i32.const 254)))
         (loop $for_ever
           (memory.fill (i32.const 4096) (i32.const 7) (i32.const 16700000))
