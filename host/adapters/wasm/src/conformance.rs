@@ -30,8 +30,8 @@ use crate::policy::world::World as _;
 
 pub(crate) use agent::InMemoryEnv;
 pub use agent::{agent_name, check_agent};
+pub(crate) use balancer::samples::{fill, slots_of};
 pub use balancer::{check_balancer, pick_fuel, smoke_test};
-pub(crate) use balancer::{fill, slots_of};
 pub use failure::{check_failure, smoke_test_failure};
 pub use nodes::{answers, check_nodes};
 pub use policy::SmokeTestError;

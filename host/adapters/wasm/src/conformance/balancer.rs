@@ -1,9 +1,12 @@
 //! Conformance checks for balancers: each guarantee of the contract, and the fuel cost of calls.
 
-use quorate_policy::{Balancer, Feature, Observation, Outcome, Slot, Snapshot};
+pub(super) mod samples;
+
+use quorate_policy::{Balancer, Feature, Inputs, Observation, Outcome, Slot, Snapshot, Work};
 use quorate_types::Digest;
 use quorate_types::text::error_chain;
 
+use self::samples::{fill, slots_of, value};
 use super::Check;
 use super::policy::{
     CheckResult, SEED, SmokeTestError, Trial, check_costs, check_fuel, check_policy, open_as_node,
@@ -18,19 +21,33 @@ use crate::policy::host::{PolicyComponent, PolicyHost};
 const SLOTS: usize = 100;
 /// The largest pool size in the node's benchmarks.
 const SLOTS_MAX: usize = 10_000;
+/// The same for a policy that reads details, whose endpoints are each a hundred times as large.
+const DETAILED_SLOTS_MAX: usize = 1_000;
 const PICKS: u64 = 200;
 const IN_FLIGHT: usize = 10;
 
 /// Checks a balancer opened with `config`, which is UTF-8 JSON or empty.
 pub fn check_balancer(component: &[u8], config: &[u8]) -> Result<Vec<Check>, HostError> {
     check_policy(component, config, Trial::<BalancerWorld>::describes, |trial| {
+        let (largest, second_picks) = if trial.wanted_inputs().is_some() {
+            (
+                Check::of("1000 endpoints", trial.picks_from(DETAILED_SLOTS_MAX)),
+                Check::of("endpoints skipped", trial.avoids_skipped_slots()),
+            )
+        } else {
+            (
+                Check::of("10000 endpoints", trial.picks_from(SLOTS_MAX)),
+                Check::of("a batch", trial.batches()),
+            )
+        };
+
         vec![
             Check::of("no endpoints", trial.picks_from(0)),
             Check::of("1 endpoint", trial.picks_from(1)),
-            Check::of("10000 endpoints", trial.picks_from(SLOTS_MAX)),
+            largest,
             Check::of("endpoints removed", trial.skips_removed_slots()),
             Check::of("equal picks twice", trial.repeats()),
-            Check::of("a batch", trial.batches()),
+            second_picks,
             Check::of("save and restore", trial.restores_state()),
             Check::of("cost of a pick", trial.pick_cost()),
             Check::of("cost of the rest", trial.other_costs()),
@@ -89,9 +106,26 @@ pub(super) fn answers(
 impl Trial<'_, BalancerWorld> {
     fn describes(&self) -> String {
         let descriptor = self.component.descriptor();
-        let wants: Vec<&str> = descriptor.features.iter().map(|feature| feature.name()).collect();
-        let wants = if wants.is_empty() { "no features".to_owned() } else { wants.join(", ") };
+        let wants = match self.wanted_inputs() {
+            Some(inputs) => describe_inputs(&inputs),
+            None if descriptor.features.is_empty() => "no features".to_owned(),
+            None => Vec::from_iter(descriptor.features.iter().map(|it| it.name())).join(", "),
+        };
         format!("a balancer that imports types alone; `{}`, which wants {wants}", descriptor.name)
+    }
+
+    /// The optional inputs of a policy that reads details, if it opens.
+    fn wanted_inputs(&self) -> Option<Inputs> {
+        self.open().ok()?.inputs().cloned()
+    }
+
+    /// Sends the changes of the endpoints to a policy that reads details, and checks each call.
+    fn send_changes(&self, policy: &mut ComponentBalancer) -> Result<(), String> {
+        while let Some(items) = policy.send_next_change().map_err(|fault| error_chain(&fault))? {
+            let allowed = self.limits.fuel_for_items(items);
+            check_fuel("`put`, `update` or `remove` is too slow", policy.fuel_used(), allowed)?;
+        }
+        Ok(())
     }
 
     fn filled(&self, slots: usize) -> Result<ComponentBalancer, String> {
@@ -106,26 +140,55 @@ impl Trial<'_, BalancerWorld> {
         let used = policy.fuel_used();
         let values = slots.saturating_mul(policy.describe().features.len() + 1);
         check_fuel("`replace` is too slow", used, self.limits.fuel_for_items(values))?;
+        self.send_changes(&mut policy)?;
+
         let run = run_picks(&mut policy, 0)?;
-        check_fuel(self.too_slow(), run.fuel_max, self.limits.fuel_for_picks(1, slots))?;
-        Ok(format!("{} picks, each from the pool", run.picked.len()))
+        run.check_cost(self.too_slow(), &self.limits, slots)?;
+        let found = format!("{} picks, each from the pool", run.picked.len());
+        Ok(match run.declined {
+            declined if declined > 0 && slots > 0 => format!("{found}; {declined} declined"),
+            _ => found,
+        })
     }
 
     fn skips_removed_slots(&self) -> CheckResult {
         let all = slots_of(SLOTS);
         let mut policy = self.filled(SLOTS)?;
         let in_flight = picked(&mut policy)?;
-        if let Some(feature) = policy.describe().features.first().copied() {
+        if let Some(feature) = changing_feature(&policy) {
             let values: Vec<i64> = all.iter().map(|slot| value(feature, slot / 3)).collect();
             policy.patch(feature, &all, &values).map_err(|fault| error_chain(&fault))?;
         }
+        self.send_changes(&mut policy)?;
+
         let half: Vec<Slot> = all.iter().copied().filter(|slot| slot % 2 == 1).collect();
         fill(&mut policy, &half)?;
+        self.send_changes(&mut policy)?;
         // Some of these have left the pool.
         policy.observe(&ended(&in_flight, 0)).map_err(|fault| error_chain(&fault))?;
         let run = run_picks(&mut policy, PICKS)?;
         let removed = all.len() - half.len();
         Ok(format!("{removed} of {SLOTS} removed, and not in {} picks since", run.picked.len()))
+    }
+
+    /// Asks again without the first choice, and then without any, as a node does after refusals.
+    /// `ComponentBalancer` already rejects a pick of a skipped slot.
+    fn avoids_skipped_slots(&self) -> CheckResult {
+        let all = slots_of(SLOTS);
+        let mut policy = self.filled(SLOTS)?;
+        let mut second_picks = 0;
+        for key in 0..PICKS / 10 {
+            let work = samples::work(key, policy.inputs());
+            let mut choose = |skip: &[Slot]| {
+                let work = Work { skip, ..work.clone() };
+                policy.choose(key, &work).map_err(|fault| error_chain(&fault))
+            };
+
+            let first = choose(&[])?;
+            second_picks += choose(first.as_slice())?.iter().count();
+            choose(&all)?;
+        }
+        Ok(format!("{second_picks} second picks, none of an endpoint in `skip`"))
     }
 
     fn repeats(&self) -> CheckResult {
@@ -162,9 +225,9 @@ impl Trial<'_, BalancerWorld> {
     }
 
     fn pick_cost(&self) -> CheckResult {
-        let used = run_picks(&mut self.filled(SLOTS)?, 0)?.fuel_max;
-        let found = check_fuel(self.too_slow(), used, self.limits.fuel_for_picks(1, SLOTS))?;
-        let hot = PolicyLimits::hot().fuel_for_picks(1, SLOTS);
+        let run = run_picks(&mut self.filled(SLOTS)?, 0)?;
+        let found = run.check_cost(self.too_slow(), &self.limits, SLOTS)?;
+        let hot = run.budget(&PolicyLimits::hot(), SLOTS);
         Ok(match self.class {
             Class::Hot => found,
             Class::Interpreted => format!("{found}, and {hot} in a hot slot"),
@@ -176,7 +239,8 @@ impl Trial<'_, BalancerWorld> {
         let slots = slots_of(SLOTS);
         let mut policy = self.filled(SLOTS)?;
         let mut costs = Vec::new();
-        if let Some(feature) = policy.describe().features.first().copied() {
+        // A policy that reads details has no `patch`.
+        if let Some(feature) = changing_feature(&policy).filter(|_| policy.inputs().is_none()) {
             let values: Vec<i64> = slots.iter().map(|slot| value(feature, *slot)).collect();
             policy.patch(feature, &slots, &values).map_err(|fault| error_chain(&fault))?;
             costs.push(("patch", policy.fuel_used(), self.limits.fuel_for_items(SLOTS)));
@@ -200,35 +264,97 @@ impl Trial<'_, BalancerWorld> {
     }
 
     fn memory(&self) -> CheckResult {
-        let mut policy = self.filled(SLOTS_MAX)?;
+        let slots = if self.wanted_inputs().is_some() { DETAILED_SLOTS_MAX } else { SLOTS_MAX };
+        let mut policy = self.filled(slots)?;
         run_picks(&mut policy, 0)?;
         let (kib, limit) = (policy.memory_bytes() >> 10, self.limits.shape.memory_bytes_max >> 10);
-        let found = format!("{kib} KiB with {SLOTS_MAX} endpoints, where {limit} are allowed");
+        let found = format!("{kib} KiB with {slots} endpoints, where {limit} are allowed");
         if kib > limit { Err(found) } else { Ok(found) }
     }
 }
 
+fn describe_inputs(inputs: &Inputs) -> String {
+    let Inputs { metrics, labels, headers, prefix_blocks, block_bytes } = inputs;
+    let mut parts = vec!["the endpoints' names, labels and load".to_owned()];
+    parts.extend(metrics.then(|| "metrics".to_owned()));
+    parts.extend(labels.iter().map(|name| format!("the label `{name}`")));
+    parts.extend(headers.iter().map(|name| format!("the header `{name}`")));
+    if *prefix_blocks > 0 {
+        parts.push(format!("hashes of {prefix_blocks} blocks of {block_bytes} bytes"));
+    }
+    parts.join(", ")
+}
+
+/// One of the policy's columns that changes while an endpoint stays in the pool.
+fn changing_feature(policy: &ComponentBalancer) -> Option<Feature> {
+    match policy.inputs() {
+        Some(_inputs) => Some(Feature::InFlight),
+        None => policy.describe().features.iter().copied().find(|it| *it != Feature::Id),
+    }
+}
+
 fn picked(policy: &mut ComponentBalancer) -> Result<Vec<Slot>, String> {
-    let pick = |key| policy.pick(key, 1).map_err(|fault| error_chain(&fault));
+    let pick = |key| {
+        let work = samples::work(key, policy.inputs());
+        policy.choose(key, &work).map_err(|fault| error_chain(&fault))
+    };
     let picked: Result<Vec<Option<Slot>>, String> = (0..PICKS).map(pick).collect();
     Ok(picked?.into_iter().flatten().collect())
 }
 
+#[derive(Default)]
 struct PickRun {
     picked: Vec<Slot>,
+    /// The picks that chose no endpoint.
+    declined: u64,
     fuel: u64,
     fuel_max: u64,
+    /// For a policy that reads details, the items of the pick that took `fuel_max`.
+    costliest_items: Option<usize>,
+}
+
+impl PickRun {
+    /// The reserve pays for rare, costly picks, as long as the average is within the budget.
+    fn check_cost(&self, message: &str, limits: &PolicyLimits, slots: usize) -> CheckResult {
+        let budget = self.budget(limits, slots);
+        if self.fuel_max <= budget {
+            return check_fuel(message, self.fuel_max, budget);
+        }
+
+        let average = check_fuel(message, self.fuel / PICKS, budget)?;
+        check_fuel(message, self.fuel_max, budget.saturating_add(limits.reserve_fuel))?;
+        Ok(format!("on average {average}"))
+    }
+
+    /// The fuel that these limits allow for the costliest pick.
+    fn budget(&self, limits: &PolicyLimits, slots: usize) -> u64 {
+        match self.costliest_items {
+            Some(items) => limits.fuel_for_items(items),
+            None => limits.fuel_for_picks(1, slots),
+        }
+    }
 }
 
 /// Makes picks with several in flight at a time, and reports each outcome to the policy.
 fn run_picks(policy: &mut ComponentBalancer, first_key: u64) -> Result<PickRun, String> {
-    let mut run = PickRun { picked: Vec::new(), fuel: 0, fuel_max: 0 };
+    let mut run = PickRun::default();
     let mut in_flight = Vec::new();
-    for key in first_key..first_key + PICKS {
-        in_flight.extend(policy.pick(key, 1).map_err(|fault| error_chain(&fault))?);
-        run.fuel += policy.fuel_used();
-        run.fuel_max = run.fuel_max.max(policy.fuel_used());
-        if in_flight.len() == IN_FLIGHT {
+    let last_key = first_key + PICKS - 1;
+    for key in first_key..=last_key {
+        let work = samples::work(key, policy.inputs());
+        match policy.choose(key, &work).map_err(|fault| error_chain(&fault))? {
+            Some(slot) => in_flight.push(slot),
+            None => run.declined += 1,
+        }
+
+        let fuel = policy.fuel_used();
+        run.fuel += fuel;
+        if fuel > run.fuel_max {
+            run.fuel_max = fuel;
+            run.costliest_items = policy.inputs().map(|_inputs| policy.items_of_pick(&work));
+        }
+
+        if in_flight.len() == IN_FLIGHT || key == last_key && !in_flight.is_empty() {
             policy.observe(&ended(&in_flight, key)).map_err(|fault| error_chain(&fault))?;
             run.picked.append(&mut in_flight);
         }
@@ -240,32 +366,6 @@ fn ended(slots: &[Slot], key: u64) -> Vec<Observation> {
     let latency_us = 100 + key;
     let end = |slot: &Slot| Observation::new(*slot, latency_us, Outcome::Ok);
     slots.iter().map(end).collect()
-}
-
-/// Returns ascending slots with gaps, to catch policies that confuse a slot with its index.
-pub(crate) fn slots_of(count: usize) -> Vec<Slot> {
-    (0..).step_by(3).take(count).collect()
-}
-
-pub(crate) fn fill(policy: &mut dyn Balancer, slots: &[Slot]) -> Result<(), String> {
-    let features = policy.describe().features.clone();
-    let columns =
-        features.iter().flat_map(|feature| slots.iter().map(|slot| value(*feature, *slot)));
-    let columns: Vec<i64> = columns.collect();
-    policy.replace(1, slots, &columns).map_err(|fault| error_chain(&fault))
-}
-
-fn value(feature: Feature, slot: Slot) -> i64 {
-    let spread = i64::from(slot % 7);
-    match feature {
-        Feature::InFlight | Feature::Load | Feature::TotalInFlight => spread,
-        Feature::Id => i64::from(slot) + 1,
-        Feature::LatencyUs => 1_000 + 100 * spread,
-        Feature::SuccessPpm => 1_000_000 - 1_000 * spread,
-        Feature::Weight => 1 + spread,
-        Feature::Capacity => 8,
-        Feature::Local => i64::from(slot % 7 == 3),
-    }
 }
 
 fn same(left: &[Slot], right: &[Slot]) -> Result<(), String> {

@@ -8,7 +8,7 @@ use quorate_types::replay::WorkKind;
 use quorate_types::routing::EndpointDetails;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
-use self::endpoints::{Change, EndpointCopy, pairs};
+use self::endpoints::{Change, EndpointCopy};
 use super::{
     BalancerAbi, DetailedAbi, Fitted, GuestResult, GuestStore, Lifecycle, Patch, PolicyFactory,
     RawDescriptor, fault,
@@ -214,6 +214,13 @@ impl DetailedAbi for AdapterV2 {
         pool: ResourceAny,
         Work { kind, inputs, skip }: &Work<'_>,
     ) -> wasmtime::Result<Option<Slot>> {
+        // A replayed decision has the inputs that another policy asked for.
+        let named = |all: &Labels, names: &[String]| {
+            let wanted = all.iter().filter(|(name, _value)| names.contains(name));
+            wanted.map(|(name, value)| (name.clone(), value.clone())).collect()
+        };
+        let blocks = usize::try_from(self.inputs.prefix_blocks)?;
+
         let work = balancing::Work {
             kind: match kind {
                 WorkKind::Call => balancing::WorkKind::Call,
@@ -224,9 +231,9 @@ impl DetailedAbi for AdapterV2 {
             size: inputs.size,
             priority: inputs.priority,
             attempt: inputs.attempt.max(1),
-            labels: pairs(&inputs.labels),
-            headers: pairs(&inputs.headers),
-            prefix: inputs.prefix.clone(),
+            labels: named(&inputs.labels, &self.inputs.labels),
+            headers: named(&inputs.headers, &self.inputs.headers),
+            prefix: inputs.prefix.iter().copied().take(blocks).collect(),
             skip: skip.to_vec(),
             now_ms: inputs.now_ms,
         };

@@ -45,7 +45,7 @@ pub(super) struct EndpointCopy {
     to_update: BTreeSet<Slot>,
 }
 
-pub(super) fn pairs(labels: &Labels) -> Vec<(String, String)> {
+fn pairs(labels: &Labels) -> Vec<(String, String)> {
     labels.iter().map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
