@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_types::http_egress::{EgressRequest, EgressResponse};
+use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, Payload, RequestError};
 use quorate_wasm::{
@@ -20,11 +21,11 @@ const SHAPES: [Probe; 4] = [Module, Command, Handler, Agent];
 const COMPONENTS: [Probe; 3] = [Command, Handler, Agent];
 const SECRET: &str = "first-line\nsecond-line";
 
-static HOST: LazyLock<AgentHost> =
+pub(crate) static HOST: LazyLock<AgentHost> =
     LazyLock::new(|| AgentHost::new(AgentLimits::hot().for_slots(32), None).unwrap());
 
 #[derive(Default)]
-struct Node {
+pub(crate) struct Node {
     lines: Mutex<Vec<(Level, String)>>,
     requests: Mutex<Vec<EgressRequest>>,
 }
@@ -93,6 +94,22 @@ impl Guest {
     }
 }
 
+/// Runs one work item, and returns its result with the updates that came before it.
+pub(crate) async fn run_listening(
+    instance: &mut AgentInstance,
+    work: Work,
+) -> (Result<Payload, AgentFault>, Vec<AgentUpdate>) {
+    let updates = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&updates);
+    let listener: Listener = Arc::new(move |update| {
+        recorded.lock().push(update);
+        Ok(())
+    });
+
+    let result = instance.handle_with_listener(work, Some(listener)).await;
+    (result, std::mem::take(&mut updates.lock()))
+}
+
 #[tokio::test]
 async fn ordinary_code_sees_the_node_and_not_the_machine() {
     for probe in SHAPES {
@@ -118,7 +135,7 @@ async fn standard_output_is_the_result_of_a_command_and_otherwise_logged() {
         let found = (guest.answer("print a").await, guest.node.lines.lock().clone());
         match probe {
             Module | Command => assert_eq!(found, ("out a\n".into(), vec![err.clone()])),
-            Handler | Agent | Probe::Policy => {
+            Handler | Agent | Probe::Policy | Probe::Balancer => {
                 assert_eq!(found, (String::new(), vec![out.clone(), err.clone()]))
             }
         }

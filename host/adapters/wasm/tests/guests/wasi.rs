@@ -11,6 +11,7 @@ pub(crate) enum Probe {
     Handler,
     Agent,
     Policy,
+    Balancer,
 }
 
 impl Probe {
@@ -24,6 +25,7 @@ impl Probe {
             Self::Handler => P2.join("proxy.wasm"),
             Self::Agent => P2.join("agent.wasm"),
             Self::Policy => P2.join("policy.wasm"),
+            Self::Balancer => P2.join("balancer.wasm"),
         }
     }
 
