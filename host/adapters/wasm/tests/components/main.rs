@@ -14,9 +14,13 @@ mod builtins;
 mod cluster;
 mod code_index;
 mod conformance;
+mod detailed;
 mod failure;
 mod fallback;
 mod hostile;
+mod metrics;
+mod passthrough;
+mod routing_builtins;
 mod wasi;
 
 /// Whether to assert wall-clock speed, which needs an idle machine. `.ci/soak timing` sets the variable.

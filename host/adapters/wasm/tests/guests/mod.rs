@@ -232,6 +232,30 @@ pub(crate) fn agent(imports: &[&str], handle: &str) -> Vec<u8> {
     wrap(&agent_core(imports, handle), &packages, "quorate:agent/agent")
 }
 
+/// An agent that reports a metric and echoes its input. The name is the input, and the value is its
+/// length, or NaN if that is 1. The attempt number says how often the report has the metric.
+pub(crate) fn reporting_agent() -> Vec<u8> {
+    let handle = "(loop $more
+          (i32.store offset=1024 (local.get $spare) (local.get 9))
+          (i32.store offset=1028 (local.get $spare) (local.get 10))
+          (f64.store offset=1032 (local.get $spare) (select (f64.const nan)
+            (f64.convert_i32_u (local.get 10)) (i32.eq (local.get 10) (i32.const 1))))
+          (local.set $spare (i32.add (local.get $spare) (i32.const 16)))
+          (br_if $more (i32.lt_u (local.get $spare) (i32.mul (local.get 3) (i32.const 16)))))
+        (call $report (i32.const 1024) (local.get 3) (i32.const 256))
+        (if (i32.load8_u (i32.const 256)) (then (return (i32.const 256))))
+        (call $inline (local.get 9) (local.get 10))";
+    let world = "package test:guest; world reporting {
+        include quorate:agent/agent@0.1.0;
+        import quorate:metrics/metrics@0.1.0;
+    }";
+
+    let folders = ["common", "host", "agent", "metrics"];
+    let mut packages = folders.map(|folder| package(&wit().join(folder))).to_vec();
+    packages.push(world.to_owned());
+    wrap(&agent_core(&["report"], handle), &packages, "test:guest/reporting")
+}
+
 /// An agent that passes admission, whose clock stands at 0, and traps at every real start.
 pub(crate) fn agent_crashing_at_start() -> Vec<u8> {
     let header = r#"#describe") (result i32)"#;
@@ -285,6 +309,7 @@ pub(crate) fn first_agent(imports: &[&str], handle: &str) -> Vec<u8> {
 }
 
 fn import_text(name: &str) -> String {
+    let package = if name == "report" { "metrics" } else { "host" };
     let (interface, function, signature) = match name {
         "log" => ("log", "write", "(param i32 i32 i32)"),
         "now" => ("clock", "now-ms", "(result i64)"),
@@ -303,7 +328,10 @@ fn import_text(name: &str) -> String {
         "say" => ("output", "write", "(param i32 i32 i32)"),
         "progress" => ("output", "progress", "(param i32 i32 i32)"),
         "send" => ("http", "send", "(param i32 i32 i32 i32 i32 i32 i32 i32 i32 i32)"),
+        "report" => ("metrics", "report", "(param i32 i32 i32)"),
         other => panic!("no host function is called {other}"),
     };
-    format!(r#"(import "quorate:host/{interface}@0.1.0" "{function}" (func ${name} {signature}))"#)
+    format!(
+        r#"(import "quorate:{package}/{interface}@0.1.0" "{function}" (func ${name} {signature}))"#
+    )
 }
