@@ -20,7 +20,7 @@ struct exports_balancing_pool_t {
     // Two orders of the same endpoints. A policy sees them by id, which is equal on all nodes.
     endpoint_t **by_slot;
     endpoint_t **by_id;
-    // Room for the endpoints that one pick may choose from.
+    // A buffer for the endpoints that one pick may choose from.
     const endpoint_t **candidates;
     size_t count;
     size_t capacity;
