@@ -4,15 +4,16 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_client::{CallRequest, Client, ClientError, Job, Worker};
 use tokio::task::JoinSet;
 
-use super::{can_build, copy, done, run_slow};
-use crate::harness::{TIMEOUT, TestCluster, until_async, worker};
+use super::{TIMEOUT, can_build, copy, done, run_slow};
+use crate::harness::{self, TestCluster, worker};
 
 const LINES_MAX: usize = 25;
+const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 /// The error of a call for which no worker qualified before its deadline.
 const DECLINED: &str = "the policy declined";
@@ -38,20 +39,27 @@ async fn route(client: &Client, deadline: Duration) -> Result<String, ClientErro
     }
 }
 
-/// Waits for new metrics to reach the node. Until then, calls may only go to one of `before`.
+/// Waits for the policy or new metrics to reach the node. Until then, calls may only go to one of
+/// `before`. The timeout is long enough for a compilation.
 async fn await_route(client: &Client, before: &[&str], expected: &str) {
-    until_async(&format!("the result `{expected}`"), async || {
-        // A busy machine can miss this deadline, which says nothing about the policy.
-        let routed = route(client, Duration::from_secs(2)).await.ok()?;
-        assert!(routed == expected || before.contains(&routed.as_str()), "unexpected: {routed}");
-        (routed == expected).then_some(())
-    })
-    .await;
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let routed = route(client, Duration::from_secs(2)).await;
+        match routed.as_deref() {
+            Ok(name) if name == expected => return,
+            Ok(name) => assert!(before.contains(&name), "unexpected: {name}"),
+            // A busy machine can miss a call's deadline, which says nothing about the policy.
+            Err(_late) => {}
+        }
+
+        assert!(Instant::now() < deadline, "expected `{expected}`, but got {routed:?}");
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
 }
 
 async fn assert_calls_go_to(client: &Client, expected: &str) {
     for _call in 0..10 {
-        assert_eq!(route(client, TIMEOUT).await.expect("a reply"), expected);
+        assert_eq!(route(client, harness::TIMEOUT).await.expect("a reply"), expected);
     }
 }
 
@@ -107,7 +115,7 @@ async fn routes_to_the_cheapest(lang: &str, file: &str) {
     await_route(&in_a, &["dear"], DECLINED).await;
 
     // One call waits throughout the deadline of another, until a worker qualifies again.
-    let (waited, ()) = tokio::join!(route(&in_a, TIMEOUT), async {
+    let (waited, ()) = tokio::join!(route(&in_a, harness::TIMEOUT), async {
         await_route(&in_a, &[], DECLINED).await;
         cheap_queue.store(0, Ordering::Relaxed);
     });
