@@ -111,7 +111,8 @@ async fn restricted_member_has_the_permissions_of_a_worker_token() {
             // Calls, blobs, streams, gossip keys and the council have checks of their own.
             let is_key =
                 |it: &&Request| matches!(it, Request::ClaimKey(_) | Request::RecordKey(..));
-            if sent.iter().all(is_key) {
+            // A token gets the slots of its namespaces, but a member's request is for all of them.
+            if sent.iter().all(is_key) || route.name() == "GET /v1/policies" {
                 continue;
             }
             let as_member = sent.iter().all(|request| member_may_send(&restriction, request));
@@ -152,7 +153,7 @@ async fn table_gives_no_role_too_much() {
             Some(Role::Worker)
         };
         assert!(route.role >= least, "{route:?}");
-        let may_be_shared = route.method == "GET" || checks_frames || has(&["blobs"]);
+        let may_be_shared = route.method == "GET" || checks_frames || has(&["blobs", "policies"]);
         assert!(!route.shared || may_be_shared, "{route:?}");
     }
 }
@@ -208,7 +209,37 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
     }
     for route in routes.iter().filter(|route| route.shared || route.scope != "cluster") {
         let (line, body) = route.sample(if route.shared { "" } else { "namespace=team" });
+        let line = line.replace("/policies/balancer", "/policies/balancer%2Fnamespace=team");
         assert_ne!(server.send_as(&insider, &line, &[], &body).await.status(), 403, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn limited_token_reaches_no_slot_that_serves_another_namespace() {
+    let (server, token) = populated(Role::Admin, &["own"]).await;
+    let slots = [
+        "balancer",
+        "failure",
+        "balancer%2Fcapability=llm",
+        "balancer%2Fnamespace=team",
+        "balancer%2Fnamespace=own%2Fx",
+        "failure%2Fcapability=x%2Fnamespace=own",
+        "agent%2Fnamespace=own",
+    ];
+    for route in routes(&server).await.iter().filter(|route| route.path.contains("{slot}")) {
+        let (line, body) = route.sample("");
+        for slot in slots {
+            let line = line.replace("/policies/balancer", &format!("/policies/{slot}"));
+            let response = server.send_as(&token, &line, &[], &body).await;
+            route.rejects(response, 403, "limited to namespace `own`").await;
+            assert_eq!(seen(&server), "", "{line}");
+        }
+    }
+
+    for flag in ["force", "allow_slow"] {
+        let line = format!("POST /v1/policies/balancer%2Fnamespace=own?name=p&{flag}=true");
+        problem(server.send_as(&token, &line, &[], "component").await, ProblemKind::Forbidden)
+            .await;
     }
 }
 

@@ -79,8 +79,8 @@ pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
         (false, _) => upload(input).await?,
     };
     let ((name, digest), ApplyPolicy { force, allow_slow, plan, config, .. }) = chosen;
-    if allow_slow && input.access.is_limited() {
-        let reason = "a slow policy holds up the routing of all namespaces";
+    if (allow_slow || force) && input.access.is_limited() {
+        let reason = "a slow or unchecked policy can hold up the routing of all namespaces";
         return Err(input.access.outside_namespaces(reason).into());
     }
     let slot = input.segment.clone();
