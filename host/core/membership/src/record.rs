@@ -149,6 +149,9 @@ pub enum PublishError {
     /// This node's records have reached their total size limit.
     #[error("this node's records would exceed {OWNER_BYTES_MAX} bytes")]
     TooManyBytes,
+    /// Metrics are refused once half of either limit is used.
+    #[error("this node has no space for more metrics")]
+    NoSpaceForMetrics,
 }
 
 #[derive(Encode, Decode)]

@@ -12,7 +12,8 @@ use quorate_types::{Incarnation, NodeId};
 
 use crate::config::INCARNATION_AHEAD_MAX;
 use crate::record::{
-    INCARNATION_MAX, KEYS_MAX, Key, OWNER_BYTES_MAX, PublishError, VALUE_BYTES_MAX, Version,
+    INCARNATION_MAX, KEYS_MAX, Key, OWNER_BYTES_MAX, PublishError, Subject, VALUE_BYTES_MAX,
+    Version,
 };
 
 /// Maximum accepted counter jump. An honest owner would need 49 days of partition at 1,000 writes
@@ -169,6 +170,11 @@ impl Table {
     pub(crate) fn write(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), PublishError> {
         let old = self.records.get(&key);
         let old_bytes = old.map_or(0, Stored::bytes);
+        // Workers choose the size of metrics, which must not displace the records of liveness.
+        let is_crowded = |value: &[u8]| {
+            value.len() > old_bytes && self.bytes - old_bytes + value.len() > OWNER_BYTES_MAX / 2
+                || old.is_none() && self.records.len() >= KEYS_MAX / 2
+        };
         match value {
             Some(value) if value.len() > VALUE_BYTES_MAX => {
                 return Err(PublishError::TooLarge { bytes: value.len() });
@@ -178,6 +184,9 @@ impl Table {
             }
             Some(value) if self.bytes - old_bytes + value.len() > OWNER_BYTES_MAX => {
                 return Err(PublishError::TooManyBytes);
+            }
+            Some(value) if matches!(key.subject(), Subject::Metrics(_)) && is_crowded(value) => {
+                return Err(PublishError::NoSpaceForMetrics);
             }
             None if old.is_none_or(|old| old.value.is_none()) => return Ok(()),
             Some(_) | None => {}
