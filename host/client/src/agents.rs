@@ -23,6 +23,7 @@ use crate::tasks::consistency_name;
 /// An entry of the agent list. Older nodes report no status, and list an agent as if it were up.
 #[derive(Deserialize)]
 #[serde(untagged)]
+#[expect(clippy::large_enum_variant, reason = "current nodes send only the large one")]
 enum Listed {
     Info(AgentInfo),
     Plain(AgentView),

@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_policy::failure::Cause;
 use quorate_policy::failure::guard::Next;
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::cbor::DecodeError;
@@ -48,6 +47,7 @@ mod routing;
 use backlog::Backlog;
 pub use delivery::Delivery;
 use reply::ReplyProgress;
+pub use routing::HTTP_WAIT_MAX;
 use routing::{RoutingInputs, key_of};
 
 /// Limit of in-flight calls per node: 10 MiB of 1 KiB bodies. Further callers are told to retry.
@@ -300,10 +300,10 @@ impl Calls {
         self.recorder.set_scopes(scopes);
     }
 
-    /// Reopens all pools, because a component has arrived to replace its native fallback. The
+    /// Reopens the pools of a component that has arrived to replace its native fallback. The
     /// fallback's state is incompatible and is dropped.
-    pub fn reopen(&mut self) {
-        self.pools.clear();
+    pub fn reopen(&mut self, digest: quorate_types::Digest) {
+        self.pools.close_users_of(digest);
     }
 
     /// Calls in flight.
@@ -385,23 +385,7 @@ impl Calls {
         let switched =
             self.pools.tick(now, |policy, saved| cx.source.open(policy, self.seed, saved));
         while let Some(id) = self.deadlines.pop_expired(now) {
-            let target = self.abandon(now, id, Outcome::Timeout);
-            let Some(call) = self.calls.get_mut(&id) else { continue };
-            let mut reason = call.timeout_reason();
-            if let Some(target) = target {
-                if target.is_delayed {
-                    cx.failures.in_scope(target.failure_scope).unused(
-                        now,
-                        target.agent,
-                        target.probe,
-                    );
-                } else {
-                    // No time is left for a retry, but the policy may eject an agent that hangs.
-                    call.plan((now, id), target, Cause::Timeout, cx);
-                }
-                reason = call.in_doubt(reason);
-            }
-            self.finish(now, id, Err(RequestError::Timeout(reason)), cx);
+            self.expire(now, id, cx);
         }
         while let Some(id) = self.waiting.pop_expired(now) {
             self.resume(now, id, cx);

@@ -32,7 +32,7 @@ pub mod version_stats;
 pub mod versions;
 pub mod work;
 
-pub use calls::{CallCtx, CallEffect, Calls, Delivery, negligible_wait};
+pub use calls::{CallCtx, CallEffect, Calls, Delivery, HTTP_WAIT_MAX, negligible_wait};
 pub use canary_analysis::{has_enough_calls, rollback_reason};
 pub use endpoints::{Candidate, Endpoints, TableChange};
 pub use failure::{

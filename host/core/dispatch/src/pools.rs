@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_policy::Snapshot;
-use quorate_types::{Requirements, Time};
+use quorate_types::{Digest, Requirements, Time};
 
 use crate::policy_loader::{GuardedPolicy, PolicyRef};
 use crate::pool::Pool;
@@ -109,6 +109,14 @@ impl Pools {
     pub fn clear(&mut self) {
         let scopes = std::mem::take(&mut self.scopes);
         *self = Self { counter: self.counter, scopes, ..std::mem::take(&mut self.versions).into() };
+    }
+
+    /// Closes the pools whose active version is this component.
+    pub fn close_users_of(&mut self, digest: Digest) {
+        let users = self.pools.values().filter(|cached| cached.pool.active().digest == digest);
+        for id in users.map(|cached| cached.id).collect::<Vec<_>>() {
+            self.close(id);
+        }
     }
 
     /// Closes a pool.

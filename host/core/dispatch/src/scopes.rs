@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use quorate_types::policy_slot::PolicyScope;
 use quorate_types::routing::hash_key;
-use quorate_types::{Digest, PolicyEpoch, Requirements};
+use quorate_types::{AgentSpec, Digest, PolicyEpoch, Requirements};
 
 use crate::policy_loader::PolicyRef;
 use crate::versions::Versions;
@@ -107,6 +107,14 @@ impl Scopes {
 
         // A trial must not take work from any policy but the one that it is compared with.
         covering.find(|one| one.trial_in.is_none_or(|parent| parent == owner_id))
+    }
+
+    /// The scopes that serve an agent's work. A scope may repeat.
+    pub fn serving(&self, agent: &AgentSpec) -> impl Iterator<Item = ScopeId> {
+        let names = agent.capabilities.names().chunks(1);
+        let scoped = names.filter(|_name| !self.0.is_empty());
+        let ids = scoped.map(|name| self.id_for(&Requirements::new(&agent.namespace, name)));
+        ids.chain(self.0.is_empty().then_some(ScopeId::CLUSTER))
     }
 
     /// The id of the scope that serves this work.

@@ -313,6 +313,9 @@ pub(crate) enum CallUpdate {
     Delayed,
     /// The head of an HTTP response. Needs feature level 26.
     Head(Box<ResponseHead>),
+    /// A chunk of an HTTP response, with its offset. An empty one asks for another
+    /// `CallFrame::Read`. Needs feature level 26.
+    Part(u64, Bytes),
 }
 
 impl From<CallUpdate> for Delivery {
@@ -320,6 +323,7 @@ impl From<CallUpdate> for Delivery {
         match update {
             CallUpdate::Head(head) => Self::Head(head),
             CallUpdate::Chunk(bytes) => Self::Chunk(bytes),
+            CallUpdate::Part(offset, bytes) => Self::Part(offset, bytes),
             CallUpdate::Done(bytes) => Self::Done(bytes),
             CallUpdate::Busy => Self::Busy,
             CallUpdate::TooLate => Self::TooLate,

@@ -280,7 +280,7 @@ impl Leader {
         if self.groups.is_empty() {
             (self.offers, self.turns, self.placement.vacancies) = Default::default();
             // The policy state would go stale while another node sees the outcomes.
-            self.reopen_pools();
+            self.placement.pools.clear();
         }
     }
 
@@ -300,8 +300,8 @@ impl Leader {
         self.invalidate_placement();
     }
 
-    pub(crate) fn reopen_pools(&mut self) {
-        self.placement.pools.clear();
+    pub(crate) fn reopen_pools(&mut self, digest: quorate_types::Digest) {
+        self.placement.pools.close_users_of(digest);
     }
 
     pub(crate) fn tick_pools(&mut self, cx: &Ctx<'_>) {

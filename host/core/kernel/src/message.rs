@@ -146,7 +146,7 @@ pub(crate) enum Message {
     /// The active or the candidate version of a policy changed.
     PolicyChanged(PolicyKind),
     /// The active policy's component is now available, and replaces the native fallback.
-    PolicyLoaded(PolicyKind),
+    PolicyLoaded(PolicyKind, quorate_types::Digest),
     /// The result of the read barrier that requests on swarms wait for.
     SwarmBarrier(OpResult),
     SwarmSteppedDown(OpResult),

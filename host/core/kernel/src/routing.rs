@@ -17,7 +17,7 @@ use quorate_policy::Snapshot;
 use quorate_types::replay::DetailedDecision;
 use quorate_types::routing::{AgentRouting, Metrics};
 use quorate_types::view::CallSpec;
-use quorate_types::{AgentId, CallId, Incarnation, NodeId, RequestError, Time};
+use quorate_types::{AgentId, CallId, Digest, Incarnation, NodeId, RequestError, Time};
 
 use self::details::Details;
 use crate::cluster::Cluster;
@@ -124,8 +124,8 @@ impl Routing {
         self.calls.set_scopes(cx.now.mono, scopes);
     }
 
-    pub(crate) fn reopen_pools(&mut self) {
-        self.calls.reopen();
+    pub(crate) fn reopen_pools(&mut self, digest: Digest) {
+        self.calls.reopen(digest);
     }
 
     pub(crate) fn latest_policy_state(&mut self, scope: ScopeId) -> Option<Snapshot> {

@@ -10,6 +10,8 @@ pub enum Delivery {
     Head(Box<ResponseHead>),
     /// A part of the reply.
     Chunk(Bytes),
+    /// A part of an HTTP response, with its offset. An empty one asks how much has been read.
+    Part(u64, Bytes),
     /// The end of the reply, with its total length in bytes.
     Done(u64),
     /// The agent has no capacity. The work did not start.

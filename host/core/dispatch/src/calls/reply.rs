@@ -18,6 +18,8 @@ const GAP: &str = "part of the reply was lost in transit";
 #[derive(Debug, Default)]
 pub(super) struct ReplyProgress {
     bytes: u64,
+    /// The part of `bytes` that the caller of an HTTP request has read.
+    read_bytes: u64,
     has_head: bool,
     /// The arrival of the first byte of an HTTP response's body.
     pub(super) first_byte_at: Option<Time>,
@@ -52,10 +54,18 @@ impl Calls {
         match response {
             Delivery::Head(head) if lacks_head => self.on_head(now, id, head, cx),
             Delivery::Head(_unexpected) => {}
-            Delivery::Chunk(_) | Delivery::Done(_) if lacks_head => {
-                self.lost(now, id, GAP.to_owned(), cx);
+            Delivery::Chunk(_) | Delivery::Part(..) | Delivery::Done(_) if lacks_head => {
+                self.cut(now, from, (id, attempt), cx);
             }
-            Delivery::Chunk(bytes) => {
+            // A client may stop reading at a mark in the body, so it gets nothing after a gap.
+            Delivery::Part(offset, _) if offset > call.reply.bytes => {
+                self.cut(now, from, (id, attempt), cx);
+            }
+            Delivery::Part(offset, bytes) if offset < call.reply.bytes || bytes.is_empty() => {
+                let read_bytes = call.reply.read_bytes;
+                self.on_read(id, read_bytes);
+            }
+            Delivery::Chunk(bytes) | Delivery::Part(_, bytes) => {
                 call.reply.bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
                 if call.reply.has_head {
                     call.reply.first_byte_at.get_or_insert(now);
@@ -103,6 +113,12 @@ impl Calls {
         }
     }
 
+    /// Fails an attempt that has lost a frame, and stops its agent.
+    fn cut(&mut self, now: Time, node: NodeId, (id, attempt): (CallId, u32), cx: &mut CallCtx<'_>) {
+        self.effects.push_back(CallEffect::Abandon { call: id, attempt, node });
+        self.lost(now, id, GAP.to_owned(), cx);
+    }
+
     fn on_head(&mut self, now: Time, id: CallId, head: Box<ResponseHead>, cx: &mut CallCtx<'_>) {
         let Some(call) = self.calls.get_mut(&id) else { return };
         let Some(attempt) = &mut call.current else { return };
@@ -129,9 +145,10 @@ impl Calls {
 
     /// Lets the agent send more, because the caller has read `bytes` of an HTTP response's body.
     pub fn on_read(&mut self, id: CallId, bytes: u64) {
-        if let Some(call) = self.calls.get(&id)
+        if let Some(call) = self.calls.get_mut(&id)
             && let Some(current) = &call.current
         {
+            call.reply.read_bytes = bytes;
             let node = current.target.node;
             let attempt = call.attempts;
             self.effects.push_back(CallEffect::Acknowledge { call: id, attempt, node, bytes });

@@ -117,6 +117,27 @@ impl Calls {
         self.failed(now, id, (Cause::Lost, error), cx);
     }
 
+    /// Ends a call whose deadline has passed.
+    pub(super) fn expire(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) {
+        // A long stream or a slow reader is not the agent's fault.
+        let is_flowing = self.calls.get(&id).is_some_and(|it| it.reply.first_byte_at.is_some());
+        let outcome = if is_flowing { Outcome::Unused } else { Outcome::Timeout };
+        let target = self.abandon(now, id, outcome);
+        let Some(call) = self.calls.get_mut(&id) else { return };
+
+        let mut reason = call.timeout_reason();
+        if let Some(target) = target {
+            if target.is_delayed || is_flowing {
+                cx.failures.in_scope(target.failure_scope).unused(now, target.agent, target.probe);
+            } else {
+                // No time is left for a retry, but the policy may eject an agent that hangs.
+                call.plan((now, id), target, Cause::Timeout, cx);
+            }
+            reason = call.in_doubt(reason);
+        }
+        self.finish(now, id, Err(RequestError::Timeout(reason)), cx);
+    }
+
     /// Ends the current attempt. The caller gets `error` unless the policy retries.
     pub(super) fn failed(
         &mut self,

@@ -25,10 +25,10 @@ const REFUSALS_MAX: usize = 128;
 /// The wait of a declined call doubles from `BUSY_WAIT` this often, to 320 ms.
 const DECLINE_DOUBLINGS_MAX: u32 = 6;
 /// An HTTP request has minutes for its response, but its client expects to hear early that it has
-/// not started: after this long without any agent, which covers a restart, and ...
+/// not started. It waits this long while there is no agent, which covers a restart.
 const HTTP_NO_AGENT_MAX: Duration = Duration::from_secs(3);
-/// ... after this long without one that takes it.
-const HTTP_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The longest wait of an HTTP request for an agent that takes it.
+pub const HTTP_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The priority that policies see for a call: the default of tasks.
 const PRIORITY: u8 = 5;
 
@@ -140,12 +140,12 @@ impl Calls {
     /// Routes the call again after `delay`, or ends an HTTP request that has waited too long.
     /// Returns false, because no attempt was sent.
     fn wait(&mut self, now: Time, id: CallId, delay: Duration, cx: &mut CallCtx<'_>) -> bool {
-        let is_overdue = |call: &&Box<Call>| {
+        let is_overdue = |call: &Call| {
             call.spec.http.is_some()
                 && (call.started_at + HTTP_WAIT_MAX <= now
                     || call.no_agents_since.is_some_and(|since| since + HTTP_NO_AGENT_MAX <= now))
         };
-        if let Some(call) = self.calls.get(&id).filter(is_overdue) {
+        if let Some(call) = self.calls.get(&id).filter(|call| is_overdue(call)) {
             let error = RequestError::Unavailable(call.wait_reason());
             self.abandon(now, id, Outcome::Timeout);
             self.finish(now, id, Err(error), cx);

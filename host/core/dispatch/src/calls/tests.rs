@@ -5,6 +5,7 @@ mod retries;
 mod scale;
 
 use bytes::Bytes;
+use quorate_types::passthrough::{Passthrough, RequestHead, ResponseHead};
 use quorate_types::{CapabilitySet, Digest, LoadSample, TraceId};
 
 use self::scale::Metered;
@@ -257,7 +258,7 @@ fn calls_with_same_key_or_trace_stick_to_one_agent() {
     let (_calls, mut registry) = calls();
     let entry = registry.get(AgentId(1)).expect("registered").clone();
     let of = |agent: u64| {
-        let candidate = Candidate { agent: AgentId(agent), ..entry.candidate.clone() };
+        let candidate = Candidate::plain(agent);
         (AgentId(agent), Entry { candidate, ..entry.clone() })
     };
     registry.set((1..=8).map(of).collect());
@@ -351,4 +352,40 @@ fn round_robin_rotates_when_every_call_sees_a_new_load_sample() {
         next_agents(&mut calls, &registry, NOW, 1)
     };
     assert_eq!((1..=6).flat_map(route).collect::<Vec<_>>(), [1, 2, 1, 2, 1, 2]);
+}
+
+fn start_http(calls: &mut Calls, cx: &mut CallCtx<'_>) {
+    let head = RequestHead::new("POST".to_owned(), String::new(), None, Vec::new());
+    let http = Some(Box::new(Passthrough { head, blob: None }));
+    calls.start(NOW, CALL, CallSpec { http, ..spec(false) }, cx);
+    let head = Delivery::Head(Box::new(ResponseHead::new(200, Vec::new())));
+    for delivery in [head, Delivery::Part(0, "abc".into())] {
+        calls.deliver(NOW, FIRST, (CALL, 1), delivery, cx);
+    }
+    assert_eq!(effects(calls).0.len(), 2);
+}
+
+#[test]
+fn http_response_ends_at_its_first_gap_and_repeats_a_lost_acknowledgement() {
+    let ((mut calls, registry), mut failures) = (calls(), handler());
+    let cx = &mut ctx(&registry, &NativeSource, &mut failures);
+    start_http(&mut calls, cx);
+    calls.on_read(CALL, 2);
+    calls.poll_effect();
+    calls.deliver(NOW, FIRST, (CALL, 1), Delivery::Part(3, Bytes::new()), cx);
+    assert!(matches!(calls.poll_effect(), Some(CallEffect::Acknowledge { bytes: 2, .. })));
+
+    calls.deliver(NOW, FIRST, (CALL, 1), Delivery::Part(5, "[DONE]".into()), cx);
+    assert!(matches!(calls.poll_effect(), Some(CallEffect::Abandon { .. })));
+    assert!(matches!(effects(&mut calls).0[..], [Err(RequestError::Unavailable(_))]));
+}
+
+#[test]
+fn stream_that_outlasts_its_deadline_is_no_failure_of_the_agent() {
+    let ((mut calls, registry), mut failures) = (calls(), handler());
+    let cx = &mut ctx(&registry, &NativeSource, &mut failures);
+    start_http(&mut calls, cx);
+    calls.tick(NOW + Duration::from_secs(2), cx);
+    assert!(matches!(effects(&mut calls).0[..], [Err(RequestError::Timeout(_))]));
+    assert_eq!(failures.counts().decisions, 0);
 }

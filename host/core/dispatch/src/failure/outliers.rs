@@ -32,6 +32,20 @@ pub(super) struct Outliers {
 }
 
 impl Outliers {
+    /// Copies the open breakers and the isolations. A probe's result would not reach the copy.
+    pub(super) fn inherited(&self, now: Time) -> Self {
+        let mut copy = Self {
+            agents: self.agents.clone(),
+            nodes: self.nodes.clone(),
+            ejected_by: self.ejected_by.clone(),
+            isolated_by: self.isolated_by.clone(),
+            ..Self::default()
+        };
+        copy.release(|agent, _epoch| agent.is_some_and(|agent| self.is_probing(now, agent)));
+        copy.events.clear();
+        copy
+    }
+
     /// Ejects, isolates and promotes as `decision` says. Removes from it what had no effect, and
     /// returns the reason if a guard rail was the cause.
     pub(super) fn enforce(

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_types::{AgentId, NodeId, Requirements, Time};
+use quorate_types::{AgentId, AgentSpec, Digest, Requirements, Time};
 
 use super::{FailureControl, FailureCounts, FailureEvent};
 use crate::policy_loader::PolicySource;
@@ -73,8 +73,13 @@ impl Failures {
             return;
         }
 
+        // Otherwise even a shadow would return work to the agents that are ejected now.
+        let ejections = self.cluster().outliers.inherited(now);
         let update = |ScopedVersions { versions, .. }: &ScopedVersions, control: Option<_>| {
-            let open = || FailureControl::new(versions.active.clone(), seed, source);
+            let open = || FailureControl {
+                outliers: ejections.inherited(now),
+                ..FailureControl::new(versions.active.clone(), seed, source)
+            };
             let mut control = control.unwrap_or_else(open);
             control.set_versions(now, versions, source);
             control
@@ -91,14 +96,25 @@ impl Failures {
         self.scopes = scopes.clone();
     }
 
-    /// Reopens the active versions, because a component has arrived to replace its fallback.
-    pub fn reopen(&mut self, now: Time, source: &dyn PolicySource) {
-        self.controls.values_mut().for_each(|control| control.reopen(now, source));
+    /// Reopens the active versions of a component that has arrived to replace its fallback.
+    pub fn reopen(&mut self, now: Time, digest: Digest, source: &dyn PolicySource) {
+        let users = self.controls.values_mut().filter(|it| it.active().digest == digest);
+        users.for_each(|control| control.reopen(now, source));
     }
 
-    /// Calls [`FailureControl::retain_agents`] in every scope.
-    pub fn retain_agents(&mut self, now: Time, is_present: impl Fn(AgentId) -> bool) {
-        self.controls.values_mut().for_each(|control| control.retain_agents(now, &is_present));
+    /// Closes the half-open breakers that would never get a probe, because the agent is gone or
+    /// another scope has all of its work. `active` looks up an agent that is not gone.
+    pub fn retain_agents<'a>(
+        &mut self,
+        now: Time,
+        active: impl Fn(AgentId) -> Option<&'a AgentSpec>,
+    ) {
+        let ids = self.scopes.iter().map(|scope| scope.id);
+        for id in ids.chain([ScopeId::CLUSTER]) {
+            let serves = |spec| self.scopes.serving(spec).any(|scope| scope == id);
+            let is_present = |agent| active(agent).is_some_and(serves);
+            self.controls.get_or_cluster(id).retain_agents(now, is_present);
+        }
     }
 
     /// A number that increases whenever the excluded agents of any pool may change.
@@ -111,9 +127,10 @@ impl Failures {
         self.controls.values().any(|control| control.restricts() && control.is_probing(now, agent))
     }
 
-    /// Whether any scope keeps work from the agent.
-    pub fn is_ejected(&self, now: Time, agent: AgentId, node: NodeId) -> bool {
-        self.controls.values().any(|control| control.is_ejected(now, agent, node))
+    /// Whether one of the agent's scopes keeps work from it.
+    pub fn is_ejected(&self, now: Time, agent: AgentId, spec: &AgentSpec) -> bool {
+        let mut controls = self.scopes.serving(spec).filter_map(|scope| self.get(scope));
+        controls.any(|control| control.is_ejected(now, agent, spec.node))
     }
 
     /// The agents whose breaker is open or half-open. An agent appears once for each such scope.

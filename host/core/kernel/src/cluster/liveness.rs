@@ -214,9 +214,14 @@ impl Cluster {
         }));
     }
 
-    /// Whether this node or a live peer keeps work from an agent that is attached to `node`.
-    pub(crate) fn is_ejected(&self, cx: &Ctx<'_>, agent: AgentId, node: NodeId) -> bool {
-        cx.failures.is_ejected(cx.now.mono, agent, node) || self.gossip.is_ejected(agent)
+    /// Whether this node or a live peer keeps work from an agent.
+    pub(crate) fn is_ejected(
+        &self,
+        cx: &Ctx<'_>,
+        agent: AgentId,
+        spec: &quorate_types::AgentSpec,
+    ) -> bool {
+        cx.failures.is_ejected(cx.now.mono, agent, spec) || self.gossip.is_ejected(agent)
     }
 
     pub(super) fn publish_weight(&mut self, cx: &mut Ctx<'_>, agent: AgentId, weight: u32) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_dispatch::{CallEffect, FailureEvent, ScopeId};
-use quorate_ledger::{Agent, FEATURE_LEVEL_BLOBS, FEATURE_LEVEL_ROUTING, ShardCommand};
+use quorate_ledger::{FEATURE_LEVEL_BLOBS, FEATURE_LEVEL_ROUTING, ShardCommand};
 use quorate_types::policy_slot::PolicyKind;
 use quorate_types::view::{CallSpec, NodeView};
 use quorate_types::{CallId, Digest, GroupId, Lane, NodeId, Reply, Request};
@@ -68,13 +68,16 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
             s.routing.set_versions(cx, s.plugins.versions(kind), scopes);
             s.leader.set_versions(cx, s.plugins.versions(kind), scopes);
         }
-        Message::PolicyChanged(PolicyKind::Failure) => s.plugins.switch_failure_policy(cx),
-        Message::PolicyLoaded(PolicyKind::Failure) => {
-            cx.failures.reopen(cx.now.mono, &*cx.state.source);
+        Message::PolicyChanged(PolicyKind::Failure) => {
+            s.plugins.switch_failure_policy(cx);
+            forget_departed_agents(cx);
         }
-        Message::PolicyLoaded(PolicyKind::Balancer) => {
-            s.routing.reopen_pools();
-            s.leader.reopen_pools();
+        Message::PolicyLoaded(PolicyKind::Failure, digest) => {
+            cx.failures.reopen(cx.now.mono, digest, &*cx.state.source);
+        }
+        Message::PolicyLoaded(PolicyKind::Balancer, digest) => {
+            s.routing.reopen_pools(digest);
+            s.leader.reopen_pools(digest);
         }
         Message::SwarmBarrier(result) => s.swarms.on_barrier(cx, &s.cluster, &result),
         // If this has failed, the worker's silence moves its leadership a few seconds later.
@@ -184,8 +187,8 @@ pub(super) fn on_failure_event(s: &mut Subsystems, cx: &mut Ctx<'_>, event: &Fai
 }
 
 pub(super) fn forget_departed_agents(cx: &mut Ctx<'_>) {
-    let is_present = |agent| cx.view.agent(agent).is_some_and(Agent::is_active);
-    cx.failures.retain_agents(cx.now.mono, is_present);
+    let active = |agent| cx.view.agent(agent).filter(|agent| agent.is_active());
+    cx.failures.retain_agents(cx.now.mono, |agent| active(agent).map(|agent| &agent.spec));
 }
 
 fn node_status(s: &Subsystems, cx: &Ctx<'_>) -> NodeView {

@@ -193,7 +193,10 @@ impl LedGroup {
             return;
         }
         let Some(shard) = cx.view.group(group) else { return };
-        let Some(command) = self.adoptions.poll(cx.view.system(), shard).into_iter().next() else {
+        // No task is placed while the scopes differ, so they must not wait for a stream of agents.
+        let commands = self.adoptions.poll(cx.view.system(), shard).into_iter();
+        let first = commands.min_by_key(|it| !matches!(it, ShardCommand::AdoptScopes { .. }));
+        let Some(command) = first else {
             self.adoption_stale = false;
             return;
         };

@@ -51,7 +51,6 @@ struct Pick {
 }
 
 /// The policy's answer for one task.
-#[expect(clippy::large_enum_variant, reason = "a box would cost each task an allocation")]
 pub(super) enum Answer {
     Agent(Choice),
     /// The policy wants none of the agents for this task.
@@ -158,6 +157,11 @@ impl Placement {
         pool.expect(tasks);
         pool.retain_agents(|agent, _open| cx.view.agent(agent).is_some());
         id
+    }
+
+    /// Whether a pool's policy is one that can decline a task.
+    pub(super) fn may_decline(&mut self, id: PoolId) -> bool {
+        self.pools.of(id).is_some_and(|pool| pool.selective_epoch(&WorkItem::default()).is_some())
     }
 
     /// Asks the policy for one of the agents last shown, which must still be one that `fits`.

@@ -35,6 +35,8 @@ pub(super) const ASSIGN_BATCH: usize = 256;
 const IN_FLIGHT_MAX: usize = 1024;
 /// Tasks that wait for a particular agent, which a round looks past in one queue.
 const SELECTIVE_MAX: usize = 64;
+/// Declined tasks that a round looks past in one queue. Further ones hold up the tasks behind them.
+const DECLINED_MAX: usize = 4096;
 /// A retry waits this long for a busy agent before it returns to the one that just failed.
 const AVOID_MAX: Duration = Duration::from_secs(2);
 /// The interval between rounds that look for the end of a suspected task's isolation.
@@ -66,6 +68,8 @@ struct Queue<'a> {
     is_partial: bool,
     tasks: VecDeque<ReadyTask>,
     placed: usize,
+    /// Whether the policy has declined these agents for a task.
+    was_declined: bool,
 }
 
 /// The table that the policy was last shown.
@@ -153,7 +157,7 @@ impl<'a> Round<'a> {
                 || if is_own {
                     self.place(cx, routing, at, &task)
                 } else {
-                    self.pass(cx, at, &task)
+                    self.pass(cx, routing, at, &task)
                 };
             match head(at, &self.queues[at]).filter(|_head| goes_on) {
                 Some(next) => heads.push(next),
@@ -162,9 +166,13 @@ impl<'a> Round<'a> {
                 None => own_left -= usize::from(is_own),
             }
         }
-        for queue in self.queues.iter().filter(|queue| queue.is_partial && queue.placed > 0) {
-            let next = queue.agents[queue.placed.min(queue.agents.len() - 1)];
-            self.placement.vacancies.slide(queue.kind, next);
+        for queue in self.queues.iter().filter(|queue| queue.is_partial) {
+            // The policy may want an agent beyond the window.
+            let step = if queue.was_declined { usize::MAX } else { queue.placed };
+            if step > 0 {
+                let next = queue.agents[step.min(queue.agents.len() - 1)];
+                self.placement.vacancies.slide(queue.kind, next);
+            }
         }
         if self.found.has_isolation {
             self.turns.wake_after(cx.now.mono, ISOLATION_CHECK);
@@ -263,12 +271,24 @@ impl<'a> Round<'a> {
             return;
         }
         let mut plain = (self.found.free(&agents) + more).min(ASSIGN_BATCH);
-        let (mut selective, mut tasks) = (SELECTIVE_MAX, VecDeque::new());
+        let (mut selective, mut declined, mut tasks) = (SELECTIVE_MAX, 0, VecDeque::new());
         let (none, now) = (Claims::default(), cx.ledger_time(shard.group()));
         let claims = self.claims.get(&shard.group()).unwrap_or(&none);
         let ready = cx.view.ready_in(shard, (kind.wanted, kind.queue), claims, now);
         for task in ready.filter(|task| !self.placement.is_in_flight(task.id)) {
-            if self.turns.is_resting(cx.now.mono, task.id) {
+            // A declined task will probably take no slot, so it does not count against them.
+            if self.turns.was_declined(task.id) {
+                if !self.turns.is_resting(cx.now.mono, task.id) {
+                    if tasks.len() < ASSIGN_BATCH {
+                        tasks.push_back(task);
+                    } else {
+                        self.turns.wake_after(cx.now.mono, Duration::ZERO);
+                    }
+                }
+                declined += 1;
+                if declined == DECLINED_MAX {
+                    break;
+                }
                 continue;
             }
             let is_selective = (task.alone || task.avoid.is_some()) && selective > 0;
@@ -284,7 +304,16 @@ impl<'a> Round<'a> {
         }
         if !tasks.is_empty() {
             let is_own = self.own.contains(&shard.group());
-            self.queues.push(Queue { shard, is_own, kind, agents, is_partial, tasks, placed: 0 });
+            self.queues.push(Queue {
+                shard,
+                is_own,
+                kind,
+                agents,
+                is_partial,
+                tasks,
+                placed: 0,
+                was_declined: false,
+            });
         }
     }
 
@@ -333,9 +362,19 @@ impl<'a> Round<'a> {
     }
 
     /// Leaves a slot to a task of another leader. Returns whether its queue still matters.
-    fn pass(&mut self, cx: &Ctx<'_>, at: usize, task: &ReadyTask) -> bool {
+    fn pass(&mut self, cx: &Ctx<'_>, routing: &Routing, at: usize, task: &ReadyTask) -> bool {
         let (now, mut emptiest) = (cx.now.mono, None);
-        for id in self.select(cx, at, task) {
+        let agents = self.select(cx, at, task);
+        if self.turns.is_overdue(now, task.id) {
+            // Only the task's own leader hears the policy decline it.
+            self.show(cx, routing, at, task, &agents);
+            if self.shown.take().is_some_and(|shown| self.placement.may_decline(shown.pool)) {
+                self.turns.on_declined(now, task.id);
+                return true;
+            }
+        }
+
+        for id in agents {
             let Some(one) = self.found.capacities.get_mut(&id).filter(|one| one.free > 0) else {
                 continue;
             };
@@ -353,6 +392,7 @@ impl<'a> Round<'a> {
             Some(one) => one.free = if task.alone { 0 } else { one.free - 1 },
             None => return (task.alone || task.avoid.is_some()) && self.has_free_slot(at),
         }
+        self.turns.on_passed(now, task.id);
         true
     }
 
@@ -385,7 +425,11 @@ impl<'a> Round<'a> {
 
         let (mut choice, shown) = match (answer, &mut self.shown) {
             (Answer::Agent(choice), Some(shown)) => (choice, shown),
-            (Answer::Declined, _) => return self.turns.on_declined(cx.now.mono, task.id),
+            (Answer::Declined, _) => {
+                self.turns.on_declined(cx.now.mono, task.id);
+                self.queues[at].was_declined = true;
+                return true;
+            }
             (Answer::Agent(_) | Answer::Unfit, _) => return is_selective && self.has_free_slot(at),
         };
         choice.candidates = shown.open;

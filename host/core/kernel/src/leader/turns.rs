@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_types::time::micros;
 use quorate_types::{AgentId, TaskId, Time};
 
 /// An agent is left to another leader for at most this long without getting a lease from it. That
@@ -19,8 +20,6 @@ const WAKE_DELAY_MIN: Duration = Duration::from_millis(1);
 /// The first and the longest rest of a task for which the policy has declined every agent.
 const REST_MIN: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_secs(1);
-/// Declined tasks that a round looks past. Further ones hold up the tasks behind them.
-const DECLINED_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct Turns {
@@ -35,6 +34,8 @@ pub(super) struct Turns {
     selective: BTreeMap<TaskId, Time>,
     /// Declined tasks, with the end and the length of their latest rest.
     declined: BTreeMap<TaskId, (Time, Duration)>,
+    /// Ready tasks of other leaders, and the time at which a slot was first left to each.
+    passed: BTreeMap<TaskId, Time>,
 }
 
 impl Turns {
@@ -113,19 +114,26 @@ impl Turns {
         now < until
     }
 
-    /// Lets a declined task rest, so that the tasks behind it get their turn. Returns whether they do.
-    pub(super) fn on_declined(&mut self, now: Time, task: TaskId) -> bool {
-        let before = self.declined.get(&task).map(|(_until, rest)| *rest);
-        if before.is_none() && self.declined.len() >= DECLINED_MAX {
-            self.wake_after(now, REST_MAX);
-            return false;
-        }
+    /// Notes that a slot was left to a task of another leader.
+    pub(super) fn on_passed(&mut self, now: Time, task: TaskId) {
+        self.passed.entry(task).or_insert(now);
+    }
 
+    /// Whether a task of another leader should long have taken the slot that was left to it.
+    pub(super) fn is_overdue(&self, now: Time, task: TaskId) -> bool {
+        self.passed.get(&task).is_some_and(|since| *since + WITHHOLD_MAX <= now)
+    }
+
+    /// Lets a declined task rest, so that the tasks behind it get their turn.
+    pub(super) fn on_declined(&mut self, now: Time, task: TaskId) {
+        let before = self.declined.get(&task).map(|(_until, rest)| *rest);
         let rest = before.map_or(REST_MIN, |rest| (2 * rest).min(REST_MAX));
-        self.declined.insert(task, (now + rest, rest));
-        // This round has read only as many tasks as there are free slots.
-        self.wake_after(now, Duration::ZERO);
-        true
+        // Rests of one length end together, so that they share their rounds.
+        let until = Time((now.0 / micros(rest) + 1) * micros(rest));
+        self.declined.insert(task, (until, rest));
+
+        // A round reads only as many new tasks as there are free slots, and this one took none.
+        self.wake_after(now, if before.is_none() { Duration::ZERO } else { until.since(now) });
     }
 
     /// Whether a declined task is not due to be offered to the policy again.
@@ -141,12 +149,14 @@ impl Turns {
 
     pub(super) fn on_task_event(&mut self, task: TaskId) {
         self.declined.remove(&task);
+        self.passed.remove(&task);
         self.selective.remove(&task);
     }
 
     /// Forgets tasks that stopped waiting without an event, in a snapshot.
     pub(super) fn retain_tasks(&mut self, is_waiting: impl Fn(TaskId) -> bool) {
         self.selective.retain(|task, _since| is_waiting(*task));
+        self.passed.retain(|task, _since| is_waiting(*task));
         self.declined.retain(|task, _rest| is_waiting(*task));
     }
 }

@@ -123,8 +123,9 @@ impl Plugins {
             return cx.reject(id, error);
         }
         // Every member compiles and caches each component. More activations than the cache holds
-        // could evict one that was just activated.
-        if self.activations.in_flight.len() >= PREPARED_CACHE_SIZE {
+        // could evict one that was just activated. The last place is not for a namespace to take.
+        let reserved = usize::from(is_scoped(&spec.slot));
+        if self.activations.in_flight.len() + reserved >= PREPARED_CACHE_SIZE {
             let what = "the queue of plugin activations".to_owned();
             return cx.reject(id, RequestError::Busy { what, retry_after_ms: 500 });
         }

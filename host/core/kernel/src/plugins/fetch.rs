@@ -153,7 +153,7 @@ impl Plugins {
         fetch.caught_up |= !matches!(result, Err(PreparationError::Absent(_)));
         let Err(error) = result else {
             (fetch.active_retry, fetch.active_error) = (None, None);
-            return cx.post(Message::PolicyLoaded(slot.kind));
+            return cx.post(Message::PolicyLoaded(slot.kind, digest));
         };
         let is_new = fetch.active_error.replace(error.to_string()) != fetch.active_error;
         let doubled = fetch.active_retry.map(|(_at, backoff)| backoff * 2);

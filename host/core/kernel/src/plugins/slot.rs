@@ -102,6 +102,8 @@ pub(super) fn sample_state(
 ) -> Option<Snapshot> {
     match slot.kind {
         PolicyKind::Balancer => routing.latest_policy_state(slot.scope),
+        // A scope's first version must not read the state of the cluster's policy.
+        PolicyKind::Failure if cx.failures.get(slot.scope).is_none() => None,
         PolicyKind::Failure => cx.failures.in_scope(slot.scope).save(cx.now.mono),
     }
 }

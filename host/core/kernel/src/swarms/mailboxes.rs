@@ -292,7 +292,9 @@ impl Mailboxes {
                 return;
             }
             (CallUpdate::Delayed, _) => unreachable!("only a routed call is reported as delayed"),
-            (CallUpdate::Head(_), _) => unreachable!("a message is never an HTTP request"),
+            (CallUpdate::Head(_) | CallUpdate::Part(..), _) => {
+                unreachable!("a message is never an HTTP request")
+            }
             (CallUpdate::Failed(message) | CallUpdate::Faulted { message, .. }, _) => {
                 MemberOutcome::Failed(message)
             }

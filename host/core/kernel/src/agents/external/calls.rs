@@ -298,8 +298,12 @@ impl WorkerCalls {
     pub(super) fn on_pull(&mut self, cx: &mut Ctx<'_>, from: NodeId, pull: Pull) {
         let (now, Pull { poll, worker, confirm, .. }) = (cx.now.mono, &pull);
         let (poll, worker, confirm) = (*poll, *worker, *confirm);
+        let is_this = |(node, known, _): &(NodeId, Pull, Time)| (*node, known.poll) == (from, poll);
+        if !self.inbox(now, worker).pulls.iter().any(is_this) {
+            self.note_unlisted(now, &pull);
+        }
         let inbox = self.inbox(now, worker);
-        inbox.pulls.retain(|(node, known, _)| (*node, known.poll) != (from, poll));
+        inbox.pulls.retain(|known| !is_this(known));
         inbox.pulls.push_back((from, pull, now + 3 * PULL_INTERVAL));
         inbox.active_at = now;
         let at = inbox.pulls.len() - 1;
@@ -342,6 +346,7 @@ impl WorkerCalls {
             {
                 inbox.running.remove(&id.nonce);
                 inbox.queued.push_front(id.nonce);
+                call.flow.unlisted_since = None;
                 returned = Some(call.worker);
             }
             for (worker, inbox) in self.inboxes.range_mut(incarnations_of(id.agent)) {

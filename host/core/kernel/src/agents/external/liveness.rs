@@ -311,7 +311,8 @@ impl Liveness {
         };
         if detail.status == AgentStatus::Up && is_suspect {
             detail.status = AgentStatus::Suspect;
-        } else if detail.status == AgentStatus::Up && cluster.is_ejected(cx, id, node) {
+        } else if detail.status == AgentStatus::Up && cluster.is_ejected(cx, id, &detail.agent.spec)
+        {
             detail.status = AgentStatus::Ejected;
         }
     }

@@ -25,6 +25,7 @@ pub(super) struct RunningTask {
 }
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "every task reaches the large one")]
 pub(super) enum Phase {
     /// Queued or running at the agent. The timer is the run timeout.
     Active,

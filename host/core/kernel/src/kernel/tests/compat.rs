@@ -851,6 +851,7 @@ fn call_frames_match_frozen_samples() {
         "response" => Update { call, attempt, update: CallUpdate::Done(0) },
     );
     let responses = variants!(CallUpdate;
+        "part" => Part(7, "hello".into()),
         "head" => Head(Box::new(response_head())),
         "chunk" => Chunk("hello".into()),
         "done" => Done(5),

@@ -11,7 +11,7 @@ use quorate_types::rng::Rng;
 use quorate_types::worker::{OutputPart, WorkerCallId};
 use quorate_types::{Payload, Reply, RequestError};
 
-use super::{Call, Liveness, Worker, WorkerCalls, has_ended, is_one_way};
+use super::{Call, Liveness, ResponseFlow, Worker, WorkerCalls, has_ended, is_one_way};
 use crate::agents::REDELIVERY_DELAY_MIN;
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
@@ -33,11 +33,14 @@ impl Call {
         // An ordinary reply to an HTTP request is a success without headers.
         self.send_head(cx, || ResponseHead::new(200, Vec::new()));
         if !chunk.is_empty() {
+            let offset = self.sent_bytes;
+            self.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
             if self.flow.has_head {
                 self.flow.first_byte_at.get_or_insert(cx.now.mono);
+                self.key.send(cx, CallUpdate::Part(offset, chunk));
+            } else {
+                self.key.send(cx, CallUpdate::Chunk(chunk));
             }
-            self.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
-            self.key.send(cx, CallUpdate::Chunk(chunk));
         }
     }
 }
@@ -152,6 +155,7 @@ impl WorkerCalls {
                 // The delay is not part of the worker's latency.
                 received_at: until,
                 deferrals: call.deferrals.saturating_add(1),
+                flow: ResponseFlow::default(),
                 ..call
             };
             let nonce = self.insert(rng, call);

@@ -3,14 +3,15 @@
 //! A part is passed on at once. If the worker is then more than a window ahead of the caller, the
 //! answer to its report is held back until the caller has caught up.
 
+use bytes::Bytes;
 use quorate_types::passthrough::{ResponseHead, WINDOW_BYTES};
-use quorate_types::worker::{OutputPart, WorkerCallId};
+use quorate_types::worker::{EXCHANGE_ITEMS_MAX, OutputPart, WorkerCallId};
 use quorate_types::{Reply, RequestError, Time};
 
 use super::{Call, Worker, WorkerCalls};
 use crate::agents::calls::CallKey;
 use crate::context::Ctx;
-use crate::frame::CallUpdate;
+use crate::frame::{CallUpdate, Pull};
 use crate::message::PendingId;
 
 /// The progress of an HTTP response.
@@ -19,6 +20,8 @@ pub(super) struct ResponseFlow {
     pub(super) has_head: bool,
     pub(super) is_server_error: bool,
     pub(super) first_byte_at: Option<Time>,
+    /// The time since which the worker's polls have not listed the request as running.
+    pub(super) unlisted_since: Option<Time>,
     /// The bytes that the caller has read.
     read_bytes: u64,
     /// The report that waits for the caller.
@@ -75,8 +78,12 @@ impl WorkerCalls {
             let reason = format!("call {id} is not an HTTP request; send a reply instead");
             return Err(RequestError::Invalid(reason));
         }
-        if call.is_ahead() && part.end() > call.sent_bytes {
-            return Err(too_far_ahead());
+        if call.is_ahead() {
+            // The worker has waited in vain, perhaps because a frame was lost in either direction.
+            call.key.send(cx, CallUpdate::Part(call.sent_bytes, Bytes::new()));
+            if part.end() > call.sent_bytes {
+                return Err(too_far_ahead());
+            }
         }
         match head {
             Some(head) => call.send_head(cx, || head),
@@ -97,6 +104,25 @@ impl WorkerCalls {
             None => cx.reply(report, Reply::Done),
         }
         Ok(worker)
+    }
+
+    /// Notes which of its HTTP requests a worker's new poll does not list. They were probably lost
+    /// with the response to an earlier poll.
+    pub(super) fn note_unlisted(&mut self, now: Time, pull: &Pull) {
+        let Some(inbox) = self.inboxes.get(&pull.worker) else { return };
+        if pull.running.len() >= EXCHANGE_ITEMS_MAX {
+            return;
+        }
+        for nonce in &inbox.running {
+            if let Some(call) = self.table.get_mut(nonce)
+                && call.spec.http.is_some()
+                && !call.has_begun()
+            {
+                let is_listed = pull.running.iter().any(|id| id.nonce == *nonce);
+                let since = call.flow.unlisted_since.unwrap_or(now);
+                call.flow.unlisted_since = (!is_listed).then_some(since);
+            }
+        }
     }
 
     pub(in crate::agents::external) fn on_response_read(

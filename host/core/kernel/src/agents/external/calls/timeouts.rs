@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_dispatch::HTTP_WAIT_MAX;
 use quorate_types::Time;
 use quorate_types::view::CallSpec;
 
@@ -12,6 +13,8 @@ use crate::frame::CallUpdate;
 use crate::message::ToAgents;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// An HTTP request that its worker's polls have not listed for this long never reached the worker.
+const UNLISTED_MAX: Duration = Duration::from_secs(5);
 
 impl WorkerCalls {
     /// Refuses a queued call that its worker would not finish in time.
@@ -101,12 +104,20 @@ impl WorkerCalls {
         let can_move = || has_other_agents(cx, liveness, call.key, call.worker, &call.spec, 1);
         let is_down = cx.view.agent(agent).is_some_and(|record| record.down.is_some());
         let is_silent = is_down || liveness.is_suspect(agent);
+        let waited = || {
+            Duration::from_millis(call.spec.deadline_ms).saturating_sub(call.deadline.since(now))
+        };
+        let is_unlisted = call.flow.unlisted_since.is_some_and(|since| since + UNLISTED_MAX <= now);
         match (call.taken_by, has_ended(cx, call.worker)) {
             (None, true) => Some(CallUpdate::Unknown),
             (Some(_), true) => Some(lost("was removed or replaced")),
             // A deferred call first waits out its delay.
             (None, false) if call.key.is_routed() && liveness.is_paused(call.worker) => {
                 (call.received_at <= now).then_some(CallUpdate::Busy)
+            }
+            // The router ends an HTTP request that no agent takes, long before its deadline.
+            (None, false) if call.spec.http.is_some() && (is_down || waited() >= HTTP_WAIT_MAX) => {
+                Some(CallUpdate::Busy)
             }
             (None, false) => {
                 let is_absent = self.inboxes.get(&call.worker)?.is_absent(now);
@@ -119,6 +130,10 @@ impl WorkerCalls {
             (Some(_), false) if is_down && call.spec.http.is_some() => {
                 Some(lost("stopped responding"))
             }
+            (Some(_), false) if is_unlisted => Some(CallUpdate::Faulted {
+                message: format!("worker {agent} does not list the request, which may have run"),
+                crashed: false,
+            }),
             (Some(_), false) => (is_silent && call.spec.idempotent && can_move())
                 .then(|| lost("stopped responding")),
         }
