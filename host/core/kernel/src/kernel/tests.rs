@@ -26,6 +26,7 @@ mod lifecycle;
 mod live_output;
 mod liveness;
 mod membership;
+mod passthrough;
 mod priority;
 mod queues;
 mod recovery;
@@ -33,7 +34,9 @@ mod registration;
 mod registry;
 mod retries;
 mod rollout;
+mod routing_inputs;
 mod schedules;
+mod scopes;
 mod secrets;
 mod shards;
 mod swarms;
@@ -412,6 +415,16 @@ impl Harness {
     fn response(&mut self, id: ApiRequestId) -> Option<Result<Reply, RequestError>> {
         let at = self.responses.iter().position(|(other, _)| *other == id)?;
         Some(self.responses.remove(at).1)
+    }
+
+    /// Advances the clock until a request is answered, which its timeout ensures.
+    fn await_reply(&mut self, id: ApiRequestId) -> Reply {
+        loop {
+            match self.response(id) {
+                Some(reply) => return reply.expect("not refused"),
+                None => self.advance(Duration::from_millis(10)),
+            }
+        }
     }
 
     fn reply(&mut self, request: Request) -> Reply {

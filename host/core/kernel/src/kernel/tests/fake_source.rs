@@ -6,10 +6,11 @@ use quorate_dispatch::{GuardedFailure, GuardedPolicy, PolicyRef, PolicySource};
 use quorate_policy::failure::{Action, Failure, FailurePolicy, HeartbeatStats, Successes};
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 
+use super::routing_inputs::ShortQueue;
 use super::*;
 
 /// Native policies, of which `bad` always falls back, `absent` is never loaded, and `quitter` never
-/// retries.
+/// retries. `short-queue` is [`ShortQueue`].
 #[derive(Default)]
 pub(super) struct FakeSource {
     /// Whether no component is ever loaded.
@@ -41,6 +42,9 @@ impl Harness {
 
 impl PolicySource for FakeSource {
     fn open(&self, of: &PolicyRef, seed: u64, state: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
+        if of.name == "short-queue" {
+            return Box::new(ShortQueue::new());
+        }
         let mut native = if self.rotates {
             NativeSource.open(&named("round-robin", ""), seed, None)
         } else {

@@ -4,6 +4,7 @@ use quorate_signing::council::{Certificate, Signed, Signer, Statement, Step};
 use quorate_signing::decision::{Batch, Decision};
 use quorate_signing::members::{Change, Genesis, Members, Reconfiguration};
 use quorate_types::council::{ApplyDecision, PolicyPin};
+use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
 use quorate_types::kv::Value;
 use quorate_types::plugin::RegistryChange;
 use quorate_types::rollout::{Plan, Stage};
@@ -251,4 +252,28 @@ fn council_pins_the_failure_slot() {
     assert_eq!(fixture.world.outcome(SystemCommand::RevertPolicy(revert)), Outcome::Done);
     let restored = fixture.world.ledger.policy(SLOT_FAILURE).expect("a policy");
     assert_eq!(restored.name, "standard", "the previous policy is not the pinned one");
+}
+
+#[test]
+fn pin_covers_every_scope() {
+    const SCOPED: &str = "balancer/capability=llm";
+
+    let mut fixture = Fixture { world: world_at(FEATURE_LEVEL_ROUTING), ..Fixture::open() };
+    let offer = |name| {
+        let activate = Activate { slot: SCOPED.to_owned(), ..component(name) };
+        let plan = Plan { soak_ms: 0, ..Plan::default() };
+        SystemCommand::OfferPolicy(Offer { activate, plan, origin: None })
+    };
+    let digest = |fixture: &Fixture| fixture.world.ledger.policy(SCOPED).map(|it| it.digest);
+    assert!(!is_denied(&fixture.world.outcome(offer("before"))));
+    assert_eq!(digest(&fixture), Some(component("before").digest));
+
+    fixture.decide(&takes(Some("one")));
+    assert_eq!(digest(&fixture), Some(Digest::default()), "the scope inherits again");
+    assert!(is_denied(&fixture.world.outcome(offer("two"))));
+    assert!(!is_denied(&fixture.world.outcome(offer("one"))));
+
+    let ledger = &fixture.world.ledger;
+    let restored = Ledger::restore(Ledger::new(&Faults::none()), &ledger.snapshot());
+    assert_eq!(restored.expect("a valid snapshot").digest(), ledger.recompute_digest());
 }
