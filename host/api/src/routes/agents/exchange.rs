@@ -59,10 +59,17 @@ pub(crate) struct Outcome {
 }
 
 /// The native stream has the released shape.
-impl From<Outcome> for Exchanged {
-    fn from(Outcome { results, replies, work }: Outcome) -> Self {
+impl TryFrom<Outcome> for Exchanged {
+    type Error = RequestError;
+
+    fn try_from(Outcome { results, replies, work }: Outcome) -> Result<Self, RequestError> {
+        if !work.heads.is_empty() {
+            let reason = "the native stream cannot carry an HTTP request; a worker that registers \
+                          with `passthrough` must poll over HTTP";
+            return Err(RequestError::Invalid(reason.to_owned()));
+        }
         let leases = work.leases.into_iter().map(Into::into).collect();
-        Self { results, replies, leases, calls: work.calls, cancelled: work.cancelled }
+        Ok(Self { results, replies, leases, calls: work.calls, cancelled: work.cancelled })
     }
 }
 
@@ -151,6 +158,8 @@ async fn take_work(
 ) -> Result<PolledWork, RequestError> {
     let (deadline_ms, mut closing) = (poll.wait_ms + deadline_ms, api.closing());
     let reply = tokio::select! {
+        // Work that has been handed over would be lost.
+        biased;
         reply = api.request_raw(op::untyped(Request::Worker(WorkerRequest::Poll(poll))), deadline_ms) => reply?,
         () = closing.wait() => Reply::Leases(Vec::new()),
     };

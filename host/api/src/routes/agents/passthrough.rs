@@ -6,6 +6,7 @@
 mod request;
 mod response;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -15,9 +16,10 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
+use futures::FutureExt as _;
 use quorate_types::access::Role;
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::{ErrorCode, TraceId};
+use quorate_types::{ErrorCode, RequestError, TraceId};
 use tokio::time::Instant;
 
 use super::calls::Events;
@@ -28,6 +30,10 @@ const PREFIX: &str = "/v1/http/";
 
 /// With the value `false`, tells the `openai` and `anthropic` packages not to repeat a request.
 const HEADER_SHOULD_RETRY: &str = "x-should-retry";
+
+/// The time for which a stopping node waits for a response's head. A second later it would close
+/// the connection, and clients take that as a reason to repeat even a POST.
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(4);
 
 pub(crate) fn router() -> Router<Shared> {
     let paths = ["{capability}", "{capability}/", "{capability}/{*path}"];
@@ -59,8 +65,22 @@ async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body)
     let events = Events::start(&api, spec, Instant::now() + deadline)?;
 
     let is_head = parts.method == Method::HEAD;
-    Ok(response::relay(api, access, events, is_head).await.unwrap_or_else(|error| {
-        let forbids_retry = !idempotent && may_have_run(&error);
+    let mut closing = api.closing();
+    let stopped = async {
+        closing.wait().await;
+        tokio::time::sleep(SHUTDOWN_WAIT).await;
+        let reason = RequestError::with_doubt("the node stopped before the agent answered");
+        Err(RequestError::Unavailable(reason).into())
+    };
+    let result = tokio::select! {
+        result = response::relay(Arc::clone(&api), access, events, is_head) => result,
+        result = stopped => result,
+    };
+
+    Ok(result.unwrap_or_else(|error| {
+        // A node that stops ends its calls as unavailable, whether or not they have started.
+        let is_stopping = api.closing().wait().now_or_never().is_some();
+        let forbids_retry = !idempotent && (is_stopping || may_have_run(&error));
         let mut response = error.into_response();
         if forbids_retry {
             response.headers_mut().insert(HEADER_SHOULD_RETRY, HeaderValue::from_static("false"));

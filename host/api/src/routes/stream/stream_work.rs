@@ -73,7 +73,7 @@ impl InFlight {
                 deadline_ms,
             )
             .await
-            .map(Into::into)
+            .and_then(TryInto::try_into)
         };
         self.spawn(tasks, (id, weight), answer, ServerFrame::Exchanged).await;
     }

@@ -6,7 +6,8 @@ use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, stream};
 use http_body::Body as _;
 use percent_encoding::percent_decode_str;
 use quorate_types::error::check_size;
@@ -146,6 +147,29 @@ fn passed_on(headers: &HeaderMap) -> Headers {
     passed
 }
 
+/// Reads ahead to learn whether a body without a length fits a frame. If so, it need not reserve the
+/// blob buffer for the largest size.
+async fn is_small(api: &Api, content: &mut Body) -> bool {
+    let mut rest = std::mem::take(content).into_data_stream();
+    let (mut start, mut failure) = (BytesMut::new(), None);
+    let read_ahead = async {
+        while start.len() <= CALL_BYTES_MAX && failure.is_none() {
+            match rest.next().await {
+                Some(Ok(chunk)) => start.extend_from_slice(&chunk),
+                Some(Err(error)) => failure = Some(Err(error)),
+                None => return true,
+            }
+        }
+        false
+    };
+    let has_ended = tokio::time::timeout(api.options.body_timeout, read_ahead).await == Ok(true);
+
+    let read = stream::iter([Ok(start.freeze())].into_iter().chain(failure));
+    *content =
+        if has_ended { Body::from_stream(read) } else { Body::from_stream(read.chain(rest)) };
+    has_ended
+}
+
 /// Returns the body. One that exceeds a frame is stored as a blob, and only its start is returned.
 async fn read_body(
     api: &Api,
@@ -156,7 +180,11 @@ async fn read_body(
 
     let mut content = std::mem::take(content);
     let declared = body::declared_length(headers, &mut content, WHAT, BLOB_BYTES_MAX).await?;
-    let length = content.size_hint().exact().unwrap_or(declared);
+    let length = match content.size_hint().exact() {
+        Some(length) => length,
+        None if is_small(api, &mut content).await => 0,
+        None => declared,
+    };
     let _permit = match usize::try_from(length) {
         Ok(..=CALL_BYTES_MAX) => None,
         Ok(_) | Err(_) => Some(api.blob_permit(length, UPLOAD_MS).await?),
