@@ -173,6 +173,8 @@ struct Call {
     no_agents_since: Option<Time>,
     /// The times in a row that the policy has declined every agent.
     declines: u32,
+    /// Whether the call waits for its policy's component.
+    awaits_policy: bool,
     deadline: Time,
     attempts: u32,
     /// Attempts that failed, not counting refusals.
@@ -355,6 +357,7 @@ impl Calls {
             no_agents_at: None,
             no_agents_since: None,
             declines: 0,
+            awaits_policy: false,
             deadline,
             attempts: 0,
             failures: 0,

@@ -14,11 +14,14 @@ use std::time::Duration;
 use quorate_policy::Snapshot;
 use quorate_types::{Digest, Requirements, Time};
 
-use crate::policy_loader::{GuardedPolicy, PolicyRef};
+use crate::policy_loader::{GuardedPolicy, PolicyRef, PolicySource};
 use crate::pool::Pool;
 use crate::registry::Cursor;
 use crate::scopes::{ScopeId, Scopes};
 use crate::versions::Versions;
+
+/// After this time, work uses the native fallback of a scoped policy that cannot be loaded.
+const LOADING_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Limit of open pools. Each holds one component instance, or two during a rollout. A leader has two
 /// caches, for calls and for the tasks of all its shards. A node has 288 instances, which leaves 32
@@ -77,6 +80,8 @@ pub struct Pools {
     counter: u64,
     versions: Versions,
     scopes: Scopes,
+    /// The scoped components that are not loaded yet, and when work first waited for each.
+    loading: BTreeMap<Digest, Time>,
     /// Increases with each change of the versions.
     versions_revision: u64,
     /// The time at which the next outdated pool switches, or `None` if no open pool is outdated.
@@ -103,6 +108,27 @@ impl Pools {
     /// The scoped policies.
     pub const fn scopes(&self) -> &Scopes {
         &self.scopes
+    }
+
+    /// Whether work should wait for its scope's component, as after a restart. The native fallback
+    /// would ignore the rules of a policy that excludes agents.
+    pub fn is_loading(
+        &mut self,
+        now: Time,
+        wanted: &Requirements,
+        source: &dyn PolicySource,
+    ) -> bool {
+        let Some(scope) = self.scopes.resolve(wanted) else { return false };
+        let digest = scope.versions.active.digest;
+        if digest == Digest::default() || source.ready(&digest) {
+            self.loading.remove(&digest);
+            return false;
+        }
+
+        let is_active =
+            |it: &Digest| self.scopes.iter().any(|one| one.versions.active.digest == *it);
+        self.loading.retain(|digest, _since| is_active(digest));
+        now < *self.loading.entry(digest).or_insert(now) + LOADING_WAIT_MAX
     }
 
     /// Closes all pools.
@@ -288,7 +314,7 @@ mod tests {
 
     use super::*;
     use crate::endpoints::Candidate;
-    use crate::policy_loader::{NativeSource, PolicySource as _};
+    use crate::policy_loader::NativeSource;
 
     fn wanted(number: usize) -> Arc<Requirements> {
         let capabilities = CapabilitySet::from(vec![format!("kind-{number}")]);

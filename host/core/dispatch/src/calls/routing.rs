@@ -6,7 +6,9 @@ use quorate_policy::{Outcome, Slot, Snapshot};
 use quorate_types::replay::WorkKind;
 use quorate_types::routing::hash_key;
 use quorate_types::view::CallSpec;
-use quorate_types::{AgentId, CallId, NodeId, PolicyEpoch, RequestError, Time, TraceId};
+use quorate_types::{
+    AgentId, CallId, NodeId, PolicyEpoch, RequestError, Requirements, Time, TraceId,
+};
 
 use super::{Attempt, BUSY_WAIT, Call, CallCtx, CallEffect, Calls, Target, negligible_wait};
 use crate::endpoints::Candidate;
@@ -63,6 +65,12 @@ impl Calls {
     /// Sends the next attempt and returns true, or else lets the call wait for an agent.
     pub(super) fn route(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) -> bool {
         let Some(call) = self.calls.get_mut(&id) else { return false };
+        if self.pools.is_loading(now, &call.wanted, cx.source) {
+            call.awaits_policy = true;
+            return self.wait(now, id, BUSY_WAIT, cx);
+        }
+
+        call.awaits_policy = false;
         let (source, seed) = (cx.source, self.seed);
         let instance =
             |policy: &PolicyRef, saved: Option<&Snapshot>| source.open(policy, seed, saved);
@@ -321,18 +329,22 @@ impl Call {
 
     /// Explains why no attempt is running.
     fn wait_reason(&self) -> String {
-        let wanted = &self.wanted;
-        if self.declines > 0 && self.no_agents_since.is_none() {
+        let wanted = &Requirements { passthrough: false, ..Requirements::clone(&self.wanted) };
+        if self.awaits_policy {
+            format!(
+                "this node has not loaded the policy for {wanted} yet; check `quorate policy ls`"
+            )
+        } else if self.declines > 0 && self.no_agents_since.is_none() {
             format!("the policy declined every agent with {wanted}; check `quorate policy ls`")
-        } else if !wanted.passthrough {
+        } else if !self.wanted.passthrough {
             format!(
                 "no reachable agent that takes calls has {wanted} (an external worker must register \
                  with `calls`); check `quorate agent ls`"
             )
         } else if self.no_agents_since.is_some() {
             format!(
-                "no agent with {wanted} is up; check `quorate agent ls`, and that the server behind \
-                 each `quorate agent proxy` runs"
+                "no agent with {wanted} takes HTTP requests now; check `quorate agent ls`, and that \
+                 the server behind each `quorate agent proxy` runs"
             )
         } else {
             format!("every agent with {wanted} stayed busy, so the request has not started")

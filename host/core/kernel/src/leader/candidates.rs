@@ -93,6 +93,8 @@ pub(super) struct Capacity<'a> {
     pub(super) floor: u8,
     /// Whether the agent is set aside for a suspected task.
     pub(super) draining: bool,
+    /// Whether the agent is a worker that has a free slot, and is about to offer it.
+    pub(super) is_returning: bool,
 }
 
 /// The agents found for one kind of task.
@@ -109,6 +111,8 @@ pub(super) struct Candidates<'a> {
     own: &'a [GroupId],
     cluster: &'a Cluster,
     offers: &'a Offers,
+    /// The result of [`Offers::polling`], once it is needed.
+    polling: Option<AgentSet>,
     pub(super) capacities: BTreeMap<AgentId, Capacity<'a>>,
     /// Whether a suspected task keeps slots from other tasks. No entry marks the end of that.
     pub(super) has_isolation: bool,
@@ -116,7 +120,14 @@ pub(super) struct Candidates<'a> {
 
 impl<'a> Candidates<'a> {
     pub(super) const fn new(own: &'a [GroupId], cluster: &'a Cluster, offers: &'a Offers) -> Self {
-        Self { own, cluster, offers, capacities: BTreeMap::new(), has_isolation: false }
+        Self {
+            own,
+            cluster,
+            offers,
+            polling: None,
+            capacities: BTreeMap::new(),
+            has_isolation: false,
+        }
     }
 
     /// The free slots of these agents.
@@ -191,6 +202,36 @@ impl<'a> Candidates<'a> {
                 }
             }
         }
+    }
+
+    /// Adds the workers that have a free slot, but are between two polls.
+    pub(super) fn add_returning<'c: 'a>(
+        &mut self,
+        cx: &Ctx<'c>,
+        placement: &mut Placement,
+        kind: TaskKind<'_>,
+        agents: &mut Vec<AgentId>,
+    ) {
+        let (system, offers): (&'c Ledger, _) = (cx.view.system(), self.offers);
+        let polling = self.polling.take().unwrap_or_else(|| {
+            let mut polling = AgentSet::default();
+            offers.polling(cx.now.mono).for_each(|agent| polling.insert(agent));
+            polling
+        });
+        for kind in with_general(kind) {
+            for agent in system.find_agents_among(&kind.tags(), &polling, WINDOW) {
+                if self.is_eligible(cx, kind, agent)
+                    && self.examine(cx, placement, agent) == 0
+                    && offers.remaining(agent.id, agent.incarnation) <= placement.reserved(agent.id)
+                    && let Some(one) = self.capacities.get_mut(&agent.id)
+                    && one.held < agent.spec.slots
+                {
+                    one.is_returning = true;
+                    agents.extend((!agents.contains(&agent.id)).then_some(agent.id));
+                }
+            }
+        }
+        self.polling = Some(polling);
     }
 
     /// Removes the agents that the failure policy keeps work from. At most half of a pool is
@@ -268,6 +309,7 @@ impl<'a> Candidates<'a> {
             allowed: u128::MAX,
             floor: 0,
             draining: false,
+            is_returning: false,
         };
         self.capacities.insert(agent.id, capacity);
         free

@@ -11,11 +11,15 @@ use quorate_types::{AgentId, GroupId, Incarnation, Index, Time};
 const OFFER_TTL: Duration = Duration::from_millis(1500);
 /// A new offer waits at most this long for the leader to apply what the worker's node had applied.
 const CATCH_UP_MAX: Duration = Duration::from_millis(500);
+/// A worker whose poll has ended is expected to poll again within this time.
+pub(super) const RETURN_MAX: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 struct Offer {
     incarnation: Incarnation,
     open: u32,
+    /// The last time at which the worker's offer was open.
+    open_at: Option<Time>,
     /// The log positions of leases committed after the offer was made.
     granted: Vec<(GroupId, Index)>,
 }
@@ -45,13 +49,18 @@ impl Offers {
         } else if previous.as_ref().is_none_or(|offer| offer.open == 0) {
             self.ahead.insert(agent, (as_of.to_vec(), now + CATCH_UP_MAX));
         }
+        let open_at = match &previous {
+            Some(offer) if open == 0 && offer.open == 0 => offer.open_at,
+            Some(_) => Some(now),
+            None => (open > 0).then_some(now),
+        };
         let mut granted = previous.map_or_else(Vec::new, |offer| offer.granted);
         let knew = |group: GroupId, index: Index| {
             as_of.iter().any(|(known, upto)| *known == group && index <= *upto)
         };
         granted.retain(|(group, index)| !knew(*group, *index));
         self.expiries.set(agent, now + OFFER_TTL);
-        self.table.insert(agent, Offer { incarnation, open, granted });
+        self.table.insert(agent, Offer { incarnation, open, open_at, granted });
     }
 
     pub(super) fn on_granted(&mut self, agent: AgentId, at: (GroupId, Index)) {
@@ -67,6 +76,17 @@ impl Offers {
         offer.map_or(0, |offer| {
             offer.open.saturating_sub(u32::try_from(offer.granted.len()).unwrap_or(u32::MAX))
         })
+    }
+
+    /// The workers that poll now, or did so a moment ago.
+    pub(super) fn polling(&self, now: Time) -> impl Iterator<Item = AgentId> {
+        let is_recent = move |offer: &Offer| {
+            offer.open > 0 || offer.open_at.is_some_and(|at| now < at + RETURN_MAX)
+        };
+        self.table
+            .iter()
+            .filter(move |(_agent, offer)| is_recent(offer))
+            .map(|(agent, _offer)| *agent)
     }
 
     /// Whether the agent has an offer that opens once this node has caught up.

@@ -55,8 +55,8 @@ pub(super) enum Answer {
     Agent(Choice),
     /// The policy wants none of the agents for this task.
     Declined,
-    /// No agent was shown, or the chosen one has filled up since.
-    Unfit,
+    /// The chosen agent, if any was shown, cannot take the task now.
+    Unfit(Option<AgentId>),
 }
 
 /// The assignments of one log entry.
@@ -171,15 +171,15 @@ impl Placement {
         work: &WorkItem<'_>,
         fits: impl FnOnce(AgentId) -> bool,
     ) -> Answer {
-        let Some(pool) = self.pools.of(id) else { return Answer::Unfit };
+        let Some(pool) = self.pools.of(id) else { return Answer::Unfit(None) };
         match pool.choose_for(work, 0) {
             Some(choice) if fits(choice.candidate.agent) => Answer::Agent(choice),
             Some(choice) => {
                 pool.close(choice.decided, 0, Outcome::Unused);
-                Answer::Unfit
+                Answer::Unfit(Some(choice.candidate.agent))
             }
             None if pool.selective_epoch(work).is_some() => Answer::Declined,
-            None => Answer::Unfit,
+            None => Answer::Unfit(None),
         }
     }
 

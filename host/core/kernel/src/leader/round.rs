@@ -12,17 +12,19 @@
 //! task of another leader that it passes, it leaves a slot free, and it never passes a higher
 //! priority. [`super::turns`] bounds all waiting.
 
+mod collect;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dispatch::{PoolId, WorkItem};
-use quorate_ledger::{AgentSet, Claims, Ledger, ReadyTask};
+use quorate_ledger::{Claims, Ledger, ReadyTask};
 use quorate_types::{AgentId, GroupId, Requirements, TaskId, Time};
 
-use super::candidates::{Candidates, Capacity, TaskKind, Window};
-use super::credits::Offers;
+use super::candidates::{Candidates, Capacity, TaskKind};
+use super::credits::{Offers, RETURN_MAX};
 use super::placement::{Answer, AssignBatch, Placement, work_of};
 use super::turns::Turns;
 use crate::cluster::Cluster;
@@ -33,14 +35,12 @@ use crate::routing::Routing;
 pub(super) const ASSIGN_BATCH: usize = 256;
 /// Assignments in flight per shard. Beyond this, the log is the bottleneck and tasks stay queued.
 const IN_FLIGHT_MAX: usize = 1024;
-/// Tasks that wait for a particular agent, which a round looks past in one queue.
-const SELECTIVE_MAX: usize = 64;
-/// Declined tasks that a round looks past in one queue. Further ones hold up the tasks behind them.
-const DECLINED_MAX: usize = 4096;
 /// A retry waits this long for a busy agent before it returns to the one that just failed.
 const AVOID_MAX: Duration = Duration::from_secs(2);
 /// The interval between rounds that look for the end of a suspected task's isolation.
 const ISOLATION_CHECK: Duration = Duration::from_millis(500);
+/// The interval between rounds that wait for a policy's component.
+const LOADING_CHECK: Duration = Duration::from_millis(50);
 
 impl Capacity<'_> {
     fn fits(&self, shard: &Ledger, task: &ReadyTask) -> bool {
@@ -66,6 +66,8 @@ struct Queue<'a> {
     agents: Vec<AgentId>,
     /// Whether more agents than these may have a free slot.
     is_partial: bool,
+    /// Whether the policy tells agents apart by more than their load.
+    reads_details: bool,
     tasks: VecDeque<ReadyTask>,
     placed: usize,
     /// Whether the policy has declined these agents for a task.
@@ -82,6 +84,8 @@ struct Shown<'a> {
     open: u32,
     /// Whether the table suits other tasks of this kind.
     is_reusable: bool,
+    /// Whether the table includes the workers that are between two polls.
+    has_returning: bool,
 }
 
 pub(super) struct Round<'a> {
@@ -196,127 +200,6 @@ impl<'a> Round<'a> {
         ranks
     }
 
-    /// Reads the queues that compete for free slots. Returns false if no own task is ready.
-    fn collect_queues<'c: 'a>(&mut self, cx: &Ctx<'c>) -> bool {
-        let (view, own, mut is_any_ready) = (cx.view, self.own, false);
-        // The tasks of a shard without a leader cannot claim a slot.
-        let is_led = |shard: &&Arc<Ledger>| {
-            let leader = cx.state.leader(shard.group());
-            leader.is_some_and(|node| node == cx.config.node || cx.state.connected.contains(&node))
-        };
-        let (first, others): (Vec<_>, Vec<_>) =
-            view.shards().filter(is_led).partition(|shard| own.contains(&shard.group()));
-        let has_fairness = view.has_fairness();
-        for shard in first {
-            if has_fairness {
-                self.claims.insert(shard.group(), self.placement.claims(shard));
-            }
-            for wanted in shard.ready_queues(cx.ledger_time(shard.group())) {
-                if !std::mem::replace(&mut is_any_ready, true) {
-                    self.placement.vacancies.catch_up(view);
-                }
-                self.collect_kinds(cx, shard, wanted, None);
-            }
-        }
-        if !self.queues.is_empty() && !others.is_empty() {
-            let vacant = self.found.vacant();
-            for shard in others {
-                for wanted in shard.ready_queues(cx.ledger_time(shard.group())) {
-                    self.collect_kinds(cx, shard, wanted, Some(&vacant));
-                }
-            }
-        }
-        is_any_ready
-    }
-
-    /// Reads a shard's tasks with these requirements: those of each queue that a free agent names,
-    /// and then all of them, for the agents that serve every queue. `vacant` is given for the shard
-    /// of another leader.
-    fn collect_kinds<'c: 'a>(
-        &mut self,
-        cx: &Ctx<'c>,
-        shard: &'a Ledger,
-        wanted: &'a Arc<Requirements>,
-        vacant: Option<&AgentSet>,
-    ) {
-        let search = |round: &mut Self, kind: TaskKind<'_>| match vacant {
-            Some(vacant) => round.found.search_among(cx, kind, vacant),
-            None => round.found.search(cx, round.placement, kind),
-        };
-        let any = TaskKind { wanted, queue: None };
-        let (general, mut named_free) = (search(self, any), 0);
-        for name in shard.named_queues(wanted, cx.view.system()) {
-            let kind = TaskKind { wanted, queue: Some(name) };
-            let mut window = search(self, kind);
-            if !window.agents.is_empty() {
-                named_free += self.found.free(&window.agents);
-                window.agents.extend(&general.agents);
-                self.collect_tasks(cx, shard, kind, window, 0);
-            }
-        }
-        self.collect_tasks(cx, shard, any, general, named_free);
-    }
-
-    /// Reads as many tasks as the window has free slots, and `more` that other agents may take.
-    fn collect_tasks<'c: 'a>(
-        &mut self,
-        cx: &Ctx<'c>,
-        shard: &'a Ledger,
-        kind: TaskKind<'a>,
-        Window { mut agents, is_partial }: Window,
-        more: usize,
-    ) {
-        self.found.drop_excluded(cx, kind, &mut agents);
-        if agents.is_empty() {
-            return;
-        }
-        let mut plain = (self.found.free(&agents) + more).min(ASSIGN_BATCH);
-        let (mut selective, mut declined, mut tasks) = (SELECTIVE_MAX, 0, VecDeque::new());
-        let (none, now) = (Claims::default(), cx.ledger_time(shard.group()));
-        let claims = self.claims.get(&shard.group()).unwrap_or(&none);
-        let ready = cx.view.ready_in(shard, (kind.wanted, kind.queue), claims, now);
-        for task in ready.filter(|task| !self.placement.is_in_flight(task.id)) {
-            // A declined task will probably take no slot, so it does not count against them.
-            if self.turns.was_declined(task.id) {
-                if !self.turns.is_resting(cx.now.mono, task.id) {
-                    if tasks.len() < ASSIGN_BATCH {
-                        tasks.push_back(task);
-                    } else {
-                        self.turns.wake_after(cx.now.mono, Duration::ZERO);
-                    }
-                }
-                declined += 1;
-                if declined == DECLINED_MAX {
-                    break;
-                }
-                continue;
-            }
-            let is_selective = (task.alone || task.avoid.is_some()) && selective > 0;
-            *(if is_selective { &mut selective } else { &mut plain }) -= 1;
-            tasks.push_back(task);
-            if plain == 0 {
-                break;
-            }
-        }
-        if selective < SELECTIVE_MAX {
-            self.found.add_full(cx, self.placement, kind, &mut agents);
-            self.found.drop_excluded(cx, kind, &mut agents);
-        }
-        if !tasks.is_empty() {
-            let is_own = self.own.contains(&shard.group());
-            self.queues.push(Queue {
-                shard,
-                is_own,
-                kind,
-                agents,
-                is_partial,
-                tasks,
-                placed: 0,
-                was_declined: false,
-            });
-        }
-    }
-
     /// Narrows a queue's agents to those that one task wants now. Empty if the task waits.
     fn select(&mut self, cx: &Ctx<'_>, at: usize, task: &ReadyTask) -> Vec<AgentId> {
         let (mut agents, now) = (self.queues[at].agents.clone(), cx.now.mono);
@@ -367,7 +250,7 @@ impl<'a> Round<'a> {
         let agents = self.select(cx, at, task);
         if self.turns.is_overdue(now, task.id) {
             // Only the task's own leader hears the policy decline it.
-            self.show(cx, routing, at, task, &agents);
+            self.show(cx, routing, at, task, &agents, false);
             if self.shown.take().is_some_and(|shown| self.placement.may_decline(shown.pool)) {
                 self.turns.on_declined(now, task.id);
                 return true;
@@ -397,9 +280,9 @@ impl<'a> Round<'a> {
     }
 
     /// Assigns a task if an agent fits. Returns whether later tasks of its queue may fit one.
-    fn place(
+    fn place<'c: 'a>(
         &mut self,
-        cx: &mut Ctx<'_>,
+        cx: &mut Ctx<'c>,
         routing: &mut Routing,
         at: usize,
         task: &ReadyTask,
@@ -412,14 +295,39 @@ impl<'a> Round<'a> {
         {
             return true;
         }
+        if self.placement.pools.is_loading(cx.now.mono, kind.wanted, &*cx.state.source) {
+            self.turns.wake_after(cx.now.mono, LOADING_CHECK);
+            return false;
+        }
+
         let is_selective = task.alone || task.avoid.is_some();
-        self.shown.take_if(|shown| is_selective || !shown.is_reusable || shown.kind != kind);
         let work = work_of(cx.now.mono, shard, task);
+        // It matters which agent gets this task, so a pause between two polls must not decide that.
+        let is_particular = !task.alone && (work.key.is_some() || self.queues[at].reads_details);
+        self.shown.take_if(|shown| {
+            is_selective
+                || !shown.is_reusable
+                || shown.kind != kind
+                || shown.has_returning != is_particular
+        });
         let mut answer = self.choose(shard, task, &work);
-        if matches!(answer, Answer::Unfit) {
+        if matches!(answer, Answer::Unfit(_)) && !self.awaits_worker(&answer) {
             // The chosen agent filled up during this round, or no table was shown yet.
+            if is_particular {
+                let agents = &mut self.queues[at].agents;
+                self.found.add_returning(cx, self.placement, kind, agents);
+                self.found.drop_excluded(cx, kind, agents);
+            }
             let agents = self.select(cx, at, task);
-            self.show(cx, routing, at, task, &agents);
+            self.show(cx, routing, at, task, &agents, is_particular);
+            answer = self.choose(shard, task, &work);
+        }
+        if self.awaits_worker(&answer) {
+            if self.turns.may_wait(cx.now.mono, task.id, RETURN_MAX) {
+                return true;
+            }
+            let agents = self.select(cx, at, task);
+            self.show(cx, routing, at, task, &agents, false);
             answer = self.choose(shard, task, &work);
         }
 
@@ -430,7 +338,9 @@ impl<'a> Round<'a> {
                 self.queues[at].was_declined = true;
                 return true;
             }
-            (Answer::Agent(_) | Answer::Unfit, _) => return is_selective && self.has_free_slot(at),
+            (Answer::Agent(_) | Answer::Unfit(_), _) => {
+                return is_selective && self.has_free_slot(at);
+            }
         };
         choice.candidates = shown.open;
         let (batch, pool) =
@@ -453,15 +363,21 @@ impl<'a> Round<'a> {
         true
     }
 
+    /// Whether the policy has chosen a worker that is between two polls.
+    fn awaits_worker(&self, answer: &Answer) -> bool {
+        let Answer::Unfit(Some(agent)) = answer else { return false };
+        self.found.capacities.get(agent).is_some_and(|one| one.is_returning)
+    }
+
     fn choose(&mut self, shard: &Ledger, task: &ReadyTask, work: &WorkItem<'_>) -> Answer {
         let Some(shown) = self.shown.as_ref().filter(|shown| shown.open > 0) else {
-            return Answer::Unfit;
+            return Answer::Unfit(None);
         };
         let fits = |id| self.found.capacities.get(&id).is_some_and(|one| one.fits(shard, task));
         self.placement.choose(shown.pool, work, fits)
     }
 
-    /// Shows the policy those of these agents that fit the task.
+    /// Shows the policy those of these agents that fit the task, or are about to.
     fn show(
         &mut self,
         cx: &Ctx<'_>,
@@ -469,13 +385,20 @@ impl<'a> Round<'a> {
         at: usize,
         task: &ReadyTask,
         agents: &[AgentId],
+        has_returning: bool,
     ) {
         let Queue { shard, kind, .. } = self.queues[at];
         let wanted = kind.wanted;
-        let fitting =
-            agents.iter().map(|id| &self.found.capacities[id]).filter(|one| one.fits(shard, task));
-        let table: Vec<_> =
-            fitting.map(|one| (routing.candidate(cx, self.cluster, one.agent), one.free)).collect();
+        let row = |id| {
+            let one = &self.found.capacities[id];
+            let free = if has_returning && one.is_returning {
+                one.agent.spec.slots - one.held
+            } else {
+                one.fits(shard, task).then_some(one.free)?
+            };
+            Some((routing.candidate(cx, self.cluster, one.agent), free))
+        };
+        let table: Vec<_> = agents.iter().filter_map(row).collect();
         if table.is_empty() {
             self.shown = None;
             return;
@@ -493,6 +416,6 @@ impl<'a> Round<'a> {
         };
         let open = u32::try_from(table.len()).unwrap_or(u32::MAX);
         let pool = self.placement.show(cx, &key, table, tasks);
-        self.shown = Some(Shown { kind, key, pool, open, is_reusable });
+        self.shown = Some(Shown { kind, key, pool, open, is_reusable, has_returning });
     }
 }

@@ -1,11 +1,12 @@
 //! The inputs of a balancer that reads details, and the work that it declines.
 
 use quorate_dispatch::GuardedPolicy;
+use quorate_ledger::ShardCommand;
 use quorate_policy::{
     Balancer, Descriptor, Fault, Feature, Inputs, Observation, Slot, Snapshot, Work,
 };
 use quorate_types::feature_level::FEATURE_LEVEL_ROUTING;
-use quorate_types::routing::{EndpointDetails, METRICS_TTL};
+use quorate_types::routing::{EndpointDetails, LABEL_ROUTING_KEY, METRICS_TTL};
 use quorate_types::worker::{PolledWork, WorkerRequest};
 
 use super::*;
@@ -204,4 +205,30 @@ fn many_declined_tasks_hold_up_no_other() {
     report(&mut env, b, 0.0);
     let leased: Vec<_> = (0..4).flat_map(|_poll| poll(&mut env, b).1).collect();
     assert_eq!(leased.first(), Some(&other));
+}
+
+#[test]
+fn keyed_task_waits_for_its_worker_to_poll_again() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_ROUTING, &[]);
+    env.reply(apply_policy("balancer", "bounded-hash", Plan::default(), false));
+    let workers = ["a", "b"].map(|name| env.register_as(name, &["echo"], None));
+    let labels: BTreeMap<_, _> = [(LABEL_ROUTING_KEY.to_owned(), "owl".to_owned())].into();
+    let keyed = || TaskDefinition { labels: labels.clone(), ..task("echo") };
+    let holder = |env: &Harness, task| Some(env.ledger().task(task)?.lease?.agent);
+
+    workers.iter().for_each(|worker| _ = env.take(*worker, 3_000));
+    let first = env.submit_spec(keyed());
+    let home = workers.into_iter().find(|it| Some(it.0) == holder(&env, first)).expect("leased");
+    let token = env.ledger().lease(first).expect("leased").token;
+    env.apply(ShardCommand::Complete { task: first, token, result: Payload::default() });
+
+    let second = env.submit_spec(keyed());
+    assert_eq!(holder(&env, second), None, "the other worker still polls");
+    env.take(home, 3_000);
+    env.advance(Duration::from_millis(20));
+    assert_eq!(holder(&env, second), Some(home.0));
+
+    let third = env.submit_spec(keyed());
+    env.advance(Duration::from_millis(600));
+    assert!(holder(&env, third).is_some_and(|agent| agent != home.0), "the wait is bounded");
 }

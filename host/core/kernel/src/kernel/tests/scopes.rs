@@ -150,3 +150,19 @@ fn scopes_need_their_feature_level() {
     let refused = env.error(apply_policy(LLM, "least-used", Plan::default(), false));
     assert_eq!(refused.code(), quorate_types::ErrorCode::NeedsUpgrade);
 }
+
+#[test]
+fn work_waits_a_while_for_the_component_of_its_scope() {
+    let mut env = node();
+    let cluster = activate(&mut env, "balancer", "round-robin");
+    activate(&mut env, LLM, "absent");
+    start_call(&mut env, WORK[1]);
+    let task = env.submit("llm");
+    env.advance(SECOND);
+    assert!(env.work.is_empty());
+    assert!(matches!(&env.events[..], [Err(RequestError::Timeout(why))] if why.contains("loaded")));
+    assert_eq!(call_epoch(&mut env, WORK[0]), cluster);
+
+    env.advance(30 * SECOND);
+    assert_eq!(env.state(task), TaskState::Leased);
+}
