@@ -145,7 +145,7 @@ pub(crate) fn timed_out() -> ApiError {
     ApiError::from(deadline_error())
 }
 
-fn deadline_error() -> RequestError {
+pub(crate) fn deadline_error() -> RequestError {
     RequestError::Timeout("the node did not reply before the deadline".to_owned())
 }
 

@@ -39,7 +39,7 @@ use crate::server::connection::CallInProgress;
 use crate::server::input::deadline;
 use crate::server::operation::OCTET_STREAM;
 use crate::server::sse::{EventData, sse};
-use crate::server::state::{GRACE, timed_out};
+use crate::server::state::{GRACE, deadline_error};
 use crate::server::{Api, ApiError, ApiResult, Input};
 
 const AGENT: HeaderName = HeaderName::from_static(HEADER_AGENT);
@@ -198,17 +198,21 @@ impl Events {
         })
     }
 
-    pub(super) async fn next(&mut self) -> Result<CallEvent, ApiError> {
+    async fn next(&mut self) -> Result<CallEvent, ApiError> {
+        Ok(self.next_raw().await?)
+    }
+
+    /// Like [`Self::next`], but returns the node's error unconverted.
+    pub(super) async fn next_raw(&mut self) -> Result<CallEvent, RequestError> {
         let event = tokio::time::timeout_at(self.until, self.source.next()).await;
         let cut = || RequestError::Agent("the reply ended unexpectedly".to_owned());
         let late = |_elapsed| match self.idempotent {
-            true => timed_out(),
+            true => deadline_error(),
             false => {
                 RequestError::Timeout(RequestError::with_doubt("no reply before the deadline"))
-                    .into()
             }
         };
-        Ok(event.map_err(late)?.ok_or_else(cut)??)
+        event.map_err(late)?.ok_or_else(cut)?
     }
 }
 

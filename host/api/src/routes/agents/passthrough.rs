@@ -70,7 +70,7 @@ async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body)
         closing.wait().await;
         tokio::time::sleep(SHUTDOWN_WAIT).await;
         let reason = RequestError::with_doubt("the node stopped before the agent answered");
-        Err(RequestError::Unavailable(reason).into())
+        Err(response::explain(RequestError::Unavailable(reason)))
     };
     let result = tokio::select! {
         result = response::relay(Arc::clone(&api), access, events, is_head) => result,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::stream;
 use quorate_types::RequestError;
 use quorate_types::passthrough::{Headers, drop_hop_by_hop, header_bytes};
+use quorate_types::problem::Problem;
 use quorate_types::view::CallEvent;
 
 use crate::routes::agents::calls::{Events, abort, add_headers};
@@ -93,7 +94,28 @@ fn take_length(headers: &mut HeaderMap) -> ApiResult<Option<u64>> {
 }
 
 fn malformed(fault: &str) -> ApiError {
-    RequestError::Agent(format!("the agent's response {fault}")).into()
+    explain(RequestError::Agent(format!("the agent's response {fault}")))
+}
+
+/// Rewords an error whose usual text blames the quorum or the input, or names a query parameter.
+pub(super) fn explain(error: RequestError) -> ApiError {
+    let mut problem = Problem::from(error.clone());
+    if error.is_in_doubt() || matches!(error, RequestError::Agent(_)) {
+        "check whether the request took effect; one with the header `quorate-idempotent: true` is \
+         repeated for you"
+            .clone_into(&mut problem.next);
+    } else if matches!(error, RequestError::Unavailable(_)) {
+        "No agent available".clone_into(&mut problem.title);
+        "check the capability and the namespace, or try again".clone_into(&mut problem.next);
+    }
+
+    // The usual detail puts a sentence about the quorum before the reason.
+    if matches!(error, RequestError::Unavailable(_))
+        && let Some((_cause, reason)) = problem.detail.split_once(": ")
+    {
+        problem.detail = reason.to_owned();
+    }
+    problem.into()
 }
 
 struct ResponseBody {
@@ -107,7 +129,7 @@ struct ResponseBody {
 
 impl ResponseBody {
     async fn next_event(&mut self) -> ApiResult<CallEvent> {
-        self.access.while_valid(&self.api, self.events.next()).await?
+        self.access.while_valid(&self.api, self.events.next_raw()).await?.map_err(explain)
     }
 
     /// The next chunk, or `None` after the last one.
