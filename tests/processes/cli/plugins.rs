@@ -271,13 +271,14 @@ fn timed(balancer: &Path, agent: &Path) {
     let paces = paces.as_array().expect("rows");
     let (own, ships) = paces.split_first().expect("several");
     assert!(own["policy"].as_str().is_some_and(|name| name.ends_with("(yours)")), "{own}");
-    assert_eq!(ships.len(), 11);
+    assert_eq!(ships.len(), 13);
     for pace in paces {
         let metric = |name: &str| pace[name].as_f64().unwrap_or_default();
         for name in ["pick_ns", "pick_calls", "batched_ns"] {
             assert!(metric(name) > 0.0, "{name} of {pace}");
         }
-        assert!(pace == own || metric("native_ns") > 0.0, "{pace}");
+        let is_wasm_only = ["prefix-cache", "zone"].iter().any(|name| pace["policy"] == *name);
+        assert!(pace == own || is_wasm_only || metric("native_ns") > 0.0, "{pace}");
     }
     let pace = bench(agent);
     let [first, p50, p99] = ["first_us", "p50_us", "p99_us"].map(|name| pace[name].as_f64());

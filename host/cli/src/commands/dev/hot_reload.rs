@@ -149,8 +149,7 @@ impl LivePlugin {
     ) -> anyhow::Result<()> {
         if self.project.world == World::Balancer
             && self.last_error.is_empty()
-            && let Some(replay) =
-                replay::compare(&self.file.display().to_string(), cluster).await?
+            && let Some(replay) = replay::compare(&self.file.display().to_string(), cluster).await?
         {
             let (changed, all) = (replay.changed, replay.decisions);
             notice(&format!("{changed} of the last {all} decisions would have been different"));
