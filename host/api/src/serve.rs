@@ -1,5 +1,6 @@
 //! The accept loop: connection budget, TLS, header timeout and graceful shutdown.
 
+mod reset;
 mod startup;
 mod tls;
 
@@ -13,11 +14,11 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::http::header::{CONNECTION, HeaderValue};
 use axum::response::Response;
-use futures::FutureExt as _;
-use hyper::Request;
-use hyper::body::Incoming;
+use futures::{FutureExt as _, TryFutureExt as _};
+use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
+use hyper::{Request, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate_types::NodeService;
@@ -27,6 +28,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::reset::ResetOnCut;
 use self::startup::Routes;
 pub use self::startup::Startup;
 pub use self::tls::{Tls, TlsError};
@@ -212,8 +214,19 @@ impl Connection {
             () = closing.wait() => None,
         };
         let Some(socket) = socket else { return };
-        let service =
-            service_fn(move |request| respond(Arc::clone(&routes), Arc::clone(&slot), request));
+
+        let is_close_delimited = Arc::new(AtomicBool::new(false));
+        let socket = ResetOnCut::new(socket, Arc::clone(&is_close_delimited));
+        let service = service_fn(move |request: Request<Incoming>| {
+            let lacks_chunks = request.version() == Version::HTTP_10;
+            let flag = lacks_chunks.then(|| Arc::clone(&is_close_delimited));
+            respond(Arc::clone(&routes), Arc::clone(&slot), request).inspect_ok(move |response| {
+                if let Some(flag) = flag {
+                    flag.store(response.size_hint().exact().is_none(), Ordering::Relaxed);
+                }
+            })
+        });
+
         let mut connection =
             pin!(http().serve_connection(TokioIo::new(socket), service).with_upgrades());
         let ended = tokio::select! {

@@ -43,6 +43,7 @@ async fn proxy_handles_faults_of_its_upstream() {
         faults::only_a_get_is_repeated_after_a_5xx(&cluster),
         faults::only_a_get_is_repeated_after_a_cut(&cluster),
         faults::cut_body_never_looks_complete(&cluster),
+        faults::cut_resets_a_connection_without_chunks(&cluster),
         faults::stall_is_an_error(&cluster),
         faults::refused_post_moves_to_another_agent(&cluster),
         faults::post_never_meets_a_stale_connection(&cluster),

@@ -1,6 +1,6 @@
 //! Upstreams that fail, stall, cut their responses or are down.
 
-use reqwest::{Method, Response};
+use reqwest::{Method, Response, Version};
 use tokio::task::JoinHandle;
 
 use super::mock::Mock;
@@ -37,6 +37,10 @@ pub(super) async fn only_a_get_is_repeated_after_a_5xx(cluster: &TestCluster) {
     let sent = send(request(cluster, Method::POST, "status"));
     mock.next().await.answer(503, "loading").await;
     assert_eq!(status_and_text(sent).await, (503, "loading".to_owned()));
+
+    let sent = send(request(cluster, Method::POST, "status"));
+    mock.next().await.answer(500, "half done").await;
+    assert_eq!(sent.await.expect("no panic").headers()["x-should-retry"], "false");
     mock.assert_no_request();
 }
 
@@ -70,6 +74,25 @@ pub(super) async fn cut_body_never_looks_complete(cluster: &TestCluster) {
         drop(received);
         response.chunk().await.expect_err("a cut");
         mock.assert_no_request();
+    }
+}
+
+pub(super) async fn cut_resets_a_connection_without_chunks(cluster: &TestCluster) {
+    let (mut mock, _proxy) = served(cluster, "old", "");
+
+    for is_whole in [true, false] {
+        let sent = send(request(cluster, Method::GET, "old").version(Version::HTTP_10));
+        let mut received = mock.next().await;
+        received.begin("half").await;
+        let mut response = sent.await.expect("no panic");
+        assert_eq!(response.version(), Version::HTTP_10);
+        assert_eq!(response.chunk().await.expect("no cut yet").expect("a chunk"), "half");
+
+        if is_whole {
+            received.write("0\r\n\r\n").await;
+        }
+        drop(received);
+        assert_eq!(response.chunk().await.is_ok(), is_whole);
     }
 }
 

@@ -13,7 +13,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method};
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use futures::FutureExt as _;
@@ -77,16 +77,22 @@ async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body)
         result = stopped => result,
     };
 
-    Ok(result.unwrap_or_else(|error| {
-        // A node that stops ends its calls as unavailable, whether or not they have started.
-        let is_stopping = api.closing().wait().now_or_never().is_some();
-        let forbids_retry = !idempotent && (is_stopping || may_have_run(&error));
-        let mut response = error.into_response();
-        if forbids_retry {
-            response.headers_mut().insert(HEADER_SHOULD_RETRY, HeaderValue::from_static("false"));
+    let has_failed_in_doubt = match &result {
+        // With 503, a server says that it has not taken the request.
+        Ok(response) => {
+            response.status().is_server_error()
+                && response.status() != StatusCode::SERVICE_UNAVAILABLE
         }
-        response
-    }))
+        // A node that stops ends its calls as unavailable, whether or not they have started.
+        Err(error) => api.closing().wait().now_or_never().is_some() || may_have_run(error),
+    };
+
+    let mut response = result.into_response();
+    if has_failed_in_doubt && !idempotent {
+        let header = response.headers_mut().entry(HEADER_SHOULD_RETRY);
+        header.or_insert(HeaderValue::from_static("false"));
+    }
+    Ok(response)
 }
 
 fn may_have_run(error: &ApiError) -> bool {
