@@ -78,6 +78,12 @@ pub trait PolicySource: Send {
         Box::new(NativeFailure(restored.unwrap_or_else(|| failure::fallback(name, config, seed))))
     }
 
+    /// Whether a balancer that is not ready yet can decline agents, which its fallback cannot.
+    /// `None` until its component has been fetched.
+    fn can_decline(&self, _digest: &Digest) -> Option<bool> {
+        Some(false)
+    }
+
     /// Whether the component itself is ready to answer.
     fn ready(&self, digest: &Digest) -> bool;
 }

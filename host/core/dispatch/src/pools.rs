@@ -20,8 +20,11 @@ use crate::registry::Cursor;
 use crate::scopes::{ScopeId, Scopes};
 use crate::versions::Versions;
 
-/// After this time, work uses the native fallback of a scoped policy that cannot be loaded.
+/// After this time, work uses the native fallback of a policy that cannot be loaded.
 const LOADING_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The same for a cluster-wide policy that has not been fetched. The wait is short, because the
+/// policy may turn out to need none.
+const FETCHING_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Limit of open pools. Each holds one component instance, or two during a rollout. A leader has two
 /// caches, for calls and for the tasks of all its shards. A node has 288 instances, which leaves 32
@@ -80,7 +83,7 @@ pub struct Pools {
     counter: u64,
     versions: Versions,
     scopes: Scopes,
-    /// The scoped components that are not loaded yet, and when work first waited for each.
+    /// The components that are not loaded yet, and when work first waited for each.
     loading: BTreeMap<Digest, Time>,
     /// Increases with each change of the versions.
     versions_revision: u64,
@@ -110,7 +113,7 @@ impl Pools {
         &self.scopes
     }
 
-    /// Whether work should wait for its scope's component, as after a restart. The native fallback
+    /// Whether work should wait for its policy's component, as after a restart. The native fallback
     /// would ignore the rules of a policy that excludes agents.
     pub fn is_loading(
         &mut self,
@@ -118,17 +121,27 @@ impl Pools {
         wanted: &Requirements,
         source: &dyn PolicySource,
     ) -> bool {
-        let Some(scope) = self.scopes.resolve(wanted) else { return false };
-        let digest = scope.versions.active.digest;
+        let scope = self.scopes.resolve(wanted);
+        let digest =
+            scope.map_or(self.versions.active.digest, |scope| scope.versions.active.digest);
         if digest == Digest::default() || source.ready(&digest) {
             self.loading.remove(&digest);
             return false;
         }
 
-        let is_active =
-            |it: &Digest| self.scopes.iter().any(|one| one.versions.active.digest == *it);
+        let can_decline = if scope.is_some() { Some(true) } else { source.can_decline(&digest) };
+        let wait_max = match can_decline {
+            Some(true) => LOADING_WAIT_MAX,
+            Some(false) => return false,
+            None => FETCHING_WAIT_MAX,
+        };
+
+        let is_active = |it: &Digest| {
+            *it == self.versions.active.digest
+                || self.scopes.iter().any(|one| one.versions.active.digest == *it)
+        };
         self.loading.retain(|digest, _since| is_active(digest));
-        now < *self.loading.entry(digest).or_insert(now) + LOADING_WAIT_MAX
+        now < *self.loading.entry(digest).or_insert(now) + wait_max
     }
 
     /// Closes all pools.
@@ -315,6 +328,38 @@ mod tests {
     use super::*;
     use crate::endpoints::Candidate;
     use crate::policy_loader::NativeSource;
+
+    /// Has no component ready.
+    struct Loading(Option<bool>);
+
+    impl PolicySource for Loading {
+        fn open(&self, _: &PolicyRef, _: u64, _: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
+            unreachable!("no work is routed")
+        }
+
+        fn can_decline(&self, _digest: &Digest) -> Option<bool> {
+            self.0
+        }
+
+        fn ready(&self, _digest: &Digest) -> bool {
+            false
+        }
+    }
+
+    #[test]
+    fn work_waits_for_a_cluster_wide_policy_that_may_decline() {
+        let waits = |can_decline| {
+            let mut versions = Versions::default();
+            versions.active.digest = Digest::of(b"policy");
+            let mut pools = Pools::from(versions);
+            let times = [0, 1, 31].map(|seconds| Time::ZERO + Duration::from_secs(seconds));
+            times.map(|now| pools.is_loading(now, &wanted(0), &Loading(can_decline)))
+        };
+
+        assert_eq!(waits(Some(true)), [true, true, false]);
+        assert_eq!(waits(None), [true, false, false]);
+        assert_eq!(waits(Some(false)), [false, false, false]);
+    }
 
     fn wanted(number: usize) -> Arc<Requirements> {
         let capabilities = CapabilitySet::from(vec![format!("kind-{number}")]);

@@ -1,5 +1,5 @@
 //! Keeps this node's policy versions in line with the log, and fetches missing components until
-//! that succeeds. The native fallback decides meanwhile.
+//! that succeeds. Meanwhile work waits, or the native fallback decides (`Pools::is_loading`).
 //!
 //! A starting node is not ready until it has the active component. The wait is bounded, so that an
 //! unavailable component cannot keep the node out. It also happens only once, so that a forced

@@ -16,8 +16,9 @@ use quorate_types::{Digest, NodeId};
 use quorate_wasm::builtin::World;
 use quorate_wasm::conformance::{SmokeTestError, smoke_test, smoke_test_failure};
 use quorate_wasm::{
-    CompileCounts, FailureComponent, GuardCounters, GuardCounts, Guarded, GuardedBalancer,
-    GuardedFailurePolicy, Level, OpenError, PolicyComponent, PolicyHosts, PolicyWorld,
+    CompileCounts, ComponentInfo, FailureComponent, GuardCounters, GuardCounts, Guarded,
+    GuardedBalancer, GuardedFailurePolicy, Level, OpenError, PolicyComponent, PolicyHosts,
+    PolicyWorld,
 };
 
 use crate::plugins::agent_logs::AgentLogs;
@@ -27,12 +28,17 @@ use crate::plugins::trust::TrustPolicy;
 /// Policy names with counters. At this limit, the counters of unused policies are dropped.
 const COUNTED_MAX: usize = 64;
 
+/// The first interface whose balancers can decline agents.
+const DECLINING_EXPORT: &str = "quorate:balancer/balancing@0.2.";
+
 /// The policies compiled on this node. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Policies {
     hosts: Arc<PolicyHosts>,
     balancers: Arc<ComponentCache<PolicyComponent>>,
     failure_policies: Arc<ComponentCache<FailureComponent>>,
+    /// The balancers that are being compiled, and whether each can decline agents.
+    compiling: Arc<Mutex<BTreeMap<Digest, bool>>>,
     /// Shared by all instances of a policy name, so that counts outlive their pools.
     counters: Arc<Mutex<BTreeMap<String, Arc<GuardCounters>>>>,
     fallback_pools: Arc<AtomicU64>,
@@ -46,6 +52,7 @@ impl Policies {
             hosts: Arc::new(hosts),
             balancers: Arc::default(),
             failure_policies: Arc::default(),
+            compiling: Arc::default(),
             counters: Arc::default(),
             fallback_pools: Arc::default(),
             logs: AgentLogs::new(node),
@@ -91,9 +98,16 @@ impl Policies {
         slow: bool,
         in_use: &BTreeSet<Digest>,
     ) -> Result<Arc<PolicyComponent>, String> {
-        let component = self.hosts.admit(bytes, slow).map_err(|error| error.to_string())?;
-        self.balancers.put(digest, Arc::clone(&component), in_use);
-        Ok(component)
+        let exports = ComponentInfo::read(bytes).map(|info| info.exports).unwrap_or_default();
+        let can_decline = exports.iter().any(|name| name.starts_with(DECLINING_EXPORT));
+        self.compiling.lock().insert(digest, can_decline);
+
+        let admitted = self.hosts.admit(bytes, slow).map_err(|error| error.to_string());
+        if let Ok(component) = &admitted {
+            self.balancers.put(digest, Arc::clone(component), in_use);
+        }
+        self.compiling.lock().remove(&digest);
+        admitted
     }
 
     /// Returns the failure and fallback counts of each policy.
@@ -184,6 +198,10 @@ impl PolicySource for Policies {
             Ok((guarded, _restored)) => Box::new(FailurePlugin(guarded)),
             Err(failed) => Box::new(NativeFallback(native(), failed)),
         }
+    }
+
+    fn can_decline(&self, digest: &Digest) -> Option<bool> {
+        self.compiling.lock().get(digest).copied()
     }
 
     fn ready(&self, digest: &Digest) -> bool {
