@@ -3,15 +3,16 @@
 //! Each engine has one thread that compiles components in turn and merges concurrent requests for
 //! the same digest. The thread uses a subprocess if one is configured (`subprocess`). Otherwise it
 //! compiles in-process. Either way it finishes even after the caller has timed out. Results are
-//! cached in memory and on disk (`cache`). Large components are compiled without optimization first
-//! and optimized later (`tiered_code`).
+//! cached in memory and on disk (`cache`).
+//!
+//! All code that runs work is optimized. Unoptimized code would be ready in a third of the time,
+//! but its frames are so much larger that ordinary programs overflow their stacks.
 
 pub(crate) mod cache;
 pub(crate) mod code;
 pub(crate) mod subprocess;
-pub(crate) mod tiered_code;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -25,9 +26,9 @@ use wasmtime::Engine;
 use crate::compile::cache::{CompileCache, EngineKey};
 use crate::compile::code::Code;
 use crate::compile::subprocess::{CompileError, CompileRequest, CompilerCommand, STACK_BYTES};
-use crate::engine::{self, Metering};
+use crate::engine::{self, CompileMode, Metering};
 use crate::error::AdmitError;
-use crate::limits::COMPILE_TIME_MAX;
+use crate::limits::COMPILE_TIME_HOT_MAX;
 use crate::trap::reason;
 
 /// Queue capacity. A node prepares one policy swap at a time and starts a handful of agents, so
@@ -48,19 +49,19 @@ const WALL_TIME_MAX: Duration = Duration::from_mins(15);
 /// test the component.
 const WAIT_MAX: Duration = PREPARE_TIMEOUT.saturating_sub(Duration::from_secs(20));
 const _: () = assert!(
-    2 * COMPILE_TIME_MAX.as_secs() < WAIT_MAX.as_secs(),
+    2 * COMPILE_TIME_HOT_MAX.as_secs() < WAIT_MAX.as_secs(),
     "a compiler with half a core must reach its CPU limit before its caller gives up"
 );
 
-/// Compile cost in bytes² (a few seconds) above which unoptimized code is produced first.
-const QUICK_ABOVE: u64 = 1 << 32;
+/// Compile cost in bytes² (a few seconds) above which the compiler uses several cores.
+const LARGE_ABOVE: u64 = 1 << 32;
 
 type CompileResult = Result<Code, CompileError>;
 
 struct Job {
     digest: Digest,
     wasm: Vec<u8>,
-    quick: bool,
+    is_large: bool,
 }
 
 /// Compile requests by outcome.
@@ -100,26 +101,18 @@ struct CachedComponent {
     component: Code,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotOptimized {
-    Pending,
-    Evicted,
-}
-
-/// State shared between the compiler threads and their callers.
-pub(crate) struct CompileState {
+/// State shared between the compiler thread and its callers.
+struct CompileState {
     engine: Engine,
     metering: Metering,
     key: EngineKey,
     /// When set, compilation runs in a subprocess.
     program: OnceLock<CompilerCommand>,
-    /// When set, a large component is compiled in this process and never optimized.
-    quick_only: OnceLock<()>,
+    /// The way in which this process compiles a large component. Only tools set it.
+    large_mode: OnceLock<CompileMode>,
     time_max: Duration,
     disk: Option<Arc<CompileCache>>,
     cached: Mutex<VecDeque<CachedComponent>>,
-    /// Components with unoptimized code that are awaiting optimization.
-    quick: Mutex<BTreeSet<Digest>>,
     waiters: Mutex<BTreeMap<Digest, Vec<SyncSender<CompileResult>>>>,
 }
 
@@ -134,11 +127,10 @@ impl Compiler {
             metering,
             key: EngineKey::of(engine),
             program: OnceLock::new(),
-            quick_only: OnceLock::new(),
+            large_mode: OnceLock::new(),
             time_max,
             disk,
             cached: Mutex::default(),
-            quick: Mutex::default(),
             waiters: Mutex::default(),
         };
         Self { state: Arc::new(state), counts: Mutex::default(), jobs: Mutex::default() }
@@ -151,8 +143,13 @@ impl Compiler {
         }
     }
 
-    pub(crate) fn set_quick_only(&self) {
-        self.state.quick_only.get_or_init(|| ());
+    /// Only the first call has an effect.
+    pub(crate) fn set_large_mode(&self, mode: CompileMode) {
+        assert!(
+            mode != CompileMode::Unoptimized || self.state.disk.is_none(),
+            "unoptimized code must stay out of the cache"
+        );
+        self.state.large_mode.get_or_init(|| mode);
     }
 
     /// Loads the component from memory or disk, or compiles it. `cost` is `ComponentInfo::compile_cost`.
@@ -169,16 +166,12 @@ impl Compiler {
             self.count(|counts| &mut counts.from_disk);
             return Ok(component);
         }
-        let result = self.compile_uncached(digest, wasm, cost > QUICK_ABOVE);
+        let result = self.compile_uncached(digest, wasm, cost > LARGE_ABOVE);
         self.count(|counts| match &result {
             Ok(_component) => &mut counts.compiled,
             Err(_refused) => &mut counts.refused,
         });
         result
-    }
-
-    pub(crate) const fn state(&self) -> &Arc<CompileState> {
-        &self.state
     }
 
     pub(crate) fn counts(&self) -> CompileCounts {
@@ -193,10 +186,10 @@ impl Compiler {
         &self,
         digest: Digest,
         wasm: &[u8],
-        quick: bool,
+        is_large: bool,
     ) -> Result<Code, AdmitError> {
         let (answer, answered) = sync_channel(1);
-        self.submit(digest, wasm, quick, answer)?;
+        self.submit(digest, wasm, is_large, answer)?;
         let time_max = self.state.time_max;
         let in_subprocess = self.state.program.get().is_some();
         match answered.recv_timeout(if in_subprocess { WAIT_MAX } else { time_max }) {
@@ -213,7 +206,7 @@ impl Compiler {
         &self,
         digest: Digest,
         wasm: &[u8],
-        quick: bool,
+        is_large: bool,
         answer: SyncSender<CompileResult>,
     ) -> Result<(), AdmitError> {
         let mut waiters = self.state.waiters.lock();
@@ -226,7 +219,7 @@ impl Compiler {
             answer.try_send(Ok(component)).ok();
             return Ok(());
         }
-        match self.jobs()?.try_send(Job { digest, wasm: wasm.to_vec(), quick }) {
+        match self.jobs()?.try_send(Job { digest, wasm: wasm.to_vec(), is_large }) {
             Ok(()) => {
                 waiters.insert(digest, vec![answer]);
                 Ok(())
@@ -242,83 +235,67 @@ impl Compiler {
         if let Some(jobs) = jobs.as_ref() {
             return Ok(jobs.clone());
         }
-        let spawn = |name: &str, next| {
-            let (sender, receiver) = sync_channel(WAITING_MAX);
-            let state = Arc::clone(&self.state);
-            let thread = std::thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
-            let spawned = thread.spawn(move || state.run_jobs(&receiver, next));
-            spawned.map(|_runs_on| sender).map_err(|error| AdmitError::DoesNotCompile {
-                reason: format!("cannot spawn the compiler thread ({error})"),
-            })
-        };
-        let optimizer = spawn("quorate-polish", None)?;
-        Ok(jobs.insert(spawn("quorate-compile", Some(optimizer))?).clone())
+
+        let (sender, receiver) = sync_channel(WAITING_MAX);
+        let state = Arc::clone(&self.state);
+        let thread = std::thread::Builder::new().name("quorate-compile".to_owned());
+        thread.stack_size(STACK_BYTES).spawn(move || state.run_jobs(&receiver)).map_err(
+            |error| {
+                let reason = format!("cannot spawn the compiler thread ({error})");
+                AdmitError::DoesNotCompile { reason }
+            },
+        )?;
+        Ok(jobs.insert(sender).clone())
     }
 }
 
 impl CompileState {
-    /// Runs jobs until the compiler is dropped. Unoptimized components are requeued on `optimizer`.
-    fn run_jobs(&self, jobs: &Receiver<Job>, optimizer: Option<SyncSender<Job>>) {
-        while let Ok(Job { digest, wasm, quick }) = jobs.recv() {
-            let is_final = self.quick_only.get().is_some();
-            let quick = quick && (is_final || self.program.get().is_some());
-            let result = self.compile_shared(digest, &wasm, quick);
+    /// Runs jobs until the compiler is dropped.
+    fn run_jobs(&self, jobs: &Receiver<Job>) {
+        while let Ok(job) = jobs.recv() {
+            let result = self.compile_shared(&job);
             if let Ok(component) = &result {
-                self.insert(digest, component);
+                self.insert(job.digest, component);
             }
-            let will_optimize = quick && !is_final && result.is_ok();
-            // Update the flag after caching, so that readers who see it find the new code.
-            self.set_optimization_pending(digest, will_optimize);
-            let waiting = self.waiters.lock().remove(&digest).unwrap_or_default();
+
+            let waiting = self.waiters.lock().remove(&job.digest).unwrap_or_default();
             for answer in waiting {
                 // A caller that timed out finds the result in the cache on its next request.
                 answer.try_send(result.clone()).ok();
-            }
-            if will_optimize
-                && let Some(optimizer) = &optimizer
-                && optimizer.try_send(Job { digest, wasm, quick: false }).is_err()
-            {
-                tracing::debug!(%digest, "optimizer queue is full; keeping unoptimized code");
-                self.set_optimization_pending(digest, false);
             }
         }
     }
 
     /// Compiles through the disk cache. Of the nodes that share it, one compiles and the rest wait.
-    fn compile_shared(&self, digest: Digest, wasm: &[u8], quick: bool) -> CompileResult {
-        let Some(disk) = &self.disk else { return self.compile_uncached(digest, wasm, quick) };
-        // Unoptimized code has its own entry, or it would never be replaced.
-        let quick_entry = Digest::of(&[b"unoptimized", &digest.0[..]].concat());
-        let entry = if quick { quick_entry } else { digest };
+    fn compile_shared(&self, job: &Job) -> CompileResult {
+        let Some(disk) = &self.disk else { return self.compile_uncached(job) };
         // The holder may be a frozen node. Giving up on it only duplicates the work.
-        let _turn = disk.lock(&self.key, entry, 2 * self.time_max);
-        if let Some(component) = disk.load(&self.engine, &self.key, entry) {
+        let _turn = disk.lock(&self.key, job.digest, WAIT_MAX.min(2 * self.time_max));
+        if let Some(component) = disk.load(&self.engine, &self.key, job.digest) {
             return Ok(component);
         }
-        let component = self.compile_uncached(digest, wasm, quick)?;
-        disk.store(&self.key, entry, &component);
-        if !quick {
-            disk.remove(&self.key, quick_entry);
-        }
+
+        let component = self.compile_uncached(job)?;
+        disk.store(&self.key, job.digest, &component);
         Ok(component)
     }
 
-    fn compile_uncached(&self, digest: Digest, wasm: &[u8], quick: bool) -> CompileResult {
+    fn compile_uncached(&self, job: &Job) -> CompileResult {
         let refused = |error: wasmtime::Error| CompileError::Rejected(reason(&error));
         if let Some(program) = self.program.get() {
             let seconds_max = self.time_max.as_secs().max(1);
-            let is_awaited = self.waiters.lock().contains_key(&digest);
             let request =
-                CompileRequest { metering: self.metering, quick, is_awaited, seconds_max };
-            let code = program.compile(&request, wasm, WALL_TIME_MAX)?;
+                CompileRequest { metering: self.metering, is_parallel: job.is_large, seconds_max };
+            let code = program.compile(&request, &job.wasm, WALL_TIME_MAX)?;
             return cache::trusted(&self.engine, &code).map_err(refused);
         }
-        let compile = || {
-            if !quick {
-                return Code::new(&self.engine, wasm);
+
+        let compile = || match self.large_mode.get().filter(|_mode| job.is_large) {
+            None => Code::new(&self.engine, &job.wasm),
+            Some(mode) => {
+                let code = Code::precompile(&engine::compiling(self.metering, *mode)?, &job.wasm)?;
+                cache::trusted(&self.engine, &code)
             }
-            let code = Code::precompile(&engine::compiling(self.metering, true)?, wasm)?;
-            cache::trusted(&self.engine, &code)
         };
         match catch_unwind(AssertUnwindSafe(compile)) {
             Ok(result) => result.map_err(refused),
@@ -332,28 +309,6 @@ impl CompileState {
         Some(component)
     }
 
-    pub(crate) fn is_unoptimized(&self, digest: Digest) -> bool {
-        self.quick.lock().contains(&digest)
-    }
-
-    pub(crate) fn optimized(&self, digest: Digest) -> Result<Code, NotOptimized> {
-        if self.is_unoptimized(digest) {
-            return Err(NotOptimized::Pending);
-        }
-        let cached = self.cached.lock();
-        let found = cached.iter().find(|cached| cached.digest == digest);
-        found.map(|cached| cached.component.clone()).ok_or(NotOptimized::Evicted)
-    }
-
-    pub(crate) fn set_optimization_pending(&self, digest: Digest, will_follow: bool) {
-        let mut quick = self.quick.lock();
-        if will_follow {
-            quick.insert(digest)
-        } else {
-            quick.remove(&digest)
-        };
-    }
-
     fn lookup(&self, digest: Digest) -> Option<Code> {
         let mut cached = self.cached.lock();
         let index = cached.iter().position(|cached| cached.digest == digest)?;
@@ -363,7 +318,7 @@ impl CompileState {
         Some(component)
     }
 
-    pub(crate) fn insert(&self, digest: Digest, component: &Code) {
+    fn insert(&self, digest: Digest, component: &Code) {
         let mut cached = self.cached.lock();
         cached.retain(|one| one.digest != digest);
         cached.push_back(CachedComponent { digest, component: component.clone() });
@@ -392,49 +347,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_component_is_optimized_in_second_pass() {
+    fn large_component_is_compiled_once_for_all_nodes_that_share_a_cache() {
         let folder = tempfile::tempdir().expect("a folder");
         let at = |name: &str| folder.path().join(name);
-        let metering = Metering { fuel: true, epoch: false, frames: false, bounds: false };
-        let engine = engine::compiling(metering, false).expect("an engine");
+        let metering = Metering { fuel: true, epoch: false, unwind: false, bounds: false };
+        let engine = engine::compiling(metering, CompileMode::Serial).expect("an engine");
         let wasm = wat::parse_str("(component (core module (func)))").expect("valid text");
         let code = engine.precompile_component(&wasm).expect("compile");
         fs::write(at("answer"), [&[0], &code[..]].concat()).expect("written");
         // A fake compiler that records each request.
         let script = "cd $0; echo $1 >> orders; cat > /dev/null; cat answer";
         let arguments = ["-c".into(), script.into(), folder.path().into()].to_vec();
-        let disk = Arc::new(CompileCache::open(&at("cache")).expect("a cache"));
-        let on_disk = Arc::clone(&disk);
-        let compiler = Compiler::new((&engine, metering), Duration::from_secs(60), Some(disk));
-        compiler.set_program(CompilerCommand { path: "/bin/sh".into(), arguments });
-        let (state, digest) = (compiler.state(), Digest::of(&wasm));
-        let cached = || on_disk.load(&engine, &state.key, digest).is_some();
+        let program = CompilerCommand { path: "/bin/sh".into(), arguments };
 
-        // Run the work of both compiler threads in sequence.
-        let (sender, receiver) = sync_channel(1);
-        let (optimizer, optimizer_jobs) = sync_channel(1);
-        sender.send(Job { digest, wasm, quick: true }).expect("queue has space");
-        drop(sender);
-        state.run_jobs(&receiver, Some(optimizer));
-        assert!(state.lookup(digest).is_some(), "unoptimized code is available");
-        assert_eq!(state.optimized(digest).err(), Some(NotOptimized::Pending));
-        assert!(!cached(), "unoptimized code must not pass for optimized code");
-        // Another node with the same cache directory compiles neither tier.
-        let shared = CompileCache::open(&at("cache")).ok().map(Arc::new);
-        let other = Compiler::new((&engine, metering), Duration::from_secs(60), shared);
-        assert!(other.state.compile_shared(digest, b"not compiled", true).is_ok());
-        state.run_jobs(&optimizer_jobs, None);
-        assert!(state.optimized(digest).is_ok() && cached());
-        assert!(other.state.compile_shared(digest, b"not compiled", false).is_ok());
-        let orders = fs::read_to_string(at("orders")).expect("read the requests");
-        assert_eq!(orders, "1001-60\n1000-60\n");
+        for _node in 0..2 {
+            let disk = Arc::new(CompileCache::open(&at("cache")).expect("a cache"));
+            let compiler = Compiler::new((&engine, metering), Duration::from_secs(60), Some(disk));
+            compiler.set_program(program.clone());
+            assert!(compiler.compile((Digest::of(&wasm), &wasm), u64::MAX).is_ok());
+        }
+        assert_eq!(fs::read_to_string(at("orders")).expect("read the requests"), "1001-60\n");
     }
 
     #[test]
     fn time_without_a_processor_does_not_count_against_the_limit() {
         let folder = tempfile::tempdir().expect("a folder");
-        let metering = Metering { fuel: true, epoch: false, frames: false, bounds: false };
-        let engine = engine::compiling(metering, false).expect("an engine");
+        let metering = Metering { fuel: true, epoch: false, unwind: false, bounds: false };
+        let engine = engine::compiling(metering, CompileMode::Serial).expect("an engine");
         let wasm = wat::parse_str("(component (core module (func)))").expect("valid text");
         let code = engine.precompile_component(&wasm).expect("compile");
         fs::write(folder.path().join("answer"), [&[0], &code[..]].concat()).expect("written");
@@ -452,7 +391,7 @@ mod tests {
             None
         );
         let order = fs::read_to_string(folder.path().join("order")).expect("read the request");
-        assert_eq!(order, "1000w-1\n", "the compiler has a CPU limit, and the higher priority");
+        assert_eq!(order, "1000-1\n", "the compiler has a CPU limit");
     }
 
     #[test]

@@ -10,16 +10,21 @@ use wasmtime::{
 use crate::compile::code::Code;
 use crate::error::{AdmitError, HostError};
 use crate::inspect::Needs;
-use crate::limits::{AgentLimits, PolicyLimits, ShapeLimits, Slice};
+use crate::limits::{
+    AGENT_STACK_BYTES, AgentLimits, MEMORY_BYTES_MAX, PolicyLimits, ShapeLimits, Slice,
+};
 use crate::memory::allocation::{Allocation, ProcessLimits};
 use crate::ticker::Ticker;
 use crate::trap::reason;
 
-/// Guest stack size. Deeper recursion traps.
-const WASM_STACK_BYTES: usize = 512 << 10;
+/// A policy's stack, which is part of its caller's. Deeper recursion traps.
+const POLICY_STACK_BYTES: usize = 512 << 10;
 
-/// Agent fiber size: the guest stack, plus as much again for host functions.
-const FIBER_BYTES: usize = 1 << 20;
+/// The part of an agent's fiber that is left for host functions.
+const HOST_STACK_BYTES: usize = 512 << 10;
+
+/// The part of a pooled stack that stays in memory between two instances.
+const STACK_RESIDENT_BYTES: usize = 32 << 10;
 
 /// Space for wasmtime's per-instance metadata (its default).
 const INSTANCE_RECORD_BYTES: usize = 1 << 20;
@@ -40,8 +45,8 @@ pub(crate) struct Metering {
     pub(crate) fuel: bool,
     /// Check the epoch in loops.
     pub(crate) epoch: bool,
-    /// Capture backtraces on traps.
-    pub(crate) frames: bool,
+    /// Support exceptions, and capture backtraces on traps.
+    pub(crate) unwind: bool,
     /// Check the bounds of memory accesses, instead of relying on reserved address space.
     pub(crate) bounds: bool,
 }
@@ -49,30 +54,37 @@ pub(crate) struct Metering {
 impl Metering {
     fn of_policy(limits: &PolicyLimits) -> Self {
         // A failed policy is replaced within the same step, so skip the cost of a backtrace.
-        Self { fuel: true, epoch: limits.net.is_some(), frames: false, bounds: false }
+        Self { fuel: true, epoch: limits.net.is_some(), unwind: false, bounds: false }
     }
 
     fn of_agent(limits: &AgentLimits) -> Self {
         let timed = matches!(limits.slice, Slice::Time(_));
-        Self { fuel: !timed, epoch: timed, frames: true, bounds: false }
+        Self { fuel: !timed, epoch: timed, unwind: true, bounds: false }
     }
 }
 
 pub(crate) fn policy(limits: &PolicyLimits) -> Result<(Engine, Metering), HostError> {
-    make(Metering::of_policy(limits), &limits.shape)
+    make(Metering::of_policy(limits), &limits.shape, POLICY_STACK_BYTES)
 }
 
 pub(crate) fn agent(limits: &AgentLimits) -> Result<(Engine, Metering), HostError> {
-    make(Metering::of_agent(limits), &limits.shape)
+    make(Metering::of_agent(limits), &limits.shape, AGENT_STACK_BYTES)
 }
 
-/// Creates a compile-only engine. `quick` trades code speed for compile time.
-pub(crate) fn compiling(metering: Metering, quick: bool) -> wasmtime::Result<Engine> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CompileMode {
+    Serial,
+    Parallel,
+    /// Parallel and much quicker, for code that only describes itself.
+    Unoptimized,
+}
+
+/// Creates a compile-only engine.
+pub(crate) fn compiling(metering: Metering, mode: CompileMode) -> wasmtime::Result<Engine> {
     let mut config = base(metering);
-    if quick {
-        // Somebody waits for this code. A node's compiler has low priority, so it may use more cores.
+    config.parallel_compilation(mode != CompileMode::Serial);
+    if mode == CompileMode::Unoptimized {
         config
-            .parallel_compilation(true)
             .cranelift_opt_level(OptLevel::None)
             .cranelift_regalloc_algorithm(RegallocAlgorithm::SinglePass);
     }
@@ -84,12 +96,24 @@ pub(crate) fn ticker(engine: &Engine, period: Option<Duration>) -> Option<Ticker
 }
 
 /// Creates an engine, and returns it with the metering that its code needs.
-fn make(metering: Metering, shape: &ShapeLimits) -> Result<(Engine, Metering), HostError> {
+fn make(
+    metering: Metering,
+    shape: &ShapeLimits,
+    stack_bytes: usize,
+) -> Result<(Engine, Metering), HostError> {
+    let running = |metering| {
+        let mut config = base(metering);
+        config.max_wasm_stack(stack_bytes).async_stack_size(stack_bytes + HOST_STACK_BYTES);
+        config
+    };
+
     let instances = shape.instances_max;
     let mut allocation = ProcessLimits::current().allocation(shape);
     if allocation == Allocation::Pooled {
-        let mut config = base(metering);
+        let mut config = running(metering);
         config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool(shape)));
+        // Returns the pages of a deep recursion, which the pool would otherwise keep for good.
+        config.async_stack_zeroing(true);
         match Engine::new(&config) {
             Ok(engine) => return Ok((engine, metering)),
             Err(error) => {
@@ -106,14 +130,14 @@ fn make(metering: Metering, shape: &ShapeLimits) -> Result<(Engine, Metering), H
     if metering.bounds {
         tracing::info!(instances, "address space is limited; plugins run with bounds checks");
     }
-    let engine = Engine::new(&base(metering));
+    let engine = Engine::new(&running(metering));
     Ok((engine.map_err(|error| HostError::Engine { instances, reason: reason(&error) })?, metering))
 }
 
 fn base(metering: Metering) -> Config {
     let mut config = Config::new();
     config.consume_fuel(metering.fuel).epoch_interruption(metering.epoch);
-    if !metering.frames {
+    if !metering.unwind {
         config.wasm_backtrace_max_frames(None);
     }
     if metering.bounds {
@@ -128,15 +152,13 @@ fn base(metering: Metering) -> Config {
         .concurrency_support(false)
         // Compile on one core, leaving the others to consensus.
         .parallel_compilation(false)
-        .max_wasm_stack(WASM_STACK_BYTES)
-        .async_stack_size(FIBER_BYTES)
+        .wasm_features(WasmFeatures::EXCEPTIONS | WasmFeatures::GC_TYPES, metering.unwind)
         .wasm_features(
             WasmFeatures::RELAXED_SIMD
                 | WasmFeatures::THREADS
                 | WasmFeatures::SHARED_EVERYTHING_THREADS
                 | WasmFeatures::GC
                 | WasmFeatures::FUNCTION_REFERENCES
-                | WasmFeatures::EXCEPTIONS
                 | WasmFeatures::LEGACY_EXCEPTIONS
                 | WasmFeatures::STACK_SWITCHING
                 | WasmFeatures::MEMORY64
@@ -161,7 +183,10 @@ fn pool(shape: &ShapeLimits) -> PoolingAllocationConfig {
         .total_memories(shape.instances_max.saturating_mul(shape.memories_max))
         .total_tables(shape.instances_max.saturating_mul(shape.tables_max))
         .total_stacks(shape.instances_max)
-        .max_memory_size(shape.memory_bytes_max)
+        .async_stack_keep_resident(STACK_RESIDENT_BYTES)
+        .total_gc_heaps(shape.instances_max)
+        // A slot has this much address space anyway, and each instance has a limiter.
+        .max_memory_size(MEMORY_BYTES_MAX)
         .table_elements(usize::try_from(shape.table_elements_max).unwrap_or(usize::MAX))
         // Keep no warm slots, so that no component can see data left by another.
         .max_unused_warm_slots(0);

@@ -132,7 +132,8 @@ pub enum AdmitError {
     },
     /// The compiler rejected the component.
     #[error(
-        "the component does not compile: {reason}; features beyond the WebAssembly 2.0 core are off"
+        "the component does not compile: {reason}; threads, garbage collection and 64-bit memories \
+         are off, and only agents may use exceptions, in their standard form (`try_table`)"
     )]
     DoesNotCompile {
         /// The compiler's error.

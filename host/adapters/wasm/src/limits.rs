@@ -34,13 +34,13 @@ pub struct ShapeLimits {
     pub compile_time_max: Duration,
 }
 
-/// Compile timeout for components that embed an interpreter. They take 15 s on an idle machine and
-/// over 40 s on a slow, busy one.
-pub(crate) const COMPILE_TIME_MAX: Duration = Duration::from_secs(120);
+/// Compile timeout for components that embed a runtime. Go takes about a second per megabyte on a
+/// fast machine, and four on a slow, busy one.
+const COMPILE_TIME_MAX: Duration = Duration::from_secs(360);
 
 /// Compile timeout for other components. [`COMPILE_COST_MAX`] allows about 13 s on an idle machine,
 /// and a loaded machine has been measured to take three times as long.
-const COMPILE_TIME_HOT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const COMPILE_TIME_HOT_MAX: Duration = Duration::from_secs(60);
 
 /// A component's limit class. Each class has its own engines and instance pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -338,6 +338,12 @@ impl AgentLimits {
         limits
     }
 }
+
+/// An agent's stack. Programs are written for this size, which is Linux's default.
+pub(crate) const AGENT_STACK_BYTES: usize = 8 << 20;
+
+/// The largest linear memory that 32-bit WebAssembly can address.
+pub(crate) const MEMORY_BYTES_MAX: usize = 4 << 30;
 
 /// Instances reserved for admission. A node compiles one component at a time, but every caller that
 /// waited for it runs its own trial instantiation.

@@ -14,9 +14,8 @@ use super::state::AgentState;
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::compile::cache::CompileCache;
 use crate::compile::subprocess::CompilerCommand;
-use crate::compile::tiered_code::TieredCode;
 use crate::compile::{CompileCounts, Compiler};
-use crate::engine;
+use crate::engine::{self, CompileMode};
 use crate::error::{AdmitError, HostError};
 use crate::inspect::ComponentInfo;
 use crate::limits::{
@@ -49,7 +48,7 @@ pub(crate) struct AgentRuntime {
 /// An admitted agent.
 pub struct AgentComponent {
     pub(crate) shared: Arc<AgentRuntime>,
-    code: TieredCode<Linked>,
+    pub(super) linked: Linked,
     shape: Shape,
     pub(super) grants: Grants,
     digest: Digest,
@@ -98,9 +97,9 @@ impl AgentHost {
         self.compiler.counts()
     }
 
-    /// Compiles on all cores and without optimization, for a tool that runs a component once.
-    pub(crate) fn with_quick_compiler(self) -> Self {
-        self.compiler.set_quick_only();
+    /// Sets how a tool compiles a large component in its own process.
+    pub(crate) fn with_compile_mode(self, mode: CompileMode) -> Self {
+        self.compiler.set_large_mode(mode);
         self
     }
 
@@ -130,8 +129,7 @@ impl AgentHost {
         let named = || working::Descriptor { name: name.into(), capabilities: vec![name.into()] };
         let descriptor = descriptor(self.shared.trial(&linked, grants)?.unwrap_or_else(named))?;
         let shared = Arc::clone(&self.shared);
-        let code = TieredCode::new(&self.compiler, digest, linked);
-        Ok(Arc::new(AgentComponent { shared, code, shape, grants, digest, descriptor }))
+        Ok(Arc::new(AgentComponent { shared, linked, shape, grants, digest, descriptor }))
     }
 }
 
@@ -172,17 +170,7 @@ impl AgentComponent {
     }
 
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
-        engine::check_needs(&self.newest().0.code, shape)
-    }
-
-    /// Returns the code for new instances and its version, which increases when it is optimized.
-    pub(super) fn newest(&self) -> (Linked, u32) {
-        self.code.newest(|component| self.shape.link(component, self.grants))
-    }
-
-    /// Returns the version of the code that [`Self::newest`] would return.
-    pub(crate) fn code_version(&self) -> u32 {
-        self.code.version(|component| self.shape.link(component, self.grants))
+        engine::check_needs(&self.linked.code, shape)
     }
 }
 

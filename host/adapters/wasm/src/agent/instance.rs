@@ -34,8 +34,6 @@ pub struct AgentInstance {
 struct LiveInstance {
     store: Store<AgentState>,
     entry: Entry,
-    /// Version of the compiled code that this instance runs.
-    code: u32,
 }
 
 impl AgentComponent {
@@ -72,7 +70,6 @@ impl AgentInstance {
     /// Instantiates the agent ahead of time, if necessary, so that the next work item starts
     /// immediately. Fails after `timeout_ms`.
     pub async fn ready(&mut self, timeout_ms: u64) -> Result<(), AgentFault> {
-        self.instance = self.take_instance();
         if self.instance.is_none() {
             let _hold = self.component.shared.hold();
             let timeout = self.env.sleep(timeout_ms);
@@ -119,7 +116,7 @@ impl AgentInstance {
             ms => Either::Right(self.env.sleep(ms)),
         };
         // Move the instance into the future, so that cancellation drops the store.
-        let instance = self.take_instance();
+        let instance = self.instance.take();
         let ended = match select(pin!(self.work(instance, work, listener)), deadline).await {
             Either::Left((answer, _deadline)) => answer,
             Either::Right(((), _work)) => Err(AgentFault::Deadline(deadline_ms)),
@@ -186,11 +183,6 @@ impl AgentInstance {
         }
     }
 
-    /// Takes the instance, or drops it if optimized code is ready. Its memory is only a cache.
-    fn take_instance(&mut self) -> Option<LiveInstance> {
-        self.instance.take().filter(|instance| instance.code == self.component.code_version())
-    }
-
     async fn start_instance(&mut self) -> Result<LiveInstance, AgentFault> {
         let failed = |error: wasmtime::Error| AgentFault::Start(reason(&error));
         let shared = &self.component.shared;
@@ -210,9 +202,8 @@ impl AgentInstance {
         }
 
         self.instantiations += 1;
-        let (linked, code) = self.component.newest();
         let started = async {
-            let entry = linked.instantiate(&mut store).await?;
+            let entry = self.component.linked.instantiate(&mut store).await?;
             // The world requires `describe` to be called first. Admission validated its result.
             if let Entry::Working(agent) = &entry {
                 agent.quorate_agent_working().call_describe(&mut store).await?;
@@ -220,7 +211,7 @@ impl AgentInstance {
             Ok::<_, wasmtime::Error>(entry)
         };
         match started.await {
-            Ok(entry) => Ok(LiveInstance { store, entry, code }),
+            Ok(entry) => Ok(LiveInstance { store, entry }),
             Err(error)
                 if error.is::<PoolConcurrencyLimitError>() || store.data().limiter.was_denied() =>
             {

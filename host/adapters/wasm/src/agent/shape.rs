@@ -129,13 +129,11 @@ fn link_granted(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime::Re
 }
 
 /// Compiled code whose imports are resolved.
-#[derive(Clone)]
 pub(super) struct Linked {
     pub(super) code: Code,
     entry: EntryPre,
 }
 
-#[derive(Clone)]
 enum EntryPre {
     Working(AgentPre<AgentState>),
     Handler(ProxyPre<AgentState>),

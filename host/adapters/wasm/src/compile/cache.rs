@@ -177,11 +177,6 @@ impl CompileCache {
         Some(EntryLock { _file: lock_within(file, timeout)?, path })
     }
 
-    /// Removes an entry, if it exists.
-    pub(crate) fn remove(&self, key: &EngineKey, wasm: Digest) {
-        std::fs::remove_file(self.path(key, wasm)).ok();
-    }
-
     fn write(&self, key: &EngineKey, wasm: Digest, code: &[u8]) -> io::Result<()> {
         let turn = self.temporaries.fetch_add(1, Ordering::Relaxed);
         let temporary = self.directory.join(format!("{}.{turn}.{UNFINISHED}", std::process::id()));

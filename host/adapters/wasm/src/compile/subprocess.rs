@@ -3,8 +3,7 @@
 //! In-process compilation cannot be cancelled, and a crafted component can take minutes or
 //! gigabytes. A node therefore re-executes its own binary for each component, at low priority, with
 //! limits on memory and CPU time. The child reads the component from stdin and writes native code
-//! to stdout. Large components are first compiled without optimization, in a third of the time, and
-//! recompiled later.
+//! to stdout.
 //!
 //! Wall-clock time says nothing about a component, because the machine may be saturated. The
 //! deadline at which the child is killed is only a backstop for a child that hangs.
@@ -22,7 +21,7 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, nice, setrlimit};
 
 use crate::compile::code::Code;
-use crate::engine::{self, Metering};
+use crate::engine::{self, CompileMode, Metering};
 use crate::error::AdmitError;
 use crate::trap::reason;
 
@@ -32,15 +31,13 @@ const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// Output limit of the subprocess. Native code is a few times larger than its component.
 const CODE_BYTES_MAX: u64 = 512 << 20;
 
-/// On a saturated machine, a compiler that somebody waits for gets half the share of one of the
-/// node's threads, and one that optimizes in the background gets a tenth.
-const NICENESS_AWAITED: i32 = 3;
-const NICENESS_BACKGROUND: i32 = 10;
+/// On a saturated machine, a compiler gets half the share of one of the node's threads.
+const NICENESS: i32 = 3;
 
 /// Stack size of the compiling thread. The compiler recurses on deeply nested blocks.
 pub(crate) const STACK_BYTES: usize = 16 << 20;
 
-/// Threads that produce unoptimized code. They share the memory limit of the subprocess.
+/// Threads that compile a large component. They share the memory limit of the subprocess.
 const THREADS_MAX: usize = 4;
 
 /// The first output byte, which says whether code or an error message follows.
@@ -79,20 +76,17 @@ impl From<CompileError> for AdmitError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CompileRequest {
     pub(crate) metering: Metering,
-    pub(crate) quick: bool,
-    /// Whether a caller waits for the code.
-    pub(crate) is_awaited: bool,
+    pub(crate) is_parallel: bool,
     /// CPU time limit.
     pub(crate) seconds_max: u64,
 }
 
 impl fmt::Display for CompileRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Metering { fuel, epoch, frames, bounds } = self.metering;
-        let flags = [fuel, epoch, frames, self.quick].map(u8::from);
+        let Metering { fuel, epoch, unwind, bounds } = self.metering;
+        let flags = [fuel, epoch, unwind, self.is_parallel].map(u8::from);
         flags.iter().try_for_each(|flag| write!(f, "{flag}"))?;
         f.write_str(if bounds { "b" } else { "" })?;
-        f.write_str(if self.is_awaited { "w" } else { "" })?;
         write!(f, "-{}", self.seconds_max)
     }
 }
@@ -103,19 +97,17 @@ impl FromStr for CompileRequest {
     fn from_str(text: &str) -> Result<Self, String> {
         let bad = || format!("`{text}` is not a valid compile request");
         let (flags, seconds) = text.split_once('-').ok_or_else(bad)?;
-        let (flags, is_awaited) =
-            flags.strip_suffix('w').map_or((flags, false), |rest| (rest, true));
         let (flags, bounds) = flags.strip_suffix('b').map_or((flags, false), |rest| (rest, true));
-        let [fuel, epoch, frames, quick] = flags.as_bytes() else { return Err(bad()) };
+        let [fuel, epoch, unwind, is_parallel] = flags.as_bytes() else { return Err(bad()) };
         let is_on = |flag: &u8| match flag {
             b'0' => Ok(false),
             b'1' => Ok(true),
             _ => Err(bad()),
         };
         let metering =
-            Metering { fuel: is_on(fuel)?, epoch: is_on(epoch)?, frames: is_on(frames)?, bounds };
+            Metering { fuel: is_on(fuel)?, epoch: is_on(epoch)?, unwind: is_on(unwind)?, bounds };
         let seconds_max = seconds.parse().map_err(|_error| bad())?;
-        Ok(Self { metering, quick: is_on(quick)?, is_awaited, seconds_max })
+        Ok(Self { metering, is_parallel: is_on(is_parallel)?, seconds_max })
     }
 }
 
@@ -130,7 +122,8 @@ pub fn run_compile_subprocess(request: &str) -> Result<(), String> {
     let mut component = Vec::new();
     io::stdin().lock().read_to_end(&mut component).map_err(|error| error.to_string())?;
     let compile = move || {
-        let engine = engine::compiling(request.metering, request.quick)?;
+        let mode = if request.is_parallel { CompileMode::Parallel } else { CompileMode::Serial };
+        let engine = engine::compiling(request.metering, mode)?;
         Code::precompile(&engine, &component)
     };
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(compile);
@@ -159,7 +152,7 @@ fn limit(request: &CompileRequest) -> io::Result<()> {
     lower(Resource::Data, MEMORY_BYTES_MAX, MEMORY_BYTES_MAX)?;
     lower(Resource::Core, 0, 0)?;
     lower(Resource::Fsize, 0, 0)?;
-    nice(if request.is_awaited { NICENESS_AWAITED } else { NICENESS_BACKGROUND })?;
+    nice(NICENESS)?;
     // Ends the compiler if its node is killed. On other systems the CPU limit ends it later.
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
@@ -243,15 +236,11 @@ mod tests {
 
     #[test]
     fn request_round_trips_and_rejects_garbage() {
-        let metering = Metering { fuel: true, epoch: false, frames: true, bounds: false };
-        let request = CompileRequest { metering, quick: true, is_awaited: false, seconds_max: 30 };
+        let metering = Metering { fuel: true, epoch: false, unwind: true, bounds: false };
+        let request = CompileRequest { metering, is_parallel: true, seconds_max: 30 };
         assert_eq!(request.to_string(), "1011-30");
         assert_eq!(request.to_string().parse(), Ok(request));
-        let checked = CompileRequest {
-            metering: Metering { bounds: true, ..metering },
-            is_awaited: true,
-            ..request
-        };
+        let checked = CompileRequest { metering: Metering { bounds: true, ..metering }, ..request };
         assert_eq!(checked.to_string().parse(), Ok(checked));
         for text in ["", "1011", "101-30", "1012-30", "1011-x", "10111-30"] {
             assert!(text.parse::<CompileRequest>().is_err(), "{text}");
@@ -289,8 +278,8 @@ mod tests {
     }
 
     fn failure_within(timeout: Duration, script: &str) -> String {
-        let metering = Metering { fuel: true, epoch: true, frames: false, bounds: false };
-        let request = CompileRequest { metering, quick: false, is_awaited: true, seconds_max: 1 };
+        let metering = Metering { fuel: true, epoch: true, unwind: false, bounds: false };
+        let request = CompileRequest { metering, is_parallel: false, seconds_max: 1 };
         let result = program(script).compile(&request, &[7; 1 << 20], timeout);
         format!("{:?}", result.expect_err("compilation fails"))
     }

@@ -18,6 +18,7 @@ use crate::agent::{
     AgentComponent, AgentEnv, AgentFault, AgentHost, ClusterEnv, Grant, Grants, Level, Work,
     WorkKind,
 };
+use crate::engine::CompileMode;
 use crate::error::HostError;
 use crate::inspect::ComponentInfo;
 use crate::limit_classes::{agent_shapes, classify};
@@ -28,7 +29,7 @@ const SHOWN_BYTES_MAX: usize = 60;
 
 /// Checks an agent by sending `input` to its first capability. Needs a tokio runtime with timers.
 pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, HostError> {
-    let host = AgentHost::new(AgentLimits::trial(), None)?;
+    let host = AgentHost::new(AgentLimits::trial(), None)?.with_compile_mode(CompileMode::Parallel);
     let agent = match host.admit(component, Grants::ALL) {
         Ok(agent) => agent,
         Err(error) => return Ok(vec![Check::of("world", Err(error_chain(&error)))]),
@@ -80,7 +81,7 @@ pub fn agent_name(component: &[u8]) -> Result<Option<String>, String> {
     }
     let host = AgentHost::new(AgentLimits::trial(), None).map_err(|error| error_chain(&error))?;
     let agent = host
-        .with_quick_compiler()
+        .with_compile_mode(CompileMode::Unoptimized)
         .admit(component, Grants::ALL)
         .map_err(|error| error_chain(&error))?;
     Ok(Some(agent.descriptor().name.clone()))

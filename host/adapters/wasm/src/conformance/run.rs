@@ -14,6 +14,7 @@ use quorate_types::{Payload, RequestError};
 use super::InMemoryEnv;
 use crate::agent::actions::routable;
 use crate::agent::{AgentEnv, AgentHost, Grants, Level, Work};
+use crate::engine::CompileMode;
 use crate::limits::{AgentLimits, Class};
 
 /// The real parts of a local run. Keys, blobs and the cluster exist only in memory.
@@ -42,7 +43,7 @@ pub async fn run_agent(
 ) -> Result<Bytes, String> {
     let class = Class::of_agent(component).map_err(|error| error_chain(&error))?;
     let host = AgentHost::new(AgentLimits::of(class).for_slots(1), None);
-    let host = host.map_err(|error| error_chain(&error))?.with_quick_compiler();
+    let host = host.map_err(|error| error_chain(&error))?.with_compile_mode(CompileMode::Parallel);
     let agent = host.admit_named(component, grants, name).map_err(|error| error_chain(&error))?;
     if work.capability.is_empty() {
         let first = routable(&agent.descriptor().capabilities).names().first().cloned();

@@ -6,13 +6,13 @@
 
 use rustix::process::{Resource, getrlimit};
 
-use crate::limits::ShapeLimits;
+use crate::limits::{AGENT_STACK_BYTES, ShapeLimits};
 
 /// The address space of one linear memory without bounds checks: 4 GiB and its guard regions.
 const MEMORY_SPACE_BYTES: u64 = (4 << 30) + (64 << 20);
 
 /// An upper bound on the size of a pooled stack.
-const STACK_BYTES: u64 = 2 << 20;
+const STACK_BYTES: u64 = AGENT_STACK_BYTES as u64 + (1 << 20);
 
 /// A node has four engines, which together may use half of a limit.
 const SHARES: u64 = 8;
@@ -78,7 +78,7 @@ mod tests {
         };
         assert_eq!(of(1 << 47, u64::MAX, 1_092), Allocation::Pooled);
         assert_eq!(of(1 << 47, 3 << 30, 1_092), Allocation::OnDemand);
-        assert_eq!(of(1 << 47, 3 << 30, 16), Allocation::Pooled);
+        assert_eq!(of(1 << 47, 3 << 30, 8), Allocation::Pooled);
         assert_eq!(of(1 << 42, u64::MAX, 1_092), Allocation::Compact);
         assert_eq!(of(1 << 42, u64::MAX, 16), Allocation::Pooled);
         assert_eq!(of(512 << 30, u64::MAX, 0), Allocation::Compact);

@@ -8,7 +8,7 @@ use crate::memory::budget::Reservation;
 #[derive(Debug)]
 pub(crate) struct MemoryLimiter {
     memory_bytes: usize,
-    /// Limit on all memories together. The pool allows each single memory the same size.
+    /// Limit on all memories together.
     memory_bytes_max: usize,
     table_elements_max: usize,
     core_instances_max: usize,

@@ -41,8 +41,6 @@ pub struct Guarded<W: World> {
     config: Vec<u8>,
     seed: u64,
     live: Option<PolicyInstance<W>>,
-    /// Version of the compiled code in use.
-    code: u32,
     fallback: W::Fallback,
     backoff: Backoff,
     counters: Arc<GuardCounters>,
@@ -82,7 +80,6 @@ impl<W: World> Guarded<W> {
         live: PolicyInstance<W>,
     ) -> Self {
         Self {
-            code: component.code_version(),
             component,
             config: config.to_vec(),
             seed,
@@ -200,40 +197,6 @@ impl<W: World> Guarded<W> {
         );
         if self.backoff.wait == 0 {
             self.restart();
-        }
-    }
-
-    #[cfg(test)]
-    pub(crate) const fn code(&self) -> u32 {
-        self.code
-    }
-
-    /// Switches to optimized code once it is ready, preserving the state.
-    #[inline]
-    fn upgrade_if_ready(&mut self) {
-        let code = self.component.code_version();
-        if code != std::mem::replace(&mut self.code, code) {
-            self.switch_to_optimized();
-        }
-    }
-
-    #[cold]
-    fn switch_to_optimized(&mut self) {
-        let Some(live) = &mut self.live else { return };
-        let saved = live.snapshot().map_err(|fault| fault.to_string());
-        let better = saved.and_then(|saved| {
-            let restored = self.component.restore(&self.config, self.seed, &saved);
-            let mut better = restored.map_err(|error| error.to_string())?;
-            let filled = W::prime(&mut better, &self.fallback);
-            filled.map(|()| better).map_err(|fault| fault.to_string())
-        });
-        let policy = &self.component.descriptor().name;
-        match better {
-            Ok(better) => {
-                tracing::debug!(policy, "policy switched to optimized code");
-                self.live = Some(better);
-            }
-            Err(reason) => tracing::warn!(policy, reason, "policy cannot switch to optimized code"),
         }
     }
 

@@ -11,7 +11,6 @@ use wasmtime::{Engine, Store};
 use crate::compile::cache::CompileCache;
 use crate::compile::code::Code;
 use crate::compile::subprocess::CompilerCommand;
-use crate::compile::tiered_code::TieredCode;
 use crate::compile::{CompileCounts, Compiler};
 use crate::contract::{is_wasi, same_contract};
 use crate::engine;
@@ -55,9 +54,7 @@ pub struct PolicyComponent<W: World = BalancerWorld> {
     shared: Arc<PolicyRuntime>,
     digest: Digest,
     descriptor: Arc<Descriptor>,
-    code: TieredCode<Factory<W>>,
-    /// Index into the versions of the world.
-    abi_version: usize,
+    factory: Factory<W>,
     /// CPU use of all its instances. Set when they share a thread with the event loop.
     share: Option<Arc<CpuShare>>,
 }
@@ -110,9 +107,8 @@ impl PolicyHost {
         let (_instance, raw) = self.shared.instantiate(factory.as_ref(), 0).map_err(failed)?;
         let descriptor = Arc::new(descriptor(raw)?);
         let shared = Arc::clone(&self.shared);
-        let code = TieredCode::new(&self.compiler, digest, factory);
         let share = shared.limits.shares_thread.then(Arc::default);
-        Ok(Arc::new(PolicyComponent { shared, digest, descriptor, code, abi_version, share }))
+        Ok(Arc::new(PolicyComponent { shared, digest, descriptor, factory, share }))
     }
 
     /// Compiles a component that implements a known version of the world.
@@ -153,21 +149,7 @@ impl<W: World> PolicyComponent<W> {
     }
 
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
-        engine::check_needs(&Code::Component(self.newest().0.component().clone()), shape)
-    }
-
-    /// Returns the version of the compiled code, which increases when it is optimized.
-    pub(crate) fn code_version(&self) -> u32 {
-        self.code.version(|component| self.fit(component))
-    }
-
-    fn newest(&self) -> (Factory<W>, u32) {
-        self.code.newest(|component| self.fit(component))
-    }
-
-    fn fit(&self, code: &Code) -> wasmtime::Result<Factory<W>> {
-        let pre = wasi::link(code)?;
-        Ok((W::VERSIONS[self.abi_version].fit)(pre)?.into())
+        engine::check_needs(&Code::Component(self.factory.component().clone()), shape)
     }
 
     /// Opens an instance. `config` is UTF-8 JSON or empty. A balancer starts with an empty pool.
@@ -195,10 +177,9 @@ impl<W: World> PolicyComponent<W> {
         seed: u64,
         prior: Option<&Snapshot>,
     ) -> Result<PolicyInstance<W>, OpenError> {
-        let (factory, _version) = self.newest();
         let failed = |(step, abort)| OpenError::Instantiate(format!("`{step}` failed: {abort}"));
         let (mut sandbox, _raw) =
-            self.shared.instantiate(factory.as_ref(), seed).map_err(failed)?;
+            self.shared.instantiate(self.factory.as_ref(), seed).map_err(failed)?;
         let opened = sandbox.abi.open(&mut sandbox.store, config, seed, prior);
         let opened =
             opened.unwrap_or_else(|error| Err(abort_fault(&sandbox.store.data().abort(&error))));
@@ -273,45 +254,4 @@ fn descriptor(raw: RawDescriptor) -> Result<Descriptor, AdmitError> {
     let RawDescriptor { name, state_schema, reads_schemas, max_batch, .. } = raw;
     let batch_max = max_batch.min(BATCH_MAX);
     Ok(Descriptor { name, state_schema, reads_schemas, features, batch_max })
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::expect_used, reason = "a failed step is a failed test")]
-
-    use quorate_policy::Balancer as _;
-
-    use super::*;
-    use crate::{GuardedBalancer, builtin};
-
-    #[test]
-    fn policy_keeps_state_when_recompiled() {
-        let bytes = builtin::find("round-robin").expect("built in").bytes;
-        let host = PolicyHost::new(PolicyLimits::simulated(), None).expect("a host");
-        let admit = || host.admit(bytes).expect("admit");
-        let (digest, state) = (admit().digest(), host.compiler.state());
-        state.set_optimization_pending(digest, true);
-        let quick = admit();
-        let mut policies = [Arc::clone(&quick), admit()]
-            .map(|component| GuardedBalancer::open(component, b"", 1).expect("open"));
-        let mut picks = |revision, better: &[usize]| {
-            let slots = [3, 5, 7, 9];
-            for at in better {
-                policies[*at].replace(revision, &slots, &[]).expect("a table");
-            }
-            policies.each_mut().map(|policy| [0, 0, 0].map(|key| policy.pick(key, 1)))
-        };
-        let [one, other] = picks(1, &[0, 1]);
-        assert_eq!(one, other);
-        state.set_optimization_pending(digest, false);
-        let [better, quick_still] = picks(2, &[0]);
-        assert_eq!(better, quick_still, "the state is preserved");
-        assert_ne!(better, one);
-        assert_eq!((quick.code_version(), quick.code_version()), (1, 1), "upgraded only once");
-        // The second pool is unchanged, so that policy switches code in `observe`.
-        policies[1].observe(&[]).expect("nothing ended");
-        assert_eq!(policies[1].code(), 1);
-        let picks = policies.each_mut().map(|policy| [0, 0, 0].map(|key| policy.pick(key, 1)));
-        assert_eq!(picks[0], picks[1]);
-    }
 }

@@ -26,7 +26,6 @@ impl Balancer for GuardedBalancer {
 
     fn replace(&mut self, revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
         check_table(self.component.descriptor(), slots, columns)?;
-        self.upgrade_if_ready();
         self.fallback.table.replace(revision, slots, columns);
         self.fallback.native.current = false;
         self.notify(|live| live.replace(revision, slots, columns));
@@ -80,8 +79,6 @@ impl Balancer for GuardedBalancer {
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        // Check here too, because `replace` may not be called for days.
-        self.upgrade_if_ready();
         if self.live.is_none() {
             return self.fallback.native.observe(ended);
         }

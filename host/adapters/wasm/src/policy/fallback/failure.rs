@@ -22,7 +22,6 @@ impl FailurePolicy for GuardedFailurePolicy {
     }
 
     fn plan(&mut self, failure: &Failure) -> Result<Vec<Action>, Fault> {
-        self.upgrade_if_ready();
         match self.decide(1, |live| live.plan(failure)) {
             Some(plan) => Ok(plan),
             None => self.native().plan(failure),
@@ -30,7 +29,6 @@ impl FailurePolicy for GuardedFailurePolicy {
     }
 
     fn succeeded(&mut self, now_ms: u64, batch: &[Successes]) -> Result<(), Fault> {
-        self.upgrade_if_ready();
         self.notify(|live| live.succeeded(now_ms, batch));
         // A fallback that saw only failures would eject healthy agents.
         match &mut self.fallback {
