@@ -112,7 +112,7 @@ pub struct WorkFailure {
     pub retry: bool,
     /// Whether the agent crashed.
     pub crashed: bool,
-    /// Set if nothing was done: the same attempt may be delivered again after this delay.
+    /// Set if nothing was done: the work may be delivered again after this delay.
     pub retry_after: Option<Duration>,
     /// Whether this node lacked the capacity, which another node may have.
     pub overloaded: bool,

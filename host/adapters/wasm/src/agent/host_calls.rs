@@ -41,10 +41,12 @@ pub(super) fn fault(error: RequestError) -> Fault {
         | RequestError::TooLarge { .. }
         | RequestError::Across(_)
         | RequestError::Denied(_) => Fault::Invalid(ErrorCode::unmark(error.to_string())),
+        RequestError::Agent(reason) => {
+            Fault::Internal(format!("the called agent failed: {}", ErrorCode::unmark(reason)))
+        }
         RequestError::Conflict(_)
         | RequestError::Full { .. }
         | RequestError::Timeout(_)
-        | RequestError::Agent(_)
         | RequestError::Compacted(_) => Fault::Internal(ErrorCode::unmark(error.to_string())),
     }
 }

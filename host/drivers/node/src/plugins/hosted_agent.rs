@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::{DeploymentLoad, PreparationError, WorkFailure, WorkOrder};
+use quorate_types::limits::DEFER_MS_MAX;
 use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
@@ -424,9 +425,8 @@ fn work_of(order: WorkOrder) -> Work {
 pub(crate) fn fault_of(fault: &AgentFault) -> WorkFailure {
     let retry_after = match fault {
         AgentFault::Full => Some(FULL_RETRY_DELAY),
-        AgentFault::Unavailable(ms) if *ms > 0 => Some(Duration::from_millis(*ms)),
-        AgentFault::Unavailable(_)
-        | AgentFault::Invalid(_)
+        AgentFault::Unavailable(ms) => Some(Duration::from_millis(DEFER_MS_MAX.min(*ms))),
+        AgentFault::Invalid(_)
         | AgentFault::Failed(_)
         | AgentFault::Trapped(_)
         | AgentFault::Deadline(_)

@@ -12,7 +12,7 @@ use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
 use quorate_types::progress::Listener;
 use quorate_types::routing::AgentProfile;
 use quorate_wasm::builtin::World;
-use quorate_wasm::{AgentComponent, AgentHosts, Grants};
+use quorate_wasm::{AgentComponent, AgentFault, AgentHosts, Grants};
 
 use super::agent_env::SharedEnv;
 use super::agent_logs::AgentLogs;
@@ -119,7 +119,16 @@ impl LocalAgents {
                     evict_idle(&self.configured, component)
                 }
             };
-            agent.work(component, order, listener, evict).await.map_err(|fault| fault_of(&fault))
+
+            let is_call = order.task.is_none();
+            agent.work(component, order, listener, evict).await.map_err(|fault| {
+                let mut failure = fault_of(&fault);
+                // A caller's error says by itself that the agent failed.
+                if is_call && let AgentFault::Failed(reason) = fault {
+                    failure.message = reason;
+                }
+                failure
+            })
         }
     }
 

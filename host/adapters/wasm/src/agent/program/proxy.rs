@@ -1,6 +1,7 @@
 //! Gives a work item to a `wasi:http` handler as `POST /CAPABILITY`, and interprets the response.
 
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::future::try_join;
@@ -31,6 +32,7 @@ pub(super) async fn serve(
     output: &Mutex<Buffer>,
 ) -> Result<(), AgentFault> {
     let console = Arc::clone(&store.data().console);
+    let env = Arc::clone(&store.data().env);
     let (sender, receiver) = oneshot::channel();
     // `exited` drops the store, which ends the wait for a response that the handler never finished.
     let handle = async move {
@@ -52,10 +54,8 @@ pub(super) async fn serve(
         return Ok(());
     }
     if status == StatusCode::TOO_MANY_REQUESTS {
-        let seconds = headers
-            .get(header::RETRY_AFTER)
-            .and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-        return Err(AgentFault::Unavailable(seconds.map_or(RETRY_MS, |it| u64::from(it) * 1_000)));
+        let delay = headers.get(header::RETRY_AFTER).and_then(|it| delay_ms(it, env.now_ms()));
+        return Err(AgentFault::Unavailable(delay.unwrap_or(RETRY_MS)));
     }
     let mut console = console.lock();
     let body = console.redact(&String::from_utf8_lossy(&output.lock().take()));
@@ -122,4 +122,17 @@ fn request(work: &Work, input: Bytes) -> http::Result<Request<Full<Bytes>>> {
         }
     }
     request.body(Full::new(input))
+}
+
+/// Reads `Retry-After`, which holds seconds or a date.
+fn delay_ms(value: &HeaderValue, now_ms: u64) -> Option<u64> {
+    let text = value.to_str().ok()?.trim();
+    let delay = match text.parse::<f64>() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok()?,
+        Err(_not_a_number) => {
+            let now = UNIX_EPOCH + Duration::from_millis(now_ms);
+            httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default()
+        }
+    };
+    Some(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
 }

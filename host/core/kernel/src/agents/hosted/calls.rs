@@ -5,6 +5,7 @@
 //! deadline even if the caller stays silent. An agent can defer a call until before that deadline.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
@@ -14,8 +15,8 @@ use quorate_types::{Incarnation, NodeId, Payload, Time};
 
 use super::supervision::CrashCause;
 use super::{HostedAgents, role_of};
-use crate::agents::REDELIVERY_DELAY_MIN;
 use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT};
+use crate::agents::redelivery_delay;
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
 use crate::io::{Effect, WorkId, WorkOrder, WorkResult};
@@ -30,6 +31,7 @@ struct HostedCall {
     started_at: Option<Time>,
     /// Set while a routed call waits for a slot.
     queued: Option<Budget>,
+    deferrals: u32,
     /// Bytes of the reply that were streamed before the end.
     sent_bytes: u64,
     /// Whether the head of an HTTP response was sent.
@@ -78,21 +80,6 @@ impl HostedCalls {
         let Some(call) = self.table.get_mut(&work) else { return };
         call.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
         call.key.send(cx, CallUpdate::Chunk(chunk));
-    }
-
-    /// Schedules a redelivery if the deadline allows, and no chunk would be sent twice.
-    fn defer(&mut self, work: WorkId, until: Time) -> bool {
-        let call = self.table.get(&work);
-        let may = call.is_some_and(|call| {
-            call.started_at.is_some()
-                && call.sent_bytes == 0
-                && !call.has_head
-                && until < call.deadline
-        });
-        if may {
-            self.redeliveries.set(work, until);
-        }
-        may
     }
 }
 
@@ -147,6 +134,7 @@ impl HostedAgents {
             deadline,
             started_at: None,
             queued,
+            deferrals: 0,
             sent_bytes: 0,
             has_head: false,
             is_server_error: false,
@@ -201,20 +189,41 @@ impl HostedAgents {
         Some(call)
     }
 
+    /// Delivers a call again after `delay`, by the rules for an external worker's deferral.
+    fn defer_call(&mut self, cx: &mut Ctx<'_>, work: WorkId, delay: Duration, message: &str) {
+        let Some(call) = self.calls.table.get_mut(&work) else { return };
+        let key = call.key;
+        let until = cx.now.mono + redelivery_delay(delay, call.deferrals);
+
+        let refusal = if call.sent_bytes > 0 || call.has_head {
+            CallUpdate::Failed(message.to_owned())
+        } else if call.started_at.is_none() || (key.is_routed() && delay.is_zero()) {
+            CallUpdate::Busy
+        } else if call.deadline <= until {
+            // Not `Faulted`: the call would be repeated at once, against the agent's request.
+            CallUpdate::Failed(message.to_owned())
+        } else {
+            call.deferrals = call.deferrals.saturating_add(1);
+            // The delay is not part of the agent's latency.
+            call.received_at = until;
+            return self.calls.redeliveries.set(work, until);
+        };
+
+        self.remove_call(work);
+        key.send(cx, refusal);
+    }
+
     pub(super) fn on_call_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
-        let now = cx.now.mono;
-        let delay = result.as_ref().err().and_then(|fault| fault.retry_after);
-        if delay.is_some_and(|delay| self.calls.defer(work, now + delay.max(REDELIVERY_DELAY_MIN)))
+        if let Err(fault) = &result
+            && let Some(delay) = fault.retry_after
         {
-            return;
+            return self.defer_call(cx, work, delay, &fault.message);
         }
+
+        let now = cx.now.mono;
         let Some(call) = self.remove_call(work) else { return };
         let HostedCall { key, order, received_at, started_at, sent_bytes, is_server_error, .. } =
             *call;
-        if started_at.is_none() && delay.is_some() {
-            // This node is overloaded, but another may not be.
-            return key.send(cx, CallUpdate::Busy);
-        }
         if let Some((at, time)) = started_at.zip(self.table.call_time(order.agent)) {
             time.record(now.since(at));
         }

@@ -6,12 +6,13 @@ use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::attestation::AttemptFailure;
 use quorate_types::task_info::LeasedTask;
 use quorate_types::view::LeaseView;
-use quorate_types::{GroupId, Reply, Request, RequestError};
+use quorate_types::worker::{Deferral, FEATURE_LEVEL_HANDLERS, WorkerRequest};
+use quorate_types::{GroupId, Payload, Reply, Request, RequestError};
 
 use super::running_tasks::Phase;
 use super::supervision::CrashCause;
 use super::{HostedAgents, role_of};
-use crate::agents::{REDELIVERY_DELAY_MIN, Starts, attested};
+use crate::agents::{LeaseKey, REDELIVERY_DELAY_MIN, Starts, attested};
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{Abort, OpResult, Operation, OperationError, Response};
 use crate::io::{Effect, WorkFailure, WorkId, WorkOrder, WorkResult};
@@ -122,6 +123,10 @@ impl HostedAgents {
         }
         let (now, index, (task, token)) = (cx.now.mono, running.agent, running.lease);
         if let Err(fault) = &result {
+            if let Some(request) = deferral(cx, (task, token), fault) {
+                return self.record_result(cx, work, request);
+            }
+
             let hold_until = running.received_at + OVERLOAD_HOLD;
             if let Some(delay) = fault.retry_after.filter(|_| !fault.overloaded || now < hold_until)
             {
@@ -225,4 +230,18 @@ impl HostedAgents {
             }
         }
     }
+}
+
+/// The request that defers a task, if its agent has asked for that. The log defers no task that
+/// compares results, so such a task waits under its lease.
+fn deferral(cx: &Ctx<'_>, (task, token): LeaseKey, fault: &WorkFailure) -> Option<Request> {
+    let delay = fault.retry_after.filter(|_delay| !fault.overloaded)?;
+    let compares_results = cx.view.attestation(task, token, &Ok(Payload::default())).is_some();
+    if compares_results || !cx.supports(FEATURE_LEVEL_HANDLERS) {
+        return None;
+    }
+
+    let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+    let reason = fault.message.clone();
+    Some(Request::Worker(WorkerRequest::DeferTask(Deferral { task, token, delay_ms, reason })))
 }

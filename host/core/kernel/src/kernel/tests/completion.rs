@@ -2,6 +2,8 @@
 
 use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
 
+use quorate_types::worker::FEATURE_LEVEL_HANDLERS;
+
 use super::*;
 use crate::frame::{CallFrame, CallUpdate};
 use crate::io::WorkFailure;
@@ -77,8 +79,26 @@ impl Harness {
 }
 
 #[test]
-fn deferred_task_is_redelivered_in_same_attempt() {
-    let mut env = Harness::with_agents(&["echo"]);
+fn deferred_task_gives_up_its_lease_without_a_failure() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_HANDLERS, &["echo"]);
+    let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
+    let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
+
+    env.finish_last(unavailable(30_000));
+    env.advance(Duration::from_secs(29));
+    assert_eq!((env.state(task), env.work.len()), (TaskState::Retrying, 0));
+
+    env.advance(Duration::from_millis(1_500));
+    env.finish_last(unavailable(0));
+    env.advance(Duration::from_millis(500));
+    env.finish_last(Ok(Payload::default()));
+    let view = env.ledger().task(task).expect("a record");
+    assert_eq!((view.state, view.attempts, view.failures), (TaskState::Completed, 3, 0));
+}
+
+#[test]
+fn deferred_task_keeps_its_lease_in_an_older_cluster() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_HANDLERS - 1, &["echo"]);
     let task = env.submit("echo");
     for _time in 0..5 {
         env.finish_last(unavailable(30_000));
@@ -93,8 +113,8 @@ fn deferred_task_is_redelivered_in_same_attempt() {
 }
 
 #[test]
-fn deferral_past_run_timeout_fails_with_agent_error() {
-    let mut env = Harness::with_agents(&["echo"]);
+fn deferral_under_a_lease_ends_at_the_run_timeout() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_HANDLERS - 1, &["echo"]);
     let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
     let task = env.submit_spec(TaskDefinition { timeouts, ..task("echo") });
     env.finish_last(unavailable(30_000));

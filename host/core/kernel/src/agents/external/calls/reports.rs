@@ -12,14 +12,10 @@ use quorate_types::worker::{OutputPart, WorkerCallId};
 use quorate_types::{Payload, Reply, RequestError};
 
 use super::{Call, Liveness, ResponseFlow, Worker, WorkerCalls, has_ended, is_one_way};
-use crate::agents::REDELIVERY_DELAY_MIN;
+use crate::agents::redelivery_delay;
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
 use crate::message::{CallReport, PendingId};
-
-/// How often the shortest wait of a deferred call doubles. Without this, a handler that always asks
-/// for an immediate retry would run fifty times a second.
-const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 
 fn not_awaited(id: WorkerCallId) -> RequestError {
     RequestError::Conflict(format!(
@@ -133,8 +129,7 @@ impl WorkerCalls {
         let call = self.take_awaited(cx, id)?;
         let (key, worker, now) = (call.key, call.worker, cx.now.mono);
         self.inbox(now, worker).active_at = now;
-        let backoff = REDELIVERY_DELAY_MIN * 2_u32.pow(call.deferrals.min(BACKOFF_DOUBLINGS_MAX));
-        let until = now + delay.max(backoff);
+        let until = now + redelivery_delay(delay, call.deferrals);
         let fail = |cx: &mut Ctx<'_>, but: &str| {
             let cause = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
             let ms = delay.as_millis();
