@@ -232,6 +232,7 @@ const AGENT_MODULES: &[&str] = &[
     "workflow_run",
     "state",
     "host_calls",
+    "http_calls",
     "blobs",
     "cluster_calls",
     "action_calls",

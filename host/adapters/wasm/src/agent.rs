@@ -11,7 +11,7 @@
 //! 2. The types that a guest sees: `resources`, `bindings`.
 //! 3. The parts of a store: `rate`, `redact`, `console`, `wasi`, `workflow_run`, and `state`, which
 //!    holds them.
-//! 4. The host interfaces: `host_calls`, `blobs`, `cluster_calls`, `action_calls`,
+//! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
 //!    `workflow_calls`, `metric_calls`, `wasi_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
 
@@ -25,6 +25,7 @@ mod env;
 mod grants;
 mod host;
 mod host_calls;
+mod http_calls;
 mod instance;
 mod message;
 mod metric_calls;

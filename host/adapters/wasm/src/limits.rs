@@ -367,7 +367,7 @@ pub(crate) const STOPPED_CLOCK_NS: u64 = 1_000_000_000;
 /// Longer sleeps requested by an agent are clamped to this.
 pub const SLEEP_MS_MAX: u64 = 60_000;
 
-/// Longer timeouts of an agent's HTTP requests are clamped to this.
+/// Longer timeouts in `quorate:host/http` are clamped to this.
 pub(crate) const EGRESS_MS_MAX: u32 = 60_000;
 
 /// Length of the name of an agent or of a capability.

@@ -8,7 +8,7 @@ use quorate_node::Grant;
 use quorate_registry::Registry;
 use quorate_types::plugin::{PublisherKey, Version};
 
-use super::strings::{self, Key, Name, Pattern, Setting, Text};
+use super::strings::{self, Key, Name, Pattern, Sensitive, Setting, Text};
 use super::value::{self, MILLISECOND, Members};
 use crate::plugin::PluginRef;
 use crate::plugin::project::{self, Lang, World};
@@ -141,6 +141,9 @@ pub(crate) struct RunArgs {
     /// Host to which the agent may send HTTP requests. Repeatable.
     #[arg(long, value_name = "HOST")]
     pub(crate) http: Vec<Pattern>,
+    /// Forward proxy for those requests.
+    #[arg(long, value_name = "URL")]
+    pub(crate) http_proxy: Option<Sensitive>,
     /// Host interface that the agent may use. Repeatable. Defaults to all.
     #[arg(long = "grant", value_name = "NAME", value_delimiter = ',')]
     #[arg(value_parser = value::one_of(grants()))]

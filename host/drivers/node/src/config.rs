@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use quorate_http_egress::Proxy;
 use quorate_raft::Profile;
 use quorate_types::address::Address;
 use quorate_types::member::{Labels, NodeRole};
@@ -213,6 +214,11 @@ pub struct PluginsSection {
     /// The hosts that deployed agents may send HTTP requests to. None by default.
     #[serde(deserialize_with = "values::list")]
     pub http: Vec<String>,
+    /// The URL of a forward proxy for the HTTP requests of all agents.
+    pub http_proxy: Option<String>,
+    /// The domains, addresses and networks that agents reach without the proxy.
+    #[serde(deserialize_with = "values::list")]
+    pub no_proxy: Vec<String>,
     /// Whether plugins without a trusted signature are accepted. Meant for development.
     pub unsigned: bool,
     /// Whether to keep routing decisions ten minutes for `quorate policy explain` and `replay`.
@@ -230,12 +236,21 @@ impl Default for PluginsSection {
     fn default() -> Self {
         Self {
             http: Vec::new(),
+            http_proxy: None,
+            no_proxy: Vec::new(),
             unsigned: false,
             record: true,
             cache_dir: None,
             threads: 0,
             memory_bytes: 4 << 30,
         }
+    }
+}
+
+impl PluginsSection {
+    pub(crate) fn proxy(&self) -> Result<Option<Proxy>, String> {
+        let proxy = self.http_proxy.as_ref().map(|url| Proxy::new(url, &self.no_proxy));
+        proxy.transpose().map_err(|error| format!("plugins.http_proxy: {error}"))
     }
 }
 
@@ -366,6 +381,7 @@ impl NodeConfig {
             return invalid(format!("cluster.voters: {error}"));
         }
         self.api.check(self.cluster.secret_file.is_some()).or_else(invalid)?;
+        self.plugins.proxy().map(drop).or_else(invalid)?;
         if self.plugins.memory_bytes >> 20 < AGENT_MIB_MAX {
             return invalid(format!(
                 "plugins.memory_mib is {}; it must be at least {AGENT_MIB_MAX}",

@@ -205,7 +205,8 @@ impl NodeParts {
         let inbox = config.council.as_ref().map(|_section| CouncilQueue::default());
         let connector = TransportConnector { config, key: &key, startup, council: inbox.clone() };
         let (disk, storage) = open(&connector, faults).await?;
-        let shared_env = Arc::new(SharedEnv::default());
+        let proxy = config.plugins.proxy().map_err(StartError::Setup)?;
+        let shared_env = Arc::new(SharedEnv::new(proxy));
         let threads = AgentThreads::start(config.plugins.threads)?;
         let engines = engines(config, compiler.as_ref())?;
         let tracer = crate::trace_export::start(config).await?;

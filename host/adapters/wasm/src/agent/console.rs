@@ -113,6 +113,12 @@ impl Console {
         self.excerpt.push(&self.redactor.apply(text, self.line_bytes_max));
     }
 
+    /// Records why the host has refused a call, whose error code carries no text.
+    pub(super) fn report(&mut self, text: &str) {
+        self.log(Level::Warn, text);
+        self.remember(text);
+    }
+
     pub(super) fn write(&mut self, stream: Stream, bytes: &[u8]) {
         let bytes_max = self.line_bytes_max + self.redactor.lookahead();
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {

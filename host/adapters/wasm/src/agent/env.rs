@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_types::agent::AgentDetail;
 use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite, GossipWritten};
-use quorate_types::http_egress::{EgressRequest, EgressResponse};
+use quorate_types::http_egress::{EgressError, EgressErrorKind, EgressRequest, EgressResponse};
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::service::ReplyFuture;
 use quorate_types::swarm::{SwarmLeader, SwarmMember, SwarmReply};
@@ -158,8 +158,9 @@ pub trait AgentEnv: Send + Sync + 'static {
     fn send_http(
         &self,
         _request: EgressRequest,
-    ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
-        unsupported("outbound HTTP")
+    ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
+        let reason = "outbound HTTP is not available in this environment";
+        Box::pin(std::future::ready(Err(EgressErrorKind::Invalid.because(reason))))
     }
 
     /// Returns the services behind the interfaces of `quorate:cluster`, if there are any.

@@ -1,12 +1,12 @@
-//! The interfaces of `quorate:host` other than `blobs`. Validates arguments and forwards them to the
-//! agent's environment, console or listener.
+//! The interfaces of `quorate:host` other than `blobs` and `http`. Validates arguments and forwards
+//! them to the agent's environment, console or listener.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_types::ErrorCode;
 use quorate_types::RequestError;
-use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest};
+use quorate_types::http_egress::EGRESS_BYTES_MAX;
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, KV_VALUE_BYTES_MAX, NOTE_BYTES_MAX};
 use quorate_types::progress::{AgentUpdate, Progress};
@@ -17,8 +17,8 @@ use super::env::Level;
 use super::message::AgentCall;
 use super::state::AgentState;
 use crate::agent::bindings::quorate::common::types::Fault;
-use crate::agent::bindings::quorate::host::{calls, clock, http, keys, log, output, random};
-use crate::limits::{EGRESS_MS_MAX, SLEEP_MS_MAX};
+use crate::agent::bindings::quorate::host::{calls, clock, keys, log, output, random};
+use crate::limits::SLEEP_MS_MAX;
 
 /// The store's key size limit, minus space for the agent's prefix.
 const KEY_BYTES_MAX: usize = 512;
@@ -81,7 +81,7 @@ impl random::Host for AgentState {
     }
 }
 
-fn check_size(what: &str, got: usize, limit: usize) -> Result<(), Fault> {
+pub(super) fn check_size(what: &str, got: usize, limit: usize) -> Result<(), Fault> {
     if got <= limit {
         return Ok(());
     }
@@ -236,24 +236,5 @@ impl output::Host for AgentState {
             listener(AgentUpdate::Progress(Progress { done_ppm, note })).ok();
         }
         Ok(())
-    }
-}
-
-impl http::Host for AgentState {
-    async fn send(&mut self, request: http::Request) -> HostResult<http::Response> {
-        if let Err(fault) =
-            check_size("the body of a request", request.body.len(), EGRESS_BYTES_MAX)
-        {
-            return Ok(Err(fault));
-        }
-        let http::Request { method, url, headers, body, within_ms } = request;
-        let timeout_ms = u64::from(within_ms.clamp(1, EGRESS_MS_MAX));
-        let request = EgressRequest { method, url, headers, body: body.into(), timeout_ms };
-        let response = self.env.send_http(request);
-        Ok(self.held(EGRESS_BYTES_MAX, response).await.map(|response| http::Response {
-            status: response.status,
-            headers: response.headers,
-            body: response.body.into(),
-        }))
     }
 }

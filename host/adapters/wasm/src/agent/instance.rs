@@ -165,9 +165,7 @@ impl AgentInstance {
             Ok(answer) => {
                 let written = state.finish_workflow(answer.is_ok()).await;
                 let answer = answer.and_then(|result| written.map(|()| result));
-                // Drop the listener so that its receiver sees the end of the stream.
-                state.listener = None;
-                state.console.lock().flush();
+                state.end_work();
                 let answer = answer.map_err(|reported| fault(reported, &state.console.lock()));
                 self.instance = (!state.is_leaking()).then_some(instance);
                 payload(kind, answer?)

@@ -141,6 +141,15 @@ impl AgentState {
         }
     }
 
+    pub(super) fn end_work(&mut self) {
+        // The listener's receiver then sees the end of the stream.
+        self.listener = None;
+        self.console.lock().flush();
+        if let Some(wasi) = &self.wasi {
+            wasi.end_work();
+        }
+    }
+
     /// Reserves `more` bytes for open readers and writers, or fails if a limit would be exceeded.
     pub(super) fn hold_bytes(&mut self, more: u64) -> Result<(), Fault> {
         let held = self.held_bytes.saturating_add(more);

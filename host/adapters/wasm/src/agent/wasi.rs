@@ -26,10 +26,11 @@ const HEADER_BYTES_MAX: usize = 64 << 10;
 
 /// The WASI state of an instance, which is created at its first WASI call.
 pub(super) struct Wasi {
+    /// Dropped before the resources, so that an unfinished request sees why its body has ended.
+    outgoing: Outgoing,
     /// Serves both preview 1 and WASI 0.2.
     context: WasiP1Ctx,
     http: WasiHttpCtx,
-    outgoing: Outgoing,
 }
 
 impl Wasi {
@@ -59,6 +60,10 @@ impl Wasi {
     pub(super) fn http_view(&mut self) -> WasiHttpCtxView<'_> {
         let Self { context, http, outgoing } = self;
         WasiHttpCtxView { hooks: outgoing, table: context.ctx().table, ctx: http }
+    }
+
+    pub(super) fn end_work(&self) {
+        self.outgoing.end_work();
     }
 
     /// Returns the number of WASI resources that the guest has open.

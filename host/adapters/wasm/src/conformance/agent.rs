@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_types::http_egress::{EgressRequest, EgressResponse};
+use quorate_types::http_egress::{EgressError, EgressRequest, EgressResponse};
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::service::ReplyFuture;
 use quorate_types::text::{clipped, error_chain};
@@ -148,7 +148,7 @@ impl AgentEnv for InMemoryEnv {
     fn send_http(
         &self,
         request: EgressRequest,
-    ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
+    ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
         match &self.machine {
             Some(machine) => machine.send_http(request),
             None => crate::agent::NoEnv.send_http(request),

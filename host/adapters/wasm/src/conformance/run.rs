@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_types::http_egress::{EgressRequest, EgressResponse};
+use quorate_types::Payload;
+use quorate_types::http_egress::{EgressError, EgressRequest, EgressResponse};
 use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::routing::Metrics;
 use quorate_types::service::ReplyFuture;
 use quorate_types::text::error_chain;
-use quorate_types::{Payload, RequestError};
 
 use super::InMemoryEnv;
 use crate::agent::actions::routable;
@@ -26,10 +26,8 @@ pub trait Machine: Send + Sync {
     /// Shows a log line.
     fn log(&self, level: Level, text: &str);
     /// Sends an outbound HTTP request.
-    fn send_http(
-        &self,
-        request: EgressRequest,
-    ) -> ReplyFuture<Result<EgressResponse, RequestError>>;
+    fn send_http(&self, request: EgressRequest)
+    -> ReplyFuture<Result<EgressResponse, EgressError>>;
 }
 
 /// Returns the agent's whole reply, or a human-readable error. Work without a capability goes to

@@ -4,9 +4,9 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_types::http_egress::{EgressRequest, EgressResponse};
+use quorate_types::http_egress::{EgressError, EgressErrorKind, EgressRequest, EgressResponse};
 use quorate_types::progress::{AgentUpdate, Listener};
-use quorate_types::service::ReplyFuture;
+use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::{Digest, Payload, RequestError};
 use quorate_wasm::{
     AdmitError, AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits, Grant, Grants, Level,
@@ -54,14 +54,28 @@ impl AgentEnv for Node {
     fn send_http(
         &self,
         request: EgressRequest,
-    ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
+    ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
         let body = match request.url.as_str() {
-            "http://small.test/path" => Ok(Bytes::from("pong")),
-            "http://large.test/path" => Ok(vec![0; 8 << 20].into()),
-            other => Err(RequestError::Denied(format!("{other} is not allowed"))),
+            "http://small.test/path" => Ok(Repeated("pong".into(), 1)),
+            "http://large.test/path" => Ok(Repeated(vec![0; 64 << 10].into(), usize::MAX)),
+            other => Err(EgressErrorKind::Denied.because(format!("{other} is not allowed"))),
         };
         self.requests.lock().push(request);
-        Box::pin(async { Ok(EgressResponse { status: 200, headers: Vec::new(), body: body? }) })
+        Box::pin(async {
+            Ok(EgressResponse { status: 200, headers: Vec::new(), body: Box::new(body?) })
+        })
+    }
+}
+
+/// A body that repeats a chunk so many times.
+struct Repeated(Bytes, usize);
+
+impl Source<Result<Bytes, EgressError>> for Repeated {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Bytes, EgressError>>> {
+        Box::pin(async {
+            self.1 = self.1.checked_sub(1)?;
+            Some(Ok(self.0.clone()))
+        })
     }
 }
 
@@ -194,7 +208,7 @@ async fn outgoing_requests_go_through_the_node() {
         assert_eq!(guest.answer("post small.test:80").await, "pong");
         let sent = guest.node.requests.lock().remove(0);
         assert_eq!((&*sent.method, &*sent.body), ("POST", &b"ping"[..]));
-        assert_eq!(sent.headers, [("x-probe".to_owned(), "1".to_owned())]);
+        assert_eq!(sent.headers, [("x-probe".to_owned(), "1".into())]);
         guest.fails(format!("post {}", "a".repeat(20_000)).leak(), "invalid request").await;
         guest.fails("post other.test", "HttpRequestDenied").await;
         assert!(guest.node.lines.lock()[0].1.contains("other.test/path is not allowed"));
@@ -203,7 +217,7 @@ async fn outgoing_requests_go_through_the_node() {
 
 #[tokio::test]
 async fn instance_that_never_frees_responses_is_replaced_in_time() {
-    for (input, calls) in [("forget small.test", 1_100), ("forget large.test", 20)] {
+    for (input, calls) in [("forget small.test", 1_100), ("forget large.test", 300)] {
         let mut guest = Guest::start(Agent, Grants::ALL);
         for _call in 0..calls {
             assert_eq!(guest.answer(input).await, "200");

@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use quorate_node::conformance::run_agent;
-use quorate_node::{Grants, LocalMachine, Work, WorkKind, program_name};
+use quorate_node::{Grants, HttpEgress, LocalMachine, Proxy, Work, WorkKind, program_name};
 use quorate_types::secret::check_variables;
 use quorate_types::{Payload, TraceId};
 use serde_json::json;
@@ -34,9 +34,12 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
     let usage = |message| fatal(Exit::Usage, message, "");
     let env = parse_env(&args.env).map_err(usage)?;
     check_variables(&env, &Default::default()).map_err(|error| usage(error.to_string()))?;
+    let proxy = args.http_proxy.as_ref().map(|url| Proxy::new(url.expose(), &[])).transpose();
+    let proxy = proxy.map_err(|error| usage(format!("--http-proxy: {error}")))?;
     let machine = LocalMachine {
         variables: env.into_iter().collect(),
         hosts: to_strings(&args.http).into(),
+        http: HttpEgress::new(proxy).into(),
         log: |level, text| notice(&format!("{level}: {text}")),
     };
     let grants =

@@ -1,32 +1,104 @@
 //! HTTP requests that agents send to hosts outside the cluster.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
-/// Maximum request or response body, bytes.
+use crate::service::Source;
+
+/// The largest body that a node holds whole for an agent, bytes.
 pub const EGRESS_BYTES_MAX: usize = 8 << 20;
 
+/// The chunks of a body. An error means that the body is incomplete.
+pub type Chunks = Box<dyn Source<Result<Bytes, EgressError>>>;
+
+/// Header names and values. A value need not be text.
+pub type EgressHeaders = Vec<(String, Vec<u8>)>;
+
 /// An outbound HTTP request.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EgressRequest {
     /// `GET`, `POST` and so on.
     pub method: String,
     /// `http://…` or `https://…`
     pub url: String,
-    /// Header names and values.
-    pub headers: Vec<(String, String)>,
-    /// At most [`EGRESS_BYTES_MAX`].
+    /// The headers, without those that frame the body.
+    pub headers: EgressHeaders,
+    /// The body, or its start.
     pub body: Bytes,
-    /// The timeout, milliseconds.
-    pub timeout_ms: u64,
+    /// The rest of the body, if the agent is still writing it.
+    pub rest: Option<Chunks>,
+    /// The length that the agent has declared for the whole body.
+    pub length: Option<u64>,
+    /// The time allowed for getting a connection.
+    pub connect_timeout: Option<Duration>,
+    /// The time allowed between having the whole request and getting the head of the response.
+    pub response_timeout: Option<Duration>,
+}
+
+impl EgressRequest {
+    /// Creates a request with a whole body and no timeouts.
+    pub const fn new(method: String, url: String, headers: EgressHeaders, body: Bytes) -> Self {
+        Self {
+            method,
+            url,
+            headers,
+            body,
+            rest: None,
+            length: None,
+            connect_timeout: None,
+            response_timeout: None,
+        }
+    }
 }
 
 /// The response to an outbound request, with any status.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EgressResponse {
     /// The HTTP status.
     pub status: u16,
-    /// Header names and values. Values that are not text are omitted.
-    pub headers: Vec<(String, String)>,
-    /// At most [`EGRESS_BYTES_MAX`].
-    pub body: Bytes,
+    /// The headers.
+    pub headers: EgressHeaders,
+    /// The body. Dropping it before its end closes the connection.
+    pub body: Chunks,
+}
+
+/// The failure of an outbound request.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct EgressError {
+    /// The class of the failure.
+    pub kind: EgressErrorKind,
+    /// The cause, for people.
+    pub reason: String,
+}
+
+/// The ways in which an outbound request fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EgressErrorKind {
+    /// The request is malformed.
+    Invalid,
+    /// The agent may not reach the host.
+    Denied,
+    /// The node cannot send the request, or its proxy refuses to.
+    Node,
+    /// The host has refused the connection.
+    Refused,
+    /// The host's name is unknown, or no route leads to it.
+    Unreachable,
+    /// The host's certificate is not trusted.
+    Certificate,
+    /// The TLS handshake has failed for another reason.
+    Tls,
+    /// There was no connection in time.
+    ConnectTimeout,
+    /// There was no response in time. The server may have acted on the request.
+    ResponseTimeout,
+    /// The exchange has broken off. The server may have acted on the request.
+    Cut,
+}
+
+impl EgressErrorKind {
+    /// Creates an error of this kind.
+    pub fn because(self, reason: impl Into<String>) -> EgressError {
+        EgressError { kind: self, reason: reason.into() }
+    }
 }

@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use quorate_http_egress::HttpEgress;
-use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest, EgressResponse};
+use quorate_http_egress::{HttpEgress, Proxy};
+use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressError, EgressRequest, EgressResponse};
 use quorate_types::kv::{
     AGENT_KEY_PREFIX, ClientId, Expect, KvOperation, KvRead, KvReadResult, KvRequest, KvResponse,
     Op, OpResult, OperationResult, RequestId, RequestIdAllocator, Revision, Value,
@@ -49,14 +49,6 @@ pub(crate) struct SharedEnv {
     http: HttpEgress,
 }
 
-impl Default for SharedEnv {
-    fn default() -> Self {
-        let (service, request_ids) =
-            (OnceLock::new(), Mutex::new(RequestIdAllocator::new(client())));
-        Self { service, request_ids, http: HttpEgress::default() }
-    }
-}
-
 fn client() -> ClientId {
     ClientId(u128::from_le_bytes(entropy()))
 }
@@ -73,6 +65,14 @@ fn in_doubt(error: RequestError) -> RequestError {
 }
 
 impl SharedEnv {
+    pub(crate) fn new(proxy: Option<Proxy>) -> Self {
+        Self {
+            service: OnceLock::new(),
+            request_ids: Mutex::new(RequestIdAllocator::new(client())),
+            http: HttpEgress::new(proxy),
+        }
+    }
+
     pub(crate) fn open(&self, service: &Arc<dyn NodeService>) {
         let is_first = self.service.set(Arc::downgrade(service)).is_ok();
         assert!(is_first, "the service is attached only once");
@@ -331,7 +331,7 @@ impl AgentEnv for AgentEnvironment {
     fn send_http(
         &self,
         request: EgressRequest,
-    ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
+    ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
         let (shared_env, hosts) = (Arc::clone(&self.shared_env), Arc::clone(&self.hosts));
         Box::pin(async move { shared_env.http.send(&hosts, request).await })
     }

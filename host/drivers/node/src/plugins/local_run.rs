@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_http_egress::HttpEgress;
-use quorate_types::RequestError;
-use quorate_types::http_egress::{EgressRequest, EgressResponse};
+use quorate_types::http_egress::{EgressError, EgressRequest, EgressResponse};
 use quorate_types::service::ReplyFuture;
 use quorate_wasm::Level;
 use quorate_wasm::conformance::Machine;
@@ -16,6 +15,8 @@ pub struct LocalMachine {
     pub variables: Vec<(String, String)>,
     /// The HTTP allowlist.
     pub hosts: Arc<[String]>,
+    /// The HTTP client.
+    pub http: Arc<HttpEgress>,
     /// Shows a log line, given its level and its text.
     pub log: fn(&str, &str),
 }
@@ -37,8 +38,9 @@ impl Machine for LocalMachine {
     fn send_http(
         &self,
         request: EgressRequest,
-    ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
+    ) -> ReplyFuture<Result<EgressResponse, EgressError>> {
         let hosts = Arc::clone(&self.hosts);
-        Box::pin(async move { HttpEgress::default().send(&hosts, request).await })
+        let http = Arc::clone(&self.http);
+        Box::pin(async move { http.send(&hosts, request).await })
     }
 }

@@ -1,81 +1,64 @@
-//! `wasi:http/outgoing-handler`, on the same client and allowlist as `quorate:host/http`. Both
-//! bodies are buffered whole.
+//! `wasi:http/outgoing-handler`, on the same client and allowlist as `quorate:host/http`.
+//!
+//! Both bodies stream, and a side that does not read slows the other. An exchange has no time limit
+//! of its own while its work runs.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{TryStreamExt as _, stream};
 use http::{Request, Response, header};
-use http_body_util::{BodyExt as _, Full};
-use quorate_types::ErrorCode;
-use quorate_types::RequestError;
-use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest};
-use tokio::sync::Semaphore;
+use http_body::Frame;
+use http_body_util::{BodyExt as _, Limited, StreamBody};
+use quorate_types::http_egress::{
+    Chunks, EGRESS_BYTES_MAX, EgressError, EgressErrorKind as Kind, EgressRequest, EgressResponse,
+};
+use quorate_types::service::{BorrowedFuture, Source};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::{sleep, timeout};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
 use crate::agent::console::SharedConsole;
-use crate::agent::env::{AgentEnv, Level};
+use crate::agent::env::AgentEnv;
 use crate::agent::grants::{Grant, Grants};
-use crate::limits::EGRESS_MS_MAX;
-use crate::memory::buffer::{BufferError, Buffers};
+use crate::memory::buffer::{Buffer, BufferError, Buffers};
 
-/// Requests in flight per instance; further ones wait. Each reserves the largest response, and
-/// together they stay below the half of the budget that every work item starts with.
-const REQUESTS_MAX: usize = 6;
+/// Requests of one instance that await the heads of their responses; further ones wait.
+const REQUESTS_MAX: usize = 32;
 
 /// A body that nobody reads holds two chunks, which no budget counts.
 const CHUNK_BYTES: usize = 64 << 10;
 
-type Completion = Box<dyn Future<Output = Result<(), Error>> + Send>;
+/// The memory that is reserved for an open connection: the client's read buffer at its largest.
+const CONNECTION_BYTES: usize = 512 << 10;
 
-#[derive(Clone)]
+/// A request waits this long for the end of its body. Many servers refuse a chunked one, and most
+/// guests declare no length, although they write the whole body at once.
+const GATHER_TIME: Duration = Duration::from_millis(250);
+
+/// The part of a failed request's body that is discarded. Writes then fail, to stop an endless one.
+const DISCARDED_BYTES_MAX: usize = 256 << 20;
+
+/// The time for which an exchange may outlast the work that started it.
+const ORPHAN_TIME: Duration = Duration::from_secs(60);
+
+type Completion = Box<dyn Future<Output = Result<(), Error>> + Send>;
+type Answer = Result<(Response<WasiBody>, Completion), Error>;
+
 pub(super) struct Outgoing {
+    client: Arc<Client>,
+    /// Changes at the end of each work item, and closes with the instance.
+    work: watch::Sender<()>,
+}
+
+struct Client {
     env: Arc<dyn AgentEnv>,
     is_granted: bool,
     console: SharedConsole,
     buffers: Buffers,
-    in_flight: Arc<Semaphore>,
-}
-
-/// A failed request. Most of WASI's error codes have no text, so the reason goes to the console.
-struct Failure {
-    code: Error,
-    reason: String,
-}
-
-impl Failure {
-    fn other(reason: String) -> Self {
-        Self { code: Error::InternalError(Some(reason.clone())), reason }
-    }
-}
-
-impl From<BufferError> for Failure {
-    fn from(error: BufferError) -> Self {
-        Self::other(format!("cannot buffer the body: {error}"))
-    }
-}
-
-impl From<RequestError> for Failure {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "WASI has codes for only a few errors")]
-    fn from(error: RequestError) -> Self {
-        let is_in_doubt = error.is_in_doubt();
-        let code = match error {
-            RequestError::Denied(_) => Error::HttpRequestDenied,
-            RequestError::Timeout(_) => Error::HttpResponseTimeout,
-            // The error's own text is about the cluster's leader, so only its reason applies.
-            RequestError::Unavailable(reason) if is_in_doubt => {
-                return Self {
-                    code: Error::ConnectionTerminated,
-                    reason: ErrorCode::unmark(reason),
-                };
-            }
-            RequestError::Unavailable(reason) => {
-                return Self { code: Error::DestinationUnavailable, reason };
-            }
-            RequestError::TooLarge { got, .. } => Error::HttpResponseBodySize(Some(got)),
-            _ => return Self::other(error.to_string()),
-        };
-        Self { code, reason: ErrorCode::unmark(error.to_string()) }
-    }
+    in_flight: Semaphore,
 }
 
 impl Outgoing {
@@ -85,53 +68,220 @@ impl Outgoing {
         console: &SharedConsole,
         buffers: &Buffers,
     ) -> Self {
-        Self {
+        let client = Client {
             env: Arc::clone(env),
             is_granted: grants.has(Grant::Http),
             console: Arc::clone(console),
             buffers: buffers.clone(),
-            in_flight: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            in_flight: Semaphore::new(REQUESTS_MAX),
+        };
+        Self { client: Arc::new(client), work: watch::Sender::new(()) }
+    }
+
+    pub(super) fn end_work(&self) {
+        self.work.send(()).ok();
+    }
+}
+
+impl WasiHttpHooks for Outgoing {
+    fn send_request(
+        &mut self,
+        request: Request<WasiBody>,
+        options: Option<RequestOptions>,
+        _consumed: Completion,
+    ) -> Box<dyn Future<Output = Answer> + Send> {
+        let client = Arc::clone(&self.client);
+        Box::new(client.exchange(request, options.unwrap_or_default(), self.work.subscribe()))
+    }
+
+    fn p2_outgoing_body_chunk_size(&mut self) -> usize {
+        CHUNK_BYTES
+    }
+}
+
+impl Client {
+    async fn exchange(
+        self: Arc<Self>,
+        request: Request<WasiBody>,
+        options: RequestOptions,
+        work: watch::Receiver<()>,
+    ) -> Answer {
+        let request =
+            request.map(|body| RequestBody { body, has_ended: false, instance: work.clone() });
+        let mut connection = self.buffers.create(0);
+        let sent = unless_orphaned(work.clone(), self.send(request, &options, &mut connection));
+        let EgressResponse { status, headers, body } = sent.await.map_err(|it| self.report(it))?;
+
+        let (sender, mut receiver) = mpsc::channel(1);
+        let chunks = stream::poll_fn(move |cx| receiver.poll_recv(cx));
+        let mut response = Response::builder().status(status);
+        for (name, value) in headers {
+            response = response.header(name, value);
         }
+        let response = response.body(StreamBody::new(chunks.map_ok(Frame::data)).boxed_unsync());
+        let response = response.map_err(|it| self.report(Kind::Cut.because(it.to_string())))?;
+
+        // The task ends when the guest drops the body. A short one frees its connection unread.
+        drop(tokio::spawn(async move {
+            let download = download(body, &sender, options.between_bytes_timeout);
+            let ended = tokio::select! {
+                ended = unless_orphaned(work, download) => ended,
+                () = sender.closed() => Ok(()),
+            };
+            drop(connection);
+            if let Err(error) = ended {
+                sender.send(Err(self.report(error))).await.ok();
+            }
+        }));
+        Ok((response, Box::new(async { Ok(()) })))
     }
 
     async fn send(
         &self,
-        request: Request<WasiBody>,
-        timeout_ms: u64,
-    ) -> Result<Response<WasiBody>, Failure> {
+        request: Request<RequestBody>,
+        options: &RequestOptions,
+        connection: &mut Buffer,
+    ) -> Result<EgressResponse, EgressError> {
         let (mut head, mut body) = request.into_parts();
-        let mut sent = self.buffers.create(EGRESS_BYTES_MAX);
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|code| Failure { reason: code.to_string(), code })?;
-            frame.data_ref().map_or(Ok(()), |data| sent.push(data))?;
-        }
+        let mut start = self.buffers.create(EGRESS_BYTES_MAX + CHUNK_BYTES);
+        let is_whole = body.gather(&mut start, head.method.is_safe()).await?;
         // Checked after the body, so that the guest sees the refusal and not a failed write.
         if !self.is_granted {
-            let reason = "outgoing requests need the grant `http`".to_owned();
-            return Err(Failure { code: Error::HttpRequestDenied, reason });
+            return Err(Kind::Denied.because("outgoing requests need the grant `http`"));
         }
+
         // The node frames the request itself.
-        for name in [header::HOST, header::CONTENT_LENGTH, header::TE, header::TRAILER] {
+        let length = head.headers.remove(header::CONTENT_LENGTH);
+        for name in [header::HOST, header::TE, header::TRAILER] {
             head.headers.remove(name);
         }
-        let headers = head.headers.iter().map(|(name, value)| {
-            (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned())
-        });
-        let (method, url, headers) = (head.method.to_string(), url(&head.uri), headers.collect());
+        let headers = head.headers.iter();
+        let request = EgressRequest {
+            method: head.method.to_string(),
+            url: url(&head.uri),
+            headers: headers.map(|(name, it)| (name.to_string(), it.as_bytes().into())).collect(),
+            body: Bytes::from_owner(start),
+            rest: (!is_whole).then(|| Box::new(body) as Chunks),
+            length: length.and_then(|length| length.to_str().ok()?.parse().ok()),
+            connect_timeout: options.connect_timeout,
+            response_timeout: options.first_byte_timeout,
+        };
+
         let _permit = self.in_flight.acquire().await;
-        sent.reserve(EGRESS_BYTES_MAX)?;
-        let request = EgressRequest { method, url, headers, body: sent.take(), timeout_ms };
-        let answer = self.env.send_http(request).await?;
-        drop(sent);
-        let mut received = self.buffers.create(EGRESS_BYTES_MAX);
-        received.push(&answer.body)?;
-        let mut response = Response::builder().status(answer.status);
-        for (name, value) in answer.headers {
-            response = response.header(name, value);
-        }
-        let body = Full::new(Bytes::from_owner(received)).map_err(Error::from).boxed_unsync();
-        response.body(body).map_err(|error| Failure::other(error.to_string()))
+        connection.reserve(CONNECTION_BYTES).map_err(no_memory)?;
+        self.env.send_http(request).await
     }
+
+    /// Most of WASI's error codes have no text, so the reason goes to the console.
+    fn report(&self, EgressError { kind, reason }: EgressError) -> Error {
+        self.console.lock().report(&format!("HTTP request failed: {reason}"));
+        match kind {
+            Kind::Invalid | Kind::Node => Error::InternalError(Some(reason)),
+            Kind::Denied => Error::HttpRequestDenied,
+            Kind::Refused => Error::ConnectionRefused,
+            Kind::Unreachable => Error::DestinationUnavailable,
+            Kind::Certificate => Error::TlsCertificateError,
+            Kind::Tls => Error::TlsProtocolError,
+            Kind::ConnectTimeout => Error::ConnectionTimeout,
+            Kind::ResponseTimeout => Error::HttpResponseTimeout,
+            Kind::Cut => Error::ConnectionTerminated,
+        }
+    }
+}
+
+struct RequestBody {
+    body: WasiBody,
+    has_ended: bool,
+    instance: watch::Receiver<()>,
+}
+
+impl RequestBody {
+    /// Collects the start of the body, and returns whether that is all of it. A body that is
+    /// `likely_empty` is awaited until its first byte, so that no GET is chunked for nothing.
+    async fn gather(
+        &mut self,
+        start: &mut Buffer,
+        likely_empty: bool,
+    ) -> Result<bool, EgressError> {
+        let mut time_is_up = pin!(sleep(GATHER_TIME));
+        while start.as_ref().len() <= EGRESS_BYTES_MAX {
+            let may_send = !(likely_empty && start.as_ref().is_empty());
+            let chunk = tokio::select! {
+                biased;
+                chunk = self.next() => chunk,
+                () = &mut time_is_up, if may_send => break,
+            };
+            let Some(chunk) = chunk else { return Ok(true) };
+            start.push(&chunk?).map_err(no_memory)?;
+        }
+        Ok(false)
+    }
+}
+
+impl Source<Result<Bytes, EgressError>> for RequestBody {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Bytes, EgressError>>> {
+        Box::pin(async {
+            let frame = self.body.frame().await;
+            self.has_ended = frame.is_none();
+            match frame {
+                // Any other frame holds the trailers, which end the body.
+                Some(Ok(frame)) => frame.into_data().ok().map(Ok),
+                // Wasmtime also ends the body of a dropped instance as if it were finished.
+                None if self.instance.has_changed().is_ok() => None,
+                None | Some(Err(_)) => {
+                    Some(Err(Kind::Invalid.because("the agent did not finish the request's body")))
+                }
+            }
+        })
+    }
+}
+
+/// Discards the rest of a body whose request has ended. The cause is in the response, and some
+/// runtimes abort at a failed write.
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        if self.has_ended {
+            return;
+        }
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+
+        let mut rest = Limited::new(std::mem::take(&mut self.body), DISCARDED_BYTES_MAX);
+        drop(runtime.spawn(async move { while let Some(Ok(_discarded)) = rest.frame().await {} }));
+    }
+}
+
+async fn download(
+    mut body: Chunks,
+    guest: &mpsc::Sender<Result<Bytes, Error>>,
+    silence_max: Option<Duration>,
+) -> Result<(), EgressError> {
+    let stalled = |_elapsed| Kind::ResponseTimeout.because("the response stalled within its body");
+    let silence_max = silence_max.unwrap_or(Duration::MAX);
+    while let Some(chunk) = timeout(silence_max, body.next()).await.map_err(stalled)? {
+        if guest.send(Ok(chunk?)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Ends a step that has long outlasted its work. An idle instance would keep it open for ever.
+async fn unless_orphaned<T>(
+    mut work: watch::Receiver<()>,
+    step: impl Future<Output = Result<T, EgressError>>,
+) -> Result<T, EgressError> {
+    let orphaned = async {
+        work.changed().await.ok();
+        sleep(ORPHAN_TIME).await;
+    };
+    tokio::select! {
+        result = step => result,
+        () = orphaned => Err(Kind::Cut.because("the request outlasted its call or task by a minute")),
+    }
+}
+
+fn no_memory(error: BufferError) -> EgressError {
+    Kind::Node.because(format!("no memory for the request: {error}"))
 }
 
 /// Some libraries spell out the scheme's default port, which allowlist entries leave out.
@@ -141,34 +291,4 @@ fn url(uri: &http::Uri) -> String {
     let host = authority.strip_suffix(if scheme == "https" { ":443" } else { ":80" });
     let path = uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
     format!("{scheme}://{}{path}", host.unwrap_or(authority))
-}
-
-impl WasiHttpHooks for Outgoing {
-    fn send_request(
-        &mut self,
-        request: Request<WasiBody>,
-        options: Option<RequestOptions>,
-        _consumed: Completion,
-    ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Completion), Error>> + Send> {
-        let timeout = options.and_then(|options| options.first_byte_timeout);
-        let timeout_ms = timeout.and_then(|timeout| u32::try_from(timeout.as_millis()).ok());
-        let timeout_ms = timeout_ms.unwrap_or(u32::MAX).clamp(1, EGRESS_MS_MAX);
-        let outgoing = self.clone();
-        Box::new(async move {
-            match outgoing.send(request, timeout_ms.into()).await {
-                Ok(response) => Ok((response, Box::new(async { Ok(()) }) as Completion)),
-                Err(Failure { code, reason }) => {
-                    let line = format!("HTTP request failed: {reason}");
-                    let mut console = outgoing.console.lock();
-                    console.log(Level::Warn, &line);
-                    console.remember(&line);
-                    Err(code)
-                }
-            }
-        })
-    }
-
-    fn p2_outgoing_body_chunk_size(&mut self) -> usize {
-        CHUNK_BYTES
-    }
 }

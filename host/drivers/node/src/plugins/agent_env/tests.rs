@@ -77,7 +77,7 @@ impl NodeService for Failing {
 }
 
 fn agent_on(service: &Arc<dyn NodeService>) -> AgentEnvironment {
-    let shared_env = Arc::new(SharedEnv::default());
+    let shared_env = Arc::new(SharedEnv::new(None));
     shared_env.open(service);
     AgentEnvironment {
         shared_env,

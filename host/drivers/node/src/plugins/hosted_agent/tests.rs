@@ -21,7 +21,9 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let hosts = AgentHosts::new(usize::MAX, None, None).expect("engines");
-        let (hosts, shared_env, logs) = (Arc::new(hosts), Arc::default(), AgentLogs::default());
+        let hosts = Arc::new(hosts);
+        let shared_env = Arc::new(SharedEnv::new(None));
+        let logs = AgentLogs::default();
         Self {
             services: AgentServices { hosts, shared_env, logs },
             trust_policy: TrustPolicy::new(true),

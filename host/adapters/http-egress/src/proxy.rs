@@ -1,0 +1,144 @@
+//! Connects to a host, directly or through the node's forward proxy.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use hyper::Uri;
+use hyper::header::HeaderValue;
+use hyper::http::uri::Scheme;
+use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::rt::TokioIo;
+use quorate_types::service::ReplyFuture;
+use tokio::net::TcpStream;
+use tower_service::Service;
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A forward proxy, with the hosts that are reached without it.
+#[derive(Clone, Debug)]
+pub struct Proxy(Arc<Matcher>);
+
+/// A proxy's URL that cannot be used. The message leaves it out, because it may hold a password.
+#[derive(Debug, thiserror::Error)]
+#[error("expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")]
+pub struct InvalidProxy;
+
+impl Proxy {
+    /// Parses a proxy's URL. `except` has domains, addresses and networks, as `NO_PROXY` does.
+    pub fn new(url: &str, except: &[String]) -> Result<Self, InvalidProxy> {
+        let builder = || Matcher::builder().all(url.trim());
+        let found = builder().build().intercept(&Uri::from_static("http://any.invalid"));
+        if found.is_none_or(|proxy| proxy.uri().scheme() != Some(&Scheme::HTTP)) {
+            return Err(InvalidProxy);
+        }
+
+        // Allowlists write `*.example.org`, which `NO_PROXY` spells without the star.
+        let except = except.join(",").replace("*.", ".");
+        Ok(Self(Arc::new(builder().no(except).build())))
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot connect through the proxy")]
+pub(crate) struct ProxyError(#[source] BoxError);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Connector {
+    tcp: HttpConnector,
+    proxy: Option<Proxy>,
+}
+
+impl Connector {
+    pub(crate) fn new(proxy: Option<Proxy>) -> Self {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        Self { tcp, proxy }
+    }
+
+    fn proxy_for(&self, target: &Uri) -> Option<Intercept> {
+        self.proxy.as_ref()?.0.intercept(target)
+    }
+
+    /// The value of `Proxy-Authorization` for a plain HTTP request.
+    pub(crate) fn credential_for(&self, target: &Uri) -> Option<HeaderValue> {
+        self.proxy_for(target)?.basic_auth().cloned()
+    }
+
+    async fn connect(mut self, target: Uri) -> Result<Socket, BoxError> {
+        let Some(proxy) = self.proxy_for(&target) else {
+            return Ok(Socket { stream: self.tcp.call(target).await?, ends_at_proxy: false });
+        };
+
+        let ends_at_proxy = target.scheme() != Some(&Scheme::HTTPS);
+        let stream = if ends_at_proxy {
+            self.tcp.call(proxy.uri().clone()).await.map_err(BoxError::from)
+        } else {
+            let mut tunnel = Tunnel::new(proxy.uri().clone(), self.tcp);
+            if let Some(credential) = proxy.basic_auth() {
+                tunnel = tunnel.with_auth(credential.clone());
+            }
+            tunnel.call(target).await.map_err(BoxError::from)
+        };
+        Ok(Socket { stream: stream.map_err(ProxyError)?, ends_at_proxy })
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = Socket;
+    type Error = BoxError;
+    type Future = ReplyFuture<Result<Socket, BoxError>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        self.tcp.poll_ready(cx).map_err(Into::into)
+    }
+
+    fn call(&mut self, target: Uri) -> Self::Future {
+        Box::pin(self.clone().connect(target))
+    }
+}
+
+pub(crate) struct Socket {
+    stream: TokioIo<TcpStream>,
+    /// Whether requests must carry their whole URL.
+    ends_at_proxy: bool,
+}
+
+impl Connection for Socket {
+    fn connected(&self) -> Connected {
+        self.stream.connected().proxy(self.ends_at_proxy)
+    }
+}
+
+impl Read for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl Write for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
