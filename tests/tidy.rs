@@ -222,6 +222,7 @@ const AGENT_MODULES: &[&str] = &[
     "workflow",
     "env",
     "grants",
+    "settings",
     "resources",
     "bindings",
     "rate",

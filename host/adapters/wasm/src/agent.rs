@@ -7,7 +7,8 @@
 //!
 //! Imports run one way. Each module may use only those before it:
 //!
-//! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`.
+//! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`,
+//!    `settings`.
 //! 2. The types that a guest sees: `resources`, `bindings`.
 //! 3. The parts of a store: `rate`, `redact`, `console`, `wasi`, `workflow_run`, and `state`, which
 //!    holds them.
@@ -34,6 +35,7 @@ mod rate;
 mod redact;
 mod replay_calls;
 mod resources;
+mod settings;
 mod shape;
 mod state;
 mod wasi;
@@ -53,5 +55,6 @@ pub use host::{AgentComponent, AgentDescriptor, AgentHost};
 pub use instance::AgentInstance;
 pub use message::{AgentCall, AgentMessage};
 pub use redact::Redactor;
+pub use settings::AgentSettings;
 pub(crate) use shape::Shape;
 pub use work::{AgentFault, Work, WorkKind};

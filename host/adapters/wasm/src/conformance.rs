@@ -35,7 +35,7 @@ pub use balancer::{check_balancer, pick_fuel, smoke_test};
 pub use failure::{check_failure, smoke_test_failure};
 pub use nodes::{answers, check_nodes};
 pub use policy::SmokeTestError;
-pub use run::{Machine, run_agent};
+pub use run::{LocalRun, Machine, run_agent};
 
 /// The result of one conformance check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

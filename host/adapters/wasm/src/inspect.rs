@@ -101,6 +101,12 @@ impl ComponentInfo {
         self.bodies.iter().copied().max().unwrap_or(0)
     }
 
+    /// Returns the size of all linear memories at the start.
+    pub(crate) fn initial_memory_bytes(&self) -> usize {
+        let pages = self.memories.iter().copied().fold(0, u64::saturating_add);
+        usize::try_from(pages.saturating_mul(PAGE_BYTES)).unwrap_or(usize::MAX)
+    }
+
     /// Sums the squared function sizes, in bytes². Worst-case compile time is proportional to this.
     pub fn compile_cost(&self) -> u64 {
         let square =

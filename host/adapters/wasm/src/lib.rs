@@ -39,7 +39,8 @@ mod guests;
 
 pub use agent::{
     AgentCall, AgentComponent, AgentDescriptor, AgentEnv, AgentFault, AgentHost, AgentInstance,
-    AgentMessage, ClusterEnv, Grant, Grants, Level, LogLimit, UnknownGrant, Work, WorkKind,
+    AgentMessage, AgentSettings, ClusterEnv, Grant, Grants, Level, LogLimit, UnknownGrant, Work,
+    WorkKind,
 };
 pub use compile::CompileCounts;
 pub use compile::cache::CompileCache;

@@ -15,7 +15,7 @@ pub struct ShapeLimits {
     pub function_bytes_max: usize,
     /// Sum of the squared function body sizes, in bytes², which bounds compile time.
     pub compile_cost_max: u64,
-    /// Size of linear memory. Beyond this, `memory.grow` returns −1.
+    /// Size of linear memory at the start. A policy's memory cannot grow beyond it either.
     pub memory_bytes_max: usize,
     /// Elements of one table.
     pub table_elements_max: u32,
@@ -253,6 +253,8 @@ pub enum Slice {
 pub struct AgentLimits {
     /// Size and instance pool limits.
     pub shape: ShapeLimits,
+    /// Linear memory of an instance whose deployment sets no limit.
+    pub memory_bytes_default: usize,
     /// How long the agent runs before yielding.
     pub slice: Slice,
     /// Readers and writers open at once.
@@ -285,6 +287,7 @@ impl AgentLimits {
                 pooled: true,
                 compile_time_max: COMPILE_TIME_HOT_MAX,
             },
+            memory_bytes_default: 64 << 20,
             slice: Slice::Time(Duration::from_millis(1)),
             resources_max: 64,
             held_bytes_max: 2 * quorate_types::limits::BLOB_BYTES_MAX,
@@ -298,7 +301,13 @@ impl AgentLimits {
     /// The class `interpreted`.
     pub const fn interpreted() -> Self {
         let mut limits = Self::hot();
-        limits.shape = limits.shape.interpreted(256 << 20);
+        limits.memory_bytes_default = 256 << 20;
+        limits.shape = limits.shape.interpreted(MEMORY_BYTES_MAX);
+        // The size of a blob, and twice that of a policy.
+        limits.shape.component_bytes_max = 64 << 20;
+        limits.shape.compile_cost_max *= 2;
+        // The node's memory budget is what limits large instances.
+        limits.shape.instances_max = Self::hot().shape.instances_max;
         limits
     }
 
@@ -333,8 +342,8 @@ impl AgentLimits {
 
     /// Like [`PolicyLimits::trial`], for agents.
     pub const fn trial() -> Self {
-        let mut limits = Self::hot();
-        limits.shape = ShapeLimits::trial();
+        let mut limits = Self::interpreted();
+        limits.shape = ShapeLimits { memory_bytes_max: MEMORY_BYTES_MAX, ..ShapeLimits::trial() };
         limits
     }
 }
@@ -357,6 +366,9 @@ pub(crate) const WASI_HANDLES_MAX: usize = 1_024;
 
 /// Lock handles per instance. A garbage-collected guest keeps the handles of released locks for long.
 pub(crate) const LOCK_HANDLES_MAX: usize = 16_384;
+
+/// Bytes in one call to WASI preview 1, where a program reads or writes a whole file at once.
+pub(crate) const PREVIEW_1_CALL_BYTES_MAX: usize = 128 << 20;
 
 /// Random bytes in one WASI call, during which the guest cannot be preempted.
 pub(crate) const RANDOM_BYTES_MAX: u64 = 1 << 20;

@@ -4,6 +4,7 @@ use clap::{ArgGroup, Args, Subcommand, value_parser};
 use quorate_node::Grant;
 use quorate_types::deployment::REPLICAS_MAX;
 
+use super::instance::InstanceArgs;
 use super::plugin::grants;
 use super::strings::{Label, Name, PathOrName, Pattern, Sensitive, Setting};
 use super::value::{self, Choice};
@@ -118,6 +119,8 @@ pub(crate) struct DeployArgs {
     /// Repeatable.
     #[arg(long = "secret", value_name = "NAME")]
     pub(crate) secrets: Vec<Sensitive>,
+    #[command(flatten)]
+    pub(crate) instance: InstanceArgs,
     /// Swarm that each replica joins. Repeatable.
     #[arg(long = "swarm", alias = "swarms", value_name = "NAME")]
     pub(crate) swarms: Vec<Name>,

@@ -8,6 +8,7 @@ pub(crate) mod blob;
 pub(crate) mod cluster;
 pub(crate) mod deploy;
 pub(crate) mod gossip;
+pub(crate) mod instance;
 pub(crate) mod kv;
 mod manual;
 pub(crate) mod node;

@@ -8,6 +8,7 @@ use quorate_node::Grant;
 use quorate_registry::Registry;
 use quorate_types::plugin::{PublisherKey, Version};
 
+use super::instance::InstanceArgs;
 use super::strings::{self, Key, Name, Pattern, Sensitive, Setting, Text};
 use super::value::{self, MILLISECOND, Members};
 use crate::plugin::PluginRef;
@@ -138,6 +139,8 @@ pub(crate) struct RunArgs {
     /// Environment variable of the agent. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<Setting>,
+    #[command(flatten)]
+    pub(crate) instance: InstanceArgs,
     /// Host to which the agent may send HTTP requests. Repeatable.
     #[arg(long, value_name = "HOST")]
     pub(crate) http: Vec<Pattern>,

@@ -1,6 +1,7 @@
 //! `quorate agent`: lists, inspects, deploys, proxies, promotes, upgrades, rolls back and removes agents.
 
 pub(super) mod deploy;
+pub(super) mod instance;
 mod logs;
 mod proxy;
 

@@ -41,7 +41,7 @@ pub use telemetry::TelemetrySection;
 const WEIGHT_MAX: u32 = 1_000_000;
 
 /// The most memory that a single agent may need, in MiB.
-const AGENT_MIB_MAX: usize = AgentLimits::interpreted().shape.memory_bytes_max >> 20;
+const AGENT_MIB_MAX: usize = AgentLimits::interpreted().memory_bytes_default >> 20;
 
 /// An unusable config file.
 #[derive(Debug, thiserror::Error)]

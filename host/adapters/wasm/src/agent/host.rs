@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use quorate_types::deployment::DeploymentSpec;
 use quorate_types::{CapabilitySet, Digest};
 use wasmtime::{Engine, Store};
 
@@ -49,7 +50,8 @@ pub(crate) struct AgentRuntime {
 pub struct AgentComponent {
     pub(crate) shared: Arc<AgentRuntime>,
     pub(super) linked: Linked,
-    shape: Shape,
+    pub(super) shape: Shape,
+    initial_memory_bytes: usize,
     pub(super) grants: Grants,
     digest: Digest,
     descriptor: AgentDescriptor,
@@ -127,9 +129,19 @@ impl AgentHost {
             |error| AdmitError::WorldDiffers { world: shape.world(), reason: reason(&error) };
         let linked = shape.link(&component, grants).map_err(differs)?;
         let named = || working::Descriptor { name: name.into(), capabilities: vec![name.into()] };
-        let descriptor = descriptor(self.shared.trial(&linked, grants)?.unwrap_or_else(named))?;
+        let initial_memory_bytes = outline.initial_memory_bytes();
+        let described = self.shared.trial(&linked, grants, initial_memory_bytes)?;
+        let descriptor = descriptor(described.unwrap_or_else(named))?;
         let shared = Arc::clone(&self.shared);
-        Ok(Arc::new(AgentComponent { shared, linked, shape, grants, digest, descriptor }))
+        Ok(Arc::new(AgentComponent {
+            shared,
+            linked,
+            shape,
+            initial_memory_bytes,
+            grants,
+            digest,
+            descriptor,
+        }))
     }
 }
 
@@ -169,6 +181,25 @@ impl AgentComponent {
         self.shared.memory.is_half_free()
     }
 
+    /// Checks that the component can run with a deployment's settings.
+    pub fn check_settings(&self, spec: &DeploymentSpec) -> Result<(), String> {
+        let limit = self.memory_limit(spec.memory_bytes);
+        if self.initial_memory_bytes > limit {
+            return Err(format!(
+                "the component starts with {} MiB of memory and its limit is {} MiB; deploy it \
+                 with a larger `--memory`",
+                self.initial_memory_bytes.div_ceil(1 << 20),
+                limit >> 20
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn memory_limit(&self, setting: Option<u64>) -> usize {
+        let setting = setting.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        setting.unwrap_or(self.shared.limits.memory_bytes_default)
+    }
+
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
         engine::check_needs(&self.linked.code, shape)
     }
@@ -204,9 +235,13 @@ impl AgentRuntime {
         &self,
         linked: &Linked,
         grants: Grants,
+        initial_memory_bytes: usize,
     ) -> Result<Option<working::Descriptor>, AdmitError> {
         let _hold = self.hold();
         let mut store = self.store(Arc::new(NoEnv), grants, 0, LogLimit::default());
+        // Deployments with different limits share one admission.
+        store.data_mut().limiter.memory_bytes_max =
+            self.limits.memory_bytes_default.saturating_add(initial_memory_bytes);
 
         let mut step = "instantiate";
         let described = poll_once(async {

@@ -14,17 +14,19 @@ use wasmtime::{PoolConcurrencyLimitError, Store};
 use super::console::{Console, LogLimit, WorkLabel};
 use super::env::AgentEnv;
 use super::host::AgentComponent;
-use super::shape::Entry;
+use super::settings::AgentSettings;
+use super::shape::{Entry, Shape};
 use super::state::AgentState;
 use super::work::{AgentFault, Work, WorkKind};
 use crate::agent::bindings::exports::quorate::agent::working;
-use crate::limits::Slice;
+use crate::limits::{PREVIEW_1_CALL_BYTES_MAX, Slice};
 use crate::trap::reason;
 
 /// An agent whose instance is created on demand and replaced after a crash.
 pub struct AgentInstance {
     component: Arc<AgentComponent>,
     env: Arc<dyn AgentEnv>,
+    settings: Arc<AgentSettings>,
     seeds: Rng,
     log: LogLimit,
     instance: Option<LiveInstance>,
@@ -42,6 +44,7 @@ impl AgentComponent {
         AgentInstance {
             component: Arc::clone(self),
             env,
+            settings: Arc::default(),
             seeds: Rng::new(seed),
             log: LogLimit::default(),
             instance: None,
@@ -55,6 +58,12 @@ impl AgentInstance {
     #[must_use]
     pub fn with_log_limit(self, log: LogLimit) -> Self {
         Self { log, ..self }
+    }
+
+    /// Replaces the default settings.
+    #[must_use]
+    pub fn with_settings(self, settings: Arc<AgentSettings>) -> Self {
+        Self { settings, ..self }
     }
 
     /// Returns the agent's component.
@@ -155,7 +164,7 @@ impl AgentInstance {
                     // The program's end drops the store, with any children that are left in it.
                     run.batches_children = false;
                 }
-                return Box::pin(program.run(instance.store, name, work)).await;
+                return Box::pin(program.run(instance.store, name, &self.settings, work)).await;
             }
         };
         let ended = working.call_handle(&mut instance.store, &to_guest(work)).await;
@@ -181,6 +190,21 @@ impl AgentInstance {
         }
     }
 
+    fn apply_settings(&mut self, store: &mut Store<AgentState>) {
+        let Self { component, settings, .. } = self;
+        if component.shape == Shape::Module {
+            store.set_hostcall_fuel(PREVIEW_1_CALL_BYTES_MAX);
+        }
+
+        let state = store.data_mut();
+        state.limiter.memory_bytes_max = component.memory_limit(settings.memory_bytes);
+
+        // A program gets its context with its work. Other agents seldom need one at all.
+        if !component.is_program() && !settings.args.is_empty() {
+            state.set_wasi(state.wasi_builder(&component.descriptor().name, &settings.args));
+        }
+    }
+
     async fn start_instance(&mut self) -> Result<LiveInstance, AgentFault> {
         let failed = |error: wasmtime::Error| AgentFault::Start(reason(&error));
         let shared = &self.component.shared;
@@ -198,6 +222,8 @@ impl AgentInstance {
                 store.fuel_async_yield_interval(Some(units)).map_err(failed)?;
             }
         }
+
+        self.apply_settings(&mut store);
 
         self.instantiations += 1;
         let started = async {

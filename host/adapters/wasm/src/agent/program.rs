@@ -14,18 +14,18 @@ use parking_lot::Mutex;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Payload, RequestError};
 use wasmtime::{Store, TypedFunc};
+use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p2::bindings::Command;
 use wasmtime_wasi::p2::pipe::MemoryInputPipe;
-use wasmtime_wasi::{I32Exit, WasiView as _};
 use wasmtime_wasi_http::p2::bindings::Proxy;
 
 use super::blobs::{OnOutage, is_outage};
+use super::settings::AgentSettings;
 use super::state::AgentState;
-use super::wasi::context_builder;
 use super::wasi::stdio::Sink;
 use super::work::{AgentFault, Work};
 use crate::memory::buffer::Buffer;
-use exit::{RETRY_MS, exited};
+use exit::{RETRY_MS, accept, exited};
 
 pub(super) enum Program {
     Handler(Proxy),
@@ -40,6 +40,7 @@ impl Program {
         self,
         mut store: Store<AgentState>,
         name: &str,
+        settings: &AgentSettings,
         work: Work,
     ) -> Result<Payload, AgentFault> {
         let state = store.data_mut();
@@ -47,8 +48,7 @@ impl Program {
             state.buffers.create(usize::try_from(BLOB_BYTES_MAX).unwrap_or(usize::MAX));
         let input = read_input(state, &work.input, &mut output).await?;
         let output = Arc::new(Mutex::new(output));
-        let mut wasi = context_builder(&state.env, state.grants, &state.console);
-        wasi.arg(name);
+        let mut wasi = state.wasi_builder(name, &settings.args);
         for (field, value) in work.fields() {
             wasi.env(format!("QUORATE_{}", field.to_ascii_uppercase().replace('-', "_")), value);
         }
@@ -56,7 +56,8 @@ impl Program {
             wasi.stdin(MemoryInputPipe::new(input.clone()))
                 .stdout(Sink::Result(Arc::clone(&output)));
         }
-        *state.ctx().ctx = wasi.build();
+        state.set_wasi(wasi);
+
         let ended = match self {
             Self::Handler(proxy) => match &work.http {
                 Some(head) => passthrough::serve(&proxy, store, &work, head, input, &output).await,
@@ -64,11 +65,12 @@ impl Program {
             },
             Self::Command(command) => {
                 let ended = command.wasi_cli_run().call_run(&mut store).await;
-                exited(store, ended.and_then(|status| status.map_err(|()| I32Exit(1).into())))
+                let ended = ended.and_then(|status| status.map_err(|()| I32Exit(1).into()));
+                exited(store, accept(ended, &settings.success_statuses))
             }
             Self::Module(start) => {
                 let ended = start.call_async(&mut store, ()).await;
-                exited(store, ended)
+                exited(store, accept(ended, &settings.success_statuses))
             }
         };
         ended.map(|()| Payload::Inline(output.lock().take()))

@@ -7,14 +7,14 @@ use quorate_types::rng::Rng;
 use quorate_types::routing::Metrics;
 use quorate_types::{Digest, Payload, TraceId};
 use wasmtime::component::ResourceTable;
-use wasmtime_wasi::{WasiCtxView, WasiView};
+use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
 
 use super::console::{Console, LogLimit, SharedConsole};
 use super::env::AgentEnv;
 use super::grants::{Grant, Grants};
 use super::rate::RateLimiter;
-use super::wasi::Wasi;
+use super::wasi::{Wasi, context_builder};
 use super::work::{Work, WorkKind};
 use super::workflow_run::Run;
 use crate::agent::bindings::quorate::common::types::Fault;
@@ -113,8 +113,10 @@ impl AgentState {
     pub(super) fn explain(&self, error: &wasmtime::Error) -> String {
         let mut cause = Abort::of(error).to_string();
         if self.limiter.reached_limit {
-            let mib = self.limits.shape.memory_bytes_max >> 20;
-            cause += &format!(", after the instance reached its memory limit of {mib} MiB");
+            let mib = self.limiter.memory_bytes_max >> 20;
+            cause += &format!(
+                ", after the instance reached its memory limit of {mib} MiB (see `--memory`)"
+            );
         }
         self.console.lock().explain(&cause)
     }
@@ -178,8 +180,27 @@ impl AgentState {
     /// Returns the WASI state, which is created at the first use.
     pub(super) fn wasi(&mut self) -> &mut Wasi {
         self.wasi.get_or_insert_with(|| {
-            Box::new(Wasi::new(&self.env, self.grants, &self.console, &self.buffers))
+            let context = context_builder(&self.env, self.grants, &self.console);
+            Box::new(Wasi::new(context, &self.env, self.grants, &self.console, &self.buffers))
         })
+    }
+
+    /// Returns a WASI context with a command line, for [`Self::set_wasi`].
+    pub(super) fn wasi_builder(&self, name: &str, args: &[String]) -> WasiCtxBuilder {
+        let mut context = context_builder(&self.env, self.grants, &self.console);
+        context.arg(name).args(args);
+        context
+    }
+
+    pub(super) fn set_wasi(&mut self, mut context: WasiCtxBuilder) {
+        match &mut self.wasi {
+            // The resources that a start function has opened stay valid.
+            Some(wasi) => *wasi.view().ctx = context.build(),
+            None => {
+                let wasi = Wasi::new(context, &self.env, self.grants, &self.console, &self.buffers);
+                self.wasi = Some(Box::new(wasi));
+            }
+        }
     }
 
     /// Whether an idle instance holds so many WASI resources that its next work might run out.

@@ -35,12 +35,13 @@ pub(super) struct Wasi {
 
 impl Wasi {
     pub(super) fn new(
+        mut context: WasiCtxBuilder,
         env: &Arc<dyn AgentEnv>,
         grants: Grants,
         console: &SharedConsole,
         buffers: &Buffers,
     ) -> Self {
-        let mut context = context_builder(env, grants, console).build_p1();
+        let mut context = context.build_p1();
         context.ctx().table.set_max_capacity(WASI_HANDLES_MAX);
 
         let mut http = WasiHttpCtx::new();

@@ -1,10 +1,12 @@
 //! Runs an agent once without a cluster, under a node's limits.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_types::Payload;
+use quorate_types::deployment::DeploymentSpec;
 use quorate_types::http_egress::{EgressError, EgressRequest, EgressResponse};
 use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::routing::Metrics;
@@ -13,7 +15,8 @@ use quorate_types::text::error_chain;
 
 use super::InMemoryEnv;
 use crate::agent::actions::routable;
-use crate::agent::{AgentEnv, AgentHost, Grants, Level, Work};
+use crate::agent::{AgentEnv, AgentHost, AgentSettings, Grants, Level, Work};
+use crate::compile::cache::CompileCache;
 use crate::engine::CompileMode;
 use crate::limits::{AgentLimits, Class};
 
@@ -30,19 +33,36 @@ pub trait Machine: Send + Sync {
     -> ReplyFuture<Result<EgressResponse, EgressError>>;
 }
 
+/// An agent with the settings of a local run.
+pub struct LocalRun<'a> {
+    /// The component or module.
+    pub component: &'a [u8],
+    /// The name of a WASI program.
+    pub name: &'a str,
+    /// The grants.
+    pub grants: Grants,
+    /// The settings of the instance.
+    pub spec: &'a DeploymentSpec,
+    /// A directory in which compiled code is kept for the next run, if it is usable.
+    pub cache_dir: Option<PathBuf>,
+}
+
 /// Returns the agent's whole reply, or a human-readable error. Work without a capability goes to
-/// the agent's first. `name` names a WASI program. Needs a tokio runtime with timers.
+/// the agent's first. Needs a tokio runtime with timers.
 pub async fn run_agent(
-    component: &[u8],
-    name: &str,
-    grants: Grants,
+    run: LocalRun<'_>,
     mut work: Work,
     machine: Box<dyn Machine>,
 ) -> Result<Bytes, String> {
+    let LocalRun { component, name, grants, spec, cache_dir } = run;
+    let cache = cache_dir.and_then(|dir| CompileCache::open(&dir).ok()).map(Arc::new);
     let class = Class::of_agent(component).map_err(|error| error_chain(&error))?;
-    let host = AgentHost::new(AgentLimits::of(class).for_slots(1), None);
+    let host = AgentHost::new(AgentLimits::of(class).for_slots(1), cache);
     let host = host.map_err(|error| error_chain(&error))?.with_compile_mode(CompileMode::Parallel);
     let agent = host.admit_named(component, grants, name).map_err(|error| error_chain(&error))?;
+    agent.check_settings(spec)?;
+    let settings = Arc::new(AgentSettings::of(spec));
+
     if work.capability.is_empty() {
         let first = routable(&agent.descriptor().capabilities).names().first().cloned();
         work.capability = first.ok_or("the agent declares no capability")?;
@@ -60,8 +80,11 @@ pub async fn run_agent(
         Ok(())
     });
     let seed = getrandom::u64().map_err(|error| error.to_string())?;
-    let result =
-        agent.start(Arc::clone(&env), seed).handle_with_listener(work, Some(listener)).await;
+    let result = agent
+        .start(Arc::clone(&env), seed)
+        .with_settings(settings)
+        .handle_with_listener(work, Some(listener))
+        .await;
     let last = match result.map_err(|fault| fault.to_string())? {
         Payload::Inline(bytes) => bytes,
         Payload::Blob { digest, .. } => {

@@ -9,7 +9,7 @@ use crate::memory::budget::Reservation;
 pub(crate) struct MemoryLimiter {
     memory_bytes: usize,
     /// Limit on all memories together.
-    memory_bytes_max: usize,
+    pub(crate) memory_bytes_max: usize,
     table_elements_max: usize,
     core_instances_max: usize,
     /// Set when the instance also draws on a shared budget.

@@ -6,6 +6,8 @@ use quorate_types::agent_log::{AgentLogs, POLICY_LOG_NAMESPACE};
 use quorate_types::http::{
     ApplyPolicy, CanaryReport, DEADLINE_MS_MAX, DetailedDecisions, Policies, VersionStatsView,
 };
+use quorate_types::limits::BLOB_BYTES_MAX;
+use quorate_types::plugin::AGENT_SLOT_PREFIX;
 use quorate_types::policy_slot::{PolicyKind, PolicySlotName, SlotRequest, is_scoped};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::replay::FailureDecision;
@@ -199,7 +201,8 @@ async fn upload(input: &Input) -> Result<Resolved, ApiError> {
         config: params.one("config")?.unwrap_or_default(),
         ..ApplyPolicy::default()
     };
-    let limit = input.api.options.component_bytes_max;
+    let is_agent = input.segment.starts_with(AGENT_SLOT_PREFIX);
+    let limit = if is_agent { BLOB_BYTES_MAX } else { input.api.options.component_bytes_max };
     let (component, _permit) = blobs::receive(input, "the component", limit).await?;
     Ok(((name, blobs::store(input, component).await?.sha256), options))
 }

@@ -46,8 +46,10 @@ const NAME_WORDS: [&str; 14] = [
 ];
 
 /// The lists of [`Text`]. A command's words are free, and another parser checks the other items.
-const TEXT_LISTS: [&str; 9] = [
+const TEXT_LISTS: [&str; 11] = [
     "quorate url",
+    "quorate agent deploy args",
+    "quorate plugin run args",
     "quorate lock command",
     "quorate elect command",
     "quorate node start labels",

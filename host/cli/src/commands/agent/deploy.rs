@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use indicatif::HumanBytes;
 use quorate_client::{ClientError, PolicySource};
 use quorate_node::{Grant, World, builtin};
 use quorate_types::Digest;
@@ -17,7 +18,7 @@ use quorate_types::secret::check_variables;
 use quorate_types::service::Consistency;
 use serde_json::json;
 
-use super::{check_is_agent, declared_name, not_a_component};
+use super::{check_is_agent, declared_name, instance, not_a_component};
 use crate::args::deploy::{DeployArgs, DeploymentCommand, ScaleArgs};
 use crate::args::strings::{Label, Setting, to_strings};
 use crate::args::value::Choice;
@@ -67,7 +68,9 @@ impl Session<'_> {
     }
 
     async fn deploy(&self, args: &DeployArgs) -> anyhow::Result<()> {
-        let spec = spec_of(args)?;
+        let mut spec = spec_of(args)?;
+        instance::apply(&args.instance, &mut spec)?;
+
         let id = |name: &str| DeploymentName::new(self.global.namespace(), name);
         let hint = async { notice("note: waiting for the leader to check the component") };
         // The node looks a release up, because a token for one namespace cannot list the plugins.
@@ -261,11 +264,13 @@ fn plugin_text(view: &DeploymentView) -> String {
 }
 
 /// Each setting's name, and its value if it has one.
-fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 14] {
+fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 17] {
     let list = |values: Vec<String>| (!values.is_empty()).then(|| comma_list(values));
     let pairs = |map: &BTreeMap<String, String>| {
         list(map.iter().map(|(name, value)| format!("{name}={value}")).collect())
     };
+    let size = |bytes: u64| HumanBytes(bytes).to_string();
+    let args: Vec<String> = spec.args.iter().map(quote).collect();
 
     [
         ("replicas", Some(spec.replicas.to_string())),
@@ -277,6 +282,9 @@ fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 14] {
         ("capabilities", list(spec.capabilities.clone().unwrap_or_default().into())),
         ("http", list(spec.http.clone())),
         ("env", pairs(&spec.env)),
+        ("args", (!args.is_empty()).then(|| args.join(" "))),
+        ("memory", spec.memory_bytes.map(size)),
+        ("success statuses", list(spec.success_statuses.iter().map(u8::to_string).collect())),
         ("secrets", list(spec.secrets.iter().cloned().collect())),
         ("swarms", list(spec.swarms.iter().cloned().collect())),
         ("standby for", spec.standby_for.clone()),

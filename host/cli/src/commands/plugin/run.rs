@@ -1,16 +1,18 @@
 //! `quorate plugin run`: runs an agent once, without a cluster.
 
 use anyhow::Context as _;
-use quorate_node::conformance::run_agent;
+use etcetera::base_strategy::{BaseStrategy as _, Xdg};
+use quorate_node::conformance::{LocalRun, run_agent};
 use quorate_node::{Grants, HttpEgress, LocalMachine, Proxy, Work, WorkKind, program_name};
+use quorate_types::deployment::DeploymentSpec;
 use quorate_types::secret::check_variables;
 use quorate_types::{Payload, TraceId};
 use serde_json::json;
 
 use crate::args::plugin::RunArgs;
 use crate::args::strings::to_strings;
-use crate::commands::agent::check_is_agent;
 use crate::commands::agent::deploy::parse_env;
+use crate::commands::agent::{check_is_agent, instance};
 use crate::commands::content;
 use crate::exit::{Exit, fatal};
 use crate::output::{self, Output, notice, raw};
@@ -45,10 +47,15 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
     let grants =
         if args.grants.is_empty() { Grants::ALL } else { args.grants.iter().copied().collect() };
     let name = program_name(&component, &args.component);
+    let mut spec = DeploymentSpec::default();
+    instance::apply(&args.instance, &mut spec)?;
+    let cache_dir = Xdg::new().ok().map(|folders| folders.cache_dir().join("quorate/compiled"));
+    let run = LocalRun { component: &component, name: &name, grants, spec: &spec, cache_dir };
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let reply = runtime
         .context("cannot start the async runtime")?
-        .block_on(run_agent(&component, &name, grants, work, Box::new(machine)))
+        .block_on(run_agent(run, work, Box::new(machine)))
         .map_err(|message| fatal(Exit::Failed, message, ""))?;
     if output.is_json() {
         return output.emit(&json!({ "reply": Payload::Inline(reply) }), |_| String::new());

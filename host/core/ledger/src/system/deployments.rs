@@ -100,12 +100,13 @@ pub fn check_deployment(id: &DeploymentName, spec: &DeploymentSpec) -> Result<()
     check_labels(&spec.on).map_err(RequestError::Invalid)?;
     check_agent_labels(&spec.labels)?;
     check_variables(&spec.env, &spec.secrets)?;
+    spec.check_instance_settings()?;
     check_swarms(&spec.swarms)
 }
 
-/// Clears the values of a deployment's variables, for a worker node that may not see them.
+/// Clears a deployment's variables and arguments, for a worker node that may not see them.
 pub(crate) fn clear_values(spec: &mut DeploymentSpec) {
-    spec.env.values_mut().for_each(String::clear);
+    spec.env.values_mut().chain(&mut spec.args).for_each(String::clear);
 }
 
 impl Deployment {

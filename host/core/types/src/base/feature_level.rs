@@ -32,7 +32,7 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 23 | restricted worker nodes, signed revocations, and the node in the audit log |
 /// | 24 | rotation of the cluster secret |
 /// | 25 | submissions that share a template in the log |
-/// | 26 | a record of the digests in keys that are blobs; a graph's idempotency key belongs to the graph alone; listings skip lost packs; submissions are forwarded with shared templates; listings of waiting tasks |
+/// | 26 | a record of the digests in keys that are blobs; a graph's idempotency key belongs to the graph alone; listings skip lost packs; submissions are forwarded with shared templates; listings of waiting tasks; scoped policies and HTTP pass-through; arguments, mounts, limits and streamed output of deployments |
 pub const FEATURE_LEVEL_SUPPORTED: u32 = 26;
 
 /// The level that adds voter reservations.
@@ -143,5 +143,8 @@ pub const FEATURE_LEVEL_QUEUE_KEYS: u32 = 26;
 
 /// The level that adds agents' labels and metrics, scoped policies and HTTP pass-through.
 pub const FEATURE_LEVEL_ROUTING: u32 = 26;
+
+/// The level that adds a deployment's arguments, mounts, limits and streamed output.
+pub const FEATURE_LEVEL_PROGRAMS: u32 = 26;
 
 pub use super::error::legacy::NEEDS_UPGRADE;

@@ -1,5 +1,7 @@
 //! Deployments: agents whose replicas the cluster places on its nodes.
 
+mod instance;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,7 +13,8 @@ use crate::agent::CapabilitySet;
 use crate::agent_log::LogQuery;
 use crate::base::tolerant::tolerant_in_responses;
 use crate::feature_level::{
-    FEATURE_LEVEL_ROUTING, FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
+    FEATURE_LEVEL_PROGRAMS, FEATURE_LEVEL_ROUTING, FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SWARMS,
+    FEATURE_LEVEL_WORKERS,
 };
 use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
 use crate::plugin::Version;
@@ -123,6 +126,15 @@ pub struct DeploymentSpec {
     /// Whether the replicas take the requests to `/v1/http/CAPABILITY`. Needs a `wasi:http` handler.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub passthrough: bool,
+    /// The command-line arguments, after the program's name. Every reader of the deployment sees them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub args: Vec<String>,
+    /// The memory limit of each instance. By default 64 MiB, or 256 MiB for a large component.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
+    /// The exit statuses besides 0 with which a command succeeds.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub success_statuses: BTreeSet<u8>,
 }
 
 impl DeploymentSpec {
@@ -143,12 +155,17 @@ impl DeploymentSpec {
             secrets: BTreeSet::new(),
             labels: BTreeMap::new(),
             passthrough: false,
+            args: Vec::new(),
+            memory_bytes: None,
+            success_statuses: BTreeSet::new(),
         }
     }
 
     /// The feature level that a deployment with these settings needs.
     pub fn level(&self) -> u32 {
-        if !self.labels.is_empty() || self.passthrough {
+        if !self.has_instance_settings_of(&Self::default()) {
+            FEATURE_LEVEL_PROGRAMS
+        } else if !self.labels.is_empty() || self.passthrough {
             FEATURE_LEVEL_ROUTING
         } else if !self.env.is_empty() || !self.secrets.is_empty() {
             FEATURE_LEVEL_SECRETS

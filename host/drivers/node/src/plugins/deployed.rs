@@ -10,13 +10,13 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use quorate_kernel::{DeploymentLoad, Hosting, PreparationError};
 use quorate_types::{Digest, Index};
-use quorate_wasm::{AgentComponent, AgentFault, Grants};
+use quorate_wasm::{AgentComponent, AgentFault, AgentSettings, Grants};
 
 use super::component_cache::ComponentCache;
 use super::hosted_agent::{AgentServices, HostedAgent, check_passthrough, check_slots, evict_idle};
 use super::leadership::{Subscribers, component_subscribes, subscribes};
 use super::variables::Variables;
-use crate::config::parse_grants;
+use crate::config::{PluginsSection, parse_grants};
 
 /// A deployment whose component is ready.
 struct Loaded {
@@ -24,12 +24,15 @@ struct Loaded {
     plugin: String,
     versions: Arc<ComponentCache<AgentComponent>>,
     variables: Arc<Variables>,
+    settings: Arc<AgentSettings>,
 }
 
 pub(crate) struct Deployed {
     services: AgentServices,
     /// The hosts that this node lets deployed agents reach.
     http: Vec<String>,
+    /// The memory of all agents on this node.
+    memory_bytes: u64,
     deployments: Mutex<BTreeMap<Index, Loaded>>,
     replicas: Mutex<BTreeMap<usize, Arc<HostedAgent>>>,
     /// Locked during a compilation, so that concurrent loads of one component compile it once.
@@ -37,9 +40,15 @@ pub(crate) struct Deployed {
 }
 
 impl Deployed {
-    pub(crate) fn new(services: AgentServices, http: Vec<String>) -> Self {
-        let (deployments, replicas, admitted) = Default::default();
-        Self { services, http, deployments, replicas, admitted }
+    pub(crate) fn new(services: AgentServices, config: &PluginsSection) -> Self {
+        Self {
+            services,
+            http: config.http.clone(),
+            memory_bytes: config.memory_bytes as u64,
+            deployments: Mutex::default(),
+            replicas: Mutex::default(),
+            admitted: Mutex::default(),
+        }
     }
 
     pub(crate) fn replica(&self, index: usize) -> Option<Arc<HostedAgent>> {
@@ -64,12 +73,18 @@ impl Deployed {
     pub(crate) fn change(&self, change: Hosting) {
         match change {
             Hosting::Add { agent, name, deployment } => {
-                if let Some(Loaded { load, plugin, versions, variables }) =
+                if let Some(Loaded { load, plugin, versions, variables, settings }) =
                     self.deployments.lock().get(&deployment)
                 {
                     let (services, versions) = (&self.services, Arc::clone(versions));
-                    let replica =
-                        HostedAgent::replica(services, load, (plugin, &name), versions, variables);
+                    let replica = HostedAgent::replica(
+                        services,
+                        load,
+                        (plugin, &name),
+                        versions,
+                        variables,
+                        settings,
+                    );
                     self.replicas.lock().insert(agent, Arc::new(replica));
                 }
             }
@@ -89,6 +104,21 @@ impl Deployed {
             }),
         };
         reason.map_or(Ok(()), |reason| Err(PreparationError::Misconfigured(reason)))
+    }
+
+    /// Checks on a hosting node that one instance of a deployment fits the node's limits.
+    pub(crate) fn check_limits(&self, load: &DeploymentLoad) -> Result<(), PreparationError> {
+        let check = |what: &str, wanted: Option<u64>, key: &str, limit: u64| match wanted {
+            Some(bytes) if bytes > limit && load.key.is_some() => {
+                Err(PreparationError::Misconfigured(format!(
+                    "{} MiB of {what} exceed `{key} = {}` under [plugins] in the node's config file",
+                    bytes.div_ceil(1 << 20),
+                    limit >> 20
+                )))
+            }
+            Some(_) | None => Ok(()),
+        };
+        check("memory", load.spec.memory_bytes, "memory_mib", self.memory_bytes)
     }
 
     /// Compiles a component with a deployment's grants, as far as its manifest has them too.
@@ -120,6 +150,7 @@ impl Deployed {
         check_slots(load.spec.slots, 0, component.slots_max())
             .map_err(PreparationError::Misconfigured)?;
         check_passthrough(load.spec.passthrough, &component).map_err(PreparationError::NotReady)?;
+        component.check_settings(&load.spec).map_err(PreparationError::NotReady)?;
         Ok(component)
     }
 
@@ -155,9 +186,18 @@ impl Deployed {
         let variables = variables.map(Arc::new).map_err(|error| {
             PreparationError::NotReady(format!("cannot fetch the secrets: {error}"))
         })?;
+        let settings = Arc::new(AgentSettings::of(&load.spec));
+
         let plugin = component.descriptor().name.clone();
         let names = (&*plugin, &*load.id.name);
-        let trial = HostedAgent::replica(&self.services, &load, names, Arc::default(), &variables);
+        let trial = HostedAgent::replica(
+            &self.services,
+            &load,
+            names,
+            Arc::default(),
+            &variables,
+            &settings,
+        );
         match trial.try_start(&component).await {
             // A full pool is no fault of the component.
             Ok(()) | Err(AgentFault::Full) => {}
@@ -166,7 +206,7 @@ impl Deployed {
         let mut deployments = self.deployments.lock();
         let versions = deployments.remove(&key).map(|old| old.versions).unwrap_or_default();
         versions.replace_unused(component.digest(), component, in_use);
-        deployments.insert(key, Loaded { load, plugin, versions, variables });
+        deployments.insert(key, Loaded { load, plugin, versions, variables, settings });
         Ok(())
     }
 }

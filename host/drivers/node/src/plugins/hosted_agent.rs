@@ -11,14 +11,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::{DeploymentLoad, PreparationError, WorkFailure, WorkOrder};
+use quorate_types::deployment::DeploymentSpec;
 use quorate_types::limits::DEFER_MS_MAX;
 use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
 use quorate_wasm::agent::actions::routable;
 use quorate_wasm::{
-    AgentComponent, AgentFault, AgentHosts, AgentInstance, Grant, Grants, Level, LogLimit, Work,
-    WorkKind, builtin,
+    AgentComponent, AgentFault, AgentHosts, AgentInstance, AgentSettings, Grant, Grants, Level,
+    LogLimit, Work, WorkKind, builtin,
 };
 use tokio::sync::Semaphore;
 
@@ -70,6 +71,7 @@ impl AgentServices {
 
 pub(crate) struct HostedAgent {
     env: AgentEnvironment,
+    settings: Arc<AgentSettings>,
     /// The configured grants. Each version's manifest narrows them.
     pub(crate) grants: Grants,
     /// Whether every call and task gets a new instance.
@@ -178,6 +180,7 @@ impl HostedAgent {
             .admit_named(&component, grants.and(limit), &name)
             .map_err(|error| error.to_string())?;
         check_name(manifest, &own.descriptor().name)?;
+        own.check_settings(&DeploymentSpec::default())?;
         check_passthrough(section.passthrough, &own)?;
         let beside = others.iter().filter(|other| {
             other.own.as_ref().is_some_and(|other| other.shares_instance_pool(&own))
@@ -194,17 +197,20 @@ impl HostedAgent {
         (plugin, name): (&str, &str),
         versions: Arc<ComponentCache<AgentComponent>>,
         variables: &Arc<Variables>,
+        settings: &Arc<AgentSettings>,
     ) -> Self {
         let names = (&*id.namespace, &*id.name, name);
         let mut env = services.env(names, plugin, &spec.http, Arc::clone(variables));
         let is_council = |name: &String| name.trim().eq_ignore_ascii_case(Grant::Council.name());
         env.action_limits.may_use_council = spec.grants.iter().flatten().any(is_council);
-        Self { versions, ..Self::without_component(env, spec.slots, spec.fresh) }
+        let settings = Arc::clone(settings);
+        Self { versions, settings, ..Self::without_component(env, spec.slots, spec.fresh) }
     }
 
     fn without_component(env: AgentEnvironment, slots: u32, fresh: bool) -> Self {
         Self {
             env,
+            settings: Arc::default(),
             grants: Grants::ALL,
             fresh,
             slots,
@@ -277,6 +283,7 @@ impl HostedAgent {
                 before.names().join(", ")
             )));
         }
+        component.check_settings(&DeploymentSpec::default()).map_err(PreparationError::NotReady)?;
         check_passthrough(self.passthrough, &component).map_err(PreparationError::NotReady)?;
         // The version may use another class's pool, whose use by other agents varies over time.
         check_slots(self.slots, 0, component.slots_max()).map_err(PreparationError::NotReady)?;
@@ -358,7 +365,10 @@ impl HostedAgent {
     ) -> AgentInstance {
         let seed = u64::from_le_bytes(entropy());
         let env = AgentEnvironment { role, incarnation, ..self.env.clone() };
-        component.start(Arc::new(env), seed).with_log_limit(self.log.clone())
+        component
+            .start(Arc::new(env), seed)
+            .with_settings(Arc::clone(&self.settings))
+            .with_log_limit(self.log.clone())
     }
 
     fn idle(&self) -> MutexGuard<'_, Idle> {

@@ -46,7 +46,7 @@ impl LocalAgents {
             let bad = |reason| StartError::Agent { agent: section.name.clone(), reason };
             configured.push(Arc::new(hosted.map_err(bad)?));
         }
-        let deployed = Deployed::new(services.clone(), config.plugins.http.clone());
+        let deployed = Deployed::new(services.clone(), &config.plugins);
         let (shared_env, logs) = (Arc::clone(&services.shared_env), services.logs.clone());
         let leadership = Arc::new(Leadership::new(config.id(), shared_env, logs));
         Ok(Self { configured, deployed, services, trust_policy: trust_policy.clone(), leadership })
@@ -200,6 +200,7 @@ impl LocalAgents {
         component: &[u8],
     ) -> Result<(Arc<AgentComponent>, Option<PluginOrigin>), PreparationError> {
         self.deployed.check_hosts(load)?;
+        self.deployed.check_limits(load)?;
         let provenance = self.trust_policy.verify(World::Agent.name(), preparation, component)?;
         // A leader that accepts unsigned components has not checked the publisher.
         if !provenance.was_validated(preparation) {

@@ -1,5 +1,7 @@
 //! Turns the end of a program into the outcome of its work item.
 
+use std::collections::BTreeSet;
+
 use wasmtime::Store;
 use wasmtime_wasi::I32Exit;
 
@@ -13,6 +15,14 @@ const EXIT_LATER: i32 = 75;
 
 /// The delay when a program asks for a later attempt and does not say when.
 pub(super) const RETRY_MS: u64 = 1_000;
+
+/// Turns an exit with one of `statuses` into a success. As in a shell, `exit(-1)` has the status 255.
+pub(super) fn accept(ended: wasmtime::Result<()>, statuses: &BTreeSet<u8>) -> wasmtime::Result<()> {
+    ended.or_else(|error| {
+        let status = error.downcast_ref().map(|I32Exit(status)| status.to_le_bytes()[0]);
+        if status.is_some_and(|status| statuses.contains(&status)) { Ok(()) } else { Err(error) }
+    })
+}
 
 /// Interprets the way in which a program ended, and frees its instance.
 pub(super) fn exited(

@@ -89,8 +89,9 @@ impl Share {
         };
         // Only the plugin host sees the values of secrets, and any revision may have changed them.
         let spec = &loaded.record.spec;
-        let has_changed =
-            !spec.secrets.is_empty() || settings(&before.record.spec) != settings(spec);
+        let has_changed = !spec.secrets.is_empty()
+            || settings(&before.record.spec) != settings(spec)
+            || !spec.has_instance_settings_of(&before.record.spec);
         for (&number, &(_placed, index)) in &self.replicas {
             if hosted.runs_replica(index) {
                 if has_changed {
