@@ -228,6 +228,7 @@ const AGENT_MODULES: &[&str] = &[
     "rate",
     "redact",
     "console",
+    "output",
     "wasi",
     "workflow_history",
     "workflow_run",

@@ -10,8 +10,8 @@
 //! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`,
 //!    `settings`.
 //! 2. The types that a guest sees: `resources`, `bindings`.
-//! 3. The parts of a store: `rate`, `redact`, `console`, `wasi`, `workflow_run`, and `state`, which
-//!    holds them.
+//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `wasi`, `workflow_run`, and
+//!    `state`, which holds them.
 //! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
 //!    `workflow_calls`, `metric_calls`, `wasi_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
@@ -30,6 +30,7 @@ mod http_calls;
 mod instance;
 mod message;
 mod metric_calls;
+mod output;
 mod program;
 mod rate;
 mod redact;

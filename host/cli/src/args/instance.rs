@@ -18,6 +18,10 @@ pub(crate) struct InstanceArgs {
     #[arg(long = "success-status", value_name = "STATUS", value_delimiter = ',')]
     #[arg(value_parser = value_parser!(u8))]
     pub(crate) success_statuses: Vec<u8>,
+    /// Send a program's output to its caller as it is written. A call is not retried once its
+    /// output has begun.
+    #[arg(long)]
+    pub(crate) stream_output: bool,
 }
 
 /// Parses a size whose bare unit is MiB, as bytes.

@@ -207,6 +207,7 @@ impl Agents {
 
     /// Notes that the caller has read this much of an HTTP response.
     pub(crate) fn on_response_read(&mut self, cx: &mut Ctx<'_>, key: CallKey, bytes: u64) {
+        self.hosted.on_response_read(cx, key, bytes);
         self.external.on_response_read(cx, key, bytes);
     }
 

@@ -313,7 +313,7 @@ pub(crate) enum CallUpdate {
     Delayed,
     /// The head of an HTTP response. Needs feature level 26.
     Head(Box<ResponseHead>),
-    /// A chunk of an HTTP response, with its offset. An empty one asks for another
+    /// A chunk of a paced reply, with its offset. An empty one asks for another
     /// `CallFrame::Read`. Needs feature level 26.
     Part(u64, Bytes),
 }

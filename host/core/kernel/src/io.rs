@@ -369,6 +369,8 @@ pub enum Effect {
     StartWork(WorkId, Box<WorkOrder>),
     /// Cancel work, and report nothing.
     CancelWork(WorkId),
+    /// Tell a hosted agent that its caller has read this many bytes of the reply.
+    ReplyRead(WorkId, u64),
     /// Add or remove a replica of a deployment.
     Host(Hosting),
     /// Read the log lines of hosted agents, and report `Input::Logs`.

@@ -27,7 +27,7 @@ use quorate_runtime::PluginHost;
 use quorate_types::Payload;
 use quorate_types::agent_log::{LogLine, LogQuery, POLICY_LOG_NAMESPACE};
 use quorate_types::plugin::AGENT_SLOT_PREFIX;
-use quorate_types::progress::Listener;
+use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::service::ReplyFuture;
 use quorate_types::span::{self, ActiveSpan, Span, SpanContext, SpanKind, Tracer};
 use quorate_wasm::agent::actions::routable;
@@ -83,13 +83,14 @@ impl PluginHost for Components {
         &self,
         order: WorkOrder,
         listener: Listener,
+        position: ReadPosition,
     ) -> ReplyFuture<Result<Payload, WorkFailure>> {
         let forges_results = self.forges_results && order.task.is_some();
         let active = self.tracer.as_ref().and_then(|tracer| start_span(tracer, &order));
         // The calls that the agent makes become children of its span, or are not recorded either.
         let context = SpanContext { trace: order.trace, span: active.as_ref().map(ActiveSpan::id) };
         let context = self.tracer.is_some().then_some(context);
-        let work = Box::pin(Arc::clone(&self.agents).work(order, listener));
+        let work = Box::pin(Arc::clone(&self.agents).work(order, listener, position));
         Box::pin(async move {
             let worked = contain_panic(span::within(context, work)).await;
             if let Some(active) = active {

@@ -20,6 +20,7 @@ use quorate_kernel::{
     Effect, Kernel, LogFailure, Now, Preparation, PreparationError, Ticket, WorkId, WorkOrder,
 };
 use quorate_raft::{ProposeError, Raft, ReadError};
+use quorate_types::progress::ReadPosition;
 use quorate_types::span::SpanId;
 use quorate_types::{Disk, GroupId, Lane, Network, Time};
 
@@ -43,13 +44,18 @@ const TIMER_PAUSE: Duration = Duration::from_millis(1);
 
 type CancelSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<()>;
 
+struct RunningWork<RT: AsyncRuntime> {
+    cancel: CancelSender<RT>,
+    position: ReadPosition,
+}
+
 /// The event loop, which owns the kernel.
 pub struct EventLoop<RT: AsyncRuntime, D: Disk, W: Network> {
     kernel: Kernel,
     parts: Parts<RT, D, W>,
     waiters: Arc<Mutex<Waiters<RT>>>,
     telemetry: Arc<Telemetry>,
-    running_work: BTreeMap<WorkId, CancelSender<RT>>,
+    running_work: BTreeMap<WorkId, RunningWork<RT>>,
     /// The work that this step starts.
     jobs: Vec<Job>,
     origin: RT::Instant,
@@ -244,9 +250,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             }
             Effect::StartWork(work, order) => self.start_work(work, *order),
             Effect::CancelWork(work) => {
-                if let Some(cancel) = self.running_work.remove(&work) {
+                if let Some(RunningWork { cancel, .. }) = self.running_work.remove(&work) {
                     // The send fails if the work has just finished.
                     cancel.send(()).ok();
+                }
+            }
+            Effect::ReplyRead(work, bytes) => {
+                if let Some(running) = self.running_work.get(&work) {
+                    running.position.advance_to(bytes);
                 }
             }
             Effect::Host(change) => self.parts.plugins.host(change),
@@ -329,9 +340,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             let lease = self.kernel.view().lease(task);
             order.parent = lease.map(|lease| SpanId::of_attempt(task, lease.token));
         }
-        let (sender, cancelled) = <RT::Oneshot as Oneshot>::channel();
-        self.running_work.insert(work, sender);
-        self.jobs.push(jobs::create(&self.parts, (work, order), cancelled));
+        let (cancel, cancelled) = <RT::Oneshot as Oneshot>::channel();
+        let position = ReadPosition::default();
+        self.running_work.insert(work, RunningWork { cancel, position: position.clone() });
+        self.jobs.push(jobs::create(&self.parts, (work, order), position, cancelled));
     }
 
     fn prepare(&self, ticket: Ticket, preparation: Preparation) {

@@ -7,7 +7,7 @@ use quorate_kernel::{
 };
 use quorate_types::Payload;
 use quorate_types::agent_log::{LogLine, LogQuery};
-use quorate_types::progress::Listener;
+use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::service::ReplyFuture;
 
 /// Runs a node's agents and prepares its plugins.
@@ -18,6 +18,7 @@ pub trait PluginHost: Send + Sync + 'static {
         &self,
         order: WorkOrder,
         listener: Listener,
+        position: ReadPosition,
     ) -> ReplyFuture<Result<Payload, WorkFailure>>;
 
     /// Starts a task on the agents' threads. The tasks that it spawns run there too.

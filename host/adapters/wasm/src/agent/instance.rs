@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, INLINE_BYTES_MAX};
-use quorate_types::progress::Listener;
+use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, Payload};
 use wasmtime::{PoolConcurrencyLimitError, Store};
@@ -14,6 +14,7 @@ use wasmtime::{PoolConcurrencyLimitError, Store};
 use super::console::{Console, LogLimit, WorkLabel};
 use super::env::AgentEnv;
 use super::host::AgentComponent;
+use super::program::Launch;
 use super::settings::AgentSettings;
 use super::shape::{Entry, Shape};
 use super::state::AgentState;
@@ -104,6 +105,16 @@ impl AgentInstance {
         work: Work,
         listener: Option<Listener>,
     ) -> Result<Payload, AgentFault> {
+        self.handle_paced(work, listener, None).await
+    }
+
+    /// Like [`Self::handle_with_listener`], but a program's streamed output waits for `position`.
+    pub async fn handle_paced(
+        &mut self,
+        work: Work,
+        listener: Option<Listener>,
+        position: Option<ReadPosition>,
+    ) -> Result<Payload, AgentFault> {
         if work.http.is_some() && !self.component.serves_http() {
             return Err(AgentFault::Invalid(
                 "only a `wasi:http` handler takes HTTP requests".into(),
@@ -126,10 +137,11 @@ impl AgentInstance {
         };
         // Move the instance into the future, so that cancellation drops the store.
         let instance = self.instance.take();
-        let ended = match select(pin!(self.work(instance, work, listener)), deadline).await {
-            Either::Left((answer, _deadline)) => answer,
-            Either::Right(((), _work)) => Err(AgentFault::Deadline(deadline_ms)),
-        };
+        let ended =
+            match select(pin!(self.work(instance, work, listener, position)), deadline).await {
+                Either::Left((answer, _deadline)) => answer,
+                Either::Right(((), _work)) => Err(AgentFault::Deadline(deadline_ms)),
+            };
         if let Some(span) = &span {
             span.in_scope(|| match &ended {
                 Ok(_answer) => tracing::debug!("work ended"),
@@ -145,6 +157,7 @@ impl AgentInstance {
         instance: Option<LiveInstance>,
         work: Work,
         listener: Option<Listener>,
+        position: Option<ReadPosition>,
     ) -> Result<Payload, AgentFault> {
         let mut instance = match instance {
             Some(instance) => instance,
@@ -164,7 +177,9 @@ impl AgentInstance {
                     // The program's end drops the store, with any children that are left in it.
                     run.batches_children = false;
                 }
-                return Box::pin(program.run(instance.store, name, &self.settings, work)).await;
+                let ticks = self.component.shared.hold();
+                let launch = Launch { name, settings: &self.settings, position, ticks };
+                return Box::pin(program.run(instance.store, launch, work)).await;
             }
         };
         let ended = working.call_handle(&mut instance.store, &to_guest(work)).await;

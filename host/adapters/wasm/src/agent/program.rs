@@ -5,13 +5,14 @@
 
 mod exit;
 mod passthrough;
+mod post;
 mod proxy;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_types::limits::BLOB_BYTES_MAX;
+use quorate_types::progress::ReadPosition;
 use quorate_types::{Payload, RequestError};
 use wasmtime::{Store, TypedFunc};
 use wasmtime_wasi::I32Exit;
@@ -20,11 +21,13 @@ use wasmtime_wasi::p2::pipe::MemoryInputPipe;
 use wasmtime_wasi_http::p2::bindings::Proxy;
 
 use super::blobs::{OnOutage, is_outage};
+use super::output::{Output, Relay};
 use super::settings::AgentSettings;
 use super::state::AgentState;
 use super::wasi::stdio::Sink;
 use super::work::{AgentFault, Work};
 use crate::memory::buffer::Buffer;
+use crate::ticker::TickGuard;
 use exit::{RETRY_MS, accept, exited};
 
 pub(super) enum Program {
@@ -33,21 +36,36 @@ pub(super) enum Program {
     Module(TypedFunc<(), ()>),
 }
 
+/// The circumstances of one run.
+pub(super) struct Launch<'a> {
+    pub(super) name: &'a str,
+    pub(super) settings: &'a AgentSettings,
+    pub(super) position: Option<ReadPosition>,
+    /// Keeps the time slices running, also for a handler that outlives its work.
+    pub(super) ticks: Option<TickGuard>,
+}
+
 impl Program {
     /// Runs one work item. The program sees only bytes: a blob is read for it, and the node
     /// stores a large result as one.
     pub(super) async fn run(
         self,
         mut store: Store<AgentState>,
-        name: &str,
-        settings: &AgentSettings,
+        launch: Launch<'_>,
         work: Work,
     ) -> Result<Payload, AgentFault> {
+        let Launch { name, settings, position, ticks } = launch;
         let state = store.data_mut();
-        let mut output =
+        let mut buffer =
             state.buffers.create(usize::try_from(BLOB_BYTES_MAX).unwrap_or(usize::MAX));
-        let input = read_input(state, &work.input, &mut output).await?;
-        let output = Arc::new(Mutex::new(output));
+        let input = read_input(state, &work.input, &mut buffer).await?;
+        let output = Arc::new(Output::new(buffer));
+
+        // Early output forfeits a retry, so it is opt-in. A task has only its result.
+        let wants_stream = state.is_http || (state.is_call && settings.streams_output);
+        let listener = state.listener.clone().filter(|_listener| wants_stream);
+        let streams = listener.is_some();
+
         let mut wasi = state.wasi_builder(name, &settings.args);
         for (field, value) in work.fields() {
             wasi.env(format!("QUORATE_{}", field.to_ascii_uppercase().replace('-', "_")), value);
@@ -55,26 +73,45 @@ impl Program {
         if !matches!(self, Self::Handler(_)) {
             wasi.stdin(MemoryInputPipe::new(input.clone()))
                 .stdout(Sink::Result(Arc::clone(&output)));
+            if streams {
+                output.start_stream(None);
+            }
         }
         state.set_wasi(wasi);
 
-        let ended = match self {
-            Self::Handler(proxy) => match &work.http {
-                Some(head) => passthrough::serve(&proxy, store, &work, head, input, &output).await,
-                None => proxy::serve(&proxy, store, &work, input, &output).await,
-            },
-            Self::Command(command) => {
-                let ended = command.wasi_cli_run().call_run(&mut store).await;
-                let ended = ended.and_then(|status| status.map_err(|()| I32Exit(1).into()));
-                exited(store, accept(ended, &settings.success_statuses))
-            }
-            Self::Module(start) => {
-                let ended = start.call_async(&mut store, ()).await;
-                exited(store, accept(ended, &settings.success_statuses))
-            }
+        let running = async {
+            let ended = match self {
+                Self::Handler(proxy) => {
+                    let exchange = proxy::Exchange { work: &work, output: &output, streams };
+                    return exchange.serve(proxy, store, input, settings, ticks).await;
+                }
+                Self::Command(command) => {
+                    let ended = command.wasi_cli_run().call_run(&mut store).await;
+                    ended.and_then(|status| status.map_err(|()| I32Exit(1).into()))
+                }
+                Self::Module(start) => start.call_async(&mut store, ()).await,
+            };
+            exited(store, accept(ended, &settings.success_statuses))
         };
-        ended.map(|()| Payload::Inline(output.lock().take()))
+        match listener {
+            Some(listener) => relayed(running, Relay::new(&output, listener, position)).await?,
+            None => running.await?,
+        }
+        Ok(Payload::Inline(output.take()))
     }
+}
+
+async fn relayed(
+    running: impl Future<Output = Result<(), AgentFault>>,
+    mut relay: Relay<'_>,
+) -> Result<(), AgentFault> {
+    let ended = tokio::select! {
+        biased;
+        ended = running => ended,
+        Err(fault) = relay.run() => return Err(fault),
+    };
+    let finished = relay.finish(ended.is_ok());
+    ended.and(finished)
 }
 
 /// Returns the input's bytes. A blob's memory is reserved in `buffer` before it is fetched.

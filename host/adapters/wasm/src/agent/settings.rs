@@ -1,24 +1,43 @@
 //! The settings that all instances of one deployment share on a node.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_types::deployment::DeploymentSpec;
+use tokio::sync::Semaphore;
+
+/// Handlers that may run on after their responses, besides one for each slot. The response of a
+/// further handler waits.
+const BACKGROUND_SPARE: u32 = 64;
 
 /// An agent's arguments, files, limits and rules for its output.
 pub struct AgentSettings {
     pub(super) args: Vec<String>,
     pub(super) memory_bytes: Option<u64>,
     pub(super) success_statuses: BTreeSet<u8>,
+    pub(super) streams_output: bool,
+    /// One permit for each handler that runs on after its response.
+    pub(super) background: Arc<Semaphore>,
+    background_max: u32,
 }
 
 impl AgentSettings {
     /// Takes the settings from a deployment.
     pub fn of(spec: &DeploymentSpec) -> Self {
+        let background_max = spec.slots.saturating_add(BACKGROUND_SPARE);
         Self {
             args: spec.args.clone(),
             memory_bytes: spec.memory_bytes,
             success_statuses: spec.success_statuses.clone(),
+            streams_output: spec.stream_output,
+            background: Arc::new(Semaphore::new(background_max as usize)),
+            background_max,
         }
+    }
+
+    /// Waits for the handlers that run on after their responses.
+    pub async fn background_ended(&self) {
+        drop(self.background.acquire_many(self.background_max).await);
     }
 }
 

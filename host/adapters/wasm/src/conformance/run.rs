@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_types::Payload;
 use quorate_types::deployment::DeploymentSpec;
@@ -33,6 +33,8 @@ pub trait Machine: Send + Sync {
     -> ReplyFuture<Result<EgressResponse, EgressError>>;
 }
 
+type WriteReply = Arc<dyn Fn(&[u8]) + Send + Sync>;
+
 /// An agent with the settings of a local run.
 pub struct LocalRun<'a> {
     /// The component or module.
@@ -47,13 +49,14 @@ pub struct LocalRun<'a> {
     pub cache_dir: Option<PathBuf>,
 }
 
-/// Returns the agent's whole reply, or a human-readable error. Work without a capability goes to
-/// the agent's first. Needs a tokio runtime with timers.
+/// Passes the agent's reply to `write`, or returns a human-readable error. Work without a capability
+/// goes to the agent's first. Needs a tokio runtime with timers.
 pub async fn run_agent(
     run: LocalRun<'_>,
     mut work: Work,
     machine: Box<dyn Machine>,
-) -> Result<Bytes, String> {
+    write: WriteReply,
+) -> Result<(), String> {
     let LocalRun { component, name, grants, spec, cache_dir } = run;
     let cache = cache_dir.and_then(|dir| CompileCache::open(&dir).ok()).map(Arc::new);
     let class = Class::of_agent(component).map_err(|error| error_chain(&error))?;
@@ -67,33 +70,43 @@ pub async fn run_agent(
         let first = routable(&agent.descriptor().capabilities).names().first().cloned();
         work.capability = first.ok_or("the agent declares no capability")?;
     }
+
     let env: Arc<dyn AgentEnv> = Arc::new(InMemoryEnv::on(machine));
-    let parts = Arc::new(Mutex::new(Vec::new()));
-    let streamed = Arc::clone(&parts);
+    let held = Arc::new(Mutex::new(Vec::new()));
+    let hold = Arc::clone(&held);
+    let stream = spec.stream_output.then(|| Arc::clone(&write));
     let console = Arc::clone(&env);
     let listener: Listener = Arc::new(move |update| {
         match update {
-            AgentUpdate::Chunk(part) => streamed.lock().push(part),
+            AgentUpdate::Chunk(part) | AgentUpdate::Part(part) => match &stream {
+                Some(write) => write(&part),
+                None => hold.lock().extend_from_slice(&part),
+            },
             AgentUpdate::Metrics(metrics) => console.log(Level::Info, &metrics_line(&metrics)),
             AgentUpdate::Started | AgentUpdate::Progress(_) | AgentUpdate::Head(_) => {}
         }
         Ok(())
     });
+
     let seed = getrandom::u64().map_err(|error| error.to_string())?;
-    let result = agent
-        .start(Arc::clone(&env), seed)
-        .with_settings(settings)
-        .handle_with_listener(work, Some(listener))
-        .await;
+    let deadline = tokio::time::sleep(Duration::from_millis(work.deadline_ms));
+    let mut instance = agent.start(Arc::clone(&env), seed).with_settings(Arc::clone(&settings));
+    let result = instance.handle_with_listener(work, Some(listener)).await;
     let last = match result.map_err(|fault| fault.to_string())? {
         Payload::Inline(bytes) => bytes,
         Payload::Blob { digest, .. } => {
             env.read_blob(digest).await.map_err(|error| error.to_string())?
         }
     };
-    let mut parts = parts.lock();
-    parts.push(last);
-    Ok(parts.concat().into())
+    write(&held.lock());
+    write(&last);
+
+    tokio::select! {
+        biased;
+        () = settings.background_ended() => {}
+        () = deadline => env.log(Level::Warn, "the deadline stopped the work behind the response"),
+    }
+    Ok(())
 }
 
 fn metrics_line(metrics: &Metrics) -> String {

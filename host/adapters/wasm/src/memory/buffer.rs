@@ -64,6 +64,15 @@ impl Buffer {
         Ok(())
     }
 
+    /// Removes up to `bytes_max` bytes from the front, which then no longer count.
+    pub(crate) fn pop(&mut self, bytes_max: usize) -> Bytes {
+        let rest = self.content.split_off(bytes_max.min(self.content.len()));
+        let front = std::mem::replace(&mut self.content, rest);
+        self.instance.release(front.len());
+        self.node.release(front.len());
+        front.into()
+    }
+
     /// Takes the content, which counts only until the buffer is dropped.
     pub(crate) fn take(&mut self) -> Bytes {
         std::mem::take(&mut self.content).into()

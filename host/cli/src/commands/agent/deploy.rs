@@ -264,7 +264,7 @@ fn plugin_text(view: &DeploymentView) -> String {
 }
 
 /// Each setting's name, and its value if it has one.
-fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 17] {
+fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 18] {
     let list = |values: Vec<String>| (!values.is_empty()).then(|| comma_list(values));
     let pairs = |map: &BTreeMap<String, String>| {
         list(map.iter().map(|(name, value)| format!("{name}={value}")).collect())
@@ -288,6 +288,7 @@ fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 17] {
         ("secrets", list(spec.secrets.iter().cloned().collect())),
         ("swarms", list(spec.swarms.iter().cloned().collect())),
         ("standby for", spec.standby_for.clone()),
+        ("stream output", spec.stream_output.then(|| "true".to_owned())),
         ("fresh", spec.fresh.then(|| "true".to_owned())),
         ("passthrough", spec.passthrough.then(|| "true".to_owned())),
     ]

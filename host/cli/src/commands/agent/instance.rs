@@ -10,6 +10,7 @@ use crate::exit::{Exit, fatal};
 pub(crate) fn apply(args: &InstanceArgs, spec: &mut DeploymentSpec) -> anyhow::Result<()> {
     let usage = |message: String| fatal(Exit::Usage, message, "");
     spec.args = to_strings(&args.args);
+    spec.stream_output = args.stream_output;
     spec.memory_bytes = args.memory;
     spec.success_statuses = args.success_statuses.iter().copied().filter(|it| *it != 0).collect();
 

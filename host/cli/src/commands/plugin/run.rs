@@ -1,7 +1,10 @@
 //! `quorate plugin run`: runs an agent once, without a cluster.
 
+use std::sync::Arc;
+
 use anyhow::Context as _;
 use etcetera::base_strategy::{BaseStrategy as _, Xdg};
+use parking_lot::Mutex;
 use quorate_node::conformance::{LocalRun, run_agent};
 use quorate_node::{Grants, HttpEgress, LocalMachine, Proxy, Work, WorkKind, program_name};
 use quorate_types::deployment::DeploymentSpec;
@@ -52,14 +55,41 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
     let cache_dir = Xdg::new().ok().map(|folders| folders.cache_dir().join("quorate/compiled"));
     let run = LocalRun { component: &component, name: &name, grants, spec: &spec, cache_dir };
 
+    let reply = Arc::new(Mutex::new(Reply::default()));
+    let writer = Arc::clone(&reply);
+    let write = Arc::new(move |part: &[u8]| writer.lock().write(part, output));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let reply = runtime
+    runtime
         .context("cannot start the async runtime")?
-        .block_on(run_agent(run, work, Box::new(machine)))
+        .block_on(run_agent(run, work, Box::new(machine), write))
         .map_err(|message| fatal(Exit::Failed, message, ""))?;
-    if output.is_json() {
-        return output.emit(&json!({ "reply": Payload::Inline(reply) }), |_| String::new());
+    std::mem::take(&mut *reply.lock()).finish(output)
+}
+
+/// A reply, which is printed as it arrives unless the output is JSON.
+#[derive(Default)]
+struct Reply {
+    held: Vec<u8>,
+    ends_line: bool,
+    error: Option<anyhow::Error>,
+}
+
+impl Reply {
+    fn write(&mut self, part: &[u8], output: Output) {
+        if output.is_json() {
+            self.held.extend_from_slice(part);
+        } else if self.error.is_none() && !part.is_empty() {
+            self.ends_line = part.ends_with(b"\n");
+            self.error = raw(part).err();
+        }
     }
-    raw(&reply)?;
-    if reply.ends_with(b"\n") { Ok(()) } else { output::end_line() }
+
+    fn finish(self, output: Output) -> anyhow::Result<()> {
+        if output.is_json() {
+            let reply = Payload::Inline(self.held.into());
+            return output.emit(&json!({ "reply": reply }), |_| String::new());
+        }
+        self.error.map_or(Ok(()), Err)?;
+        if self.ends_line { Ok(()) } else { output::end_line() }
+    }
 }

@@ -18,10 +18,12 @@ const GAP: &str = "part of the reply was lost in transit";
 #[derive(Debug, Default)]
 pub(super) struct ReplyProgress {
     bytes: u64,
-    /// The part of `bytes` that the caller of an HTTP request has read.
+    /// The part of `bytes` that the caller has read.
     read_bytes: u64,
     has_head: bool,
-    /// The arrival of the first byte of an HTTP response's body.
+    /// Whether the agent waits for the caller to read. Other agents may be on older nodes.
+    is_paced: bool,
+    /// The arrival of the first byte of a paced reply.
     pub(super) first_byte_at: Option<Time>,
     /// Whether the status is a failure, of which the failure policy has already heard.
     pub(super) is_server_error: bool,
@@ -50,6 +52,7 @@ impl Calls {
             self.waiting.cancel(id);
         }
 
+        call.reply.is_paced |= matches!(response, Delivery::Part(..));
         let lacks_head = call.spec.http.is_some() && !call.reply.has_head;
         match response {
             Delivery::Head(head) if lacks_head => self.on_head(now, id, head, cx),
@@ -67,7 +70,7 @@ impl Calls {
             }
             Delivery::Chunk(bytes) | Delivery::Part(_, bytes) => {
                 call.reply.bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-                if call.reply.has_head {
+                if call.reply.is_paced {
                     call.reply.first_byte_at.get_or_insert(now);
                 }
                 let event = Ok(CallEvent::Chunk(bytes));
@@ -138,17 +141,22 @@ impl Calls {
         }
 
         call.reply.has_head = true;
+        call.reply.is_paced = true;
         let event =
             CallEvent::Head { head, agent: target.agent, policy_epoch, attempts: call.attempts };
         self.effects.push_back(CallEffect::Reply { call: id, event: Ok(event) });
     }
 
-    /// Lets the agent send more, because the caller has read `bytes` of an HTTP response's body.
+    /// Lets the agent send more, because the caller has read `bytes` of the reply.
     pub fn on_read(&mut self, id: CallId, bytes: u64) {
         if let Some(call) = self.calls.get_mut(&id)
             && let Some(current) = &call.current
         {
             call.reply.read_bytes = bytes;
+            if !call.reply.is_paced {
+                return;
+            }
+
             let node = current.target.node;
             let attempt = call.attempts;
             self.effects.push_back(CallEffect::Acknowledge { call: id, attempt, node, bytes });

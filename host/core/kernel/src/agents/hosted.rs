@@ -159,6 +159,7 @@ impl HostedAgents {
             }
             AgentUpdate::Progress(progress) => self.tasks.set_progress(work, progress),
             AgentUpdate::Chunk(chunk) => self.calls.send_chunk(cx, work, chunk),
+            AgentUpdate::Part(part) => self.calls.send_part(cx, work, part),
             AgentUpdate::Head(head) => self.calls.send_head(cx, work, head),
             AgentUpdate::Metrics(metrics) => self.on_metrics(cx, work, metrics),
         }

@@ -313,7 +313,7 @@ impl Harness {
                 }
                 Effect::CancelWork(gone) => self.work.retain(|(work, _order)| *work != gone),
                 Effect::ClusterEvent(event) => self.cluster_events.push(event),
-                Effect::Relay(..) => {}
+                Effect::Relay(..) | Effect::ReplyRead(..) => {}
                 Effect::StorePacks(..) | Effect::ReadArchive(..) => {
                     panic!("only the simulator has packs")
                 }

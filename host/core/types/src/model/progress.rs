@@ -1,6 +1,8 @@
 //! Updates that an agent sends before its work finishes: start, reply chunks and progress.
 
-use std::sync::Arc;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use schemars::JsonSchema;
@@ -26,6 +28,9 @@ pub enum AgentUpdate {
     Started,
     /// A chunk of a call's reply.
     Chunk(Bytes),
+    /// A chunk from an agent that waits for its [`ReadPosition`] before it sends much more. An
+    /// empty one asks the caller's node to repeat the position.
+    Part(Bytes),
     /// A task's progress.
     Progress(Progress),
     /// The head of the response to an HTTP request, before any part of its body.
@@ -36,3 +41,40 @@ pub enum AgentUpdate {
 
 /// A callback that receives an agent's updates. An error means that the update was dropped.
 pub type Listener = Arc<dyn Fn(AgentUpdate) -> Result<(), RequestError> + Send + Sync>;
+
+/// The bytes of a reply that its caller has read, for which one task can wait. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct ReadPosition(Arc<Mutex<PositionState>>);
+
+#[derive(Debug, Default)]
+struct PositionState {
+    bytes: u64,
+    writer: Option<Waker>,
+}
+
+impl ReadPosition {
+    /// Notes that the caller has read at least this many bytes.
+    pub fn advance_to(&self, bytes: u64) {
+        let mut state = self.lock();
+        state.bytes = state.bytes.max(bytes);
+        let writer = state.writer.take();
+        drop(state);
+        writer.into_iter().for_each(Waker::wake);
+    }
+
+    /// Waits until the caller has read this many bytes.
+    pub fn reached(&self, bytes: u64) -> impl Future<Output = ()> {
+        poll_fn(move |cx| {
+            let mut state = self.lock();
+            if state.bytes >= bytes {
+                return Poll::Ready(());
+            }
+            state.writer = Some(cx.waker().clone());
+            Poll::Pending
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, PositionState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -135,6 +135,9 @@ pub struct DeploymentSpec {
     /// The exit statuses besides 0 with which a command succeeds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub success_statuses: BTreeSet<u8>,
+    /// Whether a caller gets a program's output as it is written. Such a call is not retried.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stream_output: bool,
 }
 
 impl DeploymentSpec {
@@ -158,6 +161,7 @@ impl DeploymentSpec {
             args: Vec::new(),
             memory_bytes: None,
             success_statuses: BTreeSet::new(),
+            stream_output: false,
         }
     }
 

@@ -14,7 +14,7 @@ use quorate_kernel::{DeploymentLoad, PreparationError, WorkFailure, WorkOrder};
 use quorate_types::deployment::DeploymentSpec;
 use quorate_types::limits::DEFER_MS_MAX;
 use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus, Trust};
-use quorate_types::progress::{AgentUpdate, Listener};
+use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
 use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
 use quorate_wasm::agent::actions::routable;
 use quorate_wasm::{
@@ -298,6 +298,7 @@ impl HostedAgent {
         component: Arc<AgentComponent>,
         order: WorkOrder,
         listener: Listener,
+        position: ReadPosition,
         evict: impl Fn(&AgentComponent) -> bool,
     ) -> Result<Payload, AgentFault> {
         // Routers see a deployment's `passthrough` before this node has loaded the new component.
@@ -327,7 +328,7 @@ impl HostedAgent {
         }
         // The notification fails only if the node is stopping.
         listener(AgentUpdate::Started).ok();
-        let result = instance.handle_with_listener(work_of(order), Some(listener)).await;
+        let result = instance.handle_paced(work_of(order), Some(listener), Some(position)).await;
         if !self.fresh && instance.component().may_keep_idle() {
             self.idle().give_back(&of, instance);
         }

@@ -9,7 +9,7 @@ use quorate_kernel::{
 };
 use quorate_types::Payload;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
-use quorate_types::progress::Listener;
+use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::routing::AgentProfile;
 use quorate_wasm::builtin::World;
 use quorate_wasm::{AgentComponent, AgentFault, AgentHosts, Grants};
@@ -100,6 +100,7 @@ impl LocalAgents {
         self: Arc<Self>,
         mut order: WorkOrder,
         listener: Listener,
+        position: ReadPosition,
     ) -> impl Future<Output = Result<Payload, WorkFailure>> + Send + 'static {
         let (index, is_replica) = (order.agent, order.agent >= self.configured.len());
         let agent = self.configured.get(index).cloned().or_else(|| self.deployed.replica(index));
@@ -121,7 +122,7 @@ impl LocalAgents {
             };
 
             let is_call = order.task.is_none();
-            agent.work(component, order, listener, evict).await.map_err(|fault| {
+            agent.work(component, order, listener, position, evict).await.map_err(|fault| {
                 let mut failure = fault_of(&fault);
                 // A caller's error says by itself that the agent failed.
                 if is_call && let AgentFault::Failed(reason) = fault {

@@ -12,7 +12,7 @@ use openraft_rt::{AsyncRuntime, Instant, Select2};
 use quorate_kernel::io::Input;
 use quorate_kernel::{WorkFailure, WorkId, WorkOrder};
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::progress::AgentUpdate;
+use quorate_types::progress::{AgentUpdate, ReadPosition};
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Disk, Network, Payload, RequestError};
 
@@ -31,21 +31,22 @@ pub(super) type Job = ReplyFuture<()>;
 pub(super) fn create<RT: AsyncRuntime, D: Disk, W: Network>(
     parts: &Parts<RT, D, W>,
     (work, order): (WorkId, WorkOrder),
+    position: ReadPosition,
     cancelled: impl Future + Send + 'static,
 ) -> Job {
     let (inputs, is_task) = (parts.mailbox.inputs.clone(), order.task.is_some());
     let updates = inputs.clone();
     let listener = Arc::new(move |update: AgentUpdate| {
         let is_start = update == AgentUpdate::Started;
-        let is_head = matches!(update, AgentUpdate::Head(_));
+        let is_paced = matches!(update, AgentUpdate::Head(_) | AgentUpdate::Part(_));
         let input = Input::WorkUpdate(work, update);
         // A start is sent only once, so it must not be lost. A task's deadlines depend on it,
         // whereas the kernel needs a call's start only when the call ends.
         match (is_start, is_task) {
             (true, true) => updates.push_always(input),
             (true, false) => updates.push_quietly(input),
-            // Without its head, a response to a request that has already run would be lost.
-            (false, _) if is_head => updates.push_always(input),
+            // The agent cannot repeat these, and the caller's window bounds them.
+            (false, _) if is_paced => updates.push_always(input),
             (false, _) => updates.push(input).map_err(|_full| {
                 let what = "the node's mailbox".to_owned();
                 RequestError::Busy { what, retry_after_ms: 50 }
@@ -53,7 +54,7 @@ pub(super) fn create<RT: AsyncRuntime, D: Disk, W: Network>(
         }
         Ok(())
     });
-    let (running, blobs) = (parts.plugins.run(order, listener), parts.blobs.clone());
+    let (running, blobs) = (parts.plugins.run(order, listener, position), parts.blobs.clone());
     Box::pin(async move {
         let run = async move { convert_output(&blobs, running.await?, is_task).await };
         if let Select2::Second(result) = RT::select2(cancelled, run).await {

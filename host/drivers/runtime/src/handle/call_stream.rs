@@ -23,8 +23,9 @@ pub(super) struct CallStream<RT: AsyncRuntime> {
     span: Option<ActiveSpan>,
     /// Whether the last event was read, so that nothing is left to cancel.
     has_ended: bool,
-    /// For an HTTP response: the bytes that were read, and those that the agent has been told of.
-    progress: Option<(u64, u64)>,
+    read_bytes: u64,
+    /// The part of `read_bytes` that the kernel has been told of.
+    reported_bytes: u64,
 }
 
 impl<RT: AsyncRuntime> CallStream<RT> {
@@ -33,10 +34,9 @@ impl<RT: AsyncRuntime> CallStream<RT> {
         call: CallSpec,
         span: Option<ActiveSpan>,
     ) -> Self {
-        // The window bounds an HTTP response, even if each of its chunks is a single byte.
+        // The window bounds a paced reply, even if each of its chunks is a single byte.
         let window = usize::try_from(WINDOW_BYTES).unwrap_or_default();
-        let progress = call.http.as_ref().map(|_http| (0, 0));
-        let queue = Queue::new(CALL_EVENTS_MAX + if progress.is_some() { window } else { 0 });
+        let queue = Queue::new(CALL_EVENTS_MAX + window);
         let (id, unread, is_stopping) = {
             let mut waiters = submitter.waiters.lock();
             let id = CallId(waiters.next_id());
@@ -52,16 +52,24 @@ impl<RT: AsyncRuntime> CallStream<RT> {
             queue.push_always(Err(error));
             queue.close();
         }
-        Self { submitter, id, queue, unread, span, has_ended: false, progress }
+        Self {
+            submitter,
+            id,
+            queue,
+            unread,
+            span,
+            has_ended: false,
+            read_bytes: 0,
+            reported_bytes: 0,
+        }
     }
 
-    /// Lets the agent of an HTTP response send more, after each quarter of its window.
+    /// Lets the agent of a paced reply send more, after each quarter of its window.
     fn acknowledge(&mut self, chunk: &[u8]) {
-        let Some((read, reported)) = &mut self.progress else { return };
-        *read += u64::try_from(chunk.len()).unwrap_or_default();
-        if *read - *reported >= WINDOW_BYTES / 4 {
-            *reported = *read;
-            self.submitter.inputs.push_always(Input::CallRead(self.id, *read));
+        self.read_bytes += u64::try_from(chunk.len()).unwrap_or_default();
+        if self.read_bytes - self.reported_bytes >= WINDOW_BYTES / 4 {
+            self.reported_bytes = self.read_bytes;
+            self.submitter.inputs.push_always(Input::CallRead(self.id, self.read_bytes));
         }
     }
 }

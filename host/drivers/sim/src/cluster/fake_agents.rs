@@ -16,7 +16,7 @@ use quorate_kernel::{
 use quorate_runtime::{BlobExchange, PluginHost};
 use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::progress::{AgentUpdate, Listener};
+use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
 use quorate_types::rng::Rng;
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, NodeId, Payload, RequestError, TaskId};
@@ -116,6 +116,7 @@ impl PluginHost for FakeAgents {
         &self,
         order: WorkOrder,
         listener: Listener,
+        _position: ReadPosition,
     ) -> ReplyFuture<Result<Payload, WorkFailure>> {
         let (duration_ms, fails, retry) = {
             let mut rng = self.rng.lock();

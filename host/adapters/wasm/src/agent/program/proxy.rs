@@ -1,75 +1,179 @@
-//! Gives a work item to a `wasi:http` handler as `POST /CAPABILITY`, and interprets the response.
+//! Runs a `wasi:http` handler until its response is finished.
+//!
+//! A finished response ends the work, whatever the handler does next. A handler with more to do, as
+//! after `waitUntil`, runs on in the background, and a later failure is only logged.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Either, select};
 use http::response::Parts;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{SetOnce, oneshot};
+use tokio::task::coop::unconstrained;
 use wasmtime::Store;
 use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::p2::bindings::Proxy;
 use wasmtime_wasi_http::p2::bindings::http::types::{ErrorCode, Scheme};
 use wasmtime_wasi_http::p2::body::HyperOutgoingBody;
 
-use super::exit::{RETRY_MS, exited, overflow};
+use super::exit::{exited, overflow};
+use super::{passthrough, post};
+use crate::agent::console::SharedConsole;
+use crate::agent::env::Level;
+use crate::agent::output::Output;
+use crate::agent::settings::AgentSettings;
 use crate::agent::state::AgentState;
 use crate::agent::work::{AgentFault, Work};
-use crate::memory::buffer::Buffer;
+use crate::ticker::TickGuard;
+
+/// The time for which a handler may run on: the default run timeout of a task.
+const BACKGROUND_MS_MAX: u64 = 600_000;
+
+const UNFINISHED: &str = "the handler returned without finishing its response";
 
 type HandlerResult = Result<Response<HyperOutgoingBody>, ErrorCode>;
 
-/// Runs the handler to its end, and leaves the body of a successful response in `output`.
-pub(super) async fn serve(
-    proxy: &Proxy,
-    mut store: Store<AgentState>,
-    work: &Work,
-    input: Bytes,
-    output: &Mutex<Buffer>,
-) -> Result<(), AgentFault> {
-    let console = Arc::clone(&store.data().console);
-    let env = Arc::clone(&store.data().env);
-    let (sender, receiver) = oneshot::channel();
-    // `exited` drops the store, which ends the wait for a response that the handler never finished.
-    let handle = async move {
-        let ended = call(proxy, &mut store, request(work, input), sender).await;
-        exited(store, ended)
-    };
-    // Only an overflow stops the handler. After other errors it may still print their cause.
-    let read = async {
-        let (head, body) = match response_of(receiver).await {
-            Ok(response) => response.into_parts(),
-            Err(cause) => return Ok(Err(cause)),
+/// The head of a finished response, or the reason why there is none.
+type Finished = Result<Parts, String>;
+
+/// A handler that has returned or trapped.
+struct Ended {
+    store: Store<AgentState>,
+    result: wasmtime::Result<()>,
+}
+
+impl Ended {
+    fn exit(self) -> Result<(), AgentFault> {
+        exited(self.store, self.result)
+    }
+}
+
+/// One request to a handler.
+pub(super) struct Exchange<'a> {
+    pub(super) work: &'a Work,
+    /// Receives the body of the response.
+    pub(super) output: &'a Output,
+    pub(super) streams: bool,
+}
+
+impl Exchange<'_> {
+    pub(super) async fn serve(
+        &self,
+        proxy: Proxy,
+        mut store: Store<AgentState>,
+        input: Bytes,
+        settings: &AgentSettings,
+        ticks: Option<TickGuard>,
+    ) -> Result<(), AgentFault> {
+        let console = Arc::clone(&store.data().console);
+        let env = Arc::clone(&store.data().env);
+        let request = match &self.work.http {
+            Some(head) => passthrough::request(self.work, head, input),
+            None => post::request(self.work, input),
         };
-        Ok(read_body(body, output).await?.map(|()| head))
-    };
-    let ((), head) = try_join(handle, read).await?;
-    let Parts { status, headers, .. } =
-        head.map_err(|cause| AgentFault::Failed(console.lock().explain(&cause)))?;
-    if status.is_success() {
-        return Ok(());
+
+        let (sender, receiver) = oneshot::channel();
+        let handler: BoxFuture<'static, Ended> = Box::pin(async move {
+            let _ticks = ticks;
+            let result = call(&proxy, &mut store, request, sender).await;
+            Ended { store, result }
+        });
+        let finished = self.finish(handler, receiver, settings, &console).await?;
+
+        let mut console = console.lock();
+        let head = finished.map_err(|cause| AgentFault::Failed(console.explain(&cause)))?;
+        if self.work.http.is_some() || head.status.is_success() {
+            return Ok(());
+        }
+        Err(post::fault(&head, &self.output.take(), &mut console, env.now_ms()))
     }
-    if status == StatusCode::TOO_MANY_REQUESTS {
-        let delay = headers.get(header::RETRY_AFTER).and_then(|it| delay_ms(it, env.now_ms()));
-        return Err(AgentFault::Unavailable(delay.unwrap_or(RETRY_MS)));
+
+    /// Runs the handler until it has finished its response, or has ended.
+    async fn finish(
+        &self,
+        handler: BoxFuture<'static, Ended>,
+        receiver: oneshot::Receiver<HandlerResult>,
+        settings: &AgentSettings,
+        console: &SharedConsole,
+    ) -> Result<Finished, AgentFault> {
+        let has_ended = SetOnce::new();
+        let mut read = pin!(self.read(receiver, &has_ended));
+
+        let (ended, finished) = match select(handler, read.as_mut()).await {
+            Either::Left((ended, read)) => {
+                // Dropping the store would end a leaked body as if it were finished. While the
+                // store exists, only a finished body can be read to its end without waiting.
+                has_ended.set(()).ok();
+                (ended, unconstrained(read).now_or_never().transpose()?)
+            }
+            Either::Right((finished, handler)) => match finished? {
+                Ok(head) => {
+                    run_on(handler, settings, console).await;
+                    return Ok(Ok(head));
+                }
+                // The handler may still print the cause.
+                failed => (handler.await, Some(failed)),
+            },
+        };
+
+        let exit = ended.exit();
+        match finished {
+            Some(Ok(head)) => {
+                log_late_failure(console, exit);
+                Ok(Ok(head))
+            }
+            Some(failed) => exit.map(|()| failed),
+            None if self.streams => exit.map(|()| Err(UNFINISHED.to_owned())),
+            // For released handlers, a clean return also ends the body.
+            None => exit.map(|()| read)?.await,
+        }
     }
-    let mut console = console.lock();
-    let body = console.redact(&String::from_utf8_lossy(&output.lock().take()));
-    body.lines().for_each(|line| console.remember(line));
-    let message = console.explain(&format!("the handler answered {status}"));
-    Err(if status.is_client_error() {
-        AgentFault::Invalid(message)
-    } else {
-        AgentFault::Failed(message)
-    })
+
+    /// Copies the response to the output. The outer error stops the handler.
+    async fn read(
+        &self,
+        receiver: oneshot::Receiver<HandlerResult>,
+        has_ended: &SetOnce<()>,
+    ) -> Result<Finished, AgentFault> {
+        let (head, mut body) = match receiver.await {
+            Ok(Ok(response)) => response.into_parts(),
+            Ok(Err(code)) => return Ok(Err(format!("the handler reported {code}"))),
+            Err(_dropped) => return Ok(Err("the handler sent no response".to_owned())),
+        };
+
+        let passed_on = self.work.http.as_ref().map(|_request| passthrough::response_head(&head));
+        if self.streams && (passed_on.is_some() || head.status.is_success()) {
+            self.output.start_stream(passed_on.transpose()?);
+        }
+
+        if let Some(request) = &self.work.http
+            && (request.method == Method::HEAD.as_str() || head.status == StatusCode::NOT_MODIFIED)
+        {
+            // The `Content-Length` describes a body that is not sent, so wasmtime reports an abort.
+            while let Some(Ok(_discarded)) = body.frame().await {}
+            return Ok(Ok(head));
+        }
+
+        while let Some(frame) = body.frame().await {
+            match frame.map(|frame| frame.into_data()) {
+                Ok(Ok(data)) => self.output.push(&data).map_err(overflow)?,
+                Ok(Err(_trailers)) => {}
+                Err(error) => return Ok(Err(format!("the response is incomplete: {error}"))),
+            }
+            // A handler that has ended leaves at most two chunks.
+            select(pin!(self.output.ready()), pin!(has_ended.wait())).await;
+        }
+        Ok(Ok(head))
+    }
 }
 
 /// Calls the handler, which sends its response to `sender` while it runs.
-pub(super) async fn call(
+async fn call(
     proxy: &Proxy,
     store: &mut Store<AgentState>,
     request: http::Result<Request<Full<Bytes>>>,
@@ -81,58 +185,31 @@ pub(super) async fn call(
     proxy.wasi_http_incoming_handler().call_handle(store, request, response).await
 }
 
-/// Waits for the head of the response. The error says why there is none.
-pub(super) async fn response_of(
-    receiver: oneshot::Receiver<HandlerResult>,
-) -> Result<Response<HyperOutgoingBody>, String> {
-    match receiver.await {
-        Ok(Ok(response)) => Ok(response),
-        Ok(Err(code)) => Err(format!("the handler reported {code}")),
-        Err(_dropped) => Err("the handler sent no response".to_owned()),
-    }
-}
-
-/// Appends the body to `output`. The outer error is an overflow, and the inner one an aborted body.
-pub(super) async fn read_body(
-    mut body: HyperOutgoingBody,
-    output: &Mutex<Buffer>,
-) -> Result<Result<(), String>, AgentFault> {
-    while let Some(frame) = body.frame().await {
-        match frame.map(|frame| frame.into_data()) {
-            Ok(Ok(data)) => output.lock().push(&data).map_err(overflow)?,
-            Ok(Err(_trailers)) => {}
-            Err(error) => return Ok(Err(format!("the response is incomplete: {error}"))),
-        }
-    }
-    Ok(Ok(()))
-}
-
-fn request(work: &Work, input: Bytes) -> http::Result<Request<Full<Bytes>>> {
-    let path = work.capability.bytes().map(|byte| {
-        let is_plain = byte.is_ascii_alphanumeric() || b"-._~/:".contains(&byte);
-        if is_plain { char::from(byte).to_string() } else { format!("%{byte:02X}") }
-    });
-    let mut request = Request::post(format!("http://localhost/{}", path.collect::<String>()))
-        .header(header::CONTENT_LENGTH, input.len());
-    for (field, value) in work.fields() {
-        let prefix = if field == header::CONTENT_TYPE { "" } else { "quorate-" };
-        // The environment also has the values that a header cannot hold.
-        if let Ok(value) = HeaderValue::try_from(value) {
-            request = request.header(format!("{prefix}{field}"), value);
-        }
-    }
-    request.body(Full::new(input))
-}
-
-/// Reads `Retry-After`, which holds seconds or a date.
-fn delay_ms(value: &HeaderValue, now_ms: u64) -> Option<u64> {
-    let text = value.to_str().ok()?.trim();
-    let delay = match text.parse::<f64>() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok()?,
-        Err(_not_a_number) => {
-            let now = UNIX_EPOCH + Duration::from_millis(now_ms);
-            httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default()
-        }
+/// Moves a handler to a task of its own, once the deployment may have another such task.
+async fn run_on(
+    handler: BoxFuture<'static, Ended>,
+    settings: &AgentSettings,
+    console: &SharedConsole,
+) {
+    let permit = pin!(Arc::clone(&settings.background).acquire_owned());
+    let (permit, handler) = match select(permit, handler).await {
+        Either::Left(admitted) => admitted,
+        Either::Right((ended, _permit)) => return log_late_failure(console, ended.exit()),
     };
-    Some(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
+
+    let console = Arc::clone(console);
+    drop(tokio::spawn(async move {
+        let ended = tokio::time::timeout(Duration::from_millis(BACKGROUND_MS_MAX), handler).await;
+        let exit = ended.map_or(Err(AgentFault::Deadline(BACKGROUND_MS_MAX)), Ended::exit);
+        log_late_failure(&console, exit);
+        drop(permit);
+    }));
+}
+
+fn log_late_failure(console: &SharedConsole, exit: Result<(), AgentFault>) {
+    let mut console = console.lock();
+    console.flush();
+    if let Err(fault) = exit {
+        console.log(Level::Error, &format!("after its response, {fault}"));
+    }
 }

@@ -1,4 +1,4 @@
-//! A guest's standard output and standard error. A write never waits.
+//! A guest's standard output and standard error. Only a write to a streamed result waits.
 
 use std::io;
 use std::pin::Pin;
@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 use wasmtime_wasi::cli::{IsTerminal, StdoutStream};
 use wasmtime_wasi::p2::{OutputStream, Pollable, StreamError, StreamResult};
 
 use crate::agent::console::{SharedConsole, Stream};
-use crate::memory::buffer::{Buffer, BufferError};
+use crate::agent::output::Output;
+use crate::memory::buffer::BufferError;
 
 /// The guest cannot be preempted during a write, so each write is short.
 const WRITE_BYTES_MAX: usize = 64 << 10;
@@ -21,14 +21,14 @@ const WRITE_BYTES_MAX: usize = 64 << 10;
 pub(in crate::agent) enum Sink {
     Console(SharedConsole, Stream),
     /// The result of a command.
-    Result(Arc<Mutex<Buffer>>),
+    Result(Arc<Output>),
 }
 
 impl Sink {
     fn push(&self, bytes: &[u8]) -> Result<(), BufferError> {
         match self {
             Self::Console(console, stream) => console.lock().write(*stream, bytes),
-            Self::Result(buffer) => buffer.lock().push(bytes)?,
+            Self::Result(output) => output.push(bytes)?,
         }
         Ok(())
     }
@@ -55,6 +55,9 @@ impl Pollable for Sink {
     /// Preview 1 splits a long write into many, between which other agents get their turn.
     async fn ready(&mut self) {
         tokio::task::coop::consume_budget().await;
+        if let Self::Result(output) = self {
+            output.ready().await;
+        }
     }
 }
 
@@ -72,7 +75,8 @@ impl OutputStream for Sink {
     }
 
     fn check_write(&mut self) -> StreamResult<usize> {
-        Ok(WRITE_BYTES_MAX)
+        let is_full = matches!(self, Self::Result(output) if output.is_full());
+        Ok(if is_full { 0 } else { WRITE_BYTES_MAX })
     }
 }
 

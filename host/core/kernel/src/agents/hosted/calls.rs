@@ -34,6 +34,8 @@ struct HostedCall {
     deferrals: u32,
     /// Bytes of the reply that were streamed before the end.
     sent_bytes: u64,
+    /// The start of a paced reply, whose length says nothing about the agent.
+    first_part_at: Option<Time>,
     /// Whether the head of an HTTP response was sent.
     has_head: bool,
     /// Whether its status counts as a failure of the agent.
@@ -74,6 +76,21 @@ impl HostedCalls {
         call.has_head = true;
         call.is_server_error = head.is_server_error();
         call.key.send(cx, CallUpdate::Head(Box::new(head)));
+    }
+
+    pub(super) fn send_part(&mut self, cx: &mut Ctx<'_>, work: WorkId, part: Bytes) {
+        let Some(call) = self.table.get_mut(&work) else { return };
+        let offset = call.sent_bytes;
+        call.sent_bytes += u64::try_from(part.len()).unwrap_or(u64::MAX);
+        call.first_part_at.get_or_insert(cx.now.mono);
+
+        if call.key.is_routed() {
+            call.key.send(cx, CallUpdate::Part(offset, part));
+        } else {
+            // This node collects the reply to a swarm's message, so it has no reader to wait for.
+            call.key.send(cx, CallUpdate::Chunk(part));
+            cx.emit(Effect::ReplyRead(work, call.sent_bytes));
+        }
     }
 
     pub(super) fn send_chunk(&mut self, cx: &mut Ctx<'_>, work: WorkId, chunk: Bytes) {
@@ -136,12 +153,19 @@ impl HostedAgents {
             queued,
             deferrals: 0,
             sent_bytes: 0,
+            first_part_at: None,
             has_head: false,
             is_server_error: false,
         };
         self.calls.table.insert(work, Box::new(call));
         self.calls.by_key.insert(key, work);
         self.calls.deadlines.set(work, deadline);
+    }
+
+    pub(in crate::agents) fn on_response_read(&self, cx: &mut Ctx<'_>, key: CallKey, bytes: u64) {
+        if let Some(work) = self.calls.by_key.get(&key) {
+            cx.emit(Effect::ReplyRead(*work, bytes));
+        }
     }
 
     pub(in crate::agents) fn cancel_call(&mut self, cx: &mut Ctx<'_>, key: CallKey) {
@@ -222,12 +246,12 @@ impl HostedAgents {
 
         let now = cx.now.mono;
         let Some(call) = self.remove_call(work) else { return };
-        let HostedCall { key, order, received_at, started_at, sent_bytes, is_server_error, .. } =
-            *call;
+        let latency = call.first_part_at.unwrap_or(now).since(call.received_at);
+        let HostedCall { key, order, started_at, sent_bytes, is_server_error, .. } = *call;
         if let Some((at, time)) = started_at.zip(self.table.call_time(order.agent)) {
             time.record(now.since(at));
         }
-        self.table.record(order.agent, now.since(received_at), result.is_ok() && !is_server_error);
+        self.table.record(order.agent, latency, result.is_ok() && !is_server_error);
         self.supervise(cx, order.agent, CrashCause::Call(order.trace), &result);
         let last = match result {
             Ok(Payload::Inline(rest)) => return key.send_reply(cx, sent_bytes, rest),

@@ -20,6 +20,7 @@ impl DeploymentSpec {
         self.args == other.args
             && self.memory_bytes == other.memory_bytes
             && self.success_statuses == other.success_statuses
+            && self.stream_output == other.stream_output
     }
 
     /// Checks those settings against their limits.

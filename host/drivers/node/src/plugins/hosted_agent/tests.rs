@@ -135,7 +135,8 @@ async fn full_pool_evicts_idle_instances_without_crash() {
         Ok(())
     });
     let evict = |component: &AgentComponent| evict_idle(&all, component);
-    let work = || second.work(own(second), order(), Arc::clone(&listener), evict);
+    let work =
+        || second.work(own(second), order(), Arc::clone(&listener), ReadPosition::default(), evict);
     let refused = fault_of(&work().await.expect_err("the pool is full"));
     assert!(refused.overloaded && refused.retry_after.is_some(), "{refused:?}");
     assert!(!refused.crashed, "{refused:?}");
@@ -156,7 +157,9 @@ async fn isolated_agent_reuses_no_instance() {
         let agent = HostedAgent::new(&section, &fixture.services, &fixture.trust_policy, &[]);
         let all = [agent.expect("the slots fit")];
         let listener: Listener = Arc::new(|_update| Ok(()));
-        let ended = all[0].work(own(&all[0]), order(), listener, |_pool| false).await;
+        let ended = all[0]
+            .work(own(&all[0]), order(), listener, ReadPosition::default(), |_pool| false)
+            .await;
         assert!(matches!(ended, Err(AgentFault::Invalid(_))), "there is nothing to index");
         assert_eq!(all[0].idle().instances.len(), usize::from(!fresh));
     }
@@ -168,7 +171,8 @@ async fn work_that_gets_no_slot_in_time_never_starts() {
     let _taken = agent.free.acquire().await.expect("open");
     let order = WorkOrder { start_within: Some(Duration::from_millis(1)), ..order() };
     let listener: Listener = Arc::new(|update| panic!("{update:?}"));
-    let ended = agent.work(own(&agent), order, listener, |_pool| false).await;
+    let ended =
+        agent.work(own(&agent), order, listener, ReadPosition::default(), |_pool| false).await;
     let fault = fault_of(&ended.expect_err("the slot stays taken"));
     assert!(fault.overloaded && fault.retry_after.is_some() && !fault.crashed, "{fault:?}");
 }
