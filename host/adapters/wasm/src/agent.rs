@@ -13,7 +13,7 @@
 //! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `wasi`, `workflow_run`, and
 //!    `state`, which holds them.
 //! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
-//!    `workflow_calls`, `metric_calls`, `wasi_calls`.
+//!    `workflow_calls`, `metric_calls`, `file_calls`, `wasi_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
 
 mod action_calls;
@@ -23,6 +23,7 @@ mod blobs;
 mod cluster_calls;
 mod console;
 mod env;
+mod file_calls;
 mod grants;
 mod host;
 mod host_calls;

@@ -25,6 +25,7 @@ mod contract;
 mod engine;
 mod error;
 mod excerpt;
+pub mod files;
 mod inspect;
 mod limit_classes;
 pub mod limits;

@@ -18,6 +18,7 @@ Examples:
   quorate agent deploy ./crier.wasm --replicas 3
   quorate agent deploy crier@1.2.0 --every-node --on zone=a --concurrency 8
   quorate agent deploy ./chat.wasm --env MODEL=small --secret API_KEY
+  quorate agent deploy ./tool.wasm --arg --format=json --mount ./assets:/data --memory 256MiB
   quorate agent deploy ./site.wasm --passthrough --label tier=cheap
   quorate agent deploy ./fetch.wasm --grant log --grant http --http example.org")]
     Deploy(Box<DeployArgs>),

@@ -230,6 +230,9 @@ pub struct PluginsSection {
     /// The memory limit of all agents together.
     #[serde(rename = "memory_mib", deserialize_with = "values::mib_as_bytes")]
     pub memory_bytes: usize,
+    /// The disk space of all agents' mounts and temporary files together.
+    #[serde(rename = "files_mib", deserialize_with = "values::mib_as_bytes")]
+    pub files_bytes: usize,
 }
 
 impl Default for PluginsSection {
@@ -243,6 +246,7 @@ impl Default for PluginsSection {
             cache_dir: None,
             threads: 0,
             memory_bytes: 4 << 30,
+            files_bytes: 4 << 30,
         }
     }
 }

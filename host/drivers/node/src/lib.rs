@@ -61,7 +61,9 @@ pub use quorate_wasm::{
     Class, CompilerCommand, ComponentInfo, Grant, Grants, PolicyHost, PolicyLimits, WitWorld, Work,
     WorkKind,
     builtin::{self, World, testing},
-    componentize, conformance, run_compile_subprocess,
+    componentize, conformance,
+    files::archive,
+    run_compile_subprocess,
 };
 pub use rotation::{ApplyCredentials, RetiredSecrets};
 pub use secrets::{new_key, peer_id_of, read_token};

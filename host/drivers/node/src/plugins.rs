@@ -9,6 +9,7 @@ mod hosted_agent;
 mod leadership;
 pub(crate) mod local_agents;
 pub(crate) mod local_run;
+mod mounts;
 pub(crate) mod policies;
 pub(crate) mod threads;
 pub(crate) mod trust;

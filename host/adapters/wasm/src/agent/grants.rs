@@ -11,7 +11,7 @@ const REPLAY: &str = "quorate:replay/replay@0.1.0";
 /// Needs no grant, because it affects only the work that the agent itself gets.
 const METRICS: &str = "quorate:metrics/metrics@0.1.0";
 
-/// An interface of `quorate:host`, `quorate:cluster`, `quorate:actions` or `quorate:workflow`.
+/// A permission. All but `Files` allow an interface of Quorate's own packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grant {
     /// Write to the node's log.
@@ -48,11 +48,13 @@ pub enum Grant {
     Council,
     /// Record steps, start child tasks, and wait for signals and timers.
     Journal,
+    /// Write files in `/tmp` and in writable mounts.
+    Files,
 }
 
 impl Grant {
     /// Every grant.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Log,
         Self::Clock,
         Self::Random,
@@ -70,6 +72,7 @@ impl Grant {
         Self::Messages,
         Self::Council,
         Self::Journal,
+        Self::Files,
     ];
 
     /// Returns the grant that allows an import such as `quorate:host/log@0.1.0`.
@@ -77,10 +80,15 @@ impl Grant {
         if same_contract(import, REPLAY) {
             return Some(Self::Journal);
         }
-        Self::ALL.into_iter().find(|grant| same_contract(import, grant.interface()))
+        Self::ALL
+            .into_iter()
+            .find(|grant| grant.interface().is_some_and(|it| same_contract(import, it)))
     }
 
     /// Returns the grants that a WASI import can use. The import links without them.
+    ///
+    /// `files` is left out, because a signature must not request more than it did in an earlier
+    /// release: its publisher may not be trusted with that.
     pub fn of_wasi_import(import: &str) -> &'static [Self] {
         match import.split('@').next().unwrap_or_default() {
             PREVIEW_1 => &[Self::Log, Self::Clock, Self::Random],
@@ -112,11 +120,12 @@ impl Grant {
             Self::Messages => "messages",
             Self::Council => "council",
             Self::Journal => "journal",
+            Self::Files => "files",
         }
     }
 
-    const fn interface(self) -> &'static str {
-        match self {
+    const fn interface(self) -> Option<&'static str> {
+        Some(match self {
             Self::Log => "quorate:host/log@0.1.0",
             Self::Clock => "quorate:host/clock@0.1.0",
             Self::Random => "quorate:host/random@0.1.0",
@@ -134,7 +143,8 @@ impl Grant {
             Self::Messages => "quorate:actions/messages@0.1.0",
             Self::Council => "quorate:actions/council@0.1.0",
             Self::Journal => "quorate:workflow/journal@0.1.0",
-        }
+            Self::Files => return None,
+        })
     }
 
     const fn bit(self) -> u32 {
@@ -187,13 +197,14 @@ impl Grants {
             Some(grant) => Err(AdmitError::NotGranted { import, grant: grant.name() }),
             None => {
                 let interface = InterfaceName::of(&import).interface;
-                let same =
-                    |grant: &Grant| InterfaceName::of(grant.interface()).interface == interface;
-                if let Some(known) = Grant::ALL.into_iter().find(same) {
-                    let known = format!("`{}`", known.interface());
+                let names: Vec<&str> =
+                    Grant::ALL.into_iter().filter_map(Grant::interface).collect();
+                if let Some(known) =
+                    names.iter().find(|it| InterfaceName::of(it).interface == interface)
+                {
+                    let known = format!("`{known}`");
                     return Err(AdmitError::OtherVersion { found: import, known });
                 }
-                let names = Grant::ALL.map(Grant::interface);
                 let allowed = format!(
                     "WASI 0.2, `{TYPES}`, `{METRICS}` and, where granted, `{}`",
                     names.join("`, `")

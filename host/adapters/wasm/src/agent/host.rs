@@ -9,7 +9,7 @@ use wasmtime::{Engine, Store};
 
 use super::console::LogLimit;
 use super::env::{AgentEnv, NoEnv};
-use super::grants::Grants;
+use super::grants::{Grant, Grants};
 use super::shape::{Entry, Linked, Shape};
 use super::state::AgentState;
 use crate::agent::bindings::exports::quorate::agent::working;
@@ -52,6 +52,7 @@ pub struct AgentComponent {
     pub(super) linked: Linked,
     pub(super) shape: Shape,
     initial_memory_bytes: usize,
+    pub(super) imports_files: bool,
     pub(super) grants: Grants,
     digest: Digest,
     descriptor: AgentDescriptor,
@@ -132,12 +133,16 @@ impl AgentHost {
         let initial_memory_bytes = outline.initial_memory_bytes();
         let described = self.shared.trial(&linked, grants, initial_memory_bytes)?;
         let descriptor = descriptor(described.unwrap_or_else(named))?;
+        let imports_files = outline.is_module
+            || outline.imports.iter().any(|it| it.starts_with("wasi:filesystem/"));
+
         let shared = Arc::clone(&self.shared);
         Ok(Arc::new(AgentComponent {
             shared,
             linked,
             shape,
             initial_memory_bytes,
+            imports_files,
             grants,
             digest,
             descriptor,
@@ -191,6 +196,14 @@ impl AgentComponent {
                 self.initial_memory_bytes.div_ceil(1 << 20),
                 limit >> 20
             ));
+        }
+
+        let writes = spec.tmp_bytes.is_some_and(|bytes| bytes > 0)
+            || spec.mounts.values().any(|mount| mount.writable);
+        if writes && !self.grants.has(Grant::Files) {
+            let reason = "/tmp and writable mounts need the grant `files`; add it to the grants, and \
+                          to those of `quorate plugin sign` if the component is signed";
+            return Err(reason.to_owned());
         }
         Ok(())
     }

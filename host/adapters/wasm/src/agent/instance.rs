@@ -13,6 +13,7 @@ use wasmtime::{PoolConcurrencyLimitError, Store};
 
 use super::console::{Console, LogLimit, WorkLabel};
 use super::env::AgentEnv;
+use super::grants::Grant;
 use super::host::AgentComponent;
 use super::program::Launch;
 use super::settings::AgentSettings;
@@ -20,6 +21,7 @@ use super::shape::{Entry, Shape};
 use super::state::AgentState;
 use super::work::{AgentFault, Work, WorkKind};
 use crate::agent::bindings::exports::quorate::agent::working;
+use crate::files::FileError;
 use crate::limits::{PREVIEW_1_CALL_BYTES_MAX, Slice};
 use crate::trap::reason;
 
@@ -205,7 +207,7 @@ impl AgentInstance {
         }
     }
 
-    fn apply_settings(&mut self, store: &mut Store<AgentState>) {
+    async fn apply_settings(&mut self, store: &mut Store<AgentState>) -> Result<(), AgentFault> {
         let Self { component, settings, .. } = self;
         if component.shape == Shape::Module {
             store.set_hostcall_fuel(PREVIEW_1_CALL_BYTES_MAX);
@@ -214,10 +216,30 @@ impl AgentInstance {
         let state = store.data_mut();
         state.limiter.memory_bytes_max = component.memory_limit(settings.memory_bytes);
 
-        // A program gets its context with its work. Other agents seldom need one at all.
-        if !component.is_program() && !settings.args.is_empty() {
-            state.set_wasi(state.wasi_builder(&component.descriptor().name, &settings.args));
+        if let Some(files) = settings.files.as_ref().filter(|_files| component.imports_files) {
+            match files.open(component.grants.has(Grant::Files)).await {
+                Ok(files) => state.files = Some(files),
+                // Most agents never use `/tmp`, so a full or failed disk must not stop them.
+                Err(error) if !files.has_mounts() => {
+                    state.console.lock().report(&format!("the instance has no /tmp: {error}"));
+                }
+                Err(
+                    error @ (FileError::NodeFull | FileError::DiskFull | FileError::NoDescriptors),
+                ) => {
+                    state.console.lock().report(&format!("cannot start an instance: {error}"));
+                    return Err(AgentFault::Full);
+                }
+                Err(error) => {
+                    return Err(AgentFault::Start(format!("cannot copy a mount: {error}")));
+                }
+            }
         }
+
+        // A program gets its context with its work. Other agents seldom need one at all.
+        if !component.is_program() && (state.files.is_some() || !settings.args.is_empty()) {
+            state.set_wasi(state.wasi_builder(&component.descriptor().name, &settings.args)?);
+        }
+        Ok(())
     }
 
     async fn start_instance(&mut self) -> Result<LiveInstance, AgentFault> {
@@ -238,7 +260,7 @@ impl AgentInstance {
             }
         }
 
-        self.apply_settings(&mut store);
+        self.apply_settings(&mut store).await?;
 
         self.instantiations += 1;
         let started = async {

@@ -66,7 +66,7 @@ impl Program {
         let listener = state.listener.clone().filter(|_listener| wants_stream);
         let streams = listener.is_some();
 
-        let mut wasi = state.wasi_builder(name, &settings.args);
+        let mut wasi = state.wasi_builder(name, &settings.args)?;
         for (field, value) in work.fields() {
             wasi.env(format!("QUORATE_{}", field.to_ascii_uppercase().replace('-', "_")), value);
         }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use quorate_types::deployment::DeploymentSpec;
 use tokio::sync::Semaphore;
 
+use crate::files::AgentFiles;
+
 /// Handlers that may run on after their responses, besides one for each slot. The response of a
 /// further handler waits.
 const BACKGROUND_SPARE: u32 = 64;
@@ -13,6 +15,7 @@ const BACKGROUND_SPARE: u32 = 64;
 /// An agent's arguments, files, limits and rules for its output.
 pub struct AgentSettings {
     pub(super) args: Vec<String>,
+    pub(super) files: Option<Arc<AgentFiles>>,
     pub(super) memory_bytes: Option<u64>,
     pub(super) success_statuses: BTreeSet<u8>,
     pub(super) streams_output: bool,
@@ -27,12 +30,19 @@ impl AgentSettings {
         let background_max = spec.slots.saturating_add(BACKGROUND_SPARE);
         Self {
             args: spec.args.clone(),
+            files: None,
             memory_bytes: spec.memory_bytes,
             success_statuses: spec.success_statuses.clone(),
             streams_output: spec.stream_output,
             background: Arc::new(Semaphore::new(background_max as usize)),
             background_max,
         }
+    }
+
+    /// Gives the instances a file system. Without one, every path fails to open.
+    #[must_use]
+    pub fn with_files(self, files: AgentFiles) -> Self {
+        Self { files: Some(Arc::new(files)), ..self }
     }
 
     /// Waits for the handlers that run on after their responses.

@@ -15,9 +15,10 @@ use super::env::AgentEnv;
 use super::grants::{Grant, Grants};
 use super::rate::RateLimiter;
 use super::wasi::{Wasi, context_builder};
-use super::work::{Work, WorkKind};
+use super::work::{AgentFault, Work, WorkKind};
 use super::workflow_run::Run;
 use crate::agent::bindings::quorate::common::types::Fault;
+use crate::files::InstanceFiles;
 use crate::limits::{AgentLimits, LOCK_HANDLES_MAX, WASI_HANDLES_MAX};
 use crate::memory::budget::{MemoryBudget, Reservation};
 use crate::memory::buffer::Buffers;
@@ -39,6 +40,8 @@ pub(crate) struct AgentState {
     pub(super) grants: Grants,
     pub(super) console: SharedConsole,
     wasi: Option<Box<Wasi>>,
+    /// Dropped after `wasi`, which has the files open.
+    pub(super) files: Option<InstanceFiles>,
     /// Holds HTTP bodies and the input and output of a program.
     pub(super) buffers: Buffers,
     /// Present while the instance handles a leased task.
@@ -88,6 +91,7 @@ impl AgentState {
             rng: Rng::new(seed),
             grants,
             wasi: None,
+            files: None,
             workflow: None,
             input_blob: None,
             listener: None,
@@ -185,11 +189,25 @@ impl AgentState {
         })
     }
 
-    /// Returns a WASI context with a command line, for [`Self::set_wasi`].
-    pub(super) fn wasi_builder(&self, name: &str, args: &[String]) -> WasiCtxBuilder {
+    /// Returns a WASI context with a command line and the directories, for [`Self::set_wasi`].
+    pub(super) fn wasi_builder(
+        &self,
+        name: &str,
+        args: &[String],
+    ) -> Result<WasiCtxBuilder, AgentFault> {
         let mut context = context_builder(&self.env, self.grants, &self.console);
         context.arg(name).args(args);
-        context
+        if let Some(files) = &self.files {
+            let failed = |error| AgentFault::Start(format!("cannot open its directories: {error}"));
+            files.preopen(&mut context).map_err(failed)?;
+        }
+        Ok(context)
+    }
+
+    pub(super) fn note_opened_files(&mut self) {
+        if let Some((files, wasi)) = self.files.as_mut().zip(self.wasi.as_mut()) {
+            files.note_opened(wasi.view().table);
+        }
     }
 
     pub(super) fn set_wasi(&mut self, mut context: WasiCtxBuilder) {

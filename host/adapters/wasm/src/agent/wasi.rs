@@ -1,5 +1,5 @@
 //! The WASI state of an instance: its variables, streams, clocks, random numbers and HTTP client.
-//! The file system and the sockets hold nothing.
+//! It has no sockets, and only the directories of `crate::files`.
 
 mod outgoing;
 pub(super) mod stdio;

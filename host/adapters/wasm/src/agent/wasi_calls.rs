@@ -15,6 +15,7 @@ use wasmtime_wasi_http::p2::bindings::http::types::{
 };
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView as _};
 
+use super::file_calls;
 use super::grants::{Grant, Grants};
 use super::state::AgentState;
 use crate::contract::PREVIEW_1;
@@ -48,6 +49,7 @@ pub(super) fn link(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime:
     wasmtime_wasi::p2::add_to_linker_async(linker)?;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
     linker.allow_shadowing(true);
+    file_calls::link(&mut linker.instance(&format!("wasi:filesystem/types@{VERSION}"))?)?;
     bound_setters(&mut linker.instance(&format!("wasi:http/types@{VERSION}"))?)?;
     if !grants.has(Grant::Clock) {
         let mut clock = linker.instance(&format!("wasi:clocks/monotonic-clock@{VERSION}"))?;
@@ -82,6 +84,7 @@ pub(super) fn link_preview_1(
 ) -> wasmtime::Result<()> {
     wasmtime_wasi::p1::add_to_linker_async(linker, |state| state.wasi().preview_1())?;
     linker.allow_shadowing(true);
+    file_calls::link_preview_1(linker)?;
     // The library hides statuses above 125, although `exit(-1)` is common.
     linker.func_wrap(PREVIEW_1, "proc_exit", |status: i32| -> wasmtime::Result<()> {
         Err(wasmtime_wasi::I32Exit(status).into())

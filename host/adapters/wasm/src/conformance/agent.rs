@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_types::deployment::DeploymentSpec;
 use quorate_types::http_egress::{EgressError, EgressRequest, EgressResponse};
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::service::ReplyFuture;
@@ -12,6 +13,7 @@ use quorate_types::text::{clipped, error_chain};
 use quorate_types::{Digest, Index, Payload, RequestError, TraceId};
 
 use super::lone_cluster::LoneCluster;
+use super::run::local_settings;
 use super::{Check, Machine, check_size};
 use crate::agent::Shape;
 use crate::agent::{
@@ -59,7 +61,9 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
         deadline_ms: WORK_MS_MAX,
         http: None,
     };
-    let mut instance = agent.start(Arc::clone(&env) as Arc<dyn AgentEnv>, 7);
+    let settings = local_settings(&DeploymentSpec::default(), BTreeMap::new()).unwrap_or_default();
+    let mut instance =
+        agent.start(Arc::clone(&env) as Arc<dyn AgentEnv>, 7).with_settings(settings);
     let first = instance.handle(work.clone()).await;
     let again = instance.handle(Work { attempt: 2, ..work }).await;
     let lines = env.lines.lock().join("; ");

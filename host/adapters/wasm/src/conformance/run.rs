@@ -1,23 +1,26 @@
 //! Runs an agent once without a cluster, under a node's limits.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_types::Payload;
 use quorate_types::deployment::DeploymentSpec;
 use quorate_types::http_egress::{EgressError, EgressRequest, EgressResponse};
 use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::routing::Metrics;
 use quorate_types::service::ReplyFuture;
 use quorate_types::text::error_chain;
+use quorate_types::{Digest, Payload};
 
 use super::InMemoryEnv;
 use crate::agent::actions::routable;
 use crate::agent::{AgentEnv, AgentHost, AgentSettings, Grants, Level, Work};
 use crate::compile::cache::CompileCache;
 use crate::engine::CompileMode;
+use crate::files::{AgentFiles, FileError, FileStore};
 use crate::limits::{AgentLimits, Class};
 
 /// The real parts of a local run. Keys, blobs and the cluster exist only in memory.
@@ -45,6 +48,8 @@ pub struct LocalRun<'a> {
     pub grants: Grants,
     /// The settings of the instance.
     pub spec: &'a DeploymentSpec,
+    /// The blobs of all its mounts.
+    pub archives: BTreeMap<Digest, Bytes>,
     /// A directory in which compiled code is kept for the next run, if it is usable.
     pub cache_dir: Option<PathBuf>,
 }
@@ -57,14 +62,15 @@ pub async fn run_agent(
     machine: Box<dyn Machine>,
     write: WriteReply,
 ) -> Result<(), String> {
-    let LocalRun { component, name, grants, spec, cache_dir } = run;
+    let LocalRun { component, name, grants, spec, archives, cache_dir } = run;
     let cache = cache_dir.and_then(|dir| CompileCache::open(&dir).ok()).map(Arc::new);
     let class = Class::of_agent(component).map_err(|error| error_chain(&error))?;
     let host = AgentHost::new(AgentLimits::of(class).for_slots(1), cache);
     let host = host.map_err(|error| error_chain(&error))?.with_compile_mode(CompileMode::Parallel);
     let agent = host.admit_named(component, grants, name).map_err(|error| error_chain(&error))?;
     agent.check_settings(spec)?;
-    let settings = Arc::new(AgentSettings::of(spec));
+    let settings = local_settings(spec, archives)
+        .map_err(|error| format!("cannot unpack a mount: {error}"))?;
 
     if work.capability.is_empty() {
         let first = routable(&agent.descriptor().capabilities).names().first().cloned();
@@ -107,6 +113,19 @@ pub async fn run_agent(
         () = deadline => env.log(Level::Warn, "the deadline stopped the work behind the response"),
     }
     Ok(())
+}
+
+/// Returns settings whose files are in the system's temporary directory.
+pub(super) fn local_settings(
+    spec: &DeploymentSpec,
+    archives: BTreeMap<Digest, Bytes>,
+) -> Result<Arc<AgentSettings>, FileError> {
+    let store = FileStore::temporary()?;
+    let mut unpacked = BTreeMap::new();
+    for (digest, archive) in archives {
+        unpacked.insert(digest, store.unpack(digest, &archive)?);
+    }
+    Ok(Arc::new(AgentSettings::of(spec).with_files(AgentFiles::new(&store, spec, &unpacked))))
 }
 
 fn metrics_line(metrics: &Metrics) -> String {

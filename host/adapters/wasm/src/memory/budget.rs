@@ -1,5 +1,6 @@
 //! The memory budget shared by all agents of a node. Per-instance limits are not enough, because a
-//! thousand instances at their limit would exceed the machine's memory.
+//! thousand instances at their limit would exceed the machine's memory. Budgets of the same type
+//! count the disk space and the descriptors of agents' files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -42,6 +43,12 @@ impl Reservation {
         self.was_denied |= taken.is_err();
         self.bytes += if taken.is_ok() { more } else { 0 };
         taken.is_ok()
+    }
+
+    /// Changes the reservation to `total`. Returns false if the budget has too little left.
+    pub(crate) fn resize(&mut self, total: usize) -> bool {
+        self.release(self.bytes.saturating_sub(total));
+        self.take(total - self.bytes)
     }
 
     pub(crate) fn release(&mut self, fewer: usize) {

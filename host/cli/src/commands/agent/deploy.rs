@@ -69,7 +69,9 @@ impl Session<'_> {
 
     async fn deploy(&self, args: &DeployArgs) -> anyhow::Result<()> {
         let mut spec = spec_of(args)?;
-        instance::apply(&args.instance, &mut spec)?;
+        for archive in instance::apply(&args.instance, &mut spec)?.into_values() {
+            crate::commands::upload(&self.client, archive).await?;
+        }
 
         let id = |name: &str| DeploymentName::new(self.global.namespace(), name);
         let hint = async { notice("note: waiting for the leader to check the component") };
@@ -264,12 +266,15 @@ fn plugin_text(view: &DeploymentView) -> String {
 }
 
 /// Each setting's name, and its value if it has one.
-fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 18] {
+fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 20] {
     let list = |values: Vec<String>| (!values.is_empty()).then(|| comma_list(values));
     let pairs = |map: &BTreeMap<String, String>| {
         list(map.iter().map(|(name, value)| format!("{name}={value}")).collect())
     };
     let size = |bytes: u64| HumanBytes(bytes).to_string();
+    let mounts = spec.mounts.iter().map(|(path, mount)| {
+        format!("{}:{path}{}", mount.digest.short(), if mount.writable { ":rw" } else { "" })
+    });
     let args: Vec<String> = spec.args.iter().map(quote).collect();
 
     [
@@ -283,6 +288,8 @@ fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 18] {
         ("http", list(spec.http.clone())),
         ("env", pairs(&spec.env)),
         ("args", (!args.is_empty()).then(|| args.join(" "))),
+        ("mounts", list(mounts.collect())),
+        ("tmp size", spec.tmp_bytes.map(size)),
         ("memory", spec.memory_bytes.map(size)),
         ("success statuses", list(spec.success_statuses.iter().map(u8::to_string).collect())),
         ("secrets", list(spec.secrets.iter().cloned().collect())),

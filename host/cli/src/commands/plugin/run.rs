@@ -51,9 +51,10 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
         if args.grants.is_empty() { Grants::ALL } else { args.grants.iter().copied().collect() };
     let name = program_name(&component, &args.component);
     let mut spec = DeploymentSpec::default();
-    instance::apply(&args.instance, &mut spec)?;
+    let archives = instance::apply(&args.instance, &mut spec)?;
     let cache_dir = Xdg::new().ok().map(|folders| folders.cache_dir().join("quorate/compiled"));
-    let run = LocalRun { component: &component, name: &name, grants, spec: &spec, cache_dir };
+    let run =
+        LocalRun { component: &component, name: &name, grants, spec: &spec, archives, cache_dir };
 
     let reply = Arc::new(Mutex::new(Reply::default()));
     let writer = Arc::clone(&reply);

@@ -61,7 +61,8 @@ impl Ledger {
         added
     }
 
-    /// The components that are active, in a rollout, kept for rollback, released or deployed.
+    /// The components that are active, in a rollout, kept for rollback, released or deployed, and
+    /// the mounts of deployments.
     fn components(&self) -> impl Iterator<Item = Digest> {
         let rollouts = self.system.slots().rollouts().values().flat_map(|history| {
             let offered = history.rollout.as_ref().map(|rollout| rollout.policy.digest);
@@ -74,6 +75,7 @@ impl Ledger {
                 .map(|(digest, _version)| digest)
                 .into_iter()
                 .chain([deployment.digest])
+                .chain(deployment.spec.mounts.values().map(|mount| mount.digest))
         });
         let held =
             self.system.tables().registry.releases().map(|release| release.digest).chain(deployed);

@@ -86,6 +86,9 @@ impl Ledger {
         for deployment in self.system.tables().deployments.iter() {
             let id = &deployment.id;
             referrers.add(deployment.digest, format_args!("deployment {id}"));
+            for (path, mount) in &deployment.spec.mounts {
+                referrers.add(mount.digest, format_args!("the mount `{path}` of deployment {id}"));
+            }
             if let Some((blob, _version)) = deployment.previous {
                 referrers.add(blob, format_args!("the previous version of deployment {id}"));
             }

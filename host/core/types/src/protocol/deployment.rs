@@ -19,6 +19,7 @@ use crate::feature_level::{
 use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
 use crate::plugin::Version;
 use crate::query::Consistency;
+pub use instance::{Mount, TMP_PATH};
 
 /// The most replicas of one deployment.
 pub const REPLICAS_MAX: u32 = 4096;
@@ -129,6 +130,13 @@ pub struct DeploymentSpec {
     /// The command-line arguments, after the program's name. Every reader of the deployment sees them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
+    /// The folders that each instance sees, by their absolute paths in the instance.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub mounts: BTreeMap<String, Mount>,
+    /// The space that each instance may fill in `/tmp` and its writable mounts. By default 64 MiB.
+    /// With 0, there is no `/tmp`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tmp_bytes: Option<u64>,
     /// The memory limit of each instance. By default 64 MiB, or 256 MiB for a large component.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
@@ -159,6 +167,8 @@ impl DeploymentSpec {
             labels: BTreeMap::new(),
             passthrough: false,
             args: Vec::new(),
+            mounts: BTreeMap::new(),
+            tmp_bytes: None,
             memory_bytes: None,
             success_statuses: BTreeSet::new(),
             stream_output: false,

@@ -15,6 +15,7 @@ use quorate_wasm::{AgentComponent, AgentFault, AgentSettings, Grants};
 use super::component_cache::ComponentCache;
 use super::hosted_agent::{AgentServices, HostedAgent, check_passthrough, check_slots, evict_idle};
 use super::leadership::{Subscribers, component_subscribes, subscribes};
+use super::mounts;
 use super::variables::Variables;
 use crate::config::{PluginsSection, parse_grants};
 
@@ -33,6 +34,8 @@ pub(crate) struct Deployed {
     http: Vec<String>,
     /// The memory of all agents on this node.
     memory_bytes: u64,
+    /// Their disk space.
+    files_bytes: u64,
     deployments: Mutex<BTreeMap<Index, Loaded>>,
     replicas: Mutex<BTreeMap<usize, Arc<HostedAgent>>>,
     /// Locked during a compilation, so that concurrent loads of one component compile it once.
@@ -45,6 +48,7 @@ impl Deployed {
             services,
             http: config.http.clone(),
             memory_bytes: config.memory_bytes as u64,
+            files_bytes: config.files_bytes as u64,
             deployments: Mutex::default(),
             replicas: Mutex::default(),
             admitted: Mutex::default(),
@@ -118,7 +122,8 @@ impl Deployed {
             }
             Some(_) | None => Ok(()),
         };
-        check("memory", load.spec.memory_bytes, "memory_mib", self.memory_bytes)
+        check("memory", load.spec.memory_bytes, "memory_mib", self.memory_bytes)?;
+        check("/tmp", load.spec.tmp_bytes, "files_mib", self.files_bytes)
     }
 
     /// Compiles a component with a deployment's grants, as far as its manifest has them too.
@@ -175,18 +180,22 @@ impl Deployed {
     }
 
     /// Starts the component once in the deployment's environment, and then keeps it for the replicas.
+    /// Before the deployment is committed, this only checks its mounts. Blocks on the disk.
     pub(crate) async fn keep(
         &self,
         load: DeploymentLoad,
         component: Arc<AgentComponent>,
         in_use: &BTreeSet<Digest>,
     ) -> Result<(), PreparationError> {
-        let Some(key) = load.key else { return Ok(()) };
-        let variables = Variables::fetch(&self.services.shared_env, &load).await;
+        let AgentServices { shared_env, files, .. } = &self.services;
+        let Some(key) = load.key else { return mounts::check(shared_env, &load.spec).await };
+
+        let files = mounts::unpack(shared_env, files, &load.spec).await?;
+        let variables = Variables::fetch(shared_env, &load).await;
         let variables = variables.map(Arc::new).map_err(|error| {
             PreparationError::NotReady(format!("cannot fetch the secrets: {error}"))
         })?;
-        let settings = Arc::new(AgentSettings::of(&load.spec));
+        let settings = Arc::new(AgentSettings::of(&load.spec).with_files(files));
 
         let plugin = component.descriptor().name.clone();
         let names = (&*plugin, &*load.id.name);

@@ -4,7 +4,7 @@
 //! pool. If later versions exceed it, idle instances are evicted, and work that still finds no
 //! capacity is retried.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
 use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
 use quorate_wasm::agent::actions::routable;
+use quorate_wasm::files::{AgentFiles, FileStore};
 use quorate_wasm::{
     AgentComponent, AgentFault, AgentHosts, AgentInstance, AgentSettings, Grant, Grants, Level,
     LogLimit, Work, WorkKind, builtin,
@@ -43,6 +44,7 @@ pub(crate) struct AgentServices {
     pub(crate) hosts: Arc<AgentHosts>,
     pub(crate) shared_env: Arc<SharedEnv>,
     pub(crate) logs: AgentLogs,
+    pub(crate) files: Arc<FileStore>,
 }
 
 impl AgentServices {
@@ -149,7 +151,10 @@ impl HostedAgent {
             let names = (&*section.namespace, &*section.name, &*section.name);
             let variables = Arc::new(Variables::from_settings(&section.env));
             let env = services.env(names, plugin, &section.http, variables);
+            let files =
+                AgentFiles::new(&services.files, &DeploymentSpec::default(), &BTreeMap::new());
             Self {
+                settings: Arc::new(AgentSettings::default().with_files(files)),
                 grants,
                 passthrough: section.passthrough,
                 ..Self::without_component(env, section.slots, section.fresh)

@@ -12,6 +12,7 @@ use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
 use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::routing::AgentProfile;
 use quorate_wasm::builtin::World;
+use quorate_wasm::files::FileStore;
 use quorate_wasm::{AgentComponent, AgentFault, AgentHosts, Grants};
 
 use super::agent_env::SharedEnv;
@@ -22,6 +23,9 @@ use super::leadership::{Leadership, component_subscribes, subscribes};
 use super::trust::{Provenance, TrustPolicy, signed_name};
 use crate::config::NodeConfig;
 use crate::error::StartError;
+
+/// The part of the data directory with mounts and temporary files, which each start empties.
+const FILES_DIR: &str = "agent-files";
 
 pub(crate) struct LocalAgents {
     configured: Vec<Arc<HostedAgent>>,
@@ -39,7 +43,10 @@ impl LocalAgents {
         shared_env: &Arc<SharedEnv>,
     ) -> Result<Self, StartError> {
         let (hosts, shared_env) = (Arc::new(hosts), Arc::clone(shared_env));
-        let services = AgentServices { hosts, shared_env, logs: AgentLogs::new(config.id()) };
+        let files =
+            FileStore::new(config.node.data_dir.join(FILES_DIR), config.plugins.files_bytes);
+        let services =
+            AgentServices { hosts, shared_env, files, logs: AgentLogs::new(config.id()) };
         let mut configured = Vec::new();
         for section in &config.agents {
             let hosted = HostedAgent::new(section, &services, trust_policy, &configured);

@@ -1,0 +1,204 @@
+//! The directories that an agent's instances see.
+//!
+//! A read-only mount is the node's one copy. An instance's scratch directory holds its `/tmp` as
+//! `tmp`, and its copy of each writable mount under that mount's index.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use quorate_types::Digest;
+use quorate_types::deployment::{DeploymentSpec, TMP_PATH};
+use walkdir::WalkDir;
+use wasmtime::component::ResourceTable;
+use wasmtime_wasi::filesystem::Descriptor;
+use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
+
+use super::quota::{Quota, SharedQuota};
+use super::store::{FileError, FileStore, Unpacked, Usage};
+use crate::memory::budget::Reservation;
+
+const TMP_BYTES_DEFAULT: u64 = 64 << 20;
+const TMP_DIR: &str = "tmp";
+
+/// Files and directories that an instance may have open, as macOS allows a process by default.
+const OPEN_MAX: usize = 256;
+
+struct Mounted {
+    path: String,
+    content: Arc<Unpacked>,
+    is_writable: bool,
+}
+
+/// The files of one agent on this node.
+pub struct AgentFiles {
+    store: Arc<FileStore>,
+    mounts: Vec<Mounted>,
+    tmp_bytes: u64,
+    /// Scratch directories that their instances have left empty, at most one per concurrent
+    /// instance. Reusing them spares a program without files all writes to the disk.
+    untouched: Mutex<Vec<SharedQuota>>,
+}
+
+impl AgentFiles {
+    /// Combines a deployment's settings with its mounts, all of which `unpacked` must have.
+    pub fn new(
+        store: &Arc<FileStore>,
+        spec: &DeploymentSpec,
+        unpacked: &BTreeMap<Digest, Arc<Unpacked>>,
+    ) -> Self {
+        let mounts = spec.mounts.iter().map(|(path, mount)| Mounted {
+            path: path.clone(),
+            content: Arc::clone(&unpacked[&mount.digest]),
+            is_writable: mount.writable,
+        });
+        Self {
+            store: Arc::clone(store),
+            mounts: mounts.collect(),
+            tmp_bytes: spec.tmp_bytes.unwrap_or(TMP_BYTES_DEFAULT),
+            untouched: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn has_mounts(&self) -> bool {
+        !self.mounts.is_empty()
+    }
+
+    fn has_copies(&self) -> bool {
+        self.mounts.iter().any(|mount| mount.is_writable)
+    }
+
+    fn has_tmp(&self) -> bool {
+        self.tmp_bytes > 0 && self.mounts.iter().all(|mount| mount.path != TMP_PATH)
+    }
+
+    /// Prepares the directories of a new instance.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        may_write: bool,
+    ) -> Result<InstanceFiles, FileError> {
+        let mut files = InstanceFiles {
+            agent: Arc::clone(self),
+            quota: None,
+            open: Vec::new(),
+            descriptors: self.store.descriptors(),
+        };
+        if !files.descriptors.resize(self.mounts.len() + 1) {
+            return Err(FileError::NoDescriptors);
+        }
+
+        if may_write && (self.has_tmp() || self.has_copies()) {
+            files.quota = self.untouched.lock().pop();
+            if files.quota.is_none() {
+                let agent = Arc::clone(self);
+                let created = tokio::task::spawn_blocking(move || agent.create_scratch()).await;
+                files.quota = Some(Arc::new(Mutex::new(created.map_err(io::Error::from)??)));
+            }
+        }
+        Ok(files)
+    }
+
+    fn create_scratch(&self) -> Result<Quota, FileError> {
+        let mut dir = self.store.create_directory()?;
+        fs::create_dir(dir.path().join(TMP_DIR))?;
+
+        let mut usage = Usage::default();
+        for (index, mount) in self.mounts.iter().enumerate().filter(|(_, it)| it.is_writable) {
+            dir.reserve(usage.bytes, mount.content.usage.bytes)?;
+            copy(mount.content.dir.path(), &dir.path().join(index.to_string()))?;
+            usage = usage.plus(mount.content.usage);
+        }
+        Ok(Quota::new(dir, usage, self.tmp_bytes))
+    }
+}
+
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in WalkDir::new(from) {
+        let entry = entry?;
+        let target = to.join(entry.path().strip_prefix(from).map_err(io::Error::other)?);
+        if entry.file_type().is_dir() {
+            fs::create_dir(target)?;
+        } else {
+            fs::copy(entry.path(), target)?;
+        }
+    }
+    Ok(())
+}
+
+/// The files of one instance.
+pub(crate) struct InstanceFiles {
+    agent: Arc<AgentFiles>,
+    /// `None` if the instance can write nowhere.
+    quota: Option<SharedQuota>,
+    /// A stream keeps its file open after the descriptor is gone.
+    open: Vec<Weak<File>>,
+    descriptors: Reservation,
+}
+
+impl InstanceFiles {
+    /// Adds the mounts and then `/tmp`. Go takes the first directory as its working directory.
+    pub(crate) fn preopen(&self, context: &mut WasiCtxBuilder) -> wasmtime::Result<()> {
+        let scratch: Option<PathBuf> = self.quota.as_ref().map(|it| it.lock().dir().path().into());
+
+        for (index, Mounted { path, content, is_writable }) in self.agent.mounts.iter().enumerate()
+        {
+            match scratch.as_ref().filter(|_dir| *is_writable) {
+                Some(dir) => {
+                    context.preopened_dir(dir.join(index.to_string()), path, FsPerms::ReadWrite)
+                }
+                None => context.preopened_dir(content.dir.path(), path, FsPerms::ReadOnly),
+            }?;
+        }
+        if let Some(dir) = scratch.filter(|_dir| self.agent.has_tmp()) {
+            context.preopened_dir(dir.join(TMP_DIR), TMP_PATH, FsPerms::ReadWrite)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) const fn quota(&self) -> Option<&SharedQuota> {
+        self.quota.as_ref()
+    }
+
+    /// Reserves a descriptor for a file that is about to be opened.
+    pub(crate) fn admit_open(&mut self) -> Result<(), FileError> {
+        self.open.retain(|file| file.strong_count() > 0);
+        if self.open.len() >= OPEN_MAX {
+            return Err(FileError::TooManyOpen(OPEN_MAX));
+        }
+
+        let held = self.open.len().max(self.agent.mounts.len() + 1);
+        if self.descriptors.resize(held + 1) { Ok(()) } else { Err(FileError::NoDescriptors) }
+    }
+
+    /// Notes the files that are new in the instance's table of resources.
+    pub(crate) fn note_opened(&mut self, table: &mut ResourceTable) {
+        for descriptor in table.iter_mut().filter_map(|resource| resource.downcast_ref()) {
+            let file = match descriptor {
+                Descriptor::File(file) => &file.file,
+                Descriptor::Dir(dir) => &dir.dir,
+            };
+            // Only this list makes weak references.
+            if Arc::weak_count(file) == 0 {
+                self.open.push(Arc::downgrade(file));
+            }
+        }
+
+        if let Some(quota) = &self.quota {
+            quota.lock().open_files.clone_from(&self.open);
+        }
+    }
+}
+
+impl Drop for InstanceFiles {
+    fn drop(&mut self) {
+        // A copy may have lost files, which is not charged.
+        let is_reusable =
+            |quota: &SharedQuota| !self.agent.has_copies() && !quota.lock().is_touched();
+        if let Some(quota) = self.quota.take().filter(is_reusable) {
+            self.agent.untouched.lock().push(quota);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Bounds the space and the files of one instance's scratch directory.
+//!
+//! Each call that can allocate is charged beforehand with the most that it can take. Nothing is
+//! credited. Instead, the directory is measured when the charges reach the reserved space. So the
+//! bound does not depend on what truncation, links, holes or renames do.
+
+use std::fs::{File, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use walkdir::WalkDir;
+
+use super::store::{BLOCK_BYTES, Directory, FileError, Usage};
+
+/// Files and directories that an instance may add. A measurement visits each of them.
+const ENTRIES_MAX: u64 = 4_096;
+
+/// The least space that is reserved ahead of the charges, so that measurements are rare.
+const HEADROOM_BYTES_MIN: u64 = 256 << 10;
+
+/// Covers the rounding of charges and the directories themselves, so that a file of the stated
+/// size fits.
+const TOLERANCE_BYTES: u64 = 64 << 10;
+
+/// An instance shares its quota with its output streams.
+pub(crate) type SharedQuota = Arc<Mutex<Quota>>;
+
+/// A call that can take space.
+#[derive(Clone, Copy)]
+pub(crate) enum Growth {
+    /// A new file, directory or link.
+    Entry,
+    /// A write of this many bytes.
+    Bytes(u64),
+}
+
+impl Growth {
+    /// A new name can enlarge its directory.
+    pub(crate) const RENAME: Self = Self::Bytes(0);
+
+    /// The most that the call can take: a write may begin and end in new blocks.
+    const fn bound(self) -> Usage {
+        match self {
+            Self::Entry => Usage { bytes: 2 * BLOCK_BYTES, entries: 1 },
+            Self::Bytes(length) => Usage { bytes: length + 2 * BLOCK_BYTES, entries: 0 },
+        }
+    }
+}
+
+pub(crate) struct Quota {
+    dir: Directory,
+    /// The space that the instance may add to its initial files.
+    tmp_bytes: u64,
+    limit: Usage,
+    /// An upper bound on the usage.
+    charged: Usage,
+    reserved_bytes: u64,
+    /// A removed file keeps its space while it is open.
+    pub(super) open_files: Vec<Weak<File>>,
+    is_touched: bool,
+}
+
+impl Quota {
+    pub(super) fn new(dir: Directory, initial: Usage, tmp_bytes: u64) -> Self {
+        let added =
+            Usage { bytes: tmp_bytes.saturating_add(TOLERANCE_BYTES), entries: ENTRIES_MAX };
+        Self {
+            dir,
+            tmp_bytes,
+            limit: initial.plus(added),
+            charged: initial,
+            reserved_bytes: initial.bytes,
+            open_files: Vec::new(),
+            is_touched: false,
+        }
+    }
+
+    pub(super) const fn dir(&self) -> &Directory {
+        &self.dir
+    }
+
+    /// Whether the instance has ever tried to add anything.
+    pub(super) const fn is_touched(&self) -> bool {
+        self.is_touched
+    }
+
+    pub(crate) fn charge(&mut self, growth: Growth) -> Result<(), FileError> {
+        self.is_touched = true;
+        let charged = self.charged.plus(growth.bound());
+        if charged.bytes <= self.reserved_bytes && charged.entries <= self.limit.entries {
+            self.charged = charged;
+            return Ok(());
+        }
+
+        let used = self.measure()?;
+        let needed = used.plus(growth.bound());
+        if needed.entries > self.limit.entries {
+            return Err(FileError::TooManyFiles(ENTRIES_MAX));
+        }
+        if needed.bytes > self.limit.bytes {
+            return Err(FileError::TmpFull(self.tmp_bytes));
+        }
+
+        let headroom = (used.bytes / 4).max(HEADROOM_BYTES_MIN);
+        let reserved_bytes = needed.bytes.saturating_add(headroom).min(self.limit.bytes);
+        self.dir.reserve(used.bytes, reserved_bytes - used.bytes)?;
+        self.reserved_bytes = reserved_bytes;
+        self.charged = needed;
+        Ok(())
+    }
+
+    fn measure(&self) -> io::Result<Usage> {
+        // Some file systems report new blocks late, so the length counts too.
+        let usage_of = |it: &Metadata| Usage::of_entry(it.len().max(it.blocks() * 512));
+        // The library's own error would show the node's path to the agent's callers.
+        let failed = |error: walkdir::Error| {
+            error.into_io_error().unwrap_or_else(|| io::ErrorKind::Other.into())
+        };
+
+        let mut used = Usage::default();
+        // The first level holds the roots of `/tmp` and the copies.
+        for entry in WalkDir::new(self.dir.path()).min_depth(2) {
+            used = used.plus(usage_of(&entry.and_then(|it| it.metadata()).map_err(failed)?));
+        }
+        for file in self.open_files.iter().filter_map(Weak::upgrade) {
+            let metadata = file.metadata()?;
+            if metadata.nlink() == 0 {
+                used = used.plus(usage_of(&metadata));
+            }
+        }
+        Ok(used)
+    }
+}
