@@ -245,6 +245,7 @@ const AGENT_MODULES: &[&str] = &[
     "metric_calls",
     "file_calls",
     "wasi_calls",
+    "standard_calls",
     "program",
     "shape",
     "host",

@@ -13,7 +13,7 @@
 //! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `wasi`, `workflow_run`, and
 //!    `state`, which holds them.
 //! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
-//!    `workflow_calls`, `metric_calls`, `file_calls`, `wasi_calls`.
+//!    `workflow_calls`, `metric_calls`, `file_calls`, `wasi_calls`, `standard_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
 
 mod action_calls;
@@ -39,6 +39,7 @@ mod replay_calls;
 mod resources;
 mod settings;
 mod shape;
+mod standard_calls;
 mod state;
 mod wasi;
 mod wasi_calls;

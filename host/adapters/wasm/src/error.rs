@@ -85,6 +85,15 @@ pub enum AdmitError {
         /// The versions that this node supports.
         known: String,
     },
+    /// The component uses WASI 0.3, which wasmtime does not yet support for production.
+    #[error(
+        "the component is built for `{found}`, and WASI 0.3 is not supported; build it for WASI 0.2 \
+         (`wasm32-wasip2`) or preview 1 (`wasm32-wasip1`, `GOOS=wasip1`)"
+    )]
+    WasiTooNew {
+        /// One of its interfaces.
+        found: String,
+    },
     /// The component imports an interface that was not granted.
     #[error(
         "the component imports `{import}`, which it was not granted; grant `{grant}` or build it \

@@ -144,6 +144,12 @@ impl ComponentInfo {
         Needs { memories, memory_pages, tables, table_elements }
     }
 
+    pub(crate) fn check_wasi_version(&self) -> Result<(), AdmitError> {
+        let is_next = |name: &&String| name.starts_with("wasi:") && name.contains("@0.3.");
+        let found = self.exports.iter().chain(&self.imports).find(is_next);
+        found.map_or(Ok(()), |found| Err(AdmitError::WasiTooNew { found: found.clone() }))
+    }
+
     /// Returns the index of the `known` export that the component has. `may` validates each import.
     pub(crate) fn check_world(
         &self,
@@ -151,6 +157,8 @@ impl ComponentInfo {
         known: &[&'static str],
         may: impl Fn(&str) -> Result<(), AdmitError>,
     ) -> Result<usize, AdmitError> {
+        self.check_wasi_version()?;
+
         let fits = |known: &&str| self.exports.iter().any(|name| same_contract(name, known));
         let found = known.iter().position(fits);
         let alike = |name: &&String| {

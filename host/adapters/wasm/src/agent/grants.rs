@@ -92,7 +92,8 @@ impl Grant {
     pub fn of_wasi_import(import: &str) -> &'static [Self] {
         match import.split('@').next().unwrap_or_default() {
             PREVIEW_1 => &[Self::Log, Self::Clock, Self::Random],
-            "wasi:cli/stdout" | "wasi:cli/stderr" => &[Self::Log],
+            "wasi:cli/stdout" | "wasi:cli/stderr" | "wasi:logging/logging" => &[Self::Log],
+            "wasi:keyvalue/store" => &[Self::Keys],
             "wasi:http/outgoing-handler" => &[Self::Http],
             name if name.starts_with("wasi:clocks/") => &[Self::Clock],
             name if name.starts_with("wasi:random/") => &[Self::Random],
@@ -206,7 +207,8 @@ impl Grants {
                     return Err(AdmitError::OtherVersion { found: import, known });
                 }
                 let allowed = format!(
-                    "WASI 0.2, `{TYPES}`, `{METRICS}` and, where granted, `{}`",
+                    "WASI 0.2, `wasi:keyvalue`, `wasi:config`, `wasi:logging`, \
+                     `{TYPES}`, `{METRICS}` and, where granted, `{}`",
                     names.join("`, `")
                 );
                 Err(AdmitError::UnknownImport { import, world: WORLD, allowed })

@@ -21,7 +21,7 @@ use crate::agent::bindings::quorate::host::{calls, clock, keys, log, output, ran
 use crate::limits::SLEEP_MS_MAX;
 
 /// The store's key size limit, minus space for the agent's prefix.
-const KEY_BYTES_MAX: usize = 512;
+pub(super) const KEY_BYTES_MAX: usize = 512;
 pub(super) const KEYS_MAX: u32 = 1_000;
 pub(super) const CALL_MS_MAX: u32 = 300_000;
 

@@ -10,9 +10,9 @@ use super::bindings::{Agent, AgentPre};
 use super::grants::{Grant, Grants, WORLD};
 use super::program::Program;
 use super::state::AgentState;
-use super::wasi_calls;
+use super::{standard_calls, wasi_calls};
 use crate::compile::code::Code;
-use crate::contract::{PREVIEW_1, START, is_wasi};
+use crate::contract::{InterfaceName, PREVIEW_1, START, is_wasi};
 use crate::error::AdmitError;
 use crate::inspect::ComponentInfo;
 
@@ -48,6 +48,7 @@ impl Shape {
 
     /// Returns the shape of an agent, if it imports only WASI and what `grants` allow.
     pub(super) fn within(outline: &ComponentInfo, grants: Grants) -> Result<Self, AdmitError> {
+        outline.check_wasi_version()?;
         for import in &outline.imports {
             if outline.is_module && import != PREVIEW_1 {
                 let (import, allowed) = (import.clone(), format!("only `{PREVIEW_1}`"));
@@ -57,7 +58,7 @@ impl Shape {
                     allowed,
                 });
             }
-            if !outline.is_module && !is_wasi(import) {
+            if !outline.is_module && !is_wasi(import) && !is_standard(import)? {
                 grants.check(import)?;
             }
         }
@@ -84,6 +85,7 @@ impl Shape {
                 let engine = component.engine();
                 let mut linker = Linker::new(engine);
                 link_granted(&mut linker, grants)?;
+                standard_calls::link(&mut linker, component)?;
                 if component.component_type().imports(engine).any(|(name, _item)| is_wasi(name)) {
                     wasi_calls::link(&mut linker, grants)?;
                 }
@@ -97,6 +99,19 @@ impl Shape {
         };
         Ok(Linked { code: code.clone(), entry })
     }
+}
+
+/// Whether an import is one of WASI's draft interfaces. A draft that this node lacks is an error.
+fn is_standard(import: &str) -> Result<bool, AdmitError> {
+    let is_alike =
+        |name: &&str| InterfaceName::of(name).interface == InterfaceName::of(import).interface;
+    let versions: Vec<&str> = standard_calls::interfaces().filter(is_alike).collect();
+    if versions.is_empty() || versions.contains(&import) {
+        return Ok(!versions.is_empty());
+    }
+
+    let known = format!("`{}`", versions.join("` and `"));
+    Err(AdmitError::OtherVersion { found: import.to_owned(), known })
 }
 
 /// Adds the granted interfaces to the linker, and `metrics`, which needs no grant.

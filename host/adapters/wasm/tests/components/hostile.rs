@@ -114,7 +114,10 @@ fn ungranted_import_is_rejected() {
     assert!(matches!(error, AdmitError::NotGranted { grant: "random", .. }), "{error:?}");
     assert_mentions(&error, &["`quorate:host/random@0.1.0`", "grant `random`"]);
 
-    let unknown = text(r#"(component (import "wasi:http/types@0.3.0" (instance)))"#);
+    let next = text(r#"(component (import "wasi:http/types@0.3.0" (instance)))"#);
+    assert_mentions(&host.admit(&next, Grants::ALL).err().unwrap(), &["WASI 0.3", "wasm32-wasip2"]);
+
+    let unknown = text(r#"(component (import "wasi:nn/graph@0.2.0" (instance)))"#);
     let error = host.admit(&unknown, Grants::ALL).err().unwrap();
     assert!(matches!(error, AdmitError::UnknownImport { .. }), "{error:?}");
 
