@@ -259,6 +259,8 @@ pub struct AgentLimits {
     pub slice: Slice,
     /// Readers and writers open at once.
     pub resources_max: usize,
+    /// WASI resources open at once.
+    pub wasi_handles_max: usize,
     /// Total bytes in open readers and writers: enough for one of each at full size.
     pub held_bytes_max: u64,
     /// Bytes that the guest may pass in one host call.
@@ -290,6 +292,7 @@ impl AgentLimits {
             memory_bytes_default: 64 << 20,
             slice: Slice::Time(Duration::from_millis(1)),
             resources_max: 64,
+            wasi_handles_max: WASI_HANDLES_MAX,
             held_bytes_max: 2 * quorate_types::limits::BLOB_BYTES_MAX,
             // Lifted lists and strings are charged by size. A 1 MiB result fits easily.
             call_bytes_max: 8 << 20,
@@ -302,6 +305,8 @@ impl AgentLimits {
     pub const fn interpreted() -> Self {
         let mut limits = Self::hot();
         limits.memory_bytes_default = 256 << 20;
+        // jco's engine keeps the resources of every request until its instance ends.
+        limits.wasi_handles_max *= 4;
         limits.shape = limits.shape.interpreted(MEMORY_BYTES_MAX);
         // The size of a blob, and twice that of a policy.
         limits.shape.component_bytes_max = 64 << 20;
@@ -363,6 +368,9 @@ pub const READ_BYTES_MAX: usize = 1 << 20;
 
 /// WASI resources that an instance may have open. An HTTP request takes about eight.
 pub(crate) const WASI_HANDLES_MAX: usize = 1_024;
+
+/// Subscriptions to streams per instance. Each costs only an entry in its table of handles.
+pub(crate) const SUBSCRIPTIONS_MAX: usize = 1 << 19;
 
 /// Lock handles per instance. A garbage-collected guest keeps the handles of released locks for long.
 pub(crate) const LOCK_HANDLES_MAX: usize = 16_384;

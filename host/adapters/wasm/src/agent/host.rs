@@ -20,8 +20,8 @@ use crate::engine::{self, CompileMode};
 use crate::error::{AdmitError, HostError};
 use crate::inspect::ComponentInfo;
 use crate::limits::{
-    AgentLimits, CAPABILITIES_MAX, LOCK_HANDLES_MAX, NAME_BYTES_MAX, ShapeLimits, Slice,
-    WASI_HANDLES_MAX,
+    AgentLimits, CAPABILITIES_MAX, LOCK_HANDLES_MAX, NAME_BYTES_MAX, SUBSCRIPTIONS_MAX,
+    ShapeLimits, Slice,
 };
 use crate::memory::budget::MemoryBudget;
 use crate::ticker::{TickGuard, Ticker};
@@ -237,7 +237,10 @@ impl AgentRuntime {
         store.limiter(|state| &mut state.limiter);
         store.set_hostcall_fuel(self.limits.call_bytes_max);
         store.set_max_component_handles(
-            self.limits.resources_max + LOCK_HANDLES_MAX + WASI_HANDLES_MAX,
+            self.limits.resources_max
+                + LOCK_HANDLES_MAX
+                + self.limits.wasi_handles_max
+                + SUBSCRIPTIONS_MAX,
         );
         store
     }

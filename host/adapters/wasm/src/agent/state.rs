@@ -19,7 +19,7 @@ use super::work::{AgentFault, Work, WorkKind};
 use super::workflow_run::Run;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::files::InstanceFiles;
-use crate::limits::{AgentLimits, LOCK_HANDLES_MAX, WASI_HANDLES_MAX};
+use crate::limits::{AgentLimits, LOCK_HANDLES_MAX};
 use crate::memory::budget::{MemoryBudget, Reservation};
 use crate::memory::buffer::Buffers;
 use crate::memory::limiter::MemoryLimiter;
@@ -185,7 +185,14 @@ impl AgentState {
     pub(super) fn wasi(&mut self) -> &mut Wasi {
         self.wasi.get_or_insert_with(|| {
             let context = context_builder(&self.env, self.grants, &self.console);
-            Box::new(Wasi::new(context, &self.env, self.grants, &self.console, &self.buffers))
+            Box::new(Wasi::new(
+                context,
+                &self.env,
+                self.grants,
+                &self.console,
+                &self.buffers,
+                self.limits.wasi_handles_max,
+            ))
         })
     }
 
@@ -215,7 +222,14 @@ impl AgentState {
             // The resources that a start function has opened stay valid.
             Some(wasi) => *wasi.view().ctx = context.build(),
             None => {
-                let wasi = Wasi::new(context, &self.env, self.grants, &self.console, &self.buffers);
+                let wasi = Wasi::new(
+                    context,
+                    &self.env,
+                    self.grants,
+                    &self.console,
+                    &self.buffers,
+                    self.limits.wasi_handles_max,
+                );
                 self.wasi = Some(Box::new(wasi));
             }
         }
@@ -224,9 +238,9 @@ impl AgentState {
     /// Whether an idle instance holds so many WASI resources that its next work might run out.
     /// Garbage-collected languages release an unread response late or never.
     pub(super) fn is_leaking(&mut self) -> bool {
-        self.wasi.as_mut().is_some_and(|wasi| {
-            wasi.handle_count() > WASI_HANDLES_MAX / 4 || !self.buffers.is_half_free()
-        })
+        self.wasi
+            .as_mut()
+            .is_some_and(|wasi| wasi.holds_many_handles() || !self.buffers.is_half_free())
     }
 }
 

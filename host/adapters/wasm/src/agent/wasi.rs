@@ -3,10 +3,12 @@
 
 mod outgoing;
 pub(super) mod stdio;
+mod subscriptions;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use wasmtime::component::ResourceTable;
 use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::{
     HostMonotonicClock, HostWallClock, WasiCtxBuilder, WasiCtxView, WasiView as _,
@@ -16,10 +18,11 @@ use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView};
 use super::console::{SharedConsole, Stream};
 use super::env::AgentEnv;
 use super::grants::{Grant, Grants};
-use crate::limits::{RANDOM_BYTES_MAX, STOPPED_CLOCK_NS, WASI_HANDLES_MAX};
+use crate::limits::{RANDOM_BYTES_MAX, STOPPED_CLOCK_NS, SUBSCRIPTIONS_MAX};
 use crate::memory::buffer::Buffers;
 use outgoing::Outgoing;
 use stdio::Sink;
+use subscriptions::Subscriptions;
 
 /// Size of one set of HTTP headers. Common servers accept no more.
 const HEADER_BYTES_MAX: usize = 64 << 10;
@@ -31,6 +34,7 @@ pub(super) struct Wasi {
     /// Serves both preview 1 and WASI 0.2.
     context: WasiP1Ctx,
     http: WasiHttpCtx,
+    subscriptions: Subscriptions,
 }
 
 impl Wasi {
@@ -40,14 +44,20 @@ impl Wasi {
         grants: Grants,
         console: &SharedConsole,
         buffers: &Buffers,
+        handles_max: usize,
     ) -> Self {
         let mut context = context.build_p1();
-        context.ctx().table.set_max_capacity(WASI_HANDLES_MAX);
+        context.ctx().table.set_max_capacity(handles_max);
 
         let mut http = WasiHttpCtx::new();
         http.set_field_size_limit(HEADER_BYTES_MAX);
 
-        Self { context, http, outgoing: Outgoing::new(env, grants, console, buffers) }
+        Self {
+            context,
+            http,
+            subscriptions: Subscriptions::default(),
+            outgoing: Outgoing::new(env, grants, console, buffers),
+        }
     }
 
     pub(super) fn preview_1(&mut self) -> &mut WasiP1Ctx {
@@ -59,7 +69,7 @@ impl Wasi {
     }
 
     pub(super) fn http_view(&mut self) -> WasiHttpCtxView<'_> {
-        let Self { context, http, outgoing } = self;
+        let Self { context, http, outgoing, .. } = self;
         WasiHttpCtxView { hooks: outgoing, table: context.ctx().table, ctx: http }
     }
 
@@ -67,9 +77,15 @@ impl Wasi {
         self.outgoing.end_work();
     }
 
-    /// Returns the number of WASI resources that the guest has open.
-    pub(super) fn handle_count(&mut self) -> usize {
-        self.context.ctx().table.iter_mut().count()
+    pub(super) fn subscriptions(&mut self) -> (&mut Subscriptions, &mut ResourceTable) {
+        (&mut self.subscriptions, self.context.ctx().table)
+    }
+
+    /// Whether the guest holds more than a quarter of the resources or subscriptions that it may.
+    pub(super) fn holds_many_handles(&mut self) -> bool {
+        let table = self.context.ctx().table;
+        table.iter_mut().count() > table.max_capacity() / 4
+            || self.subscriptions.handle_count() > SUBSCRIPTIONS_MAX / 4
     }
 }
 

@@ -3,12 +3,14 @@
 //! Toolchains import most of WASI whether or not a program uses it, so every interface links, and a
 //! grant decides what a call does.
 
-use wasmtime::component::{Lift, Linker, LinkerInstance, Resource};
-use wasmtime::{Caller, bail};
+mod name_lookup;
+
+use wasmtime::component::{Lift, Linker, LinkerInstance, Resource, ResourceType};
+use wasmtime::{Caller, StoreContextMut, bail};
 use wasmtime_wasi::clocks::WasiClocksView as _;
-use wasmtime_wasi::p2::DynPollable;
 use wasmtime_wasi::p2::bindings::clocks::monotonic_clock::Host as _;
 use wasmtime_wasi::p2::bindings::random::random::Host as _;
+use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, Pollable};
 use wasmtime_wasi::random::WasiRandomView as _;
 use wasmtime_wasi_http::p2::bindings::http::types::{
     HostOutgoingRequest as _, Method, OutgoingRequest, Scheme,
@@ -50,6 +52,8 @@ pub(super) fn link(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime:
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
     linker.allow_shadowing(true);
     file_calls::link(&mut linker.instance(&format!("wasi:filesystem/types@{VERSION}"))?)?;
+    name_lookup::link(&mut linker.instance(&format!("wasi:sockets/ip-name-lookup@{VERSION}"))?)?;
+    share_subscriptions(linker)?;
     bound_setters(&mut linker.instance(&format!("wasi:http/types@{VERSION}"))?)?;
     if !grants.has(Grant::Clock) {
         let mut clock = linker.instance(&format!("wasi:clocks/monotonic-clock@{VERSION}"))?;
@@ -75,6 +79,26 @@ pub(super) fn link(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime:
         })?;
     }
     Ok(())
+}
+
+fn share_subscriptions(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
+    fn subscribe<T: Pollable>(
+        mut store: StoreContextMut<'_, AgentState>,
+        (stream,): (Resource<T>,),
+    ) -> wasmtime::Result<(Resource<DynPollable>,)> {
+        let (subscriptions, table) = store.data_mut().wasi().subscriptions();
+        Ok((subscriptions.subscribe(table, stream)?,))
+    }
+
+    let mut streams = linker.instance(&format!("wasi:io/streams@{VERSION}"))?;
+    streams.func_wrap("[method]input-stream.subscribe", subscribe::<DynInputStream>)?;
+    streams.func_wrap("[method]output-stream.subscribe", subscribe::<DynOutputStream>)?;
+
+    let mut poll = linker.instance(&format!("wasi:io/poll@{VERSION}"))?;
+    poll.resource("pollable", ResourceType::host::<DynPollable>(), |mut store, pollable| {
+        let (subscriptions, table) = store.data_mut().wasi().subscriptions();
+        subscriptions.release(table, pollable)
+    })
 }
 
 /// Defines WASI preview 1.
