@@ -4,14 +4,17 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]
 
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_benches::{Table, percentile, runs_once};
+use quorate_types::deployment::DeploymentSpec;
 use quorate_types::{Payload, TraceId};
-use quorate_wasm::{AgentEnv, AgentHosts, Grants, Work, WorkKind};
+use quorate_wasm::files::{AgentFiles, FileStore};
+use quorate_wasm::{AgentEnv, AgentHosts, AgentSettings, Grants, Work, WorkKind};
 use wasmtime::{Engine, Linker, Module, Store};
 use wasmtime_wasi::p2::pipe::{MemoryInputPipe, MemoryOutputPipe};
 use wasmtime_wasi::{I32Exit, WasiCtx};
@@ -54,10 +57,14 @@ fn bare(module: &[u8]) -> impl FnMut() -> Payload {
     }
 }
 
-/// Runs the module as a node does.
+/// Runs the module as a node does, with a `/tmp` that it never uses.
 fn hosted(module: &[u8]) -> impl FnMut() -> Payload {
     let component = AgentHosts::new(4 << 30, None, None).unwrap().admit(module, Grants::ALL);
-    let mut agent = component.unwrap().start(Arc::new(EmptyEnv), 1);
+    let folder = tempfile::tempdir().unwrap().keep();
+    let spec = DeploymentSpec::default();
+    let files = AgentFiles::new(&FileStore::new(folder, 4 << 30), &spec, &BTreeMap::new());
+    let settings = Arc::new(AgentSettings::of(&spec).with_files(files));
+    let mut agent = component.unwrap().start(Arc::new(EmptyEnv), 1).with_settings(settings);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let work = Work {
         kind: WorkKind::Call,

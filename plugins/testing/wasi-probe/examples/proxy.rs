@@ -1,5 +1,6 @@
 //! The probe as a `wasi:http` handler. It also knows `status CODE`, `stream MIB`, `request`,
 //! `silent`, and `cut`, `leak body` and `trap in body`, which do not finish the response.
+//! `retry DELAY` answers 429, and `then INPUT` carries out the input after its response.
 //! Under `/echo`, it answers with the request's method, path and headers, and its body's length.
 
 use std::error::Error;
@@ -25,6 +26,7 @@ fn serve(request: &IncomingRequest, reply: ResponseOutparam) -> Result<(), Box<d
     }
 
     let header = |name| String::from_utf8(request.headers().get(name).concat());
+    let (verb, rest) = input.split_once(' ').unwrap_or_default();
     let text = match input.as_str() {
         "silent" => {
             std::mem::forget(reply);
@@ -35,10 +37,17 @@ fn serve(request: &IncomingRequest, reply: ResponseOutparam) -> Result<(), Box<d
             [path, header("content-type")?, header("quorate-work-id")?].join(" ")
         }
         "leak body" => String::new(),
+        _ if verb == "relay" => String::new(),
         other => wasi_probe::answer(other)?,
     };
-    let response = OutgoingResponse::new(Fields::from_list(&[("retry-after".into(), "7".into())])?);
-    let status = input.strip_prefix("status ").map_or(Ok(200), str::parse)?;
+
+    let (status, delay) = match verb {
+        "status" => (rest.parse()?, "7"),
+        "retry" => (429, rest),
+        _ => (200, "7"),
+    };
+    let response =
+        OutgoingResponse::new(Fields::from_list(&[("retry-after".into(), delay.into())])?);
     let body = response.set_status_code(status).and(response.body()).map_err(|()| "bad status")?;
     ResponseOutparam::set(reply, Ok(response));
     match input.as_str() {
@@ -48,9 +57,14 @@ fn serve(request: &IncomingRequest, reply: ResponseOutparam) -> Result<(), Box<d
             std::mem::forget(body);
             if input == "leak body" { Ok(()) } else { Err("trapped after half".into()) }
         }
-        _ => match input.strip_prefix("stream ") {
-            Some(mib) => stream(body, mib.parse()?),
-            None => http::write(body, &text),
+        _ => match verb {
+            "stream" => stream(body, rest.parse()?),
+            "relay" => {
+                http::relay(rest, &body.write().map_err(|()| "no stream")?)?;
+                Ok(OutgoingBody::finish(body, None)?)
+            }
+            "then" => http::write(body, "early").and_then(|()| wasi_probe::answer(rest).map(drop)),
+            _ => http::write(body, &text),
         },
     }
 }

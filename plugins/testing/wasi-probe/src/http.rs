@@ -4,8 +4,10 @@ use std::error::Error;
 
 use wasip2::http::outgoing_handler;
 use wasip2::http::types::{
-    Fields, IncomingBody, IncomingResponse, Method, OutgoingBody, OutgoingRequest, Scheme,
+    Fields, FutureIncomingResponse, IncomingBody, IncomingResponse, Method, OutgoingBody,
+    OutgoingRequest, Scheme,
 };
+use wasip2::io::streams::{OutputStream, StreamError};
 
 /// Reads a whole body.
 pub fn read(body: &IncomingBody) -> Result<String, Box<dyn Error>> {
@@ -22,8 +24,36 @@ pub fn write(body: OutgoingBody, text: &str) -> Result<(), Box<dyn Error>> {
 
 /// Posts `ping` to `/path` on a host.
 pub fn post(host: &str) -> Result<IncomingResponse, Box<dyn Error>> {
-    let headers = [("content-length", "4"), ("x-probe", "1")]
-        .map(|(name, value)| (name.into(), value.into()));
+    let (body, response) = start(host, &[("content-length", "4"), ("x-probe", "1")])?;
+    write(body, "ping")?;
+    wait(&response)
+}
+
+/// Posts as [`post`] does, and copies the response's body to `output` as it arrives.
+pub fn relay(host: &str, output: &OutputStream) -> Result<(), Box<dyn Error>> {
+    let body = post(host)?.consume().map_err(|()| "no body")?;
+    let input = body.stream().map_err(|()| "no stream")?;
+    loop {
+        match output.blocking_splice(&input, 64 << 10) {
+            Ok(_length) => {}
+            Err(StreamError::Closed) => return Ok(()),
+            Err(StreamError::LastOperationFailed(_)) => return Err("the stream was cut".into()),
+        }
+    }
+}
+
+/// Writes `first`, waits for the response's head, and traps with the request unfinished.
+pub fn upload_and_trap(host: &str) -> Result<String, Box<dyn Error>> {
+    let (body, response) = start(host, &[])?;
+    body.write().map_err(|()| "no stream")?.blocking_write_and_flush(b"first")?;
+    panic!("got {}", wait(&response)?.status());
+}
+
+fn start(
+    host: &str,
+    headers: &[(&str, &str)],
+) -> Result<(OutgoingBody, FutureIncomingResponse), Box<dyn Error>> {
+    let headers: Vec<_> = headers.iter().map(|&(name, it)| (name.into(), it.into())).collect();
     let request = OutgoingRequest::new(Fields::from_list(&headers)?);
     let body = request
         .set_method(&Method::Post)
@@ -32,8 +62,10 @@ pub fn post(host: &str) -> Result<IncomingResponse, Box<dyn Error>> {
         .and(request.set_path_with_query(Some("/path")))
         .and(request.body())
         .map_err(|()| "invalid request")?;
-    let response = outgoing_handler::handle(request, None)?;
-    write(body, "ping")?;
+    Ok((body, outgoing_handler::handle(request, None)?))
+}
+
+fn wait(response: &FutureIncomingResponse) -> Result<IncomingResponse, Box<dyn Error>> {
     response.subscribe().block();
     Ok(response.get().and_then(Result::ok).ok_or("no response")??)
 }

@@ -1,5 +1,6 @@
 //! Ordinary Rust for tests, which does what the first word of its input says.
 
+mod files;
 #[cfg(not(target_env = "p1"))]
 pub mod http;
 
@@ -21,6 +22,21 @@ pub fn answer(input: &str) -> Result<String, Box<dyn Error>> {
         "post" => http::read(&http::post(rest)?.consume().map_err(|()| "no body")?)?,
         #[cfg(not(target_env = "p1"))]
         "forget" => std::mem::ManuallyDrop::new(http::post(rest)?).status().to_string(),
+        #[cfg(not(target_env = "p1"))]
+        "relay" => http::relay(rest, &wasip2::cli::stdout::get_stdout()).map(|()| String::new())?,
+        #[cfg(not(target_env = "p1"))]
+        "upload" => http::upload_and_trap(rest)?,
+        #[cfg(not(target_env = "p1"))]
+        "subscribe" => {
+            let stdin = std::mem::ManuallyDrop::new(wasip2::cli::stdin::get_stdin());
+            let kept = std::mem::ManuallyDrop::new(stdin.subscribe());
+            (0..rest.parse()?).for_each(|_round: u32| std::mem::forget(stdin.subscribe()));
+            drop(stdin.subscribe());
+            kept.ready().to_string()
+        }
+        "args" => std::env::args().collect::<Vec<_>>().join("|"),
+        "file" => files::answer(rest)?,
+        "allocate" => black_box(vec![0_u8; rest.parse::<usize>()? << 20]).len().to_string(),
         "sleep" => {
             std::thread::sleep(Duration::from_millis(rest.parse()?));
             "awake".to_owned()

@@ -17,9 +17,11 @@ mod conformance;
 mod detailed;
 mod failure;
 mod fallback;
+mod files;
 mod hostile;
 mod metrics;
 mod passthrough;
+mod programs;
 mod routing_builtins;
 mod wasi;
 

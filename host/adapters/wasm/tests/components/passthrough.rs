@@ -17,16 +17,21 @@ fn request(method: &str, path: &str, body: &'static str) -> Work {
     Work { http: Some(Box::new(head)), ..work(body) }
 }
 
-/// Also checks that a failure comes without a head, and a body with exactly one.
+/// Also checks that a body comes after exactly one head.
 async fn send(probe: Probe, request: Work) -> Result<(ResponseHead, Bytes), AgentFault> {
     let component = HOST.admit(&probe.bytes(), Grants::ALL).unwrap();
     let mut instance = component.start(Arc::new(Node::default()), 7);
     let (result, updates) = run_listening(&mut instance, request).await;
-    match (result, &updates[..]) {
-        (Ok(Payload::Inline(body)), [AgentUpdate::Head(head)]) => Ok((head.clone(), body)),
-        (Err(fault), []) => Err(fault),
-        other => panic!("{other:?}"),
-    }
+    let (Payload::Inline(rest), [AgentUpdate::Head(head), parts @ ..]) = (result?, &updates[..])
+    else {
+        panic!("no head");
+    };
+
+    let parts = parts.iter().map(|update| {
+        let AgentUpdate::Part(part) = update else { panic!("{update:?}") };
+        part.clone()
+    });
+    Ok((head.clone(), parts.chain([rest]).collect::<Vec<_>>().concat().into()))
 }
 
 fn values<'a>(head: &'a ResponseHead, name: &str) -> Vec<&'a str> {
@@ -65,13 +70,13 @@ async fn every_status_is_a_response() {
 }
 
 #[tokio::test]
-async fn body_may_exceed_the_limit_of_calls() {
-    let (_head, body) = send(Probe::Handler, request("POST", "/", "repeat 3000000")).await.unwrap();
-    assert_eq!(body.len(), 3_000_000);
+async fn body_may_exceed_the_limit_of_a_result() {
+    let (_head, body) = send(Probe::Handler, request("POST", "/", "stream 65")).await.unwrap();
+    assert_eq!(body.len(), 65 << 20);
 }
 
 #[tokio::test]
-async fn incomplete_response_is_an_error_without_a_head() {
+async fn incomplete_response_is_an_error() {
     for (input, fragment) in [
         ("silent", "without finishing its response"),
         ("leak body", "without finishing its response"),
@@ -79,7 +84,6 @@ async fn incomplete_response_is_an_error_without_a_head() {
         ("trap in body", "trapped after half"),
         ("panic early", "early"),
         ("status 101", "must be from 200 to 599"),
-        ("stream 65", "exceeds the limit of 64 MiB"),
     ] {
         let fault = send(Probe::Handler, request("POST", "/", input)).await.unwrap_err();
         assert!(fault.to_string().contains(fragment), "{input}: {fault}");

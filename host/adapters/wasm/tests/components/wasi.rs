@@ -9,15 +9,15 @@ use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::{Digest, Payload, RequestError};
 use quorate_wasm::{
-    AdmitError, AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits, Grant, Grants, Level,
-    Work,
+    AdmitError, AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits, AgentSettings, Grant,
+    Grants, Level, Work,
 };
 
 use crate::agents::work;
 use crate::guests::text;
 use crate::guests::wasi::Probe::{self, Agent, Command, Handler, Module};
 
-const SHAPES: [Probe; 4] = [Module, Command, Handler, Agent];
+pub(crate) const SHAPES: [Probe; 4] = [Module, Command, Handler, Agent];
 const COMPONENTS: [Probe; 3] = [Command, Handler, Agent];
 const SECRET: &str = "first-line\nsecond-line";
 
@@ -26,7 +26,7 @@ pub(crate) static HOST: LazyLock<AgentHost> =
 
 #[derive(Default)]
 pub(crate) struct Node {
-    lines: Mutex<Vec<(Level, String)>>,
+    pub(crate) lines: Mutex<Vec<(Level, String)>>,
     requests: Mutex<Vec<EgressRequest>>,
 }
 
@@ -79,20 +79,24 @@ impl Source<Result<Bytes, EgressError>> for Repeated {
     }
 }
 
-struct Guest {
+pub(crate) struct Guest {
     probe: Probe,
-    instance: AgentInstance,
-    node: Arc<Node>,
+    pub(crate) instance: AgentInstance,
+    pub(crate) node: Arc<Node>,
 }
 
 impl Guest {
-    fn start(probe: Probe, grants: Grants) -> Self {
+    pub(crate) fn start(probe: Probe, grants: Grants) -> Self {
         let node = Arc::new(Node::default());
         let component = HOST.admit(&probe.bytes(), grants).unwrap();
         Self { probe, instance: component.start(Arc::clone(&node) as _, 7), node }
     }
 
-    async fn answer(&mut self, input: &'static str) -> String {
+    pub(crate) fn with(self, settings: impl Into<Arc<AgentSettings>>) -> Self {
+        Self { instance: self.instance.with_settings(settings.into()), ..self }
+    }
+
+    pub(crate) async fn answer(&mut self, input: &'static str) -> String {
         match self.instance.handle(work(input)).await {
             Ok(Payload::Inline(bytes)) => String::from_utf8(bytes.into()).unwrap(),
             other => panic!("{:?} {input}: {other:?}", self.probe),
@@ -100,7 +104,7 @@ impl Guest {
     }
 
     /// Expects a failure with this text, which leaves the next work unharmed.
-    async fn fails(&mut self, input: &'static str, fragment: &str) -> AgentFault {
+    pub(crate) async fn fails(&mut self, input: &'static str, fragment: &str) -> AgentFault {
         let fault = self.instance.handle(work(input)).await.map(drop).expect_err(input);
         assert!(fault.to_string().contains(fragment), "{:?} {input}: {fault}", self.probe);
         assert_eq!(self.answer("next").await, "NEXT");
@@ -149,7 +153,7 @@ async fn standard_output_is_the_result_of_a_command_and_otherwise_logged() {
         let found = (guest.answer("print a").await, guest.node.lines.lock().clone());
         match probe {
             Module | Command => assert_eq!(found, ("out a\n".into(), vec![err.clone()])),
-            Handler | Agent | Probe::Policy | Probe::Balancer => {
+            Handler | Agent | Probe::Policy | Probe::Balancer | Probe::Standard => {
                 assert_eq!(found, (String::new(), vec![out.clone(), err.clone()]))
             }
         }
@@ -227,6 +231,11 @@ async fn instance_that_never_frees_responses_is_replaced_in_time() {
 }
 
 #[tokio::test]
+async fn leaked_subscriptions_do_not_fill_the_table() {
+    assert_eq!(Guest::start(Command, Grants::ALL).answer("subscribe 20000").await, "true");
+}
+
+#[tokio::test]
 async fn greedy_guest_harms_only_its_attempt() {
     for probe in SHAPES {
         let mut guest = Guest::start(probe, Grants::ALL);
@@ -267,6 +276,15 @@ async fn response_status_decides() {
     );
     assert!(handler.fails("status 500", "answered 500").await.is_retryable());
     assert_eq!(handler.fails("status 429", "").await, AgentFault::Unavailable(7_000));
+    for (input, delay_ms) in [
+        ("retry 0", 0),
+        ("retry 3600", 3_600_000),
+        ("retry Thu, 01 Jan 1970 01:00:00 GMT", 3_600_000 - 1_234_567),
+        ("retry Thu, 01 Jan 1970 00:00:00 GMT", 0),
+        ("retry soon", 1_000),
+    ] {
+        assert_eq!(handler.fails(input, "").await, AgentFault::Unavailable(delay_ms));
+    }
     handler.fails("silent", "sent no response").await;
     handler.fails("cut", "response is incomplete").await;
 }

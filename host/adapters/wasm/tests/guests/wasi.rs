@@ -12,6 +12,7 @@ pub(crate) enum Probe {
     Agent,
     Policy,
     Balancer,
+    Standard,
 }
 
 impl Probe {
@@ -25,6 +26,7 @@ impl Probe {
             Self::Handler => P2.join("proxy.wasm"),
             Self::Agent => P2.join("agent.wasm"),
             Self::Policy => P2.join("policy.wasm"),
+            Self::Standard => P2.join("standard.wasm"),
             Self::Balancer => P2.join("balancer.wasm"),
         }
     }
