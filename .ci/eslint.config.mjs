@@ -16,9 +16,9 @@ export default [
   {
     files: [
       "plugins/examples/order/js/*",
-      "plugins/runtime/js/*",
+      "plugins/runtime/js/**",
       "plugins/templates/js/agent/*",
-      "tests/processes/**/*.js",
+      "tests/processes/**/*.{js,mjs}",
     ],
     languageOptions: { globals: require("globals").nodeBuiltin },
   },

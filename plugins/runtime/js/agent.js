@@ -1,4 +1,4 @@
-// An agent's entry point: installs the globals, then loads and wraps the project's exports.
+// An agent's entry point on QuickJS: installs the globals, then loads and wraps the project's exports.
 
 import "./stack.js";
 import { runToCompletion } from "./event-loop.js";

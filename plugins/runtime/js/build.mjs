@@ -1,12 +1,12 @@
 // Builds a JavaScript plugin. Runs in the project's directory, with the tools on NODE_PATH.
 //
-// usage: node target/runtime/build.mjs WORLD EXPORT OUTPUT
+// usage: node target/runtime/build.mjs WORLD EXPORT OUTPUT ENGINE
 
 import fs from "node:fs";
 import { createRequire, SourceMap } from "node:module";
 import path from "node:path";
 
-const [world, exported, output] = process.argv.slice(2);
+const [world, exported, output, engine] = process.argv.slice(2);
 const nodePaths = process.env.NODE_PATH.split(path.delimiter);
 const read = (file) => fs.readFileSync(file, "utf8");
 // By full path, because the project may have its own version of a tool.
@@ -59,52 +59,87 @@ const omitting = (names) => ({
   },
 });
 
-async function bundle(supported) {
-  const { build } = require(tool("esbuild"));
+// An esbuild plugin that gives each WIT interface the default export that it has in QuickJS.
+const defaultExports = {
+  name: "default-exports",
+  setup(build) {
+    build.onResolve({ filter: /^(quorate|wasi):/ }, ({ path: name, namespace }) =>
+      namespace === "interface" ? { path: name, external: true } : { path: name, namespace: "interface" },
+    );
+    build.onLoad({ filter: /./, namespace: "interface" }, ({ path: name }) => ({
+      contents: `export * from "${name}"; export * as default from "${name}";`,
+    }));
+  },
+};
+
+function esbuild(options) {
   const common = { bundle: true, format: "esm", write: false, external: ["quorate:*", "wasi:*"], logLevel: "silent" };
-  const own = await build({ ...common, entryPoints: ["working.js"] });
-  const omitted = NEEDS_WEB.test(own.outputFiles[0].text) ? [] : ["./web.js"];
-  // `fetch` must not make an agent need a grant that its world does not ask for.
-  if (!/import\s+quorate:host\/http\b|include\s+quorate:/.test(wit)) omitted.push("quorate:host/http@0.1.0");
-  const { outputFiles } = await build({
-    ...common,
-    entryPoints: ["target/runtime/agent.js"],
+  return require(tool("esbuild")).build({ ...common, ...options });
+}
+
+async function bundle(entry, options) {
+  const { outputFiles } = await esbuild({
+    ...options,
+    entryPoints: [`target/runtime/${entry}`],
     outfile: "target/bundle.js",
     sourcemap: "external",
-    alias: { "core-js/stable": path.join(tool("core-js"), "stable") },
-    supported,
     // esbuild would otherwise replace NODE_ENV with a constant.
     define: { global: "globalThis", "process.env.NODE_ENV": "globalThis.process.env.NODE_ENV" },
     // Reserves the first line for the source table.
     banner: { js: "//" },
-    plugins: [omitting(omitted)],
   });
   const [map, code] = outputFiles.map((file) => file.text);
   return sourceTable(code, JSON.parse(map)) + code;
 }
 
 // event-loop.js explains why `async` is compiled away. esbuild cannot do that to a top-level `await`.
-async function bundleAgent() {
+async function bundleForQuickJs() {
+  const own = await esbuild({ entryPoints: ["working.js"] });
+  const omitted = NEEDS_WEB.test(own.outputFiles[0].text) ? [] : ["./web.js"];
+  // `fetch` must not make an agent need a grant that its world does not ask for.
+  if (!/import\s+quorate:host\/http\b|include\s+quorate:/.test(wit)) omitted.push("quorate:host/http@0.1.0");
+  const options = { alias: { "core-js/stable": path.join(tool("core-js"), "stable") }, plugins: [omitting(omitted)] };
+
   try {
-    return await bundle({ "async-await": false, "async-generator": false, "for-await": false });
+    const supported = { "async-await": false, "async-generator": false, "for-await": false };
+    return await bundle("agent.js", { ...options, supported });
   } catch (error) {
     const at = error.errors?.find(({ text }) => text.startsWith("Top-level await"))?.location;
     if (!at) throw error;
     console.error(`warning: ${at.file}:${at.line} has a top-level await, so async functions finish only at build time`);
-    return bundle({});
+    return bundle("agent.js", options);
   }
 }
 
 // A policy is not bundled or wrapped: a pick has too little fuel to translate a stack trace.
 const policy = `import "./runtime/console.js";\nexport * from "../${exported}.js";\n`;
 
-try {
-  writeWit();
-  const [jsPath, jsSource] = ["target/bundle.js", world === "agent" ? await bundleAgent() : policy];
+async function buildWithQuickJs() {
+  const [jsPath, jsSource] = ["target/bundle.js", world === "agent" ? await bundleForQuickJs() : policy];
   fs.writeFileSync(jsPath, jsSource);
   const { componentize } = await import(path.join(tool("componentize-qjs"), "index.js"));
   const options = { witPath: "target/wit", world: "with-wasi", moduleRoot: ".", sync: true, optSize: true };
-  fs.writeFileSync(output, (await componentize({ jsPath, jsSource, ...options })).component);
+  return componentize({ jsPath, jsSource, ...options });
+}
+
+async function buildWithStarlingMonkey() {
+  if (parseInt(process.versions.node) < 20)
+    throw new Error(`StarlingMonkey needs Node.js 20 or later: upgrade, or set "engine" to "quickjs" in package.json`);
+
+  // The engine has no Unicode tables for regular expressions. A package's `\p{…}` then fails only if it runs.
+  const supported = { "regexp-unicode-property-escapes": false };
+  const sourcePath = path.resolve("target/bundle.js");
+  fs.writeFileSync(sourcePath, await bundle("starlingmonkey/agent.js", { plugins: [defaultExports], supported }));
+
+  const { componentize } = await import(path.join(tool("@bytecodealliance/componentize-js"), "src/componentize.js"));
+  const witPath = path.resolve("target/wit");
+  return componentize({ sourcePath, witPath, worldName: "with-wasi", disableFeatures: ["fetch-event"] });
+}
+
+try {
+  writeWit();
+  const { component } = await (engine === "starlingmonkey" ? buildWithStarlingMonkey() : buildWithQuickJs());
+  fs.writeFileSync(output, component);
 } catch (error) {
   console.error(error.message);
   process.exitCode = 1;

@@ -1,14 +1,12 @@
-// `Math.random` and `crypto`. The engine's own generator is seeded at build time, so every instance
-// would draw the same numbers from it.
+// `Math.random` and `crypto`. QuickJS's generator is seeded at build time, so every instance would
+// draw the same numbers from it. StarlingMonkey's traps without the `random` grant.
 
 import random from "wasi:random/random@0.2.0";
 
-import { toBytes } from "./text.js";
-
 let a, b, c, counter;
 
-export function reseed() {
-  [a, b, c, counter] = new Int32Array(Uint8Array.from(random.getRandomBytes(16)).buffer);
+export function reseed(bytes = random.getRandomBytes(16)) {
+  [a, b, c, counter] = new Int32Array(Uint8Array.from(bytes).buffer);
 }
 
 // Doty-Humphrey's SFC32.
@@ -24,9 +22,10 @@ function next() {
 
 Math.random = () => ((next() >>> 11) * 2 ** 32 + next()) / 2 ** 53;
 
-globalThis.crypto = {
+// StarlingMonkey has its own.
+globalThis.crypto ??= {
   getRandomValues(array) {
-    toBytes(array).set(random.getRandomBytes(array.byteLength));
+    new Uint8Array(array.buffer ?? array, array.byteOffset, array.byteLength).set(random.getRandomBytes(array.byteLength));
     return array;
   },
 

@@ -25,22 +25,33 @@ pub(super) struct Tool {
 enum ToolSource {
     /// Compiled locally, with only these features.
     Crates(&'static str),
-    Npm,
+    /// Installed together with these packages, which pin its loose dependencies.
+    Npm(&'static [&'static str]),
     PyPi,
 }
 
 /// Compiles JavaScript to a component that embeds QuickJS.
 pub(super) const COMPONENTIZE_JS: Tool =
-    Tool { name: "componentize-qjs", version: "0.4.5", source: ToolSource::Npm };
+    Tool { name: "componentize-qjs", version: "0.4.5", source: ToolSource::Npm(&[]) };
 /// Like [`COMPONENTIZE_JS`], but a 64-bit integer is an exact `BigInt` instead of a number.
 pub(super) const COMPONENTIZE_JS_BIGINT: Tool =
-    Tool { name: "componentize-qjs", version: "0.5.0", source: ToolSource::Npm };
+    Tool { name: "componentize-qjs", version: "0.5.0", source: ToolSource::Npm(&[]) };
+/// Compiles JavaScript to a component that embeds jco's engine. It uses whichever WASI shim jco
+/// brings, and cannot read files with the latest one.
+pub(super) const STARLINGMONKEY: Tool = Tool {
+    name: "@bytecodealliance/componentize-js",
+    version: "0.23.0",
+    source: ToolSource::Npm(&[
+        "@bytecodealliance/jco@1.17.9",
+        "@bytecodealliance/preview2-shim@0.17.9",
+    ]),
+};
 /// Bundles a JavaScript agent with its npm packages.
 pub(super) const ESBUILD: Tool =
-    Tool { name: "esbuild", version: "0.28.2", source: ToolSource::Npm };
+    Tool { name: "esbuild", version: "0.28.2", source: ToolSource::Npm(&[]) };
 /// Standard APIs that QuickJS lacks, such as `URL`.
 pub(super) const CORE_JS: Tool =
-    Tool { name: "core-js", version: "3.52.0", source: ToolSource::Npm };
+    Tool { name: "core-js", version: "3.52.0", source: ToolSource::Npm(&[]) };
 /// Compiles Python to a component that embeds CPython.
 pub(super) const COMPONENTIZE_PY: Tool =
     Tool { name: "componentize-py", version: "0.25.1", source: ToolSource::PyPi };
@@ -59,7 +70,10 @@ impl Tool {
             ToolSource::Crates(features) => {
                 format!("{name}-{version}-{}", features.replace(',', "-"))
             }
-            ToolSource::Npm | ToolSource::PyPi => format!("{name}-{version}"),
+            ToolSource::Npm(_) | ToolSource::PyPi => {
+                let unscoped = name.rsplit('/').next().unwrap_or(name);
+                format!("{unscoped}-{version}")
+            }
         });
         if dir.is_dir() {
             return Ok(dir);
@@ -73,9 +87,10 @@ impl Tool {
                 .args(["install", "--quiet", "--locked", "--debug", name, "--version", version])
                 .args(["--no-default-features", "--features", features, "--root"])
                 .arg(staging.path()))?,
-            ToolSource::Npm => run(program("npm")
+            ToolSource::Npm(pins) => run(program("npm")
                 .args(["install", "--no-fund", "--no-audit", "--loglevel=error", "--prefix"])
                 .arg(staging.path())
+                .args(pins)
                 .arg(format!("{name}@{version}")))?,
             ToolSource::PyPi => run(program("python3")
                 .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
@@ -140,7 +155,7 @@ fn run_above_bar(command: &mut Command) -> io::Result<ExitStatus> {
 fn install_hint(name: &str) -> &'static str {
     match name {
         "cargo" | "rustup" => "install Rust from https://rustup.rs",
-        "node" | "npm" => "install Node.js 18 or later with npm; Debian: apt install nodejs npm",
+        "node" | "npm" => "install Node.js 20 or later with npm from https://nodejs.org",
         "python3" => "install Python 3.9 or later with pip; Debian: apt install python3-pip",
         "go" => "install Go 1.25 or later from https://go.dev/dl",
         "cc" => "install a C compiler; Debian: apt install gcc",

@@ -5,24 +5,89 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_node::WitWorld;
+use serde::Deserialize;
 use serde_json::Value;
 
-use super::install_if_changed;
+use super::{install_if_changed, write};
+use crate::exit::{Exit, fatal};
 use crate::plugin::project::{Project, World};
 use crate::plugin::tools::{
-    COMPONENTIZE_JS, COMPONENTIZE_JS_BIGINT, CORE_JS, ESBUILD, Tool, program, run,
+    COMPONENTIZE_JS, COMPONENTIZE_JS_BIGINT, CORE_JS, ESBUILD, STARLINGMONKEY, Tool, program, run,
 };
+
+/// The runtime files that only [`Engine::StarlingMonkey`] needs.
+const STARLINGMONKEY_RUNTIME: [(&str, &str); 3] = [
+    ("agent.js", include_str!("../../../../../plugins/runtime/js/starlingmonkey/agent.js")),
+    ("fetch.js", include_str!("../../../../../plugins/runtime/js/starlingmonkey/fetch.js")),
+    ("globals.js", include_str!("../../../../../plugins/runtime/js/starlingmonkey/globals.js")),
+];
+
+/// The `quorate` object of a project's `package.json`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Settings {
+    #[serde(default)]
+    engine: Engine,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Engine {
+    /// The default, because projects that name no engine expect a `u64` to be a number.
+    #[default]
+    QuickJs,
+    /// jco's engine, which has streams and a concurrent `fetch`.
+    StarlingMonkey,
+}
+
+impl Engine {
+    fn of(dir: &Path) -> anyhow::Result<Self> {
+        let Ok(text) = fs::read_to_string(dir.join("package.json")) else {
+            return Ok(Self::default());
+        };
+        // npm accepts a byte order mark.
+        let manifest: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+            .context("invalid package.json")?;
+        let Some(settings) = manifest.get("quorate") else { return Ok(Self::default()) };
+
+        let settings =
+            Settings::deserialize(settings).context("invalid `quorate` in package.json")?;
+        Ok(settings.engine)
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::QuickJs => "quickjs",
+            Self::StarlingMonkey => "starlingmonkey",
+        }
+    }
+}
 
 pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<()> {
     install_packages(dir)?;
-    let mut tools = vec![compiler(dir, project.world)?.install_dir()?];
-    if project.world == World::Agent {
-        tools.extend([ESBUILD.install_dir()?, CORE_JS.install_dir()?]);
-    }
+
+    let engine = Engine::of(dir)?;
+    let tools = match (engine, project.world) {
+        (Engine::QuickJs, World::Agent) => vec![COMPONENTIZE_JS, ESBUILD, CORE_JS],
+        (Engine::QuickJs, World::Balancer | World::Failure) => vec![compiler(dir, project.world)?],
+        (Engine::StarlingMonkey, World::Agent) => {
+            for (file, text) in STARLINGMONKEY_RUNTIME {
+                write(&dir.join("target/runtime/starlingmonkey").join(file), text)?;
+            }
+            vec![STARLINGMONKEY, ESBUILD]
+        }
+        (Engine::StarlingMonkey, World::Balancer | World::Failure) => {
+            let message = "only an agent can use the engine `starlingmonkey`".to_owned();
+            return Err(fatal(Exit::Failed, message, "remove `engine` from package.json"));
+        }
+    };
+    let tools = tools.into_iter().map(Tool::install_dir).collect::<anyhow::Result<Vec<_>>>()?;
+
     let path = std::env::join_paths(tools.iter().map(|tool| tool.join("node_modules")));
     run(program("node")
         .args(["target/runtime/build.mjs", project.world.wit(), project.world.export()])
         .arg(project.component())
+        .arg(engine.name())
         .env("NODE_PATH", path.context("the cache directory's path contains a colon")?)
         .current_dir(dir))
 }
