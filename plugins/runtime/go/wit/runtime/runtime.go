@@ -3,6 +3,7 @@ package runtime
 
 import (
 	"runtime"
+	"slices"
 	"unsafe"
 )
 
@@ -54,7 +55,23 @@ var (
 func Unpin() {
 	clear(received)
 	received = received[:0]
-	// allocateForHost cannot start a collection, and the plugin may allocate too little to do so.
+	collectIfDue()
+}
+
+// Release lets a list from the host be collected before the next export, so that a stream may be
+// longer than the memory. The list's elements must not contain pointers.
+func Release[T any](list []T) {
+	for index := len(received) - 1; index >= 0; index-- {
+		if received[index] == unsafe.Pointer(unsafe.SliceData(list)) {
+			received = slices.Delete(received, index, index+1)
+			break
+		}
+	}
+	collectIfDue()
+}
+
+// allocateForHost cannot start a collection, and the plugin may allocate too little to do so.
+func collectIfDue() {
 	if receivedBytes > collectAfterBytes {
 		receivedBytes = 0
 		runtime.GC()

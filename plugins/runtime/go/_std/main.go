@@ -1,0 +1,3 @@
+package main
+
+import _ "go.bytecodealliance.org/pkg/wasihttp"
