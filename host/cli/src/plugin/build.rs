@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use quorate_node::componentize;
+use quorate_node::{WitWorld, componentize};
 
 use super::project::{Lang, Project, World};
 use super::templates;
@@ -21,6 +21,9 @@ const RUST_TARGET: &str = "wasm32-wasip2";
 
 /// The core module that the C and Go compilers produce.
 const MODULE: &str = "target/module.wasm";
+
+/// The folder of the world `http`, which the Python and Go runtimes import.
+const HTTP_WIT: &str = "target/runtime/wasi";
 
 impl World {
     const fn wit(self) -> &'static str {
@@ -74,6 +77,18 @@ pub(crate) fn test(dir: &Path, project: &Project) -> anyhow::Result<()> {
         Lang::C => c::test(dir, project),
         Lang::Go => run(program("go").args(["test", "./..."]).current_dir(dir)),
     }
+}
+
+/// Whether the runtime should add `wasi:http`. An author who has deleted this import expects a
+/// component that does not request the grant.
+fn imports_http(world: &WitWorld) -> bool {
+    world.interfaces().iter().any(|name| name.starts_with("quorate:host/http@"))
+}
+
+/// Writes the world `http` into the project, and parses it.
+fn add_http_world(dir: &Path) -> anyhow::Result<WitWorld> {
+    write(&dir.join(HTTP_WIT).join("http.wit"), templates::HTTP_WORLD)?;
+    Ok(WitWorld::read(&dir.join(HTTP_WIT), "http")?)
 }
 
 /// Runs `install`, unless it has already filled `packages` from the same `manifests`.

@@ -7,6 +7,8 @@ pub(super) const NAME: &str = "my-plugin";
 
 pub(super) const GITIGNORE: &str = "/target/\n/*.wasm\n/*.key\n__pycache__/\nnode_modules/\n";
 
+pub(super) const HTTP_WORLD: &str = include_str!("../../../../plugins/runtime/http.wit");
+
 /// A path relative to the project, and the file's contents.
 type TemplateFile = (&'static str, &'static str);
 
@@ -110,11 +112,19 @@ pub(super) fn runtime(lang: Lang) -> &'static [TemplateFile] {
             "../runtime/js": "agent.js", "build.mjs", "console.js", "event-loop.js", "fetch.js",
             "process.js", "random.js", "stack.js", "text.js", "wasi.wit", "web.js"
         ),
-        Lang::Python => template!("../runtime/python": "quorate_agent.py"),
+        Lang::Python => template!(
+            "../runtime/python": "quorate_agent.py", "quorate_runtime/__init__.py",
+            "quorate_runtime/archive.py", "quorate_runtime/event_loop.py",
+            "quorate_runtime/exchange.py", "quorate_runtime/hooks.py",
+            "quorate_runtime/http_client.py", "quorate_runtime/httpx_transport.py",
+            "quorate_runtime/native.py", "quorate_runtime/stdlib.py", "quorate_runtime/tls.py"
+        ),
         Lang::C => template!("../runtime/c": "start.c"),
-        Lang::Go => {
-            template!("../runtime/go": "go.mod", "wit/runtime/runtime.go", "wit/types/types.go")
-        }
+        Lang::Go => template!(
+            "../runtime/go": "_std/http.go", "_std/main.go", "_std/net.go", "_std/runtime.go",
+            "go.mod", "wasihttp/errors.go", "wasihttp/poll.go", "wasihttp/request.go",
+            "wasihttp/response.go", "wit/runtime/runtime.go", "wit/types/types.go"
+        ),
     }
 }
 
