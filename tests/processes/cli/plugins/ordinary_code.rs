@@ -1,6 +1,10 @@
 //! Agents print, read the clock and their variables, draw random numbers, use packages and fail
 //! readably, in every language. The projects have the WIT files of the first release.
 
+mod go;
+mod origin;
+mod python;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -150,6 +154,10 @@ async fn python_agent_uses_logging_uuids_and_a_package() {
     let probe = Probe::deploy("python", &["log"]).await;
     assert_eq!(probe.answer("package").await, "octopi");
     assert_eq!(probe.answer("lazy").await, "(1999, '80')");
+    assert_eq!(probe.answer("zone").await, "1999-01-01 00:00:00+00:00");
+    assert_eq!(probe.call("confined", "asyncio").await.as_deref(), Ok("awake"));
+    let refused = probe.call("probe", "socket").await.expect_err("the world lacks `http`");
+    assert_mentions(&refused, &["PermissionError", "quorate:host/http"]);
     probe.assert_never_repeats("uuid").await;
     probe.assert_basics("working.py").await;
 }

@@ -1,10 +1,13 @@
 """An agent that uses the standard library and a PyPI package. The input selects what it does."""
 
+import asyncio
 import logging
 import os
 import random
+import socket
 from datetime import UTC, datetime
 from uuid import uuid4
+from zoneinfo import ZoneInfo
 
 import inflection
 from wit_world.exports.working import Descriptor, Payload, Payload_Inline, Work
@@ -31,6 +34,12 @@ def run(command: str) -> object:
             return inflection.pluralize("octopus")
         case "lazy":
             return datetime.strptime("1999Z", "%Y%z").year, "€".encode("cp1252").hex()
+        case "zone":
+            return datetime(1999, 1, 1, tzinfo=ZoneInfo("UTC"))
+        case "asyncio":
+            return asyncio.run(asyncio.sleep(0, "awake"))
+        case "socket":
+            return socket.getaddrinfo("localhost", None)
     raise ValueError("out of biscuits")
 
 
