@@ -46,10 +46,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const REDELIVERY_DELAY_MIN: Duration = Duration::from_millis(20);
 /// That delay doubles with each deferral of a call, up to 640 ms.
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
-
-fn redelivery_delay(requested: Duration, earlier_deferrals: u32) -> Duration {
-    requested.max(REDELIVERY_DELAY_MIN * 2_u32.pow(earlier_deferrals.min(BACKOFF_DOUBLINGS_MAX)))
-}
 /// A tenth of the default lease TTL.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Started tasks per frame. At about 20 B each, a frame stays below 128 KiB.
@@ -393,6 +389,10 @@ fn attested(cx: &Ctx<'_>, task: TaskId, token: Token, result: AttemptResult) -> 
     };
     let signed = attestation::sign(&cx.config.signer, task, claim, result.is_err());
     Request::Attest(task, token, result, signed.signature)
+}
+
+fn redelivery_delay(requested: Duration, earlier_deferrals: u32) -> Duration {
+    requested.max(REDELIVERY_DELAY_MIN * 2_u32.pow(earlier_deferrals.min(BACKOFF_DOUBLINGS_MAX)))
 }
 
 fn unsigned(task: TaskId, token: Token, result: AttemptResult) -> Request {

@@ -15,14 +15,14 @@ impl Ledger {
     /// The blobs that this group needs. A blob may be listed more than once.
     pub fn blobs(&self) -> impl Iterator<Item = Digest> {
         let of_tasks = self.shard.blobs().counts().keys().copied();
-        of_tasks.chain(self.shard.kv.blob_refs.recorded()).chain(self.components())
+        of_tasks.chain(self.shard.kv.blob_refs.recorded()).chain(self.plugin_blobs())
     }
 
     /// Returns whether [`Self::blobs`] lists the blob.
     pub fn needs_blob(&self, blob: &Digest) -> bool {
         self.shard.blobs().counts().contains_key(blob)
             || self.shard.kv.blob_refs.is_recorded(blob)
-            || self.components().any(|digest| digest == *blob)
+            || self.plugin_blobs().any(|digest| digest == *blob)
     }
 
     /// The digests that appear in this group's values. Any of them that is a blob must be retained.
@@ -45,14 +45,14 @@ impl Ledger {
     pub fn references_in(&self, range: &RangeInclusive<Digest>) -> impl Iterator<Item = Digest> {
         let of_tasks = self.shard.blobs().counts().range(range.clone()).map(|(blob, _count)| *blob);
         let of_values = self.shard.kv.blob_refs.within(range.clone());
-        of_tasks.chain(of_values).chain(self.components().filter(|blob| range.contains(blob)))
+        of_tasks.chain(of_values).chain(self.plugin_blobs().filter(|blob| range.contains(blob)))
     }
 
     /// The digests that this group refers to and an earlier state of it did not, and those whose
     /// record has changed. The cost depends on the changes, not on the number of blobs.
     pub fn references_since(&self, earlier: &Self) -> BTreeSet<Digest> {
-        let mut added: BTreeSet<Digest> = self.components().collect();
-        for known in earlier.components() {
+        let mut added: BTreeSet<Digest> = self.plugin_blobs().collect();
+        for known in earlier.plugin_blobs() {
             added.remove(&known);
         }
 
@@ -63,7 +63,7 @@ impl Ledger {
 
     /// The components that are active, in a rollout, kept for rollback, released or deployed, and
     /// the mounts of deployments.
-    fn components(&self) -> impl Iterator<Item = Digest> {
+    fn plugin_blobs(&self) -> impl Iterator<Item = Digest> {
         let rollouts = self.system.slots().rollouts().values().flat_map(|history| {
             let offered = history.rollout.as_ref().map(|rollout| rollout.policy.digest);
             offered.into_iter().chain(history.before.as_ref().map(|before| before.digest))

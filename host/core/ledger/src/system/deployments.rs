@@ -104,9 +104,11 @@ pub fn check_deployment(id: &DeploymentName, spec: &DeploymentSpec) -> Result<()
     check_swarms(&spec.swarms)
 }
 
-/// Clears a deployment's variables and arguments, for a worker node that may not see them.
+/// Clears a deployment's variables, arguments and mounts, for a worker node that may not see them.
 pub(crate) fn clear_values(spec: &mut DeploymentSpec) {
     spec.env.values_mut().chain(&mut spec.args).for_each(String::clear);
+    // A node can read any blob whose digest it knows.
+    spec.mounts.values_mut().for_each(|mount| mount.digest = Digest::default());
 }
 
 impl Deployment {

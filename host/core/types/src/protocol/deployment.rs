@@ -177,7 +177,9 @@ impl DeploymentSpec {
 
     /// The feature level that a deployment with these settings needs.
     pub fn level(&self) -> u32 {
-        if !self.has_instance_settings_of(&Self::default()) {
+        let grants_files =
+            self.grants.iter().flatten().any(|it| it.trim().eq_ignore_ascii_case("files"));
+        if grants_files || !self.has_instance_settings_of(&Self::default()) {
             FEATURE_LEVEL_PROGRAMS
         } else if !self.labels.is_empty() || self.passthrough {
             FEATURE_LEVEL_ROUTING

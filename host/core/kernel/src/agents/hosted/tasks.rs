@@ -7,12 +7,12 @@ use quorate_types::attestation::AttemptFailure;
 use quorate_types::task_info::LeasedTask;
 use quorate_types::view::LeaseView;
 use quorate_types::worker::{Deferral, FEATURE_LEVEL_HANDLERS, WorkerRequest};
-use quorate_types::{GroupId, Payload, Reply, Request, RequestError};
+use quorate_types::{GroupId, Payload, Reply, Request, RequestError, TaskId, Token};
 
 use super::running_tasks::Phase;
 use super::supervision::CrashCause;
 use super::{HostedAgents, role_of};
-use crate::agents::{LeaseKey, REDELIVERY_DELAY_MIN, Starts, attested};
+use crate::agents::{REDELIVERY_DELAY_MIN, Starts, attested};
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{Abort, OpResult, Operation, OperationError, Response};
 use crate::io::{Effect, WorkFailure, WorkId, WorkOrder, WorkResult};
@@ -123,7 +123,7 @@ impl HostedAgents {
         }
         let (now, index, (task, token)) = (cx.now.mono, running.agent, running.lease);
         if let Err(fault) = &result {
-            if let Some(request) = deferral(cx, (task, token), fault) {
+            if let Some(request) = deferral(cx, task, token, fault) {
                 return self.record_result(cx, work, request);
             }
 
@@ -234,7 +234,7 @@ impl HostedAgents {
 
 /// The request that defers a task, if its agent has asked for that. The log defers no task that
 /// compares results, so such a task waits under its lease.
-fn deferral(cx: &Ctx<'_>, (task, token): LeaseKey, fault: &WorkFailure) -> Option<Request> {
+fn deferral(cx: &Ctx<'_>, task: TaskId, token: Token, fault: &WorkFailure) -> Option<Request> {
     let delay = fault.retry_after.filter(|_delay| !fault.overloaded)?;
     let compares_results = cx.view.attestation(task, token, &Ok(Payload::default())).is_some();
     if compares_results || !cx.supports(FEATURE_LEVEL_HANDLERS) {

@@ -24,6 +24,9 @@ fn restrict(node: NodeId, namespaces: &[&str]) -> SystemCommand {
 fn deploy(namespace: &str, value: &str) -> SystemCommand {
     let mut spec = DeploymentSpec::default();
     spec.env.insert("URL".to_owned(), value.to_owned());
+    spec.args.push(value.to_owned());
+    let mount = quorate_types::deployment::Mount::new(Digest::of(namespace.as_bytes()), false);
+    spec.mounts.insert("/data".to_owned(), mount);
     let (id, digest) = (DeploymentName::new(namespace, "app"), Digest::of(b"component"));
     let new = NewDeployment { id, plugin: "app".to_owned(), digest, origin: None, spec };
     SystemCommand::Deployment(DeploymentCommand::Deploy(Box::new(new)))
@@ -104,6 +107,8 @@ fn restricted_copy_lacks_the_values_of_foreign_variables() {
     let snapshot = world.ledger.restricted_snapshot(&restriction);
     copy.mirror_snapshot(copy.clone(), &snapshot).expect("a valid snapshot");
     assert_eq!(values(&copy), ["", "first"]);
+    assert_eq!(Vec::from_iter(copy.deployments().map(|it| it.spec.args.concat())), ["", "first"]);
+    assert!(copy.needs_blob(&Digest::of(b"own")) && !copy.needs_blob(&Digest::of(b"foreign")));
 
     for namespace in ["foreign", "own"] {
         world.apply(crate::Command::from(deploy(namespace, "second")).by(Some("ci".into())));
