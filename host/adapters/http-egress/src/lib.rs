@@ -13,7 +13,7 @@ mod tests;
 
 use std::error::Error;
 use std::io;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,9 +32,9 @@ use quorate_types::http_egress::{
 };
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::text::error_chain;
-use quorate_types::{ErrorCode, RequestError};
-use tokio::sync::oneshot;
-use tokio::time::sleep;
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{sleep, timeout};
 
 pub use allowlist::{covers, rule_warning};
 use proxy::{Connector, ProxyError};
@@ -58,6 +58,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_MAX: usize = 32;
 /// The time for a connection and its handshake, unless the agent sets one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Open requests get one in this many of the process's descriptors. Further ones wait.
+const DESCRIPTOR_SHARE: u64 = 4;
 
 type Body = UnsyncBoxBody<Bytes, EgressError>;
 type TlsClient = Client<HttpsConnector<Connector>, Body>;
@@ -70,6 +72,8 @@ pub struct HttpEgress {
     plain: Client<Connector, Body>,
     /// Built by the first HTTPS request, because only that needs the system's CA certificates.
     tls: OnceLock<TlsClient>,
+    /// One permit per open request. Created at first use, by when the node has raised its limit.
+    descriptors: OnceLock<Arc<Semaphore>>,
 }
 
 fn default_provider() -> rustls::crypto::CryptoProvider {
@@ -88,7 +92,13 @@ impl HttpEgress {
         builder.pool_max_idle_per_host(IDLE_MAX);
 
         let connector = Connector::new(proxy);
-        Self { plain: builder.build(connector.clone()), connector, builder, tls: OnceLock::new() }
+        Self {
+            plain: builder.build(connector.clone()),
+            connector,
+            builder,
+            tls: OnceLock::new(),
+            descriptors: OnceLock::new(),
+        }
     }
 
     fn tls(&self) -> Result<&TlsClient, EgressError> {
@@ -105,6 +115,19 @@ impl HttpEgress {
         Ok(self.tls.get_or_init(|| self.builder.build(connector)))
     }
 
+    async fn descriptor(&self, wait_max: Duration) -> Result<OwnedSemaphorePermit, EgressError> {
+        let descriptors = self.descriptors.get_or_init(|| {
+            let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+            let share = u32::try_from(limit / DESCRIPTOR_SHARE).unwrap_or(u32::MAX);
+            Arc::new(Semaphore::new(share as usize))
+        });
+
+        let permit = timeout(wait_max, Arc::clone(descriptors).acquire_owned()).await;
+        permit.ok().and_then(Result::ok).ok_or_else(|| {
+            Kind::Node.because("the node's agents have too many open requests; raise `ulimit -n`")
+        })
+    }
+
     /// Sends a request if its host is in the `hosts` allowlist, and waits for the response's head.
     pub async fn send(
         &self,
@@ -113,6 +136,10 @@ impl HttpEgress {
     ) -> Result<EgressResponse, EgressError> {
         let head = checked_head(hosts, &request)?;
         let EgressRequest { url, body, rest, connect_timeout, response_timeout, .. } = request;
+        let connect_timeout = connect_timeout.unwrap_or(CONNECT_TIMEOUT);
+        let response_timeout = response_timeout.unwrap_or(Duration::MAX);
+        let descriptor = self.descriptor(connect_timeout.min(response_timeout)).await?;
+
         let (writing, written) = oneshot::channel();
         let mut request = head.map(|()| request_body(body, rest, writing));
         let connection = capture_connection(&mut request);
@@ -128,12 +155,12 @@ impl HttpEgress {
         };
 
         let no_connection = async {
-            sleep(connect_timeout.unwrap_or(CONNECT_TIMEOUT)).await;
+            sleep(connect_timeout).await;
             !is_connected()
         };
         let no_response = async {
             written.await.ok();
-            sleep(response_timeout.unwrap_or(Duration::MAX)).await;
+            sleep(response_timeout).await;
         };
         let response = tokio::select! {
             biased;
@@ -153,7 +180,7 @@ impl HttpEgress {
         Ok(EgressResponse {
             status: head.status.as_u16(),
             headers: headers.map(|(name, it)| (name.to_string(), it.as_bytes().into())).collect(),
-            body: Box::new(ResponseBody { url, body }),
+            body: Box::new(ResponseBody { url, body, _descriptor: descriptor }),
         })
     }
 }
@@ -214,6 +241,7 @@ fn request_body(start: Bytes, rest: Option<Chunks>, writing: oneshot::Sender<()>
 struct ResponseBody {
     url: String,
     body: Incoming,
+    _descriptor: OwnedSemaphorePermit,
 }
 
 impl Source<Result<Bytes, EgressError>> for ResponseBody {
@@ -229,7 +257,7 @@ impl Source<Result<Bytes, EgressError>> for ResponseBody {
 }
 
 fn in_doubt(kind: Kind, reason: &str) -> EgressError {
-    kind.because(ErrorCode::unmark(RequestError::with_doubt(reason)))
+    kind.because(format!("{reason}; the request may have run"))
 }
 
 fn cut(url: &str, error: &dyn Error) -> EgressError {

@@ -263,3 +263,21 @@ async fn proxy_gets_only_allowed_requests() {
         assert!(Proxy::new(url, &[]).is_err(), "{url}");
     }
 }
+
+#[tokio::test]
+async fn open_responses_count_against_the_descriptors() {
+    let server = Server::start().await;
+    let hosts = [server.host.clone()];
+    let egress = HttpEgress::new(None);
+    egress.descriptors.set(Arc::new(Semaphore::new(1))).unwrap();
+
+    for _round in 0..2 {
+        let unread = server.answer(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n");
+        let (open, _head) = tokio::join!(egress.send(&hosts, server.request("GET")), unread);
+        assert!(open.is_ok());
+
+        let hasty =
+            EgressRequest { connect_timeout: Some(Duration::ZERO), ..server.request("GET") };
+        assert_eq!(egress.send(&hosts, hasty).await.err().unwrap().kind, Kind::Node);
+    }
+}

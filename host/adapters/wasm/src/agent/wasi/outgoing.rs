@@ -34,9 +34,11 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The memory that is reserved for an open connection: the client's read buffer at its largest.
 const CONNECTION_BYTES: usize = 512 << 10;
 
-/// A request waits this long for the end of its body. Many servers refuse a chunked one, and most
-/// guests declare no length, although they write the whole body at once.
-const GATHER_TIME: Duration = Duration::from_millis(250);
+/// A request waits this many ticks, about a quarter of a second, for the end of a body that has
+/// begun. Many servers refuse a chunked one, and most guests declare no length, although they write
+/// the whole body at once. On a busy node, the ticks slow down as the guest does.
+const GATHER_TICKS: u32 = 125;
+const GATHER_TICK: Duration = Duration::from_millis(1);
 
 /// The part of a failed request's body that is discarded. Writes then fail, to stop an endless one.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
@@ -144,7 +146,7 @@ impl Client {
     ) -> Result<EgressResponse, EgressError> {
         let (mut head, mut body) = request.into_parts();
         let mut start = self.buffers.create(EGRESS_BYTES_MAX + CHUNK_BYTES);
-        let is_whole = body.gather(&mut start, head.method.is_safe()).await?;
+        let is_whole = body.gather(&mut start).await?;
         // Checked after the body, so that the guest sees the refusal and not a failed write.
         if !self.is_granted {
             return Err(Kind::Denied.because("outgoing requests need the grant `http`"));
@@ -167,7 +169,8 @@ impl Client {
             response_timeout: options.first_byte_timeout,
         };
 
-        let _permit = self.in_flight.acquire().await;
+        // An upload must not wait for others, which may in turn wait for the guest that writes it.
+        let _permit = if is_whole { Some(self.in_flight.acquire().await) } else { None };
         connection.reserve(CONNECTION_BYTES).map_err(no_memory)?;
         self.env.send_http(request).await
     }
@@ -196,20 +199,19 @@ struct RequestBody {
 }
 
 impl RequestBody {
-    /// Collects the start of the body, and returns whether that is all of it. A body that is
-    /// `likely_empty` is awaited until its first byte, so that no GET is chunked for nothing.
-    async fn gather(
-        &mut self,
-        start: &mut Buffer,
-        likely_empty: bool,
-    ) -> Result<bool, EgressError> {
-        let mut time_is_up = pin!(sleep(GATHER_TIME));
+    /// Collects the start of the body, and returns whether that is all of it.
+    async fn gather(&mut self, start: &mut Buffer) -> Result<bool, EgressError> {
+        let mut time_is_up = pin!(async {
+            for _tick in 0..GATHER_TICKS {
+                sleep(GATHER_TICK).await;
+            }
+        });
+
         while start.as_ref().len() <= EGRESS_BYTES_MAX {
-            let may_send = !(likely_empty && start.as_ref().is_empty());
             let chunk = tokio::select! {
                 biased;
                 chunk = self.next() => chunk,
-                () = &mut time_is_up, if may_send => break,
+                () = &mut time_is_up, if !start.as_ref().is_empty() => break,
             };
             let Some(chunk) = chunk else { return Ok(true) };
             start.push(&chunk?).map_err(no_memory)?;
