@@ -96,6 +96,11 @@ impl ComponentInfo {
         Ok(outline)
     }
 
+    /// Whether the component can use a file system.
+    pub fn imports_files(&self) -> bool {
+        self.is_module || self.imports.iter().any(|it| it.starts_with("wasi:filesystem/"))
+    }
+
     /// Returns the size of the largest function body in bytes.
     pub fn largest_body(&self) -> usize {
         self.bodies.iter().copied().max().unwrap_or(0)

@@ -58,6 +58,7 @@ fn refuse(console: &SharedConsole, error: &FileError) -> ErrorCode {
     match error {
         FileError::TmpFull(_)
         | FileError::TooManyFiles(_)
+        | FileError::TooDeep(_)
         | FileError::NodeFull
         | FileError::DiskFull => ErrorCode::InsufficientSpace,
         FileError::TooManyOpen(_) | FileError::NoDescriptors => ErrorCode::Quota,

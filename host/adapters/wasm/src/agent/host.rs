@@ -133,8 +133,7 @@ impl AgentHost {
         let initial_memory_bytes = outline.initial_memory_bytes();
         let described = self.shared.trial(&linked, grants, initial_memory_bytes)?;
         let descriptor = descriptor(described.unwrap_or_else(named))?;
-        let imports_files = outline.is_module
-            || outline.imports.iter().any(|it| it.starts_with("wasi:filesystem/"));
+        let imports_files = outline.imports_files();
 
         let shared = Arc::clone(&self.shared);
         Ok(Arc::new(AgentComponent {

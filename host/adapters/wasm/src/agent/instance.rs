@@ -227,7 +227,7 @@ impl AgentInstance {
                     error @ (FileError::NodeFull | FileError::DiskFull | FileError::NoDescriptors),
                 ) => {
                     state.console.lock().report(&format!("cannot start an instance: {error}"));
-                    return Err(AgentFault::Full);
+                    return Err(AgentFault::NoSpace(error.to_string()));
                 }
                 Err(error) => {
                     return Err(AgentFault::Start(format!("cannot copy a mount: {error}")));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_types::deployment::DeploymentSpec;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::files::AgentFiles;
 
@@ -22,6 +22,8 @@ pub struct AgentSettings {
     /// One permit for each handler that runs on after its response.
     pub(super) background: Arc<Semaphore>,
     background_max: u32,
+    /// Closes when the deployment is removed or replaced, which those handlers watch for.
+    pub(super) in_force: watch::Sender<()>,
 }
 
 impl AgentSettings {
@@ -36,7 +38,14 @@ impl AgentSettings {
             streams_output: spec.stream_output,
             background: Arc::new(Semaphore::new(background_max as usize)),
             background_max,
+            in_force: watch::Sender::new(()),
         }
+    }
+
+    /// Returns the settings of an agent in a config file, whose pool has two instances per slot.
+    pub fn configured(slots: u32) -> Self {
+        let background = Arc::new(Semaphore::new(slots as usize));
+        Self { background, background_max: slots, ..Self::default() }
     }
 
     /// Gives the instances a file system. Without one, every path fails to open.

@@ -183,17 +183,15 @@ impl AgentState {
 
     /// Returns the WASI state, which is created at the first use.
     pub(super) fn wasi(&mut self) -> &mut Wasi {
-        self.wasi.get_or_insert_with(|| {
-            let context = context_builder(&self.env, self.grants, &self.console);
-            Box::new(Wasi::new(
-                context,
-                &self.env,
-                self.grants,
-                &self.console,
-                &self.buffers,
-                self.limits.wasi_handles_max,
-            ))
-        })
+        let wasi = self.wasi.take().unwrap_or_else(|| {
+            self.new_wasi(context_builder(&self.env, self.grants, &self.console))
+        });
+        self.wasi.insert(wasi)
+    }
+
+    fn new_wasi(&self, context: WasiCtxBuilder) -> Box<Wasi> {
+        let Self { env, grants, console, buffers, limits, .. } = self;
+        Box::new(Wasi::new(context, env, *grants, console, buffers, limits.wasi_handles_max))
     }
 
     /// Returns a WASI context with a command line and the directories, for [`Self::set_wasi`].
@@ -221,26 +219,17 @@ impl AgentState {
         match &mut self.wasi {
             // The resources that a start function has opened stay valid.
             Some(wasi) => *wasi.view().ctx = context.build(),
-            None => {
-                let wasi = Wasi::new(
-                    context,
-                    &self.env,
-                    self.grants,
-                    &self.console,
-                    &self.buffers,
-                    self.limits.wasi_handles_max,
-                );
-                self.wasi = Some(Box::new(wasi));
-            }
+            None => self.wasi = Some(self.new_wasi(context)),
         }
     }
 
-    /// Whether an idle instance holds so many WASI resources that its next work might run out.
+    /// Whether an idle instance holds so many resources or files that its next work might run out.
     /// Garbage-collected languages release an unread response late or never.
     pub(super) fn is_leaking(&mut self) -> bool {
         self.wasi
             .as_mut()
             .is_some_and(|wasi| wasi.holds_many_handles() || !self.buffers.is_half_free())
+            || self.files.as_mut().is_some_and(|files| !files.settle())
     }
 }
 

@@ -84,6 +84,9 @@ pub enum AgentFault {
     /// The instance pool or the memory budget is exhausted. The work did not start.
     #[error("this node has no capacity for another agent instance; try again in a moment")]
     Full,
+    /// The node lacks the disk space or the descriptors for the mounts. The work did not start.
+    #[error("this node cannot give another instance its mounts: {0}")]
+    NoSpace(String),
     /// The shared memory budget ran out during the work, and the instance was dropped.
     #[error(
         "out of memory: the node's agents have used up their shared budget; try again, or raise \
@@ -104,6 +107,7 @@ impl AgentFault {
             | Self::BadAnswer(_)
             | Self::Start(_)
             | Self::Full
+            | Self::NoSpace(_)
             | Self::OutOfMemory => true,
         }
     }

@@ -13,6 +13,8 @@ use quorate_types::limits::BLOB_BYTES_MAX;
 use tar::{EntryType, Header};
 use walkdir::WalkDir;
 
+use super::quota::DEPTH_MAX;
+
 /// Files and directories in one mount. A node creates each when it loads the deployment.
 const ENTRIES_MAX: usize = 16_384;
 /// The usual limits of file systems, less some space for the node's own directory.
@@ -97,8 +99,11 @@ fn append(
 /// Checks an entry's path, and removes each `.` from it.
 fn normalized(path: &Path) -> Result<PathBuf, ArchiveError> {
     let refuse = |reason| Err(ArchiveError::Entry(path.to_owned(), reason));
-    if path.as_os_str().len() > PATH_BYTES_MAX || path.iter().any(|it| it.len() > NAME_BYTES_MAX) {
-        return refuse("has too long a path");
+    if path.as_os_str().len() > PATH_BYTES_MAX
+        || path.iter().count() > DEPTH_MAX
+        || path.iter().any(|it| it.len() > NAME_BYTES_MAX)
+    {
+        return refuse("has too long or too deep a path");
     }
     if path.to_str().is_none_or(|text| text.contains('\0')) {
         return refuse("has a name that is not UTF-8 text");

@@ -173,6 +173,15 @@ impl InstanceFiles {
         if self.descriptors.resize(held + 1) { Ok(()) } else { Err(FileError::NoDescriptors) }
     }
 
+    /// Returns what a work item has reserved and no longer uses. False if it has left so much behind
+    /// that the instance should be replaced.
+    pub(crate) fn settle(&mut self) -> bool {
+        self.open.retain(|file| file.strong_count() > 0);
+        self.open.len() <= OPEN_MAX / 4
+            && self.descriptors.resize(self.open.len().max(self.agent.mounts.len() + 1))
+            && self.quota.as_ref().is_none_or(|quota| quota.lock().settle())
+    }
+
     /// Notes the files that are new in the instance's table of resources.
     pub(crate) fn note_opened(&mut self, table: &mut ResourceTable) {
         for descriptor in table.iter_mut().filter_map(|resource| resource.downcast_ref()) {

@@ -17,6 +17,9 @@ use super::store::{BLOCK_BYTES, Directory, FileError, Usage};
 /// Files and directories that an instance may add. A measurement visits each of them.
 const ENTRIES_MAX: u64 = 4_096;
 
+/// A measurement resolves each path from its root, so its cost grows with the depth.
+pub(super) const DEPTH_MAX: usize = 64;
+
 /// The least space that is reserved ahead of the charges, so that measurements are rare.
 const HEADROOM_BYTES_MIN: u64 = 256 << 10;
 
@@ -60,6 +63,8 @@ pub(crate) struct Quota {
     /// A removed file keeps its space while it is open.
     pub(super) open_files: Vec<Weak<File>>,
     is_touched: bool,
+    /// Whether the current work has been charged.
+    has_grown: bool,
 }
 
 impl Quota {
@@ -74,6 +79,7 @@ impl Quota {
             reserved_bytes: initial.bytes,
             open_files: Vec::new(),
             is_touched: false,
+            has_grown: false,
         }
     }
 
@@ -88,6 +94,7 @@ impl Quota {
 
     pub(crate) fn charge(&mut self, growth: Growth) -> Result<(), FileError> {
         self.is_touched = true;
+        self.has_grown = true;
         let charged = self.charged.plus(growth.bound());
         if charged.bytes <= self.reserved_bytes && charged.entries <= self.limit.entries {
             self.charged = charged;
@@ -111,7 +118,21 @@ impl Quota {
         Ok(())
     }
 
-    fn measure(&self) -> io::Result<Usage> {
+    /// Settles the charges of a work item. Returns whether the next would find half the quota free.
+    pub(super) fn settle(&mut self) -> bool {
+        if std::mem::take(&mut self.has_grown) {
+            let Ok(used) = self.measure() else { return false };
+            self.charged = used;
+            self.reserved_bytes = used.bytes;
+        }
+
+        let next = self.charged.plus(Usage { bytes: self.tmp_bytes / 2, entries: ENTRIES_MAX / 2 });
+        self.dir.keep_while_idle(self.reserved_bytes)
+            && next.bytes <= self.limit.bytes
+            && next.entries <= self.limit.entries
+    }
+
+    fn measure(&self) -> Result<Usage, FileError> {
         // Some file systems report new blocks late, so the length counts too.
         let usage_of = |it: &Metadata| Usage::of_entry(it.len().max(it.blocks() * 512));
         // The library's own error would show the node's path to the agent's callers.
@@ -122,7 +143,11 @@ impl Quota {
         let mut used = Usage::default();
         // The first level holds the roots of `/tmp` and the copies.
         for entry in WalkDir::new(self.dir.path()).min_depth(2) {
-            used = used.plus(usage_of(&entry.and_then(|it| it.metadata()).map_err(failed)?));
+            let entry = entry.map_err(failed)?;
+            if entry.depth() > DEPTH_MAX + 1 {
+                return Err(FileError::TooDeep(DEPTH_MAX));
+            }
+            used = used.plus(usage_of(&entry.metadata().map_err(failed)?));
         }
         for file in self.open_files.iter().filter_map(Weak::upgrade) {
             let metadata = file.metadata()?;

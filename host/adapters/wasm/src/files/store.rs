@@ -37,6 +37,9 @@ pub enum FileError {
     /// The instance has created too many files.
     #[error("/tmp is full: an instance may create {0} files and directories")]
     TooManyFiles(u64),
+    /// The instance has nested directories too deeply.
+    #[error("/tmp is full: directories may be nested {0} deep")]
+    TooDeep(usize),
     /// The instance has too many files open.
     #[error("an instance may have {0} files and directories open")]
     TooManyOpen(usize),
@@ -166,6 +169,12 @@ pub(super) struct Directory {
 impl Directory {
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns the reserved space beyond `used`. False if the rest is needed by running instances.
+    pub(super) fn keep_while_idle(&mut self, used: u64) -> bool {
+        self.space.resize(usize::try_from(used).unwrap_or(usize::MAX))
+            && (used == 0 || self.store.space.is_half_free())
     }
 
     /// Reserves the space for `used` bytes, which are on the disk, and for `more`.

@@ -113,3 +113,18 @@ async fn quota_holds_however_the_space_is_taken() {
 
     Fixture::new(1).guest(Probe::Module, 64).fails("file fill /tmp/a", "`files_mib`").await;
 }
+
+#[tokio::test]
+async fn lasting_instance_leaves_space_for_later_work_and_other_agents() {
+    let fixture = Fixture::new(4);
+    let mut filler = fixture.guest(Probe::Agent, 1);
+    filler.fails("file fill /tmp/a", "").await;
+    assert_eq!(filler.answer("file list /tmp").await, "");
+
+    let mut idle = [(); 6].map(|()| fixture.guest(Probe::Agent, 1));
+    for guest in &mut idle {
+        assert_eq!(guest.answer("file churn /tmp/a").await, "done");
+        assert_eq!(guest.answer("file list /tmp").await, "");
+        assert_eq!(guest.instance.instantiations(), 1);
+    }
+}

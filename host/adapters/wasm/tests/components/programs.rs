@@ -159,8 +159,13 @@ async fn stream_stays_near_its_reader() {
 async fn finished_response_does_not_wait_for_its_handler() {
     let settings = Arc::new(AgentSettings::default());
     let mut guest = Guest::start(Handler, Grants::ALL).with(Arc::clone(&settings));
-    assert_eq!(guest.answer("then panic too late").await, "early");
-    assert_eq!(guest.answer("then sleep 3600000").await, "early");
+    let task = Work { kind: WorkKind::Task, ..work("then panic in time") };
+    guest.instance.handle(task).await.expect_err("a task ends with its handler");
+
+    for input in ["then panic too late", "then sleep 3600000"] {
+        let call = Work { kind: WorkKind::Call, ..work(input) };
+        assert_eq!(guest.instance.handle(call).await, Ok(Payload::Inline("early".into())));
+    }
 
     settings.background_ended().await;
     let log = format!("{:?}", guest.node.lines.lock());

@@ -108,6 +108,13 @@ pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {
         table.field("digest", Digest::of(&signed));
         table
     })?;
+    let imports_files = ComponentInfo::read(&component).is_ok_and(|it| it.imports_files());
+    if world == "agent" && imports_files && !manifest.grants.contains(Grant::Files.name()) {
+        notice(
+            "note: this agent gets no /tmp; for that, name its grants with --grant, and add `files`",
+        );
+    }
+
     let publisher = manifest.publisher;
     let grants = manifest.grants.iter().map(|grant| format!(" --grant {}", quote(grant)));
     let grants: String = grants.collect();

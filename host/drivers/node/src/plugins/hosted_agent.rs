@@ -36,6 +36,7 @@ use crate::secrets::entropy;
 /// seconds on a loaded machine.
 const READY_TIMEOUT_MS: u64 = 30_000;
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
+const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(1);
 const UPGRADE_RETRY_MS: u64 = 100;
 
 /// The parts of the node that all its agents share.
@@ -154,7 +155,7 @@ impl HostedAgent {
             let files =
                 AgentFiles::new(&services.files, &DeploymentSpec::default(), &BTreeMap::new());
             Self {
-                settings: Arc::new(AgentSettings::default().with_files(files)),
+                settings: Arc::new(AgentSettings::configured(section.slots).with_files(files)),
                 grants,
                 passthrough: section.passthrough,
                 ..Self::without_component(env, section.slots, section.fresh)
@@ -440,6 +441,7 @@ fn work_of(order: WorkOrder) -> Work {
 
 pub(crate) fn fault_of(fault: &AgentFault) -> WorkFailure {
     let retry_after = match fault {
+        AgentFault::NoSpace(_) => Some(NO_SPACE_RETRY_DELAY),
         AgentFault::Full => Some(FULL_RETRY_DELAY),
         AgentFault::Unavailable(ms) => Some(Duration::from_millis(DEFER_MS_MAX.min(*ms))),
         AgentFault::Invalid(_)
@@ -451,7 +453,8 @@ pub(crate) fn fault_of(fault: &AgentFault) -> WorkFailure {
         | AgentFault::OutOfMemory => None,
     };
     let (retry, crashed) = (fault.is_retryable(), fault.is_crash());
-    let overloaded = matches!(fault, AgentFault::Full | AgentFault::OutOfMemory);
+    let overloaded =
+        matches!(fault, AgentFault::Full | AgentFault::NoSpace(_) | AgentFault::OutOfMemory);
     WorkFailure { message: fault.to_string(), retry, crashed, retry_after, overloaded }
 }
 

@@ -18,7 +18,7 @@ fn describe(path: &str, error: impl Display) -> String {
 /// Checks, before a deployment is committed, that its mounts are valid and stored durably.
 pub(super) async fn check(env: &SharedEnv, spec: &DeploymentSpec) -> Result<(), PreparationError> {
     for (path, mount) in &spec.mounts {
-        let absent = |error| PreparationError::Absent(describe(path, error));
+        let absent = |error| PreparationError::NotReady(describe(path, error));
         let service = env.service().map_err(absent)?;
         service.retain_blob(mount.digest).await.map_err(absent)?;
 

@@ -1,7 +1,8 @@
 //! Runs a `wasi:http` handler until its response is finished.
 //!
-//! A finished response ends the work, whatever the handler does next. A handler with more to do, as
-//! after `waitUntil`, runs on in the background, and a later failure is only logged.
+//! A finished response ends a call, whatever the handler does next. A handler with more to do, as
+//! after `waitUntil`, runs on in the background, and a later failure is only logged. A task is
+//! durable, so it ends only with its handler.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use tokio::sync::{SetOnce, oneshot};
 use tokio::task::coop::unconstrained;
+use tokio::time::sleep;
 use wasmtime::Store;
 use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::p2::bindings::Proxy;
@@ -28,11 +30,14 @@ use crate::agent::env::Level;
 use crate::agent::output::Output;
 use crate::agent::settings::AgentSettings;
 use crate::agent::state::AgentState;
-use crate::agent::work::{AgentFault, Work};
+use crate::agent::work::{AgentFault, Work, WorkKind};
 use crate::ticker::TickGuard;
 
 /// The time for which a handler may run on: the default run timeout of a task.
 const BACKGROUND_MS_MAX: u64 = 600_000;
+
+/// The time that is left to it once its deployment is gone, as for a stopping replica.
+const STOP_GRACE: Duration = Duration::from_secs(30);
 
 const UNFINISHED: &str = "the handler returned without finishing its response";
 
@@ -101,6 +106,7 @@ impl Exchange<'_> {
         settings: &AgentSettings,
         console: &SharedConsole,
     ) -> Result<Finished, AgentFault> {
+        let is_call = self.work.kind == WorkKind::Call;
         let has_ended = SetOnce::new();
         let mut read = pin!(self.read(receiver, &has_ended));
 
@@ -112,25 +118,26 @@ impl Exchange<'_> {
                 (ended, unconstrained(read).now_or_never().transpose()?)
             }
             Either::Right((finished, handler)) => match finished? {
-                Ok(head) => {
+                Ok(head) if is_call => {
                     run_on(handler, settings, console).await;
                     return Ok(Ok(head));
                 }
-                // The handler may still print the cause.
-                failed => (handler.await, Some(failed)),
+                // After a failure, the handler may still print the cause.
+                other => (handler.await, Some(other)),
             },
         };
 
-        let exit = ended.exit();
+        if is_call && matches!(finished, Some(Ok(_))) {
+            log_late_failure(console, ended.exit());
+        } else {
+            ended.exit()?;
+        }
+
         match finished {
-            Some(Ok(head)) => {
-                log_late_failure(console, exit);
-                Ok(Ok(head))
-            }
-            Some(failed) => exit.map(|()| failed),
-            None if self.streams => exit.map(|()| Err(UNFINISHED.to_owned())),
-            // For released handlers, a clean return also ends the body.
-            None => exit.map(|()| read)?.await,
+            Some(finished) => Ok(finished),
+            None if self.streams => Ok(Err(UNFINISHED.to_owned())),
+            // Earlier releases let a clean return end the body, and handlers may rely on that.
+            None => read.await,
         }
     }
 
@@ -198,9 +205,17 @@ async fn run_on(
     };
 
     let console = Arc::clone(console);
+    let mut in_force = settings.in_force.subscribe();
     drop(tokio::spawn(async move {
-        let ended = tokio::time::timeout(Duration::from_millis(BACKGROUND_MS_MAX), handler).await;
-        let exit = ended.map_or(Err(AgentFault::Deadline(BACKGROUND_MS_MAX)), Ended::exit);
+        let exit = tokio::select! {
+            ended = handler => ended.exit(),
+            () = sleep(Duration::from_millis(BACKGROUND_MS_MAX)) => {
+                Err(AgentFault::Deadline(BACKGROUND_MS_MAX))
+            }
+            () = in_force.changed().then(|_closed| sleep(STOP_GRACE)) => {
+                Err(AgentFault::Failed("its deployment was removed or replaced".to_owned()))
+            }
+        };
         log_late_failure(&console, exit);
         drop(permit);
     }));
