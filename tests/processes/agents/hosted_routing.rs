@@ -59,9 +59,9 @@ async fn hosted_handlers_take_http_requests_if_they_opt_in() {
         assert_eq!(response.text().await.expect("a body"), format!("STATUS {status}"));
     }
 
-    let trapped = send(&env, Method::POST, "/v1/http/web/", "trap in body").await;
+    let trapped = send(&env, Method::POST, "/v1/http/web/", "panic before the head").await;
     assert_eq!(trapped.status(), 502);
-    assert!(trapped.text().await.expect("a problem").contains("trapped after half"));
+    assert!(trapped.text().await.expect("a problem").contains("before the head"));
     env.exits("call web --input request", 0, &["/web "]);
 }
 

@@ -3,12 +3,15 @@
 mod actions;
 mod deployments;
 mod egress;
+mod files;
 mod hosted;
 mod hosted_routing;
 mod interfaces;
+mod mock;
 mod passthrough;
 pub(crate) mod programs;
 mod registry;
 pub(crate) mod secrets;
+mod streams;
 mod swarms;
 mod workflows;

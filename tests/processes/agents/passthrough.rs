@@ -5,7 +5,6 @@
 mod faults;
 mod lifecycle;
 mod messages;
-mod mock;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -14,7 +13,7 @@ use quorate_types::service::Consistency;
 use reqwest::{Method, RequestBuilder, Response};
 use tokio::task::{JoinHandle, block_in_place};
 
-use self::mock::Mock;
+use super::mock::{self, Mock};
 use crate::harness::{Program, TestCluster, http, until_async};
 
 /// Callers enter at the last node, and proxies register at the first.

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_cli::local::LocalClusterSpec;
-use quorate_types::{Payload, TaskSpec};
+use quorate_types::service::Consistency;
+use quorate_types::{Payload, TaskSpec, TaskState};
 
 use crate::guests::text;
 use crate::guests::wasi::Probe;
 use crate::harness::{
     QUORATE, TestCluster, agent, assert_mentions, cluster_spec, create_cluster_of, finished, until,
-    write_file,
+    until_async, write_file,
 };
 
 pub(crate) fn probe() -> PathBuf {
@@ -20,7 +21,7 @@ pub(crate) fn probe() -> PathBuf {
 }
 
 /// Returns the exit code, standard output and standard error of a command that needs no cluster.
-fn offline(arguments: &[&str]) -> (Option<i32>, String, String) {
+pub(super) fn offline(arguments: &[&str]) -> (Option<i32>, String, String) {
     let output = Command::new(QUORATE).args(arguments).output().expect("spawned");
     let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("text"));
     (output.status.code(), out, err)
@@ -45,7 +46,8 @@ async fn programs_serve_calls_and_tasks_and_are_upgraded() {
 
         let input = write_file(env.dir(), "input", b"panic out of cheese");
         let fragments = ["out of cheese", "src/lib.rs:"];
-        env.exits(&format!("call {name} --file {input}"), 1, &fragments);
+        let error = env.exits(&format!("call {name} --file {input}"), 1, &fragments);
+        assert_eq!(error.matches("the agent failed").count(), 1, "{error}");
         let task = env.run(&format!("task submit -c {name} --file {input} --max-attempts 1"));
         let task = task.split_whitespace().find_map(|word| word.parse().ok()).expect("an id");
         finished(&env.client, task).await;
@@ -137,4 +139,44 @@ fn agent_runs_once_without_a_cluster() {
         let (code, _out, err) = run(probe, arguments);
         assert!(code == Some(expected) && err.contains(fragment), "{code:?} {err}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deferred_task_frees_its_slot() {
+    let env = TestCluster::of(1).await;
+    env.run(&format!("agent deploy {} --name web", Probe::Handler.path().display()));
+    let input = Payload::Inline("retry 3600".into());
+    let spec = TaskSpec { capabilities: vec!["web".into()], input, ..TaskSpec::default() };
+    let task = env.client.submit(spec).await.expect("submitted").id;
+
+    let deferred = until_async("the task is deferred", async || {
+        let view = env.client.task(task, Consistency::Linearizable).await.ok()?.task;
+        (view.state == TaskState::Retrying).then_some(view)
+    });
+    assert_eq!(deferred.await.failures, 0);
+    env.exits(&format!("task why {task}"), 0, &["3600000 ms"]);
+    env.exits("task submit -c web --input next --wait", 0, &["NEXT"]);
+}
+
+#[test]
+fn standard_interfaces_reach_keys_variables_and_the_log() {
+    let file = Probe::Standard.path().display().to_string();
+    let (_code, out, err) = offline(&["plugin", "run", &file, "--env", "MODEL=small"]);
+    assert_eq!(err, "error: probe: started\n");
+    let expected = [
+        r#"[Some("small"), None]"#,
+        r#"[Some(("a", [55])), None]"#,
+        r#"[("a", None), ("cart/a", Some([55]))]"#,
+        "9",
+        "Some([57])",
+        "-2",
+        "501",
+        "501 None",
+        "None true",
+    ];
+    assert_eq!(out.lines().collect::<Vec<_>>(), expected);
+
+    let (code, _out, err) = offline(&["plugin", "run", &file, "--grant", "clock"]);
+    assert!(code == Some(1) && !err.contains("started"), "{err}");
+    assert_mentions(&err, &["AccessDenied", "the grant `keys`"]);
 }

@@ -1,12 +1,9 @@
 //! The parts of a request and a response that pass, and those that must not.
 
-use std::time::Duration;
-
 use quorate_client::CallRequest;
 use reqwest::Method;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use super::mock::Mock;
 use super::{entry_url, proxy, request, send, served, status_and_text};
@@ -147,44 +144,11 @@ pub(super) async fn large_request_arrives_whole(cluster: &TestCluster) {
 }
 
 pub(super) async fn slow_reader_slows_the_upstream(cluster: &TestCluster) {
-    /// Far more than the window and all socket buffers.
-    const BUFFERED_MAX: usize = 48 << 20;
-    /// A prime, so that a lost or repeated part shifts the pattern.
-    const PERIOD: usize = 89;
-
     let (mut mock, _proxy) = served(cluster, "slow", "");
-    let pattern: Vec<u8> = (b'#'..).take(PERIOD).collect::<Vec<_>>().repeat(8192);
     let sent = send(request(cluster, Method::GET, "slow"));
     let mut received = mock.next().await;
     received.write("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n").await;
-    let mut response = sent.await.expect("no panic");
-
-    // A busy machine may end this loop early, which cannot fail the test.
-    let mut written = 0;
-    let write_timeout = Duration::from_millis(500);
-    while let Ok(count) =
-        timeout(write_timeout, received.socket.write(&pattern[written % PERIOD..])).await
-    {
-        written += count.expect("an open connection");
-        assert!(written < BUFFERED_MAX, "the upstream is not held back");
-    }
-
-    let finish = async {
-        let rest = &pattern[written % PERIOD..];
-        received.socket.write_all(rest).await.expect("an open connection");
-        received.socket.shutdown().await.expect("an open connection");
-        written + rest.len()
-    };
-    let read_all = async {
-        let mut read = 0;
-        while let Some(chunk) = response.chunk().await.expect("no cut") {
-            assert!(pattern[read % PERIOD..].starts_with(&chunk), "wrong bytes after {read}");
-            read += chunk.len();
-        }
-        read
-    };
-    let (total, read) = tokio::join!(finish, read_all);
-    assert_eq!(read, total);
+    super::mock::assert_back_pressure(received, sent.await.expect("no panic")).await;
 }
 
 pub(super) async fn disconnect_reaches_a_silent_upstream(cluster: &TestCluster) {

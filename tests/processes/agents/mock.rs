@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -120,6 +121,10 @@ impl Mock {
         mock
     }
 
+    pub(super) fn host(&self) -> String {
+        self.address.to_string()
+    }
+
     pub(super) fn url(&self) -> String {
         format!("http://{}", self.address)
     }
@@ -176,4 +181,42 @@ async fn serve_connection(socket: TcpStream, pages: Pages, requests: UnboundedSe
         Some(response) => received.socket.write_all(response.as_bytes()).await.ok(),
         None => requests.send(received).ok(),
     };
+}
+
+/// Checks that an upstream whose body is not read has to wait, and that the body then arrives whole.
+/// The upstream has sent a head with `connection: close`.
+pub(super) async fn assert_back_pressure(mut received: Received, mut response: reqwest::Response) {
+    /// Far more than the window and all socket buffers.
+    const BUFFERED_MAX: usize = 48 << 20;
+    /// A prime, so that a lost or repeated part shifts the pattern.
+    const PERIOD: usize = 89;
+
+    let pattern: Vec<u8> = (b'#'..).take(PERIOD).collect::<Vec<_>>().repeat(8192);
+
+    // A busy machine may end this loop early, which cannot fail the test.
+    let mut written = 0;
+    let write_timeout = Duration::from_millis(500);
+    while let Ok(count) =
+        timeout(write_timeout, received.socket.write(&pattern[written % PERIOD..])).await
+    {
+        written += count.expect("an open connection");
+        assert!(written < BUFFERED_MAX, "the upstream is not held back");
+    }
+
+    let finish = async {
+        let rest = &pattern[written % PERIOD..];
+        received.socket.write_all(rest).await.expect("an open connection");
+        received.socket.shutdown().await.expect("an open connection");
+        written + rest.len()
+    };
+    let read_all = async {
+        let mut read = 0;
+        while let Some(chunk) = response.chunk().await.expect("no cut") {
+            assert!(pattern[read % PERIOD..].starts_with(&chunk), "wrong bytes after {read}");
+            read += chunk.len();
+        }
+        read
+    };
+    let (total, read) = tokio::join!(finish, read_all);
+    assert_eq!(read, total);
 }

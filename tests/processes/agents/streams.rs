@@ -1,0 +1,94 @@
+//! Streams from a server, through a hosted program, to a caller at another node.
+
+use reqwest::Response;
+use tokio::io::AsyncReadExt as _;
+use tokio::task::JoinHandle;
+
+use super::mock::{Mock, Received, assert_back_pressure};
+use crate::guests::wasi::Probe;
+use crate::harness::{TestCluster, create_cluster_with_workers, http, worker};
+
+const CHUNKED: &str = "transfer-encoding: chunked\r\n\r\n1\r\n#\r\n";
+
+fn send(env: &TestCluster, path: &str, input: String) -> JoinHandle<Response> {
+    let request = http().post(format!("{}{path}", env.urls()[0])).bearer_auth(env.token());
+    let request = request.header("te", "trailers").body(input);
+    tokio::spawn(async move { request.send().await.expect("the head of a response") })
+}
+
+/// Starts a relayed stream, and reads its first byte.
+async fn begin(
+    env: &TestCluster,
+    mock: &mut Mock,
+    path: &str,
+    framing: &str,
+) -> (Received, Response) {
+    let sent = send(env, path, format!("relay {}", mock.host()));
+    let mut received = mock.next().await;
+    received.write(&format!("HTTP/1.1 200 OK\r\n{framing}")).await;
+
+    let mut response = sent.await.expect("no panic");
+    assert_eq!(response.chunk().await.expect("no cut").expect("a chunk"), "#");
+    (received, response)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_stream_in_both_directions() {
+    let mut mock = Mock::start();
+    let env = TestCluster::launch(|dir| {
+        let cluster = create_cluster_with_workers(dir, 1, &[worker(&[], Vec::new())]);
+        cluster.allow_http(&[mock.host()]).expect("allowed");
+        cluster
+    })
+    .await;
+
+    let options = "stream=true&idempotent=true&deadline_ms=60000";
+    for (probe, flags, path) in [
+        (Probe::Handler, "--name site --passthrough", "/v1/http/site".to_owned()),
+        (Probe::Handler, "--name web --stream-output", format!("/v1/call/web?{options}")),
+        (Probe::Command, "--name tool --stream-output", format!("/v1/call/tool?{options}")),
+    ] {
+        let file = probe.path().display().to_string();
+        let deploy = format!("agent deploy {file} {flags} --on role=worker --http {}", mock.host());
+        env.run(&deploy);
+
+        // Each token arrives before the next is sent, and new settings leave the stream alone.
+        let (mut received, mut response) = begin(&env, &mut mock, &path, CHUNKED).await;
+        for token in ["a", "b"] {
+            env.run(&format!("{deploy} --arg {token}"));
+            received.chunk(token).await;
+            assert_eq!(response.chunk().await.expect("no cut").expect("a chunk"), token);
+        }
+        drop(received);
+        response.chunk().await.expect_err("a cut never looks complete");
+        mock.assert_no_request();
+
+        let (mut received, response) = begin(&env, &mut mock, &path, CHUNKED).await;
+        drop(response);
+        received.closed().await;
+
+        let (received, response) =
+            begin(&env, &mut mock, &path, "connection: close\r\n\r\n#").await;
+        assert_back_pressure(received, response).await;
+    }
+
+    // An upload flows before its end, and a trap does not complete it.
+    let sent = send(&env, "/v1/http/site", format!("upload {}", mock.host()));
+    let mut received = mock.next().await;
+    assert_eq!(received.header("transfer-encoding"), Some("chunked"));
+    let mut first = [0; 10];
+    received.socket.read_exact(&mut first).await.expect("a chunk");
+    assert_eq!(&first, b"5\r\nfirst\r\n");
+    received.answer(200, "").await;
+    received.closed().await;
+    assert_eq!(sent.await.expect("no panic").status(), 502);
+
+    // Work behind a response runs, and holds neither the response nor the only slot.
+    for _request in 0..2 {
+        let response = send(&env, "/v1/http/site", format!("then post {}", mock.host())).await;
+        assert_eq!(response.expect("no panic").text().await.expect("a body"), "early");
+    }
+    for _request in 0..2 {
+        assert_eq!(mock.next().await.body, b"ping");
+    }
+}
