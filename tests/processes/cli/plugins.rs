@@ -2,9 +2,12 @@
 
 mod balancers;
 mod cheapest;
+mod js_agents;
+mod npm_programs;
 mod ordinary_code;
 mod policy_errors;
 mod programs;
+mod upstream;
 mod workflows;
 
 use std::fs;
@@ -137,11 +140,14 @@ fn location(dir: &Path, file: &str) -> String {
 
 /// Runs a CLI command that must succeed, with time for the nodes to compile a component.
 fn run_slow(cluster: &TestCluster, dir: &Path, command: &str) {
+    succeeds(&mut slow_command(cluster, dir, command));
+}
+
+fn slow_command(cluster: &TestCluster, dir: &Path, command: &str) -> Command {
     let command = format!("{command} --timeout {}", TIMEOUT.as_secs());
     let mut program = program(dir, &command.split_whitespace().collect::<Vec<_>>());
-    succeeds(
-        program.env("QUORATE_URL", cluster.urls().join(",")).env("QUORATE_TOKEN", cluster.token()),
-    );
+    program.env("QUORATE_URL", cluster.urls().join(",")).env("QUORATE_TOKEN", cluster.token());
+    program
 }
 
 /// Creates, tests and builds a plugin in `folder`, and returns the checks that it fails.
@@ -498,9 +504,10 @@ async fn answers(folder: &Path) {
         assert_eq!(reply.lines().next(), Some(answer.as_str()), "{reply}");
     }
     assert_eq!(sent.load(Ordering::Relaxed), 2, "a page that has not changed is not sent again");
-    let remote = CallRequest::new("fetch", "http://127.0.0.1:9/owls");
+    let (unlisted, _sent) = serve([("/owls".to_owned(), "hoot".into())]);
+    let remote = CallRequest::new("fetch", format!("http://{unlisted}/owls"));
     let refused = client.call(&remote).await.expect_err("the host is not allowed").to_string();
-    assert!(refused.contains("127.0.0.1:9"), "{refused}");
+    assert!(refused.contains(&unlisted.to_string()), "{refused}");
 }
 
 /// The registry has the layout of `wkg publish`: a manifest by tag, and two blobs by digest.
