@@ -6,7 +6,7 @@ use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
 use quorate_types::routing::Metrics;
 use quorate_types::{Digest, Payload, TraceId};
-use wasmtime::component::ResourceTable;
+use wasmtime::component::{ResourceTable, ResourceTableError};
 use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
 
@@ -116,6 +116,13 @@ impl AgentState {
     /// Returns the message for a trap or an exit, with what the guest said about it.
     pub(super) fn explain(&self, error: &wasmtime::Error) -> String {
         let mut cause = Abort::of(error).to_string();
+        if matches!(error.downcast_ref(), Some(ResourceTableError::Full)) {
+            let AgentLimits { resources_max, wasi_handles_max, .. } = self.limits;
+            cause += &format!(
+                "; an instance may have {resources_max} blobs and {wasi_handles_max} WASI resources \
+                 open, and an HTTP request takes about eight"
+            );
+        }
         if self.limiter.reached_limit {
             let mib = self.limiter.memory_bytes_max >> 20;
             cause += &format!(

@@ -1,5 +1,5 @@
 //! The WASI state of an instance: its variables, streams, clocks, random numbers and HTTP client.
-//! It has no sockets, and only the directories of `crate::files`.
+//! An instance has no sockets, and only the directories of `crate::files`.
 
 mod outgoing;
 pub(super) mod stdio;

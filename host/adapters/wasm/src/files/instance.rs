@@ -12,13 +12,14 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use quorate_types::Digest;
 use quorate_types::deployment::{DeploymentSpec, TMP_PATH};
+use tokio::sync::OnceCell;
 use walkdir::WalkDir;
 use wasmtime::component::ResourceTable;
 use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 
 use super::quota::{Quota, SharedQuota};
-use super::store::{FileError, FileStore, Unpacked, Usage};
+use super::store::{Directory, FileError, FileStore, Unpacked, Usage};
 use crate::memory::budget::Reservation;
 
 const TMP_BYTES_DEFAULT: u64 = 64 << 20;
@@ -38,6 +39,8 @@ pub struct AgentFiles {
     store: Arc<FileStore>,
     mounts: Vec<Mounted>,
     tmp_bytes: u64,
+    /// The instances' `/` with only the mount points, for programs that list a path's ancestors.
+    root: OnceCell<Directory>,
     /// Scratch directories that their instances have left empty, at most one per concurrent
     /// instance. Reusing them spares a program without files all writes to the disk.
     untouched: Mutex<Vec<SharedQuota>>,
@@ -59,6 +62,7 @@ impl AgentFiles {
             store: Arc::clone(store),
             mounts: mounts.collect(),
             tmp_bytes: spec.tmp_bytes.unwrap_or(TMP_BYTES_DEFAULT),
+            root: OnceCell::new(),
             untouched: Mutex::default(),
         }
     }
@@ -75,6 +79,15 @@ impl AgentFiles {
         self.tmp_bytes > 0 && self.mounts.iter().all(|mount| mount.path != TMP_PATH)
     }
 
+    fn needs_root(&self) -> bool {
+        self.has_mounts() && self.mounts.iter().all(|mount| mount.path != "/")
+    }
+
+    /// The most directories that an instance starts with.
+    fn preopen_count(&self) -> usize {
+        self.mounts.len() + usize::from(self.has_tmp()) + usize::from(self.needs_root())
+    }
+
     /// Prepares the directories of a new instance.
     pub(crate) async fn open(
         self: &Arc<Self>,
@@ -86,19 +99,39 @@ impl AgentFiles {
             open: Vec::new(),
             descriptors: self.store.descriptors(),
         };
-        if !files.descriptors.resize(self.mounts.len() + 1) {
+        if !files.descriptors.resize(self.preopen_count()) {
             return Err(FileError::NoDescriptors);
         }
 
+        if self.needs_root() {
+            self.root.get_or_try_init(|| self.blocking(Self::create_root)).await?;
+        }
         if may_write && (self.has_tmp() || self.has_copies()) {
             files.quota = self.untouched.lock().pop();
             if files.quota.is_none() {
-                let agent = Arc::clone(self);
-                let created = tokio::task::spawn_blocking(move || agent.create_scratch()).await;
-                files.quota = Some(Arc::new(Mutex::new(created.map_err(io::Error::from)??)));
+                files.quota =
+                    Some(Arc::new(Mutex::new(self.blocking(Self::create_scratch).await?)));
             }
         }
         Ok(files)
+    }
+
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        create: fn(&Self) -> Result<T, FileError>,
+    ) -> Result<T, FileError> {
+        let agent = Arc::clone(self);
+        tokio::task::spawn_blocking(move || create(&agent)).await.map_err(io::Error::from)?
+    }
+
+    fn create_root(&self) -> Result<Directory, FileError> {
+        let root = self.store.create_directory()?;
+        let paths = self.mounts.iter().map(|mount| mount.path.as_str());
+        for path in paths.chain(self.has_tmp().then_some(TMP_PATH)) {
+            assert!(!path.split('/').any(|name| name == ".."), "a mount's path has been checked");
+            fs::create_dir_all(root.path().join(path.trim_start_matches('/')))?;
+        }
+        Ok(root)
     }
 
     fn create_scratch(&self) -> Result<Quota, FileError> {
@@ -139,7 +172,7 @@ pub(crate) struct InstanceFiles {
 }
 
 impl InstanceFiles {
-    /// Adds the mounts and then `/tmp`. Go takes the first directory as its working directory.
+    /// Adds the mounts, `/tmp` and `/`. Go takes the first directory as its working directory.
     pub(crate) fn preopen(&self, context: &mut WasiCtxBuilder) -> wasmtime::Result<()> {
         let scratch: Option<PathBuf> = self.quota.as_ref().map(|it| it.lock().dir().path().into());
 
@@ -155,6 +188,9 @@ impl InstanceFiles {
         if let Some(dir) = scratch.filter(|_dir| self.agent.has_tmp()) {
             context.preopened_dir(dir.join(TMP_DIR), TMP_PATH, FsPerms::ReadWrite)?;
         }
+        if let Some(root) = self.agent.root.get() {
+            context.preopened_dir(root.path(), "/", FsPerms::ReadOnly)?;
+        }
         Ok(())
     }
 
@@ -169,7 +205,7 @@ impl InstanceFiles {
             return Err(FileError::TooManyOpen(OPEN_MAX));
         }
 
-        let held = self.open.len().max(self.agent.mounts.len() + 1);
+        let held = self.open.len().max(self.agent.preopen_count());
         if self.descriptors.resize(held + 1) { Ok(()) } else { Err(FileError::NoDescriptors) }
     }
 
@@ -178,7 +214,7 @@ impl InstanceFiles {
     pub(crate) fn settle(&mut self) -> bool {
         self.open.retain(|file| file.strong_count() > 0);
         self.open.len() <= OPEN_MAX / 4
-            && self.descriptors.resize(self.open.len().max(self.agent.mounts.len() + 1))
+            && self.descriptors.resize(self.open.len().max(self.agent.preopen_count()))
             && self.quota.as_ref().is_none_or(|quota| quota.lock().settle())
     }
 

@@ -48,6 +48,7 @@ async fn mount_is_read_only_and_cannot_be_left() {
     for probe in SHAPES {
         let mut guest = fixture.guest(probe, 1);
         assert_eq!(guest.answer("file list /data").await, "sub");
+        assert_eq!(guest.answer("file list /").await, "data,tmp");
 
         // Only a program's error includes the console's reasons.
         let cause = |reason| if probe == Probe::Agent { "PermissionDenied" } else { reason };
@@ -90,7 +91,7 @@ async fn tmp_needs_its_grant_and_a_size() {
     let others = Grant::ALL.into_iter().filter(|grant| *grant != Grant::Files).collect();
     for (grants, tmp_mib) in [(others, 1), (Grants::ALL, 0)] {
         let mut guest = Guest::start(Probe::Module, grants).with(fixture.settings(false, tmp_mib));
-        guest.fails("file append /tmp/a", "NotFound").await;
+        guest.fails("file append /tmp/a", "read-only").await;
         assert_eq!(guest.answer("open /data/sub/a").await, "one");
     }
 }
