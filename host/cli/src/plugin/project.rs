@@ -10,7 +10,9 @@ use quorate_node::toml_file;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::templates::{self, NAME};
+use super::tools::node_major_version;
 use crate::exit::{Exit, fatal};
+use crate::output::warn;
 
 const FILE: &str = "plugin.toml";
 
@@ -116,6 +118,10 @@ impl Project {
         let sources = templates::files(self.lang, self.world);
         files.extend(sources.iter().map(|(path, text)| (*path, text.replace(NAME, &self.name))));
         files.extend(templates::wit(self.world).iter().map(|(path, text)| (*path, (*text).into())));
+        if (self.lang, self.world) == (Lang::Js, World::Agent) {
+            adapt_to_old_node(&mut files);
+        }
+
         let write = |(path, text): (&str, String)| {
             let path = dir.join(path);
             let parent = path.parent().unwrap_or(dir);
@@ -125,6 +131,21 @@ impl Project {
             Ok(path)
         };
         files.into_iter().map(write).collect()
+    }
+}
+
+/// Selects the other JavaScript engine if the installed Node.js cannot build with the template's.
+fn adapt_to_old_node(files: &mut [(&str, String)]) {
+    if node_major_version().is_none_or(|major| major >= 20) {
+        return;
+    }
+
+    warn(
+        "this project uses QuickJS, which has no streams: for model clients, install Node.js 20 \
+         and set `engine` to `starlingmonkey` in package.json",
+    );
+    if let Some((_, manifest)) = files.iter_mut().find(|(path, _)| *path == "package.json") {
+        *manifest = manifest.replace(r#""engine": "starlingmonkey""#, r#""engine": "quickjs""#);
     }
 }
 

@@ -116,6 +116,13 @@ pub(super) fn program(name: impl AsRef<OsStr>) -> Command {
     Command::new(name)
 }
 
+/// The first number of the installed Node.js's version, if it runs.
+pub(super) fn node_major_version() -> Option<u32> {
+    let output = program("node").arg("--version").output().ok()?;
+    let version = String::from_utf8(output.stdout).ok()?;
+    version.strip_prefix('v')?.split('.').next()?.parse().ok()
+}
+
 /// Echoes and runs a command. Its output goes to standard error, because ours may be JSON.
 pub(super) fn run(command: &mut Command) -> anyhow::Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();

@@ -10,7 +10,7 @@ use quorate_client::CallRequest;
 use super::upstream::{API_KEY, Upstream};
 use super::{
     MESSAGE, TIMEOUT, can_build, done, guest, location, quorate, replace_sources, run_slow,
-    slow_command, succeeds,
+    slow_command, succeeds, tool, program,
 };
 use crate::harness::{TestCluster, assert_mentions, until};
 
@@ -64,6 +64,22 @@ fn project_without_an_engine_keeps_numbers_and_recurses_deeply() {
 
     let output = quorate(&dir, &["plugin", "run", "quickjs.wasm", "--input", "4000"]);
     assert_eq!(output.stdout.trim_ascii(), b"4000 number", "{output:?}");
+}
+
+#[test]
+fn new_agent_gets_an_engine_that_its_node_can_build() {
+    for (version, engine) in [("v18.19.0", "quickjs"), ("v20.0.0", "starlingmonkey")] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let dir = folder.path();
+        // A child writes the script, because a file that this process has had open may be busy.
+        let install = format!("printf '#!/bin/sh\\necho {version}' > node && chmod +x node");
+        succeeds(&mut tool("sh", dir, &["-c", &install]));
+
+        let arguments = ["plugin", "new", "chat", "--lang", "js", "--world", "agent"];
+        succeeds(program(dir, &arguments).env("PATH", dir));
+        let manifest = fs::read_to_string(dir.join("chat/package.json")).expect("a manifest");
+        assert_mentions(&manifest, &[engine]);
+    }
 }
 
 #[test]
