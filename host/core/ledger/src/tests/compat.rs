@@ -141,6 +141,10 @@ fn system_commands() -> Samples<SystemCommand> {
             id: id(), plugin: "crier".into(), digest: DIGEST, origin: None,
             spec: deployment_spec_with_variables(),
         })),
+        "deploy-with-files" => Deploy(Box::new(crate::NewDeployment {
+            id: id(), plugin: "crier".into(), digest: DIGEST, origin: None,
+            spec: deployment_spec_with_files(),
+        })),
         "deny" => Deny(id(), "why".into()),
         "scale" => Scale(id(), replicas),
         "undeploy" => Undeploy(id()),
@@ -152,6 +156,17 @@ fn system_commands() -> Samples<SystemCommand> {
     commands.extend(wrap("deployment", deployments, SystemCommand::Deployment));
     commands.extend(wrap("change-library", library_changes(), SystemCommand::ChangeRegistry));
     commands
+}
+
+fn deployment_spec_with_files() -> quorate_types::deployment::DeploymentSpec {
+    let mut spec = deployment_spec();
+    spec.args = vec!["--format=json".into()];
+    spec.mounts.insert("/data".into(), quorate_types::deployment::Mount::new(DIGEST, true));
+    spec.tmp_bytes = Some(1 << 20);
+    spec.memory_bytes = Some(256 << 20);
+    spec.success_statuses = [1].into();
+    spec.stream_output = true;
+    spec
 }
 
 fn batched_submissions() -> Vec<Submission> {
