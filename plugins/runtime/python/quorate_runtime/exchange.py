@@ -162,9 +162,9 @@ class Exchange:
         try:
             while rest:
                 self._poll_response()
-                if room := self._output.check_write():
-                    self._output.write(bytes(rest[:room]))
-                    rest = rest[room:]
+                if capacity := self._output.check_write():
+                    self._output.write(bytes(rest[:capacity]))
+                    rest = rest[capacity:]
                 else:
                     await self._wait(self._output, timeout)
         except Err as error:

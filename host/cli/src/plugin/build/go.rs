@@ -20,9 +20,9 @@ const OVERLAY: &str = "target/overlay.json";
 /// For each file that the compiler sees, the file that it reads instead.
 type Overlay = BTreeMap<PathBuf, String>;
 
-/// Edits of the standard library, as file, old text and new text. They make room for the functions
-/// in `plugins/runtime/go/_std`. Without them, only `http.DefaultTransport` could be replaced, and
-/// a request would block every goroutine and timer.
+/// Edits of the standard library, as file, old text and new text. They rename the functions that are
+/// replaced in `plugins/runtime/go/_std`. Without them, only `http.DefaultTransport` could be
+/// replaced, and a request would block every goroutine and timer.
 const STD_EDITS: [(&str, &str, &str); 4] = [
     (
         "runtime/lock_wasip1.go",
