@@ -142,12 +142,12 @@ async fn wrong_cluster_id_is_rejected_until_corrected() {
 
 #[test]
 fn unloadable_agent_is_reported_with_reason() {
-    let imports = guests::text(r#"(component (import "wasi:keyvalue/store@0.2.0" (instance)))"#);
+    let imports = guests::text(r#"(component (import "wasi:messaging/types@0.2.0" (instance)))"#);
     for (component, fragments) in [
         (b"not a component".to_vec(), ["not a valid WebAssembly component", "build it again"]),
         (guests::text("(module)"), ["core WebAssembly module", "wasm-tools component new"]),
         (guests::text("(component)"), ["does not export `quorate:agent/working@", "build it"]),
-        (imports, ["wasi:keyvalue/store@0.2.0", "quorate:host"]),
+        (imports, ["wasi:messaging/types@0.2.0", "quorate:host"]),
     ] {
         let dir = tempfile::tempdir().expect("a folder");
         let plugin = write_file(dir.path(), "bad.wasm", &component);
