@@ -8,7 +8,7 @@ use std::io::{self, Seek as _, SeekFrom, Write as _};
 const ROUNDS: u32 = 5_000;
 
 /// Carries out `VERB PATH`.
-pub fn answer(input: &str) -> Result<String, Box<dyn Error>> {
+pub(crate) fn answer(input: &str) -> Result<String, Box<dyn Error>> {
     let (verb, path) = input.split_once(' ').ok_or("no path")?;
     let block = vec![7; 64 << 10];
     let mut held = Vec::new();
