@@ -9,8 +9,8 @@ use quorate_client::CallRequest;
 
 use super::upstream::{API_KEY, Upstream};
 use super::{
-    MESSAGE, TIMEOUT, can_build, done, guest, location, quorate, replace_sources, run_slow,
-    slow_command, succeeds, tool, program,
+    MESSAGE, TIMEOUT, can_build, done, guest, location, program, quorate, replace_sources,
+    run_slow, slow_command, succeeds, tool,
 };
 use crate::harness::{TestCluster, assert_mentions, until};
 
