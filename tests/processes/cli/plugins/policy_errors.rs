@@ -19,7 +19,8 @@ fn assert_reported(lang: &str, files: [&str; 2], functions: [&str; 2], statement
         let start = source.find(function).expect("the function");
         let opening = if lang == "python" { ":\n" } else { "{\n" };
         let body = start + source[start..].find(opening).expect("a body") + opening.len();
-        source.insert_str(body, &format!("        {statement}\n"));
+        let indent: String = source[body..].chars().take_while(|it| *it == ' ').collect();
+        source.insert_str(body, &format!("{indent}{statement}\n"));
         if lang == "c" {
             source.insert_str(0, "#include <assert.h>\n");
         }
