@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import aiohttp
 
-from workload import Request, render
+from traces import Request, render
 
 # These rounds open connections and warm up code, and are not counted.
 _WARM_UP_ROUNDS = 50

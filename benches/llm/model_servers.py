@@ -14,7 +14,7 @@ from typing import Any
 
 from aiohttp import web
 
-from workload import CACHE_BLOCKS, MISS_SECONDS, TOKEN_SECONDS, Cache, split
+from traces import CACHE_BLOCKS, MISS_SECONDS, TOKEN_SECONDS, Cache, split
 
 # Far above the largest prompt of a published trace.
 _BODY_BYTES_MAX = 64 << 20

@@ -23,7 +23,7 @@ import client
 import routers
 from client import Entry, Reply, ReplyError
 from routers import Processes, StartError
-from workload import SERVERS, Request, TraceError, pooled_hits, read_trace
+from traces import SERVERS, Request, TraceError, pooled_hits, read_trace
 
 Row = Mapping[str, str | float | None]
 Start = Callable[[Processes, Sequence[str]], list[Entry]]
