@@ -38,7 +38,8 @@ pub fn rule_warning(rule: &str) -> Option<String> {
 
 /// Whether an allowlist rule matches a URL's host and port. URLs with a user name never match.
 fn rule_matches(rule: &str, authority: &str) -> bool {
-    let (rule, authority) = (rule.to_ascii_lowercase(), authority.to_ascii_lowercase());
+    let rule = rule.to_ascii_lowercase();
+    let authority = authority.to_ascii_lowercase();
     match rule.strip_prefix('*') {
         Some(under) if under.starts_with('.') => {
             let host = authority.strip_suffix(under);

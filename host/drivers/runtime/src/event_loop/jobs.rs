@@ -54,7 +54,8 @@ pub(super) fn create<RT: AsyncRuntime, D: Disk, W: Network>(
         }
         Ok(())
     });
-    let (running, blobs) = (parts.plugins.run(order, listener, position), parts.blobs.clone());
+    let running = parts.plugins.run(order, listener, position);
+    let blobs = parts.blobs.clone();
     Box::pin(async move {
         let run = async move { convert_output(&blobs, running.await?, is_task).await };
         if let Select2::Second(result) = RT::select2(cancelled, run).await {

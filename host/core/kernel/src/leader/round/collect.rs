@@ -19,7 +19,9 @@ const DECLINED_MAX: usize = 4096;
 impl<'a> Round<'a> {
     /// Reads the queues that compete for free slots. Returns false if no own task is ready.
     pub(super) fn collect_queues<'c: 'a>(&mut self, cx: &Ctx<'c>) -> bool {
-        let (view, own, mut is_any_ready) = (cx.view, self.own, false);
+        let view = cx.view;
+        let own = self.own;
+        let mut is_any_ready = false;
         // The tasks of a shard without a leader cannot claim a slot.
         let is_led = |shard: &&Arc<Ledger>| {
             let leader = cx.state.leader(shard.group());
@@ -65,7 +67,8 @@ impl<'a> Round<'a> {
             None => round.found.search(cx, round.placement, kind),
         };
         let any = TaskKind { wanted, queue: None };
-        let (general, mut named_free) = (search(self, any), 0);
+        let general = search(self, any);
+        let mut named_free = 0;
         for name in shard.named_queues(wanted, cx.view.system()) {
             let kind = TaskKind { wanted, queue: Some(name) };
             let mut window = search(self, kind);
@@ -92,8 +95,11 @@ impl<'a> Round<'a> {
             return;
         }
         let mut plain = (self.found.free(&agents) + more).min(ASSIGN_BATCH);
-        let (mut selective, mut declined, mut tasks) = (SELECTIVE_MAX, 0, VecDeque::new());
-        let (none, now) = (Claims::default(), cx.ledger_time(shard.group()));
+        let mut selective = SELECTIVE_MAX;
+        let mut declined = 0;
+        let mut tasks = VecDeque::new();
+        let none = Claims::default();
+        let now = cx.ledger_time(shard.group());
         let claims = self.claims.get(&shard.group()).unwrap_or(&none);
         let ready = cx.view.ready_in(shard, (kind.wanted, kind.queue), claims, now);
         for task in ready.filter(|task| !self.placement.is_in_flight(task.id)) {
