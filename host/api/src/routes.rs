@@ -4,6 +4,7 @@ mod agents;
 mod blobs;
 mod cluster;
 mod direct;
+mod frame_table;
 mod kv;
 mod mcp;
 mod openapi;

@@ -21,6 +21,7 @@ type Request = (String, String);
 type Answer = (u16, Value);
 
 const SKIP_TIME: &str = "POST /v1/tasks:skip-time";
+const SEND_TURN: &str = "POST /v1/sessions/{capability}/{name}/turns";
 
 /// A keyed write with its answer, and a different request for the same route.
 struct Write {
@@ -91,6 +92,7 @@ impl Walk {
             ("tasks", "tasks", &["id", "state", "failures"][..]),
             ("agents", "agents", &["id", "incarnation"]),
             ("deployments", "deployments", &["name", "desired"]),
+            ("sessions", "sessions", &["name", "idle_ms", "open_turns"]),
             ("secrets", "secrets", &["name", "updated"]),
             ("swarms", "swarms", &["name"]),
             ("queues", "queues", &["name", "paused"]),
@@ -124,13 +126,18 @@ impl Walk {
 
     /// Submits a task for the worker, and returns its id and the token of its lease.
     async fn lease_task(&self, worker: &Value) -> (String, String) {
-        let (task, id, incarnation) =
-            (self.submit("work").await, &worker["id"], &worker["incarnation"]);
+        (self.submit("work").await, self.next_token(worker).await)
+    }
+
+    /// Returns the token of the worker's next lease.
+    async fn next_token(&self, worker: &Value) -> String {
+        let id = &worker["id"];
+        let incarnation = &worker["incarnation"];
         let poll = format!(
             r#"POST /v1/agents/{id}/leases {{"incarnation": {incarnation}, "wait_ms": 1000, "holding": []}}"#
         );
         let token = async || self.plain(&poll).await["leases"][0]["lease"]["token"].as_u64();
-        (task, until_async("a lease", token).await.to_string())
+        until_async("a lease", token).await.to_string()
     }
 }
 
@@ -246,6 +253,27 @@ async fn workflows(walk: &mut Walk) {
     let cancel = "POST /v1/tasks:cancel?queue=doomed";
     assert_eq!(walk.write("POST /v1/tasks:cancel", cancel, ["doomed", "b"]).await["count"], 1);
     walk.submit("doomed").await;
+}
+
+async fn sessions(walk: &mut Walk) {
+    let worker = r#"POST /v1/agents {"name": "talk", "capabilities": ["chat"], "slots": 1}"#;
+    let worker = walk.plain(worker).await;
+    let send = r#"POST /v1/sessions/chat/a/turns {"input": "x"}"#;
+    let turn = text(&walk.write(SEND_TURN, send, ["x", "y"]).await["id"]);
+    let token = walk.next_token(&worker).await;
+    let wait = r#""entries": [{"name": "x", "signal": true}, {"name": "never", "signal": true}],
+        "suspend": {"on": ["x", "never"]}"#;
+    walk.plain(&format!(r#"POST /v1/tasks/{turn}/journal {{"token": {token}, {wait}}}"#)).await;
+    let signal = r#"POST /v1/sessions/chat/a/signal {"name": "x"}"#;
+    walk.write("POST /v1/sessions/{capability}/{name}/signal", signal, ["x", "y"]).await;
+
+    let settings = r#"POST /v1/sessions/chat/a/settings {"idle_ms": 7000000}"#;
+    walk.write("POST /v1/sessions/{capability}/{name}/settings", settings, ["7", "8"]).await;
+    walk.plain(&settings.replace('7', "9")).await;
+    walk.plain("POST /v1/sessions/idle/gone/turns {}").await;
+    let remove = "DELETE /v1/sessions/idle/gone?force=true";
+    walk.write("DELETE /v1/sessions/{capability}/{name}", remove, ["gone", "other"]).await;
+    walk.plain("POST /v1/sessions/idle/gone/turns {}").await;
 }
 
 async fn secrets(walk: &mut Walk) {
@@ -555,6 +583,7 @@ async fn walk_every_route(at_worker: bool) {
     deployments_and_swarms(&mut walk).await;
     secrets(&mut walk).await;
     workflows(&mut walk).await;
+    sessions(&mut walk).await;
     queues_and_schedules(&mut walk).await;
     quotas(&mut walk).await;
     gossip_keys(&mut walk).await;
@@ -582,7 +611,7 @@ async fn walk_every_route(at_worker: bool) {
                     |body: &Value| text(&body["token"]).parse::<JoinToken>().expect("valid").secret;
                 assert_eq!((status, secret(&body)), (201, secret(&answer.1)));
             }
-            "POST /v1/tasks" => {
+            "POST /v1/tasks" | SEND_TURN => {
                 let first = answer.1.to_string().replace("false", "true");
                 assert_eq!((status, body.to_string()), (200, first), "the task existed");
             }

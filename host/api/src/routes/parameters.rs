@@ -71,6 +71,16 @@ parameters! {
     AFTER_TIME: Time = "after", "Selects the lines after this time.";
 }
 
+// Sessions and events.
+parameters! {
+    SESSION_CAPABILITY: String = "capability", "Selects the sessions of this capability.";
+    CANCEL_TURNS: bool = "force", "Cancels unfinished turns, which are otherwise a conflict.";
+    STATE_KEY: String = "key", "Selects this key of the state.";
+    LEASE_TOKEN: u64 = "token", "The lease's token.", required();
+    AFTER_OFFSET: u64 = "after", "Starts after this offset; 0 is the oldest event that is kept.";
+    FOLLOW: bool = "follow", "With `false`, the stream ends after the latest event.";
+}
+
 // The cluster, policies and the council.
 parameters! {
     AFTER_EVENT: EventRevision = "after", "Starts after the event with this id.";

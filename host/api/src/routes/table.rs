@@ -7,11 +7,8 @@ use quorate_types::access::Role;
 use quorate_types::http::ApplyPolicy;
 use quorate_types::kv::LockKind::{Election, Lock};
 use quorate_types::service::RolloutAction;
-use quorate_types::stream_protocol::ClientFrame;
 use quorate_types::swarm::Recipients;
 use quorate_types::{Digest, NodeId};
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use super::agents::{
     self, agent_search, attempts, calls, deployments, exchange, registration, secrets, swarms,
@@ -22,7 +19,8 @@ use super::parameters::*;
 use super::plugins::{self, policies};
 use super::stream::{self, stream_fallback};
 use super::tasks::{
-    self, journal, listing, queues, quotas, schedules, select, submit, task_output, task_watch,
+    self, journal, listing, queues, quotas, schedules, select, sessions, submit, task_events,
+    task_output, task_watch,
 };
 use super::{blobs, openapi};
 use crate::server::admission::NewWork;
@@ -98,7 +96,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/tasks/{id}/renew", WORKER, Task, tasks::renew(body),
         "renew a task's lease: {token}").effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/complete", WORKER, Task, tasks::complete(body),
-        "complete a task: {token, result}").names_leader(),
+        "complete a task: {token, result, state, events}").names_leader(),
     route!(Post "/v1/tasks/{id}/fail", WORKER, Task, tasks::fail(body),
         "report a failed attempt: {token, reason, retry}").names_leader(),
     route!(Post "/v1/tasks/{id}/defer", WORKER, Task, attempts::defer_task(body),
@@ -123,7 +121,7 @@ pub(crate) static ROUTES: &[Route] = &[
         .repeatable(&["label", "capability"]),
 
     route!(Post "/v1/tasks/{id}/journal", WORKER, Task, journal::write(body),
-        "record steps, spawn children and suspend: {token, after, entries, handled, suspend}"),
+        "record steps, spawn children and suspend: {token, after, entries, events, handled, suspend}"),
     route!(Post "/v1/tasks:journal", WORKER, Body, journal::write_many(body),
         "write to several journals: {writes}"),
     route!(Get "/v1/tasks/{id}/journal", VIEWER, Task, journal::read(),
@@ -137,6 +135,30 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/tasks:graph", WORKER, Body, submit::graph(body),
         "submit tasks that run after each other: {tasks: [{name, after, task}]}")
         .gate(NewWork::Submission),
+
+    route!(Get "/v1/tasks/{id}/events", VIEWER, Task, task_events::of_task(),
+        "SSE: the events that the task emits, and then its end").params(&[AFTER_OFFSET, FOLLOW]),
+    route!(Post "/v1/tasks/{id}/events", WORKER, Task, task_events::publish(body),
+        "show events to readers before they are stored: {token, events, drops}")
+        .effect(Effect::Liveness),
+    route!(Get "/v1/tasks/{id}/state", VIEWER, Task, sessions::turn_state(),
+        "get the state that a leased turn sees").params(&[LEASE_TOKEN, STATE_KEY, CURSOR]),
+    route!(Post "/v1/sessions/{capability}/{name}/turns", WORKER, Namespace, submit::turn(body),
+        "send a message to a session, with the fields of a task").gate(NewWork::Submission).names_leader(),
+    route!(Get "/v1/sessions", VIEWER, Namespace, sessions::list(), "list sessions")
+        .params(&[SESSION_CAPABILITY, LIMIT, CURSOR, CONSISTENCY]),
+    route!(Get "/v1/sessions/{capability}/{name}", VIEWER, Namespace, sessions::one(),
+        "get a session and its turns").params(&[CONSISTENCY]),
+    route!(Get "/v1/sessions/{capability}/{name}/state", VIEWER, Namespace, sessions::state(),
+        "get a session's state").params(&[STATE_KEY, CURSOR, CONSISTENCY]),
+    route!(Get "/v1/sessions/{capability}/{name}/events", VIEWER, Namespace, task_events::of_session(),
+        "SSE: the events of a session's turns").params(&[AFTER_OFFSET, FOLLOW]),
+    route!(Post "/v1/sessions/{capability}/{name}/signal", WORKER, Namespace, sessions::signal(body),
+        "send a signal to the turn that awaits it: {name, value, turn}"),
+    route!(Post "/v1/sessions/{capability}/{name}/settings", WORKER, Namespace, sessions::configure(body),
+        "change a session's settings: {idle_ms, events_ms}"),
+    route!(Delete "/v1/sessions/{capability}/{name}", OPERATOR, Namespace, sessions::remove(),
+        "delete a session with its state and events").params(&[CANCEL_TURNS]),
 
     route!(Get "/v1/queues", VIEWER, Namespace, queues::list(),
         "list the queues with their depth and oldest age").params(&[LIMIT, CURSOR, CONSISTENCY]),
@@ -441,44 +463,3 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/metrics", VIEWER, Cluster, node::metrics(),
         "Prometheus text format 0.0.4").params(&[node::SCOPE]).lenient(),
 ];
-
-/// A kind of frame on the native stream, with the least role that may send it.
-#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
-pub(crate) struct StreamRequest {
-    pub(crate) frame: &'static str,
-    pub(crate) role: Role,
-}
-
-pub(crate) const STREAM_REQUESTS: [StreamRequest; 11] = [
-    StreamRequest { frame: "read", role: Role::Viewer },
-    StreamRequest { frame: "watch", role: Role::Viewer },
-    StreamRequest { frame: "unwatch", role: Role::Viewer },
-    StreamRequest { frame: "kv", role: Role::Worker },
-    StreamRequest { frame: "keep-alive", role: Role::Worker },
-    StreamRequest { frame: "bind", role: Role::Worker },
-    StreamRequest { frame: "unbind", role: Role::Worker },
-    StreamRequest { frame: "submit", role: Role::Worker },
-    StreamRequest { frame: "call", role: Role::Worker },
-    StreamRequest { frame: "exchange", role: Role::Worker },
-    StreamRequest { frame: "cancel", role: Role::Worker },
-];
-
-impl StreamRequest {
-    pub(crate) const fn of(frame: &ClientFrame) -> Self {
-        let [read, watch, unwatch, kv, keep_alive, bind, unbind, submit, call, exchange, cancel] =
-            STREAM_REQUESTS;
-        match frame {
-            ClientFrame::Read { .. } => read,
-            ClientFrame::Watch { .. } => watch,
-            ClientFrame::Unwatch { .. } => unwatch,
-            ClientFrame::Kv { .. } => kv,
-            ClientFrame::KeepAlive { .. } => keep_alive,
-            ClientFrame::Bind { .. } => bind,
-            ClientFrame::Unbind { .. } => unbind,
-            ClientFrame::Submit { .. } => submit,
-            ClientFrame::Call { .. } => call,
-            ClientFrame::Exchange { .. } => exchange,
-            ClientFrame::Cancel { .. } => cancel,
-        }
-    }
-}

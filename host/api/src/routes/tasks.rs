@@ -1,27 +1,35 @@
 //! `/v1/tasks`: inspect tasks, and report on leased ones.
 
+pub(super) mod effects;
 pub(super) mod journal;
 pub(super) mod listing;
 pub(super) mod queues;
 pub(super) mod quotas;
 pub(super) mod schedules;
 pub(super) mod select;
+pub(super) mod sessions;
 pub(super) mod submit;
+pub(super) mod task_events;
 pub(super) mod task_output;
 pub(super) mod task_watch;
 
 use quorate_types::http::{
-    Complete, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, label_warning,
+    EventInput, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, label_warning,
 };
 use quorate_types::queue::LabelFilter;
 use quorate_types::service::{Consistency, op};
+use quorate_types::session::StateChanges;
 use quorate_types::suggest::closest_match;
-use quorate_types::{Request, TaskState};
+use quorate_types::worker::{AttemptEnd, WorkerRequest};
+use quorate_types::{Payload, Request, TaskState, Token};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
+use self::effects::checked_effects;
 use super::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
 use crate::server::params::parsed;
-use crate::server::{ApiError, ApiResult, Input};
+use crate::server::{ApiError, ApiResult, Input, only};
 
 /// The query parameters `label`.
 pub(crate) fn labels(input: &Input) -> Result<Vec<LabelFilter>, ApiError> {
@@ -63,11 +71,36 @@ pub(crate) async fn renew(input: &Input, Renew { token }: Renew) -> ApiResult<Js
     Ok(Json(Renewed { term_ms }))
 }
 
+/// A task's completion: `POST /v1/tasks/{id}/complete`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Complete {
+    /// The lease's token.
+    token: Token,
+    /// The task's result.
+    #[serde(default)]
+    result: Payload,
+    /// For a turn, the new values of its session's state. `null` deletes its key.
+    #[serde(default)]
+    state: StateChanges,
+    /// The events that no write has stored yet.
+    #[serde(default)]
+    events: Vec<EventInput>,
+}
+
 pub(crate) async fn complete(input: &Input, body: Complete) -> ApiResult<NoContent> {
     let id = input.id()?;
-    let Complete { token, result } = body;
+    let Complete { token, result, state, events } = body;
     check_payload(input, "the result", &result).await?;
-    input.commit(Request::Complete(id, token, result)).await
+    let effects = checked_effects(&input.api, state, events, input.deadline()).await?;
+    if effects.is_none() {
+        return input.commit(Request::Complete(id, token, result)).await;
+    }
+
+    let attempts = vec![AttemptEnd { effects, ..AttemptEnd::new(id, token, Ok(result)) }];
+    let finish = op::report(WorkerRequest::Finish { namespace: None, attempts });
+    only(input.write(finish, input.deadline()).await?)??;
+    Ok(NoContent)
 }
 
 pub(crate) async fn fail(input: &Input, body: Fail) -> ApiResult<NoContent> {

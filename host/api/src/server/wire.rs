@@ -4,6 +4,8 @@
 //! in a few smaller records. A field that is added to one of those is sent only in
 //! [`Shape::Current`], which a client selects with a header. Other records can grow in any shape.
 
+use std::collections::BTreeMap;
+
 use quorate_types::attestation::Attestation;
 use quorate_types::http::{API_VERSION, HEADER_API_VERSION, HandedCall, Receipt};
 use quorate_types::schedule::{Overlap, ScheduleInfo, ScheduleInfoPage};
@@ -54,12 +56,16 @@ pub(crate) struct SpecBody {
     /// The task's fairness key. Needs the header `quorate-api-version: 2`.
     #[serde(skip_serializing_if = "Option::is_none")]
     fairness_key: Option<String>,
+    /// For a turn, the name of its session. Needs the header `quorate-api-version: 2`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<String>,
 }
 
 impl SpecBody {
     fn new(task: TaskDefinition, shape: Shape) -> Self {
         let fairness_key = shape.added(task.fairness_key.clone());
-        Self { released: task.into(), fairness_key }
+        let session = shape.added(task.session.as_ref().map(|session| session.name.clone()));
+        Self { released: task.into(), fairness_key, session }
     }
 }
 
@@ -133,10 +139,18 @@ struct LeaseBody {
     lease: LeaseView,
     /// The task.
     spec: SpecBody,
+    /// For a turn, the whole state of its session, unless the worker must read it. Needs the header
+    /// `quorate-api-version: 2`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<BTreeMap<String, Payload>>,
 }
 
 fn lease_bodies(leases: Vec<LeasedTask>, shape: Shape) -> Vec<LeaseBody> {
-    let body = |LeasedTask { lease, spec }| LeaseBody { lease, spec: SpecBody::new(spec, shape) };
+    let body = |LeasedTask { lease, spec, state }| LeaseBody {
+        lease,
+        spec: SpecBody::new(spec, shape),
+        state: shape.added(state),
+    };
     leases.into_iter().map(body).collect()
 }
 

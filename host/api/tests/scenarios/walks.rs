@@ -35,6 +35,11 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/tasks:journal", "", r#"{"writes": [{"task": "TASK", "token": 1}]}"#),
     ("PUT /v1/tasks/{id}/signals/{name}", "", r#"{"value": "r"}"#),
     ("POST /v1/tasks:graph", "", r#"{"tasks": [{"name": "a", "task": {"capabilities": ["a"]}}]}"#),
+    ("POST /v1/tasks/{id}/events", "", r#"{"token": 1, "events": [{"seq": 1, "data": "r"}]}"#),
+    ("GET /v1/tasks/{id}/state", "token=1", ""),
+    ("POST /v1/sessions/{capability}/{name}/turns", "", r#"{"input": "r"}"#),
+    ("POST /v1/sessions/{capability}/{name}/signal", "", r#"{"name": "s", "value": "r"}"#),
+    ("POST /v1/sessions/{capability}/{name}/settings", "", r#"{"idle_ms": 5}"#),
     ("PUT /v1/quotas/{name}", "", r#"{"queue": "a", "rate": "20/s"}"#),
     ("POST /v1/schedules", "", r#"{"name": "s", "cron": "@daily", "task": {"queue": "a"}}"#),
     ("POST /v1/agents", "", r#"{"name": "w", "capabilities": ["a"], "slots": 1}"#),
@@ -123,6 +128,7 @@ impl Route {
             ("queues/{name}", "queues/q"),
             ("quotas/{name}", "quotas/q"),
             ("schedules/{name}", "schedules/s"),
+            ("{capability}/{name}", "chat/s"),
             ("{id}", id),
             ("{key}", "app/k"),
             ("{name}", "app/k"),
@@ -224,7 +230,8 @@ async fn every_route_honours_or_rejects_a_namespace() {
                 assert!(!asked.contains("Write"), "{asked}");
             }
             "namespace" => {
-                assert!(asked.contains("\"other\""), "{name}: {asked}");
+                let forms = ["\"other\"", "SessionId(\"other\\0"];
+                assert!(forms.iter().any(|form| asked.contains(form)), "{name}: {asked}");
                 assert!(!asked.contains("namespace: \"default\""), "{name}: {asked}");
             }
             _id => {

@@ -20,7 +20,8 @@ use quorate_types::plugin::Trust;
 use quorate_types::restriction::{Restriction, Restrictions};
 use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{
-    AgentId, GroupId, Incarnation, Index, Lane, NodeId, Reply, Request, RequestError, Term, Time,
+    AgentId, GroupId, Incarnation, Index, Lane, NodeId, Reply, Request, RequestError, TaskId, Term,
+    Time, Token,
 };
 
 use crate::clock::{ClusterClock, LedgerClock};
@@ -324,6 +325,10 @@ pub(crate) fn needs_upgrade(feature: &str) -> RequestError {
     RequestError::Conflict(format!(
         "{cause}; upgrade all nodes, then run: quorate cluster feature-level raise"
     ))
+}
+
+pub(crate) fn lease_ended(task: TaskId, token: Token) -> RequestError {
+    RequestError::Conflict(format!("lease {token} of task {task} has ended; poll for a new lease"))
 }
 
 pub(crate) fn registration_ended(agent: AgentId, incarnation: Incarnation) -> RequestError {

@@ -14,8 +14,10 @@ mod archiver;
 mod assign;
 mod attempts;
 mod candidates;
+mod courier;
 mod credits;
 mod duties;
+mod events;
 mod handover;
 mod kv_leases;
 mod output;
@@ -40,8 +42,10 @@ use quorate_types::{
 
 use self::archiver::Archiver;
 use self::attempts::Plans;
+use self::courier::Courier;
 use self::credits::Offers;
 use self::duties::Proposal;
+use self::events::Streams;
 use self::handover::{Inbox, Renewals, TRANSFER_MAX, shorten};
 use self::kv_leases::KvLeases;
 use self::output::LiveOutput;
@@ -49,7 +53,7 @@ use self::placement::Placement;
 use self::schedules::Scheduler;
 use self::turns::Turns;
 use crate::cluster::Cluster;
-use crate::context::Ctx;
+use crate::context::{Ctx, lease_ended};
 use crate::frame::{ControlFrame, LeaseTimes, Timer};
 use crate::io::{KernelConfig, Ticket};
 use crate::message::{PendingId, PlacementLoad, ToLeader};
@@ -79,6 +83,7 @@ struct LedGroup {
     setting_limits: bool,
     scheduler: Scheduler,
     archiver: Archiver,
+    courier: Courier,
     /// The earliest time at which the removal of absent agents is proposed again.
     remove_agents_at: Time,
     /// Nodes proposed as down, and when to propose that again.
@@ -96,6 +101,7 @@ impl LedGroup {
             self.declaring_down.values().min().copied(),
             self.kv_leases.poll_timeout(),
             self.scheduler.poll_timeout(),
+            self.courier.poll_timeout(),
         ];
         self.paused_until.or(timers.into_iter().chain(others).flatten().min())
     }
@@ -189,6 +195,7 @@ pub(crate) struct Leader {
     offers: Offers,
     handovers: Inbox,
     output: LiveOutput,
+    streams: Streams,
     /// Leases granted under this node's leadership since the node started.
     leases_granted: u64,
 }
@@ -202,13 +209,18 @@ impl Leader {
             offers: Offers::default(),
             handovers: Inbox::default(),
             output: LiveOutput::default(),
+            streams: Streams::default(),
             leases_granted: 0,
         }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         let groups = self.groups.values().filter_map(LedGroup::poll_timeout);
-        let others = [self.turns.poll_timeout(), self.placement.pools.poll_timeout()];
+        let others = [
+            self.turns.poll_timeout(),
+            self.placement.pools.poll_timeout(),
+            self.streams.poll_timeout(),
+        ];
         groups.chain(others.into_iter().flatten()).chain(self.output.poll_timeout()).min()
     }
 
@@ -236,6 +248,13 @@ impl Leader {
             },
             ToLeader::EndAttempt(report) => self.end_attempt(cx, report),
             ToLeader::Output(id, task, request) => self.output.serve(cx, id, task, request),
+            ToLeader::Publish(id, publication) => self.streams.publish(cx, id, *publication),
+            ToLeader::ReadEvents(id, group, query) => self.streams.read(cx, id, group, *query),
+            ToLeader::Delivered(shipment, is_committed) => {
+                if let Some(led) = self.groups.get_mut(&shipment.from) {
+                    led.courier.on_result(cx.now.mono, shipment, is_committed);
+                }
+            }
             ToLeader::FinishAttempts(request, namespace, attempts) => {
                 self.finish_attempts(cx, request, namespace, attempts);
             }
@@ -275,6 +294,7 @@ impl Leader {
             }
             self.placement.abandon(cx, group);
             self.output.abandon(cx, group);
+            self.streams.abandon(cx, group);
         }
         self.invalidate_placement();
         if self.groups.is_empty() {
@@ -346,6 +366,7 @@ impl Leader {
             self.turns.on_task_event(*task);
             self.on_task_event(cx, group, *task, *state);
         }
+        self.streams.on_applied(cx, group);
         if let (Some(led), Some(ledger)) = (self.groups.get_mut(&group), cx.view.group(group)) {
             led.kv_leases.sync(cx.now.mono, ledger);
         }
@@ -357,7 +378,8 @@ impl Leader {
             timers.cancel_range((task, Token(0))..=(task, Token(u64::MAX)));
         }
         led.plans.on_task_event(task);
-        self.output.forget(task);
+        self.output.on_task_event(cx, task);
+        self.streams.on_task_event(cx, task);
         if state == TaskState::Leased {
             if let Some(lease) = cx.view.lease(task) {
                 led.start_timers(cx, &lease);
@@ -447,8 +469,4 @@ impl Leader {
     pub(crate) fn pools(&mut self) -> &mut quorate_dispatch::Pools {
         &mut self.placement.pools
     }
-}
-
-fn lease_ended(task: TaskId, token: Token) -> RequestError {
-    RequestError::Conflict(format!("lease {token} of task {task} has ended; poll for a new lease"))
 }

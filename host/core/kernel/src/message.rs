@@ -19,7 +19,7 @@ use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
 use quorate_types::progress::Progress;
 use quorate_types::rollout::Plan;
 use quorate_types::routing::Metrics;
-use quorate_types::service::RolloutAction;
+use quorate_types::service::{EventQuery, Publication, RolloutAction};
 use quorate_types::worker::{AttemptEnd, OutputPart, OutputPosition, WorkerCallId};
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, LoadSample, NodeId,
@@ -88,6 +88,15 @@ pub(crate) enum Purpose {
     WorkerBarrier(NodeId, u64),
     SwarmBarrier,
     SwarmStepDown,
+    Deliver(Shipment),
+}
+
+/// The messages of one shard for another, up to a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Shipment {
+    pub(crate) from: GroupId,
+    pub(crate) to: GroupId,
+    pub(crate) through: u64,
 }
 
 impl Purpose {
@@ -112,6 +121,7 @@ impl Purpose {
             Self::CanaryStats(slot, node) => ToPlugins::StatsReceived(slot, node, result).into(),
             Self::SwarmBarrier => Message::SwarmBarrier(result),
             Self::SwarmStepDown => Message::SwarmSteppedDown(result),
+            Self::Deliver(shipment) => ToLeader::Delivered(shipment, result.is_ok()).into(),
         }
     }
 }
@@ -259,6 +269,10 @@ pub(crate) enum ToLeader {
     RenewKvLease(Option<PendingId>, LeaseId),
     EndAttempt(AttemptReport),
     Output(PendingId, TaskId, OutputRequest),
+    Publish(PendingId, Box<Publication>),
+    ReadEvents(PendingId, GroupId, Box<EventQuery>),
+    /// The receiving shard has committed these messages, or with `false` may not have.
+    Delivered(Shipment, bool),
     /// End these attempts of a shard's tasks, if they are in the namespace.
     FinishAttempts((PendingId, GroupId), Option<String>, Vec<AttemptEnd>),
     /// Propose the command that registers this agent. The entry's outcome answers the request.

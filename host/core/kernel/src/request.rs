@@ -23,6 +23,7 @@ mod read_index;
 mod repeats;
 mod route;
 mod secrets;
+mod sessions;
 mod tasks;
 mod worker;
 mod worker_nodes;

@@ -43,8 +43,7 @@ impl Ledger {
     pub fn for_group(layout: ShardLayout, group: GroupId, faults: &Faults) -> Self {
         let role = layout.role(group);
         let mut ledger = Self { role, ..Self::with_limits(group, faults, Limits::default()) };
-        let next = layout.shards().find(|next| *next > group);
-        ledger.shard.set_next_shard(next.and_then(|next| u16::try_from(next.0).ok()));
+        ledger.shard.set_layout(layout);
         ledger
     }
 
@@ -262,6 +261,8 @@ impl Ledger {
     /// A namespace's records in this group. Idempotency keys count only while they have a cap.
     pub(crate) fn stored(&self, namespace: &str) -> StoredAmounts {
         let mut stored = self.shard.kv.stored(namespace);
+        let events = self.shard.streams().bytes_in(namespace);
+        stored.key_bytes = stored.key_bytes.map(|bytes| bytes + events);
         stored.schedules = Some(self.shard.schedules().count_in(namespace));
         stored.swarms = Some(self.system.agents().swarms().names(namespace).count() as u64);
         stored

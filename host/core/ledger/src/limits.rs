@@ -13,6 +13,7 @@ use quorate_types::limits::{
 };
 use quorate_types::policy_slot::PolicySlotName;
 use quorate_types::rollout::{Plan, WHOLE_PPM};
+use quorate_types::session::{SessionId, SessionSettings};
 use quorate_types::text::clipped;
 use quorate_types::workflow::TIMER_MS_MAX;
 use quorate_types::{AgentSpec, Payload, RequestError, TaskDefinition};
@@ -56,6 +57,9 @@ pub(crate) const BUSY_RETRY_MS: u64 = 500;
 /// The amount added to each counter by a generation reset. This covers eight days of lost history
 /// at 100,000 entries a second. A 48-bit id allows 4,096 resets.
 pub const GENERATION_GAP: u64 = 1 << 36;
+
+/// With a shorter retention, events could expire before a reader that follows them has them.
+const EVENTS_MS_MIN: u64 = 1000;
 
 const NAME_BYTES_MAX: usize = 128;
 const TEXT_BYTES_MAX: usize = 256;
@@ -127,11 +131,36 @@ pub(crate) fn check_plain_name(what: &str, name: &str) -> Result<(), RequestErro
     ))
 }
 
-/// Validates a task specification.
+/// Validates the specification of a task that is no turn.
 ///
 /// # Errors
 /// `Invalid` or `TooLarge`, naming the field.
 pub fn check_task(spec: &TaskDefinition) -> Result<(), RequestError> {
+    spec.refuse_session("a child, or a task of a graph or a schedule,")?;
+    check_task_fields(spec)
+}
+
+pub(crate) fn check_task_or_turn(spec: &TaskDefinition) -> Result<(), RequestError> {
+    check_task_fields(spec)?;
+    let Some((id, target)) = SessionId::of(spec).zip(spec.session.as_ref()) else { return Ok(()) };
+
+    if spec.liars_max > 0 {
+        // One node's changes to the state would decide the results of all the others.
+        return invalid("a turn of a session cannot compare results".to_owned());
+    }
+    id.check()?;
+    check_settings(target.settings)
+}
+
+pub(crate) fn check_settings(settings: SessionSettings) -> Result<(), RequestError> {
+    if let Some(ms) = settings.events_ms.filter(|ms| *ms < EVENTS_MS_MIN) {
+        return invalid(format!("events_ms is {ms}; it must be at least {EVENTS_MS_MIN}"));
+    }
+    check_timer("idle_ms", settings.idle_ms.unwrap_or(0))?;
+    check_timer("events_ms", settings.events_ms.unwrap_or(0))
+}
+
+fn check_task_fields(spec: &TaskDefinition) -> Result<(), RequestError> {
     name("namespace", &spec.namespace)?;
     name("queue", &spec.queue)?;
     text("content_type", &spec.content_type)?;

@@ -5,11 +5,14 @@ mod archive;
 mod blobs;
 mod cluster;
 mod deployments;
+mod events;
 mod kv;
+mod live_events;
 mod placement;
 mod referrers;
 mod routing;
 mod secrets;
+mod sessions;
 mod swarms;
 mod timing;
 mod work;
@@ -27,6 +30,7 @@ use quorate_types::{
     AgentId, Incarnation, NodeId, PolicyEpoch, TaskId, TaskState, Time, Timeouts, Token, TraceId,
 };
 
+pub use self::live_events::LiveEvents;
 pub use self::placement::PlacementInputs;
 pub use self::routing::TaskRouting;
 pub use self::timing::AttemptTiming;
@@ -106,7 +110,7 @@ impl Ledger {
     pub fn grant(&self, task: TaskId) -> Option<LeasedTask> {
         let task = self.shard.task(task)?;
         let lease = task.lease_view()?;
-        Some(LeasedTask { lease, spec: task.spec.expand() })
+        Some(LeasedTask { lease, spec: task.spec.expand(), state: self.small_state(task.id) })
     }
 
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.

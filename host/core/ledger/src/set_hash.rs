@@ -19,6 +19,7 @@ use quorate_types::attestation::{Attestation, Attester};
 use quorate_types::kv::{LeaseId, Value};
 use quorate_types::plugin::Version;
 use quorate_types::recovery::{Loss, Recovery};
+use quorate_types::session::SessionId;
 use quorate_types::view::Decision;
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadSample, NodeId,
@@ -242,6 +243,12 @@ impl<A: Canonical, B: Canonical, C: Canonical> Canonical for (A, B, C) {
     }
 }
 
+impl Canonical for SessionId {
+    fn write(&self, out: &mut HashWriter) {
+        self.as_str().write(out);
+    }
+}
+
 impl Canonical for CapabilitySet {
     fn write(&self, out: &mut HashWriter) {
         length(self.names().len()).write(out);
@@ -329,6 +336,7 @@ impl Canonical for TaskDefinition {
             retention_ms,
             deterministic,
             liars_max,
+            session,
         } = self;
         namespace.write(out);
         queue.write(out);
@@ -345,6 +353,10 @@ impl Canonical for TaskDefinition {
         // Plain tasks omit both fields, so the digest matches that of older feature levels.
         if self.is_compared() {
             (*deterministic, *liars_max).write(out);
+        }
+        if let Some(session) = session {
+            session.name.write(out);
+            (session.settings.idle_ms, session.settings.events_ms).write(out);
         }
     }
 }

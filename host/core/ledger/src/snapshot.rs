@@ -72,6 +72,12 @@ struct Header {
     quota_records: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     packs: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    session_records: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    stream_records: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    outbox_records: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -191,6 +197,9 @@ impl Ledger {
             workflow_records: count(self.shard.journals().record_count()),
             quota_records: count(self.shard.fairness().quotas().record_count()),
             packs: count(self.shard.archive().packs().len()),
+            session_records: count(self.shard.sessions().record_count()),
+            stream_records: count(self.shard.streams().record_count()),
+            outbox_records: count(self.shard.outbox().records().count()),
         };
         bytes.extend_from_slice(&KIND.to_be_bytes());
         bytes.extend_from_slice(&VERSION.to_be_bytes());
@@ -212,6 +221,9 @@ impl Ledger {
         self.shard.epochs().decided().values().for_each(|decided| cbor::append(bytes, decided));
         self.shard.kv.records().for_each(|record| cbor::append(bytes, &record));
         self.shard.journals().records().for_each(|record| cbor::append(bytes, &record));
+        self.shard.sessions().records().for_each(|record| cbor::append(bytes, &record));
+        self.shard.streams().records().for_each(|record| cbor::append(bytes, &record));
+        self.shard.outbox().records().for_each(|record| cbor::append(bytes, &record));
     }
 
     /// Restores a snapshot into `empty`, a new ledger of the same group.
@@ -297,6 +309,15 @@ impl Ledger {
         }
         for _record in 0..head.workflow_records {
             ledger.shard.restore_workflow_record(read(rest)?);
+        }
+        for _record in 0..head.session_records {
+            ledger.shard.restore_session_record(read(rest)?);
+        }
+        for _record in 0..head.stream_records {
+            ledger.shard.restore_stream_record(read(rest)?);
+        }
+        for _record in 0..head.outbox_records {
+            ledger.shard.restore_outbox_record(read(rest)?);
         }
         for _pack in 0..head.packs {
             ledger.shard.restore_pack(read(rest)?);

@@ -161,7 +161,7 @@ impl AgentState {
         let timer_ms = match content {
             EntryContent::Sleep { sleep_ms } => Some(sleep_ms),
             EntryContent::Signal { timeout_ms } => timeout_ms,
-            EntryContent::Step { .. } | EntryContent::Child { .. } => None,
+            EntryContent::Step { .. } | EntryContent::Child { .. } | EntryContent::Send(_) => None,
         };
         if self.start_wait(name, content).await?
             && let Some(ms) = timer_ms
@@ -206,6 +206,7 @@ impl AgentState {
             after: run.seq(),
             entries: vec![entry],
             handled: Vec::new(),
+            events: Vec::new(),
             suspend: None,
         };
 

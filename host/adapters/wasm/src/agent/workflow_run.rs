@@ -338,6 +338,7 @@ impl Run {
             entries: self.unwritten.clone(),
             handled: self.handled.iter().take(WRITE_ENTRIES_MAX).cloned().collect(),
             suspend: wait.filter(|_wait| self.handled.len() <= WRITE_ENTRIES_MAX).cloned(),
+            events: Vec::new(),
         }
     }
 

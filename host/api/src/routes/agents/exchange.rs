@@ -5,13 +5,14 @@
 //! results and the cluster has one shard, it polls at once, and one commit ends the old leases and
 //! grants the new ones. With several shards, a slow one would hold up leases that are running out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::{join, join_all, join3};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::error::check_size;
 use quorate_types::http::{
-    CallAnswer, CallReport, DEADLINE_MS_MAX, Exchange, Exchanged, Receipt, TaskReport,
+    CallAnswer, CallReport, DEADLINE_MS_MAX, Exchange, Exchanged, Receipt, ResultEffects,
+    TaskReport,
 };
 use quorate_types::limits::{CALL_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::problem::Problem;
@@ -20,9 +21,12 @@ use quorate_types::text::clipped;
 use quorate_types::worker::{
     AttemptEnd, EXCHANGE_ITEMS_MAX, PolledWork, WorkPoll, WorkerCallId, WorkerRequest,
 };
-use quorate_types::{AgentId, Payload, Reply, Request, RequestError, ShardLayout};
+use quorate_types::{
+    AgentId, Payload, Reply, Request, RequestError, ShardLayout, TaskId, Token, cbor,
+};
 
 use crate::routes::blobs::check_payload_within;
+use crate::routes::tasks::effects::checked_effects;
 use crate::server::access::Access;
 use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::Resource;
@@ -82,13 +86,14 @@ pub(crate) async fn run(
     deadline_ms: u64,
 ) -> Result<Outcome, RequestError> {
     check_limits(&exchange)?;
-    let Exchange { max_leases, max_calls, .. } = exchange;
+    let Exchange { max_leases, max_calls, effects, .. } = exchange;
     let Exchange { incarnation, results, replies, max, wait_ms, holding, running, .. } = exchange;
     let namespace = namespace_limit(api, access, agent, deadline_ms).await?;
     let reported: Vec<_> = results.iter().map(|report| (report.task, report.token)).collect();
     let is_empty = max == 0 && results.is_empty() && replies.is_empty();
     let is_heartbeat = is_empty || holding.as_ref().is_some_and(|tokens| !tokens.is_empty());
-    let results = check_results(api, results, deadline_ms).await;
+    let effects = effects_by_lease(effects, &results)?;
+    let results = check_results(api, results, effects, deadline_ms).await;
     let overlaps =
         replies.is_empty() && results.is_one_request() && api.node.layout() == ShardLayout::ONE;
     let finish = |attempts| WorkerRequest::Finish { namespace: namespace.clone(), attempts };
@@ -244,9 +249,31 @@ fn content_bytes(result: &AttemptResult) -> usize {
     }
 }
 
+type EffectsByLease = BTreeMap<(TaskId, Token), ResultEffects>;
+
+/// Fails unless each item has a result of its own, because that result would commit without it.
+fn effects_by_lease(
+    effects: Vec<ResultEffects>,
+    reports: &[TaskReport],
+) -> Result<EffectsByLease, RequestError> {
+    let count = effects.len();
+    let by_lease: EffectsByLease =
+        effects.into_iter().map(|it| ((it.task, it.token), it)).collect();
+
+    let results = reports.iter().filter(|report| report.error.is_none());
+    let leases = results.map(|report| (report.task, report.token));
+    let matched: Vec<_> = leases.filter(|lease| by_lease.contains_key(lease)).collect();
+    if matched.len() == count && BTreeSet::from_iter(matched).len() == count {
+        return Ok(by_lease);
+    }
+    let reason = "each item of `effects` needs exactly one result with its `task` and `token`";
+    Err(RequestError::Invalid(reason.to_owned()))
+}
+
 async fn check_results(
     api: &Api,
     reports: Vec<TaskReport>,
+    mut effects: EffectsByLease,
     deadline_ms: u64,
 ) -> Batches<AttemptEnd> {
     let mut batches = Batches::default();
@@ -259,16 +286,21 @@ async fn check_results(
                 let checked = check_payload_within(api, deadline_ms, "the result", payload).await;
                 checked.map_err(|error| error.problem().clone())?;
             }
-            Ok::<_, Problem>((group, result))
+
+            let mut end = AttemptEnd::new(task, token, result);
+            if end.result.is_ok()
+                && let Some(ResultEffects { state, events, .. }) = effects.remove(&(task, token))
+            {
+                let checked = checked_effects(api, state, events, deadline_ms).await;
+                end.effects = checked.map_err(|error| error.problem().clone())?;
+            }
+            Ok::<_, Problem>((group, end))
         };
         match checked.await {
-            Ok((group, result)) => {
-                let bytes = content_bytes(&result);
-                batches.push(
-                    group.0.into(),
-                    bytes,
-                    AttemptEnd { task, token, result, signature: None },
-                );
+            Ok((group, end)) => {
+                let bytes =
+                    content_bytes(&end.result) + end.effects.as_ref().map_or(0, cbor::length);
+                batches.push(group.0.into(), bytes, end);
             }
             Err(problem) => batches.refuse(problem),
         }

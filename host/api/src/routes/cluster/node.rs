@@ -7,8 +7,9 @@ use quorate_types::metrics::Page;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::routes::frame_table::{STREAM_REQUESTS, StreamRequest};
 use crate::routes::openapi::STABILITY;
-use crate::routes::table::{ROUTES, STREAM_REQUESTS, StreamRequest};
+use crate::routes::table::ROUTES;
 use crate::server::access::Access;
 use crate::server::answer::{Json, raw_answer};
 use crate::server::route::{Param, Route};

@@ -5,7 +5,7 @@ use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{ClientFrame, ServerFrame};
 use quorate_types::{Digest, RequestError, cbor};
 
-use crate::routes::table::StreamRequest;
+use crate::routes::frame_table::StreamRequest;
 use crate::server::Api;
 use crate::server::access::Access;
 use crate::server::ownership::Resource;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_types::http::{
-    EntryInput, JournalOutcome, JournalOutcomes, SendSignal, TaskInput, WriteJournal,
+    EntryInput, EventInput, JournalOutcome, JournalOutcomes, SendSignal, TaskInput, WriteJournal,
     WriteJournals, signal_warning,
 };
 use quorate_types::limits::REASON_BYTES_MAX;
@@ -152,15 +152,15 @@ async fn claim_key(input: &Input, writes: &[&JournalWrite]) -> ApiResult<()> {
 }
 
 async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<JournalWrite> {
-    let WriteJournal { task: _, token, after, entries: inputs, handled, suspend } = body;
-    let has_children = inputs.iter().any(|entry| entry.child.is_some());
+    let WriteJournal { task: _, token, after, entries: inputs, handled, suspend, events } = body;
+    let has_children = inputs.iter().any(|entry| entry.child.is_some() || entry.send.is_some());
     let parent = if has_children { spec_of(input, task).await? } else { TaskDefinition::default() };
     let mut entries = Vec::with_capacity(inputs.len());
     for entry in inputs {
         let entry = new_entry(entry, &parent)?;
         let payload = match &entry.content {
             EntryContent::Step { result, .. } => result.as_ref().ok(),
-            EntryContent::Child { submission, .. } => {
+            EntryContent::Child { submission, .. } | EntryContent::Send(submission) => {
                 input.warn_of_capabilities(&submission.spec.capabilities);
                 Some(&submission.spec.input)
             }
@@ -171,11 +171,12 @@ async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<J
         }
         entries.push(entry);
     }
-    Ok(JournalWrite { task, token, after, entries, handled, suspend })
+    let events = EventInput::into_events(events)?;
+    Ok(JournalWrite { task, token, after, entries, handled, suspend, events })
 }
 
 /// The fields that a child inherits never change, so the local copy is right if it has the task.
-async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskDefinition> {
+pub(super) async fn spec_of(input: &Input, task: TaskId) -> ApiResult<TaskDefinition> {
     let read = |consistency| input.api.request_raw(op::task(task, consistency), input.deadline());
     let found = match read(Consistency::Stale).await {
         Err(RequestError::NotFound(_)) => read(Consistency::Linearizable).await,
@@ -194,6 +195,7 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
         cause,
         child,
         detached,
+        send,
         signal,
         timeout_ms,
         sleep_ms,
@@ -211,18 +213,24 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
         return Err(ApiError::invalid(detail, format!("add {needed}, or remove `{field}`")));
     }
     let took_ms = took_ms.unwrap_or(0);
-    let content = match (value, error, child, signal, sleep_ms) {
-        (Some(value), None, None, false, None) => EntryContent::Step { result: Ok(value), took_ms },
-        (None, Some(error), None, false, None) => {
+    let content = match (value, error, child, signal, sleep_ms, send) {
+        (Some(value), None, None, false, None, None) => {
+            EntryContent::Step { result: Ok(value), took_ms }
+        }
+        (None, Some(error), None, false, None, None) => {
             EntryContent::Step { result: Err(clipped(error, REASON_BYTES_MAX)), took_ms }
         }
-        (None, None, Some(task), false, None) => {
+        (None, None, Some(task), false, None, None) => {
             EntryContent::Child { submission: Box::new(child_submission(task, parent)?), detached }
         }
-        (None, None, None, true, None) => EntryContent::Signal { timeout_ms },
-        (None, None, None, false, Some(sleep_ms)) => EntryContent::Sleep { sleep_ms },
+        (None, None, None, true, None, None) => EntryContent::Signal { timeout_ms },
+        (None, None, None, false, Some(sleep_ms), None) => EntryContent::Sleep { sleep_ms },
+        (None, None, None, false, None, Some(turn)) => {
+            EntryContent::Send(Box::new(sent_submission(turn, parent)?))
+        }
         _ => {
-            let next = "give exactly one of `value`, `error`, `child`, `signal` and `sleep_ms`";
+            let next =
+                "give exactly one of `value`, `error`, `child`, `send`, `signal` and `sleep_ms`";
             return Err(ApiError::invalid(format!("the entry `{name}` has no single kind"), next));
         }
     };
@@ -233,4 +241,14 @@ fn child_submission(task: TaskInput, parent: &TaskDefinition) -> Result<Submissi
     let (counts_lost, delay_ms) = (task.sets_attempts_max(), task.delay_ms());
     // A child is identified by its parent and its name, so it needs no nonce.
     Ok(Submission { spec: task.into_child(parent)?, nonce: (0, 0, 0), counts_lost, delay_ms })
+}
+
+/// Another session may have other workers, so its turn takes neither the queue nor the priority of
+/// the sender. It does take the fairness key, which stands for the tenant.
+fn sent_submission(turn: TaskInput, sender: &TaskDefinition) -> Result<Submission, RequestError> {
+    let counts_lost = turn.sets_attempts_max();
+    let delay_ms = turn.delay_ms();
+    let mut spec = turn.into_definition(Some(&sender.namespace))?;
+    spec.fairness_key = spec.fairness_key.or_else(|| sender.fairness_key.clone());
+    Ok(Submission { spec, nonce: (0, 0, 0), counts_lost, delay_ms })
 }

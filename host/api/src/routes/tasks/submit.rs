@@ -74,6 +74,11 @@ pub(crate) async fn submit(input: &Input) -> ApiResult<Either<One, Many>> {
     }
 }
 
+/// Sends a message to the session in the path.
+pub(crate) async fn turn(input: &Input, task: TaskInput) -> ApiResult<One> {
+    submit_one(input, task.into_turn(&input.segment, &input.subresource)?).await
+}
+
 async fn submit_one(input: &Input, task: TaskInput) -> ApiResult<One> {
     input.count_tasks(1);
     let submission = submission(input, task)?;

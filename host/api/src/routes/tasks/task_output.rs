@@ -56,7 +56,7 @@ struct Follower {
     api: Shared,
     id: TaskId,
     states: BoxStream<'static, Item<OneTask>>,
-    is_leased: bool,
+    may_have_output: bool,
     /// The end of the output that was sent, and the bytes that follow it.
     position: OutputPosition,
     unsent: Option<Bytes>,
@@ -73,7 +73,7 @@ pub(crate) async fn follow(input: &Input) -> ApiResult<Events<OutputEvent>> {
         api: Arc::clone(&input.api),
         id: input.id()?,
         states: task_watch::states(input).await?,
-        is_leased: false,
+        may_have_output: false,
         position: OutputPosition { attempt: attempt.unwrap_or(0), offset: offset.unwrap_or(0) },
         unsent: None,
         ended: None,
@@ -106,7 +106,7 @@ impl Follower {
                     let Some((_id, response)) = state.transpose()? else { return Ok(None) };
                     self.on_state(response).await?;
                 }
-                (attempt, part) = read(&self.api, self.id, self.position), if self.is_leased => {
+                (attempt, part) = read(&self.api, self.id, self.position), if self.may_have_output => {
                     self.position = OutputPosition { attempt, offset: part.offset };
                     self.unsent = Some(part.bytes);
                 }
@@ -116,7 +116,9 @@ impl Follower {
 
     async fn on_state(&mut self, response: OneTask) -> Result<(), ApiError> {
         let task = &response.task;
-        self.is_leased = task.state == TaskState::Leased;
+        // A task that waits between its steps is queued, and keeps its output.
+        self.may_have_output =
+            task.attempts > 0 && matches!(task.state, TaskState::Leased | TaskState::Queued);
         if let Some(result) = &task.result {
             let whole = OutputPart { offset: 0, bytes: content(&self.api, result).await? };
             let offset = Some(self.position.offset_in(task.attempts));

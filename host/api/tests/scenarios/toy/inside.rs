@@ -421,7 +421,7 @@ impl FakeState {
                 attempt: task.attempts,
             };
             task.lease = Some(lease.clone());
-            grants.push(LeasedTask { lease, spec: task.spec.clone() });
+            grants.push(LeasedTask { lease, spec: task.spec.clone(), state: None });
         }
         for grant in &grants {
             self.changed(grant.lease.task, None);

@@ -38,6 +38,7 @@ pub(super) enum Proposal {
     Sweep,
     Schedules,
     Archive,
+    Delivered(GroupId),
     Limits,
     RemoveAgents,
     KvExpire(Vec<LeaseId>),
@@ -49,6 +50,7 @@ impl Leader {
         self.offers.tick(now, &cx.state.applied);
         self.handovers.expire(now);
         self.output.tick(cx);
+        self.streams.tick(cx);
         let mut assigning = Vec::new();
         for (&group, led) in &mut self.groups {
             // The node may have been elected again without stepping down in between.
@@ -81,6 +83,14 @@ impl Leader {
             while let Some(command) = led.archiver.poll(cx, group) {
                 led.propose(cx, group, command, Proposal::Archive);
             }
+            for (to, through) in led.courier.poll(cx, group) {
+                led.propose(
+                    cx,
+                    group,
+                    ShardCommand::Delivered(to, through),
+                    Proposal::Delivered(to),
+                );
+            }
             assigning.push(group);
         }
         self.assign(cx, cluster, routing, assigning);
@@ -98,6 +108,7 @@ impl Leader {
             Proposal::Adopt => led.adopting = false,
             Proposal::Schedules => led.scheduler.on_result(cx.now.mono, &result),
             Proposal::Archive => led.archiver.on_result(),
+            Proposal::Delivered(to) if result.is_err() => led.courier.on_removal_failed(to),
             Proposal::Sweep => led.sweeping = false,
             Proposal::Limits => led.setting_limits = false,
             Proposal::NodeDown(node) => {
@@ -108,7 +119,10 @@ impl Leader {
             Proposal::KvExpire(leases) if result.is_ok() => led.kv_leases.on_expired(&leases),
             // A failed KV expiry, or an earlier one, may still commit. So the leases stay closed to
             // keepalives, and the expiry is proposed until it is applied.
-            Proposal::KvExpire(_) | Proposal::Expire | Proposal::RemoveAgents => {}
+            Proposal::KvExpire(_)
+            | Proposal::Expire
+            | Proposal::RemoveAgents
+            | Proposal::Delivered(_) => {}
             Proposal::Assign(batch) => {
                 let tokens = match result {
                     Ok((_index, Outcome::Assigned(tokens))) => tokens,

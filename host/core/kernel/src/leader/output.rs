@@ -1,10 +1,10 @@
 //! The progress and streamed output of the tasks that external workers run.
 //!
-//! Both exist only in the memory of the shard's leader, and only while the lease lasts. Losing them
-//! loses nothing: the next report replaces the progress, and the output is the start of the result,
-//! from which a reader gets whatever it has missed.
+//! Both exist only in the memory of the shard's leader, while the task runs or waits between its
+//! steps. Losing them loses nothing: the next report replaces the progress, and the output is the
+//! start of the result, from which a reader gets whatever it has missed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
@@ -13,13 +13,13 @@ use quorate_types::progress::Progress;
 use quorate_types::worker::{OutputPart, OutputPosition};
 use quorate_types::{GroupId, Reply, RequestError, TaskId, Time, Token};
 
-use super::lease_ended;
-use crate::context::Ctx;
+use crate::context::{Ctx, lease_ended};
 use crate::message::{OutputRequest, PendingId};
 
 /// The output kept for each task: the largest chunk, which fits a frame. Older bytes are dropped.
 const TASK_BYTES_MAX: usize = CALL_BYTES_MAX;
-/// The output kept for all tasks. Beyond it, a task's output goes only to readers that wait for it.
+/// The output kept for all tasks. Beyond it, waiting tasks lose theirs, and then a task's output
+/// goes only to readers that wait for it.
 const TOTAL_BYTES_MAX: usize = 128 << 20;
 /// A read without output ends after this long, so that the reads of departed clients do not pile up.
 const READ_WAIT: Duration = Duration::from_secs(1);
@@ -65,10 +65,17 @@ impl Attempt {
     }
 }
 
+fn attempt_number(cx: &Ctx<'_>, task: TaskId, token: Token) -> Result<u32, RequestError> {
+    let lease = cx.view.lease(task).filter(|lease| lease.token == token);
+    Ok(lease.ok_or_else(|| lease_ended(task, token))?.attempt)
+}
+
 #[derive(Debug, Default)]
 pub(super) struct LiveOutput {
     attempts: BTreeMap<TaskId, Attempt>,
     total_bytes: usize,
+    /// The tasks whose output is from an attempt that has suspended.
+    waiting: BTreeSet<TaskId>,
     readers: BTreeMap<(TaskId, PendingId), OutputPosition>,
     read_deadlines: Deadlines<(TaskId, PendingId)>,
 }
@@ -97,30 +104,14 @@ impl LiveOutput {
                 self.readers.insert((task, id), position);
                 return self.read_deadlines.set((task, id), cx.now.mono + READ_WAIT);
             }
-            OutputRequest::SetProgress(token, progress) => {
-                self.leased(cx, task, token).map(|attempt| attempt.progress = Some(progress))
-            }
+            OutputRequest::SetProgress(token, progress) => attempt_number(cx, task, token)
+                .map(|_number| self.attempts.entry(task).or_default().progress = Some(progress)),
             OutputRequest::Write(token, part) => self.write(cx, task, token, &part),
         };
         match written {
             Ok(()) => cx.reply(id, Reply::Done),
             Err(error) => cx.reject(id, error),
         }
-    }
-
-    fn leased(
-        &mut self,
-        cx: &Ctx<'_>,
-        task: TaskId,
-        token: Token,
-    ) -> Result<&mut Attempt, RequestError> {
-        let lease = cx.view.lease(task).filter(|lease| lease.token == token);
-        let number = lease.ok_or_else(|| lease_ended(task, token))?.attempt;
-        // The view may be ahead of the event that ends the previous lease.
-        if self.attempts.get(&task).is_some_and(|known| known.number != number) {
-            self.forget(task);
-        }
-        Ok(self.attempts.entry(task).or_insert_with(|| Attempt { number, ..Attempt::default() }))
     }
 
     fn write(
@@ -130,8 +121,19 @@ impl LiveOutput {
         token: Token,
         part: &OutputPart,
     ) -> Result<(), RequestError> {
-        let before = self.leased(cx, task, token)?.recent.len();
-        let Some(attempt) = self.attempts.get_mut(&task) else { return Ok(()) };
+        let number = attempt_number(cx, task, token)?;
+        self.waiting.remove(&task);
+        while self.total_bytes + part.bytes.len() > TOTAL_BYTES_MAX
+            && let Some(oldest) = self.waiting.first().copied()
+        {
+            self.forget(oldest);
+        }
+
+        let attempt = self.attempts.entry(task).or_default();
+        let before = attempt.recent.len();
+        if attempt.number != number {
+            *attempt = Attempt { number, progress: attempt.progress.take(), ..Attempt::default() };
+        }
         attempt.append(part);
         let waiting = self.readers.range((task, PendingId::MIN)..=(task, PendingId::MAX));
         let served: Vec<_> =
@@ -150,7 +152,17 @@ impl LiveOutput {
         Ok(())
     }
 
-    pub(super) fn forget(&mut self, task: TaskId) {
+    pub(super) fn on_task_event(&mut self, cx: &Ctx<'_>, task: TaskId) {
+        let Some(attempt) = self.attempts.get(&task) else { return };
+        if !cx.view.shard_of(task).is_some_and(|shard| shard.is_between_steps(task)) {
+            self.forget(task);
+        } else if !attempt.recent.is_empty() {
+            self.waiting.insert(task);
+        }
+    }
+
+    fn forget(&mut self, task: TaskId) {
+        self.waiting.remove(&task);
         self.total_bytes -= self.attempts.remove(&task).map_or(0, |attempt| attempt.recent.len());
     }
 

@@ -12,7 +12,9 @@ use quorate_types::service::{Consistency, OpKind};
 use quorate_types::{GroupId, Reply, Request, RequestError};
 
 use super::plan::{Plan, Planned};
-use super::{access, agents, kv, queues, quotas, secrets, tasks, worker, worker_nodes, workflows};
+use super::{
+    access, agents, kv, queues, quotas, secrets, sessions, tasks, worker, worker_nodes, workflows,
+};
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::{
     ApplySpec, Message, PolicySlot, Target, ToAgents, ToCluster, ToLeader, ToPlugins,
@@ -88,6 +90,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         }
         Request::RemoveTasks(selector) => tasks::remove(cx, selector)?,
         Request::Workflow(request) => workflows::plan(cx, request)?,
+        Request::Session(request) => sessions::plan(cx, request)?,
         Request::Quota(request) => quotas::plan(cx, request)?,
         Request::Queue(request) => queues::plan_queue(cx, request)?,
         Request::Schedule(request) => queues::plan_schedule(cx, request),

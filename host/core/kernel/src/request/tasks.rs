@@ -65,7 +65,9 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
             return requests.finish(cx, id, reply(Reply::Submitted(errors.collect())));
         }
         requests.pending.update(id, |pending| pending.refused_tasks = refused);
-        let command = if cx.supports(FEATURE_LEVEL_GRAPH_KEYS) {
+        // The node that admitted a turn may know of the new level before this one does.
+        let has_turns = || accepted.iter().any(|one| one.spec.session.is_some());
+        let command = if cx.supports(FEATURE_LEVEL_GRAPH_KEYS) || has_turns() {
             ShardCommand::SubmitTasks(TaskBatch::group(accepted))
         } else if cx.supports(FEATURE_LEVEL_TEMPLATES) {
             ShardCommand::SubmitBatches(TaskBatch::group(accepted))
@@ -77,7 +79,7 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
     plan.at(Target::Leader(group))
 }
 
-/// A fairness key chooses its task's shard, so an idempotency key that is reused with another one
+/// A fairness key or a session chooses its task's shard, so an idempotency key that is reused
 /// can reach a shard that does not know it. The leader looks in its replicas of the other shards.
 pub(super) fn check_key(
     cx: &Ctx<'_>,
@@ -87,8 +89,8 @@ pub(super) fn check_key(
     let Some(key) = &spec.idempotency_key else { return Ok(()) };
     let Some(task) = cx.view.key_outside(group, &spec.namespace, key) else { return Ok(()) };
     Err(RequestError::Conflict(format!(
-        "idempotency key `{key}` already belongs to task {task} with another fairness key; use \
-         another key, or resend the original request"
+        "idempotency key `{key}` already belongs to task {task} with another fairness key or \
+         session; use another key, or resend the original request"
     )))
 }
 
@@ -147,13 +149,18 @@ pub(super) fn explain(cx: &Ctx<'_>, task: TaskId) -> Answer {
     Ok(Reply::Explanation(Box::new(explanation)))
 }
 
-/// A hosted agent's node knows the task's progress, and the leader knows an external worker's.
+/// A hosted agent's node knows the task's progress, and the leader knows that of any other task.
 pub(super) fn progress(cx: &Ctx<'_>, task: TaskId) -> Plan {
     let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
     let plan = Plan::run(move |requests, cx, id| requests.read_progress(cx, id, task));
     match (agent, cx.config.layout.group_of_task(task)) {
         (Some(agent), _) if agent.spec.hosted => plan.at(Target::Node(agent.spec.node)),
         (Some(_external), Some(group)) => plan.at(Target::Leader(group)),
+        (None, Some(group))
+            if cx.view.shard_of(task).is_some_and(|it| it.is_between_steps(task)) =>
+        {
+            plan.at(Target::Leader(group))
+        }
         (Some(_), None) | (None, _) => plan,
     }
 }

@@ -9,6 +9,7 @@ use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, WRITE_BYTES_MAX};
 use quorate_types::{GroupId, Reply, RequestError, TaskId, cbor};
 
 use super::plan::{Plan, Planned};
+use super::sessions::check_sends;
 use super::tasks::{check_key, list, missing, selected, shard_of};
 use crate::context::{Ctx, needs_upgrade};
 
@@ -22,11 +23,12 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
             check_size("the write", cbor::length(&write), WRITE_BYTES_MAX)?;
             Plan::propose_with(shard_of(cx, write.task)?, move |cx| {
                 if cx.supports(FEATURE_LEVEL_REPLAY) {
+                    check_sends(cx, &write)?;
                     return Ok(ShardCommand::WriteWithNotes(write).into());
                 }
                 // The node that admitted the write may know of the new level before this one does.
                 if write.level() == FEATURE_LEVEL_REPLAY {
-                    return Err(needs_upgrade("a note in a journal"));
+                    return Err(needs_upgrade("an event, a send or a note in a journal"));
                 }
                 Ok(ShardCommand::WriteJournal(write).into())
             })
@@ -36,6 +38,10 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
         }
         WorkflowRequest::SubmitGraph(tasks) => {
             check_size("the graph", cbor::length(&tasks), WRITE_BYTES_MAX)?;
+            // An older replica could not decode the command, so the ledger's check is too late.
+            tasks
+                .iter()
+                .try_for_each(|it| it.submission.spec.refuse_session("a task of a graph"))?;
             let home = tasks.first().map(|first| layout.group_of_submission(&first.submission));
             // Any shard rejects an empty graph.
             let group = home.or_else(|| layout.shards().next()).unwrap_or(GroupId::SYSTEM);

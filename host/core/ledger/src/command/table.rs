@@ -17,12 +17,14 @@ use quorate_types::plugin::RegistryChange;
 use quorate_types::quota::QuotaChange;
 use quorate_types::recovery::{RecoveryPlan, TaskSelector};
 use quorate_types::rotation::RotationStep;
+use quorate_types::service::Delivery;
+use quorate_types::session::{SessionId, SessionSettings};
 use quorate_types::swarm::SwarmChange;
 use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS};
 use quorate_types::workflow::{GraphTask, JournalWrite, Signal};
 use quorate_types::{
-    AgentId, AgentSpec, Digest, Incarnation, Index, NodeId, Payload, Submission, TaskId, TaskState,
-    Time, Token,
+    AgentId, AgentSpec, Digest, GroupId, Incarnation, Index, NodeId, Payload, Submission, TaskId,
+    TaskState, Time, Token,
 };
 
 use super::entry::{read, read_as, read_batch, read_keyed, write};
@@ -300,7 +302,7 @@ commands! {
             namespace: Option<String>,
             /// The attempts. A retryable failure has the failure policy's plan.
             attempts: Vec<(AttemptEnd, Option<RecoveryPlan>)>,
-        } = 118 in Shared, FEATURE_LEVEL_WORKERS;
+        } = 118 in Shared, finish_level(attempts);
         /// Pauses this shard's part of a queue, or with `false` resumes it.
         PauseQueue(queue: ScopedName, paused: bool) = 119 in Alone, FEATURE_LEVEL_QUEUES;
         /// Changes or advances schedules.
@@ -358,6 +360,14 @@ commands! {
             /// The scoped slots that have an active policy.
             slots: Vec<PolicyAdoption>,
         } = 138 in Alone, FEATURE_LEVEL_ROUTING;
+        /// Changes a session's settings.
+        ConfigureSession(session: SessionId, settings: SessionSettings) = 141 in Shared, FEATURE_LEVEL_SESSIONS;
+        /// Deletes a session. With `force`, its unfinished turns are cancelled first.
+        RemoveSession(session: SessionId, force: bool) = 142 in Alone, FEATURE_LEVEL_SESSIONS;
+        /// Creates the turns from another shard's outbox, skipping those that have arrived before.
+        Deliver(delivery: Delivery) = 143 in Shared, FEATURE_LEVEL_SESSIONS;
+        /// Removes the messages for a shard from the outbox, up to this number.
+        Delivered(to: GroupId, through: u64) = 144 in Shared, FEATURE_LEVEL_SESSIONS;
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),
@@ -386,7 +396,7 @@ impl ShardOperation {
         result: AttemptResult,
         plan: Option<RecoveryPlan>,
     ) -> Self {
-        Self::FinishOne(AttemptEnd { task, token, result, signature: None }, plan)
+        Self::FinishOne(AttemptEnd::new(task, token, result), plan)
     }
 
     const fn signed(
@@ -395,7 +405,10 @@ impl ShardOperation {
         result: AttemptResult,
         signature: [Digest; 2],
     ) -> Self {
-        Self::FinishOne(AttemptEnd { task, token, result, signature: Some(signature) }, None)
+        Self::FinishOne(
+            AttemptEnd { task, token, result, signature: Some(signature), effects: None },
+            None,
+        )
     }
 }
 
@@ -441,13 +454,20 @@ fn schedule_level(command: &ScheduleCommand) -> u32 {
 }
 
 fn submit_level(batch: &[Submission]) -> u32 {
-    if batch.iter().any(|one| one.delay_ms > 0) {
+    if batch.iter().any(|one| one.spec.session.is_some()) {
+        FEATURE_LEVEL_SESSIONS
+    } else if batch.iter().any(|one| one.delay_ms > 0) {
         FEATURE_LEVEL_QUEUES
     } else if batch.iter().any(|one| one.counts_lost) {
         FEATURE_LEVEL_FAILURE_HANDLING
     } else {
         FEATURE_LEVEL_FIRST
     }
+}
+
+fn finish_level(attempts: &[(AttemptEnd, Option<RecoveryPlan>)]) -> u32 {
+    let has_effects = attempts.iter().any(|(end, _plan)| end.effects.is_some());
+    if has_effects { FEATURE_LEVEL_SESSIONS } else { FEATURE_LEVEL_WORKERS }
 }
 
 fn adoption_level(agents: &[AgentAdoption]) -> u32 {

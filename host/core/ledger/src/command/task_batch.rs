@@ -5,9 +5,12 @@
 //! batch of one task is spared the field names of a [`Submission`].
 
 use std::collections::BTreeMap;
+use std::fmt;
 
+use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use quorate_types::session::SessionTarget;
 use quorate_types::{Payload, Retry, Submission, TaskDefinition, Timeouts, TraceId, cbor};
 
 /// The (node, incarnation, sequence number) of a submission.
@@ -90,13 +93,14 @@ impl Serialize for TaskBatch {
             retention_ms,
             deterministic,
             liars_max,
+            session,
         } = template;
         (
             (namespace, queue, capabilities, content_type, priority, template.all_labels()),
             (not_before, deadline, delay_ms, retention_ms),
             (queue_ms, start_ms, heartbeat_ms, run_ms),
             (attempts_max, backoff_ms, backoff_max_ms, jitter_ppm, counts_lost),
-            (deterministic, liars_max),
+            Tail { deterministic: *deterministic, liars_max: *liars_max, session: session.clone() },
             tasks,
         )
             .serialize(serializer)
@@ -110,7 +114,7 @@ impl<'de> Deserialize<'de> for TaskBatch {
             (not_before, deadline, delay_ms, retention_ms),
             (queue_ms, start_ms, heartbeat_ms, run_ms),
             (attempts_max, backoff_ms, backoff_max_ms, jitter_ppm, counts_lost),
-            (deterministic, liars_max),
+            Tail { deterministic, liars_max, session },
             tasks,
         ) = Deserialize::deserialize(deserializer)?;
         let template = TaskDefinition {
@@ -131,8 +135,54 @@ impl<'de> Deserialize<'de> for TaskBatch {
             retention_ms,
             deterministic,
             liars_max,
+            session,
         };
         Ok(Self { template: template.with_all_labels(labels), counts_lost, delay_ms, tasks })
+    }
+}
+
+/// The last fields of a template. Only a turn has the third, which feature level 26 adds.
+struct Tail {
+    deterministic: bool,
+    liars_max: u8,
+    session: Option<Box<SessionTarget>>,
+}
+
+impl Serialize for Tail {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.session {
+            None => (self.deterministic, self.liars_max).serialize(serializer),
+            Some(session) => (self.deterministic, self.liars_max, session).serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Tail {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Fields;
+
+        impl<'de> Visitor<'de> for Fields {
+            type Value = Tail;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("an array of two or three fields")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Tail, A::Error> {
+                let length = fields.size_hint().unwrap_or(0);
+                let invalid = || A::Error::invalid_length(length, &Self);
+                if length > 3 {
+                    return Err(invalid());
+                }
+                Ok(Tail {
+                    deterministic: fields.next_element()?.ok_or_else(invalid)?,
+                    liars_max: fields.next_element()?.ok_or_else(invalid)?,
+                    session: fields.next_element()?,
+                })
+            }
+        }
+
+        deserializer.deserialize_seq(Fields)
     }
 }
 

@@ -6,15 +6,20 @@ use quorate_types::quota::StoredAmounts;
 
 use super::Kv;
 use crate::caps::check_cap;
+use crate::maps::slot;
 
 /// Entries leave 11 minutes after their last use, so the wait is unknown without a scan.
 const KEYS_RETRY_MS: u64 = 5_000;
 
 impl Kv {
     pub(crate) fn stored(&self, namespace: &str) -> StoredAmounts {
-        let (mut stored, space) = (StoredAmounts::default(), self.spaces.get(namespace));
-        stored.keys = Some(space.map_or(0, |it| it.keys.len() as u64));
-        stored.key_bytes = Some(space.map_or(0, |it| it.bytes));
+        let space = self.spaces.get(namespace);
+        let (state_keys, state_bytes) =
+            self.state_usage.get(namespace).copied().unwrap_or_default();
+
+        let mut stored = StoredAmounts::default();
+        stored.keys = Some(state_keys + space.map_or(0, |it| it.keys.len() as u64));
+        stored.key_bytes = Some(state_bytes + space.map_or(0, |it| it.bytes));
         stored.locks = Some(space.map_or(0, |it| it.locks.len() as u64));
         stored.leases = Some(self.lease_counts.get(namespace).copied().unwrap_or(0));
         stored.idempotency_keys = Some(self.sessions_of(KeyOwner::of(namespace)));
@@ -30,6 +35,41 @@ impl Kv {
     ) -> Result<(), RequestError> {
         let Some(cap) = amount(self.caps.of(namespace)) else { return Ok(()) };
         check_cap(namespace, what, Some(cap), amount(self.stored(namespace)).unwrap_or(0) + added)
+    }
+
+    /// Checks that the state of a namespace's sessions may grow by this much.
+    pub(crate) fn check_state_caps(
+        &self,
+        namespace: &str,
+        keys: u64,
+        bytes: u64,
+    ) -> Result<(), RequestError> {
+        if keys > 0 {
+            self.check_cap(namespace, ("keys and sessions", |it| it.keys), keys)?;
+        }
+        if bytes > 0 {
+            self.check_cap(namespace, ("the bytes of keys and state", |it| it.key_bytes), bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Counts the state of sessions against a namespace's caps, or takes it off.
+    pub(crate) fn count_state(&mut self, namespace: &str, keys: u64, bytes: u64, present: bool) {
+        let usage = slot(&mut self.state_usage, namespace);
+        *usage = if present {
+            (usage.0 + keys, usage.1 + bytes)
+        } else {
+            (usage.0 - keys, usage.1 - bytes)
+        };
+        if *usage == (0, 0) {
+            self.state_usage.remove(namespace);
+        }
+    }
+
+    /// The bytes that keys and state leave under a namespace's cap.
+    pub(crate) fn spare_bytes(&self, namespace: &str) -> u64 {
+        let used = || self.stored(namespace).key_bytes.unwrap_or(0);
+        self.caps.of(namespace).key_bytes.map_or(u64::MAX, |cap| cap.saturating_sub(used()))
     }
 
     fn sessions_of(&self, owner: KeyOwner) -> u64 {

@@ -180,6 +180,8 @@ pub(crate) struct Kv {
     /// Derived: the number of leases by namespace, and of sessions by owner.
     lease_counts: OrdMap<Arc<str>, u64>,
     owned_sessions: OrdMap<KeyOwner, u64>,
+    /// Derived from the shard's sessions: their keys and bytes by namespace, which share the caps.
+    state_usage: OrdMap<Arc<str>, (u64, u64)>,
     /// Derived from the shard's quotas.
     pub(crate) caps: Caps,
     /// Derived from all records.

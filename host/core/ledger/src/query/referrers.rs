@@ -8,6 +8,8 @@ use quorate_types::{Digest, Payload};
 
 use crate::kv::blob_refs::digests;
 use crate::ledger::Ledger;
+use crate::shard::outbox::OutboxRecord;
+use crate::shard::sessions::SessionRecord;
 
 /// The first referrer found for each wanted blob.
 struct Referrers<'a> {
@@ -38,6 +40,7 @@ impl Ledger {
             return referrers.found;
         }
 
+        self.find_in_sessions(&mut referrers);
         self.find_in_tasks(&mut referrers);
         self.find_in_plugins(&mut referrers);
         for (namespace, space) in &self.shard.kv.spaces {
@@ -48,6 +51,20 @@ impl Ledger {
             }
         }
         referrers.found
+    }
+
+    fn find_in_sessions(&self, referrers: &mut Referrers<'_>) {
+        for record in self.shard.sessions().records() {
+            if let SessionRecord::Value(id, key, value) = record {
+                referrers.add_payload(Some(&value), format_args!("key `{key}` of session `{id}`"));
+            }
+        }
+        for record in self.shard.outbox().records() {
+            if let OutboxRecord::Message(to, _number, turn) = record {
+                referrers
+                    .add_payload(Some(&turn.spec.input), format_args!("a turn for shard {to}"));
+            }
+        }
     }
 
     fn find_in_tasks(&self, referrers: &mut Referrers<'_>) {

@@ -3,6 +3,7 @@
 use quorate_types::deployment::DeploymentName;
 use quorate_types::policy_slot::{PolicyKind, PolicyScope};
 use quorate_types::routing::{AgentProfile, LABEL_COST, LABEL_ROUTING_KEY};
+use quorate_types::session::SessionId;
 use quorate_types::{Payload, PolicyEpoch, TaskId};
 
 use crate::ledger::Ledger;
@@ -15,6 +16,8 @@ pub struct TaskRouting<'a> {
     pub labels: &'a [(Box<str>, Box<str>)],
     /// The fairness key.
     pub fairness_key: Option<&'a str>,
+    /// The name of the task's session.
+    pub session: Option<&'a str>,
     /// The input.
     pub input: &'a Payload,
     /// The number of the next attempt, from 1.
@@ -26,9 +29,9 @@ impl<'a> TaskRouting<'a> {
         self.labels.iter().find(|(name, _value)| **name == *wanted).map(|(_name, value)| &**value)
     }
 
-    /// The routing key.
+    /// The routing key, which for a turn is by default its session's name.
     pub fn key(&self) -> Option<&'a str> {
-        self.label(LABEL_ROUTING_KEY)
+        self.label(LABEL_ROUTING_KEY).or(self.session)
     }
 
     /// The cost, if its label is a number.
@@ -44,6 +47,7 @@ impl Ledger {
         Some(TaskRouting {
             labels: task.spec.label_list(),
             fairness_key: task.spec.fairness_key(),
+            session: task.spec.session().map(SessionId::name),
             input: &task.spec.input,
             attempt: task.spent().saturating_add(1),
         })

@@ -78,6 +78,15 @@ impl Ledger {
         self.shard.journals().parent(task).map(|parent| parent.task)
     }
 
+    /// Whether an unfinished task's latest ended attempt was a suspension, so that its run goes on.
+    pub fn is_between_steps(&self, task: TaskId) -> bool {
+        let Some(task) = self.shard.task(task).filter(|task| task.finished().is_none()) else {
+            return false;
+        };
+        let ended = task.progress().decisions.iter().rfind(|decision| decision.ended.is_some());
+        ended.is_some_and(|decision| task.was_suspended(decision.token))
+    }
+
     /// Returns whether the attempt under this lease ended by suspending its task.
     pub fn was_suspended(&self, task: TaskId, token: Token) -> bool {
         self.shard.task(task).is_some_and(|task| task.was_suspended(token))

@@ -1,5 +1,5 @@
-//! Hands each shard command to the parts that it concerns, and then lets the journals follow the
-//! tasks that it has ended.
+//! Hands each shard command to the parts that it concerns, and then lets the journals and the
+//! sessions follow the tasks that it has changed.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use quorate_types::{RequestError, Time};
 use super::eviction::Eviction;
 use super::journals::Notes;
 use super::submit::{self, GraphKeys};
-use super::task::Task;
-use super::{Lent, Shard, attempts, select};
+use super::task::{Phase, Task};
+use super::{Lent, Shard, attempts, select, turns};
 use crate::clock::{ApplyAt, CLOCK_STEP_MIN, CivilClock, ClockOffset};
 use crate::command::ShardOperation;
 use crate::outcome::{Events, Outcome, StepResult};
@@ -33,6 +33,7 @@ impl Shard {
 
         let Lent { cx, journals, .. } = &mut self.lend(at, events);
         journals.follow_up(cx, first_event);
+        turns::follow_up(cx, journals, first_event);
         step.unwrap_or_else(Outcome::Rejected)
     }
 
@@ -42,7 +43,7 @@ impl Shard {
         operation: ShardOperation,
         events: &mut Events,
     ) -> StepResult {
-        let Lent { cx, epochs, journals, schedules, caps } = &mut self.lend(at, events);
+        let Lent { cx, epochs, journals, schedules } = &mut self.lend(at, events);
         match operation {
             ShardOperation::Submit(submissions) => Ok(submit::submit(cx, journals, submissions)),
             ShardOperation::SubmitBatches(batches) => {
@@ -93,7 +94,18 @@ impl Shard {
             ShardOperation::WriteWithNotes(write) => journals.write(cx, write, Notes::Accepted),
             ShardOperation::SkipTime(namespace, ms) => journals.skip_time(cx, &namespace, ms),
             ShardOperation::Signal(signal) => journals.signal(cx, signal),
-            ShardOperation::Schedule(command) => schedules.change(cx, journals, caps, command),
+            ShardOperation::Schedule(command) => {
+                let caps = cx.kv.caps.clone();
+                schedules.change(cx, journals, &caps, command)
+            }
+
+            ShardOperation::ConfigureSession(id, settings) => turns::configure(cx, &id, settings),
+            ShardOperation::RemoveSession(id, force) => turns::remove(cx, journals, &id, force),
+            ShardOperation::Deliver(delivery) => turns::deliver(cx, delivery),
+            ShardOperation::Delivered(to, through) => {
+                self.outbox.acknowledge(to, through, &mut self.blobs);
+                Ok(Outcome::Done)
+            }
 
             ShardOperation::Cancel(task) => select::cancel(cx, journals, task),
             ShardOperation::CancelTasks(selector, grace_ms) => {
@@ -181,6 +193,13 @@ impl Shard {
             let was_created = before.display(task.created);
             let created = self.clock.display(task.created);
             task.restart_delay(was_created, created, &mut self.specs);
+            // An unstarted turn may no longer be due, so its session's timer chooses again.
+            let progress = task.progress();
+            let is_unstarted = progress.attempts == 0 && progress.stage == Phase::Queued;
+            if let Some(session) = task.spec.session().filter(|_session| is_unstarted) {
+                self.sessions.update(session, |session| session.current = None);
+                task.progress_mut().stage = Phase::Suspended;
+            }
             self.store().put(task);
         }
     }

@@ -4,16 +4,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_types::session::{SessionId, SessionSettings, TURNS_MAX};
+use quorate_types::task_event::NewEvent;
 use quorate_types::{Faults, RequestError, Submission, TaskDefinition, TaskId, TaskState, Token};
 
 use super::archive::Archive;
 use super::listing::Listing;
+use super::outbox::Outbox;
+use super::sessions::Session;
 use super::spec::{SpecCache, body_digest};
 use super::store::TaskStore;
+use super::streams::Streams;
 use super::task::{Phase, Task, TaskLease};
 use super::tasks::Tasks;
 use crate::clock::{ApplyAt, CivilClock};
 use crate::command::SubmitNonce;
+use crate::kv::Kv;
 use crate::outcome::Events;
 
 pub(super) struct Ctx<'a> {
@@ -21,6 +27,10 @@ pub(super) struct Ctx<'a> {
     pub(super) events: &'a mut Events,
     pub(super) store: TaskStore<'a>,
     pub(super) specs: &'a mut SpecCache,
+    pub(super) streams: &'a mut Streams,
+    pub(super) outbox: &'a mut Outbox,
+    /// Only for the caps, which sessions share with keys.
+    pub(super) kv: &'a mut Kv,
     pub(super) archive: &'a Archive,
     pub(super) clock: &'a CivilClock,
     pub(super) faults: &'a Faults,
@@ -65,6 +75,9 @@ impl Ctx<'_> {
             )));
         }
 
+        if let Some(id) = SessionId::of(spec) {
+            self.store.sessions().check_turn(&id, TURNS_MAX, self.kv)?;
+        }
         self.store.limiter().check_waiting(spec)?;
         self.tasks().check_capacity(journal_bytes)
     }
@@ -96,6 +109,13 @@ impl Ctx<'_> {
         let id = task.id;
         if counts_lost {
             task.recovery_mut().counts_lost = true;
+        }
+        if let Some((session, settings)) = task.spec.session_with_settings() {
+            self.open_session(session, *settings);
+            // An ordered key and a session could each make a turn wait for the other's head.
+            if task.spec.fairness_key().is_some() {
+                task.recovery_mut().inherits_key = true;
+            }
         }
 
         self.events.push(task.event(None, None));
@@ -142,5 +162,32 @@ impl Ctx<'_> {
         if let Some(task) = self.tasks().unfinished(id).cloned() {
             self.end(&task, stage, reason);
         }
+    }
+}
+
+/// Sessions and streams.
+impl Ctx<'_> {
+    /// Creates a session if the shard lacks it, and applies the settings.
+    pub(super) fn open_session(&mut self, id: &SessionId, settings: SessionSettings) {
+        let sessions = self.store.sessions_mut();
+        if sessions.get(id).is_none() {
+            sessions.insert(Arc::new(Session::new(id.clone(), self.at.now)), self.kv);
+        }
+        if let Some(idle_ms) = settings.idle_ms {
+            sessions.update(id, |session| session.idle_ms = idle_ms);
+        }
+        self.streams.configure(id, settings.events_ms);
+    }
+
+    /// Stores the checked events of a leased task, whose journal has reached `journal_seq`.
+    pub(super) fn store_events(&mut self, task: &Task, events: &[NewEvent], journal_seq: u64) {
+        if !events.is_empty() {
+            self.streams.append(self.at.now, task, events, journal_seq, self.faults);
+            self.evict_events(&task.spec.namespace);
+        }
+    }
+
+    pub(super) fn evict_events(&mut self, namespace: &str) {
+        self.streams.evict(self.at.now, namespace, self.kv.spare_bytes(namespace));
     }
 }

@@ -14,6 +14,7 @@ mod read;
 mod records;
 mod retry;
 mod rewind;
+mod send;
 mod settle;
 mod signal;
 mod skip;

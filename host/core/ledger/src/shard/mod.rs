@@ -7,13 +7,16 @@
 //! | `leases` | The newest fencing token, and the leases of each agent |
 //! | `blobs` | The reference counts of blobs |
 //! | `fairness` | Quotas, the debts of their rates, and the tasks of each fairness key |
+//! | `sessions` | The sessions, their state, and the lines of their turns |
+//! | `streams` | The stored events of tasks and sessions |
+//! | `outbox` | The turns that are on their way to other shards |
 //! | `epochs` | The adopted agent incarnations and policy epochs |
 //! | `archive` | The references to packs of completed tasks |
 //! | `journals` | The journals, waits and children of workflows |
 //! | `schedules` | The schedules |
 //!
 //! Each part keeps its state private. A task is in one phase at a time, and its record changes only
-//! through the `store`, which tells the first five parts of each `transition`.
+//! through the `store`, which tells the first six parts of each `transition`.
 //!
 //! The parts and operations that change tasks borrow a `context` with that store, and take any other
 //! part that they need as an argument. Only [`Shard`] knows them all: `apply` hands each command to
@@ -33,25 +36,29 @@ mod hint;
 pub(crate) mod journals;
 mod leases;
 mod listing;
+pub(crate) mod outbox;
 pub(crate) mod packs;
 mod queues;
 mod restore;
 mod retention;
 pub(crate) mod schedules;
 pub(crate) mod select;
+pub(crate) mod sessions;
 mod shares;
 pub(crate) mod spec;
 mod store;
 pub(crate) mod stored;
+pub(crate) mod streams;
 mod submit;
 pub(crate) mod task;
 mod task_set;
 mod tasks;
 mod transition;
+mod turns;
 
 use std::sync::Arc;
 
-use quorate_types::{Digest, Faults, GroupId, TaskId};
+use quorate_types::{Digest, Faults, GroupId, ShardLayout, TaskId};
 
 use self::archive::Archive;
 use self::blobs::Blobs;
@@ -62,13 +69,15 @@ use self::fairness::{Fairness, Limiter};
 use self::journals::Journals;
 use self::leases::Leases;
 use self::listing::Listing;
+use self::outbox::Outbox;
 use self::queues::Queues;
 use self::schedules::Schedules;
+use self::sessions::Sessions;
 use self::spec::SpecCache;
 use self::store::TaskStore;
+use self::streams::Streams;
 use self::task::Task;
 use self::tasks::{TaskCounters, Tasks};
-use crate::caps::Caps;
 use crate::clock::{ApplyAt, CivilClock};
 use crate::kv::Kv;
 use crate::limits::Limits;
@@ -83,6 +92,9 @@ pub(crate) struct Shard {
     leases: Leases,
     blobs: Blobs,
     fairness: Fairness,
+    sessions: Sessions,
+    streams: Streams,
+    outbox: Outbox,
     epochs: Epochs,
     archive: Archive,
     journals: Journals,
@@ -101,7 +113,6 @@ struct Lent<'a> {
     epochs: &'a mut Epochs,
     journals: &'a mut Journals,
     schedules: &'a mut Schedules,
-    caps: &'a Caps,
 }
 
 impl Shard {
@@ -114,6 +125,9 @@ impl Shard {
             leases: Leases::default(),
             blobs: Blobs::default(),
             fairness: Fairness::default(),
+            sessions: Sessions::default(),
+            streams: Streams::default(),
+            outbox: Outbox::default(),
             epochs: Epochs::default(),
             archive: Archive::default(),
             journals: Journals::default(),
@@ -125,14 +139,16 @@ impl Shard {
         }
     }
 
-    /// Sets the number of the following shard, where a filter over all tasks continues.
-    pub(crate) const fn set_next_shard(&mut self, next_shard: Option<u16>) {
-        self.tasks.set_next_shard(next_shard);
+    /// Tells the shard of the others, where filters continue and where sessions are.
+    pub(crate) fn set_layout(&mut self, layout: ShardLayout) {
+        let next = layout.shards().find(|next| *next > self.group);
+        self.tasks.set_next_shard(next.and_then(|next| u16::try_from(next.0).ok()));
+        self.outbox.set_layout(layout);
     }
 
     fn store(&mut self) -> TaskStore<'_> {
-        let Self { tasks, queues, leases, blobs, fairness, clock, faults, .. } = self;
-        TaskStore::new(tasks, queues, leases, blobs, fairness, clock.offset(), faults)
+        let Self { tasks, queues, leases, blobs, fairness, sessions, clock, faults, .. } = self;
+        TaskStore::new(tasks, queues, leases, blobs, fairness, sessions, clock.offset(), faults)
     }
 
     fn lend<'a>(&'a mut self, at: ApplyAt, events: &'a mut Events) -> Lent<'a> {
@@ -143,6 +159,9 @@ impl Shard {
             leases,
             blobs,
             fairness,
+            sessions,
+            streams,
+            outbox,
             epochs,
             archive,
             journals,
@@ -152,9 +171,18 @@ impl Shard {
             kv,
             faults,
         } = self;
-        let store = TaskStore::new(tasks, queues, leases, blobs, fairness, clock.offset(), faults);
-        let cx = Ctx { at, events, store, specs, archive, clock, faults };
-        Lent { cx, epochs, journals, schedules, caps: &kv.caps }
+        let store = TaskStore::new(
+            tasks,
+            queues,
+            leases,
+            blobs,
+            fairness,
+            sessions,
+            clock.offset(),
+            faults,
+        );
+        let cx = Ctx { at, events, store, specs, streams, outbox, kv, archive, clock, faults };
+        Lent { cx, epochs, journals, schedules }
     }
 }
 
@@ -182,6 +210,18 @@ impl Shard {
 
     pub(crate) const fn fairness(&self) -> &Fairness {
         &self.fairness
+    }
+
+    pub(crate) const fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    pub(crate) const fn streams(&self) -> &Streams {
+        &self.streams
+    }
+
+    pub(crate) const fn outbox(&self) -> &Outbox {
+        &self.outbox
     }
 
     pub(crate) const fn epochs(&self) -> &Epochs {
@@ -256,6 +296,9 @@ impl Shard {
         let mut sum = self.task_sum();
         sum.merge(self.archive.sum());
         sum.merge(self.journals.sum());
+        sum.merge(self.sessions.sum());
+        sum.merge(self.streams.sum());
+        sum.merge(self.outbox.sum());
         sum.merge(self.kv.sum());
         sum
     }
@@ -269,6 +312,9 @@ impl Shard {
         sum.merge(self.schedules.recompute_sum());
         sum.merge(self.archive.recompute_sum());
         sum.merge(self.journals.recompute_sum());
+        sum.merge(self.sessions.recompute_sum());
+        sum.merge(self.streams.recompute_sum());
+        sum.merge(self.outbox.recompute_sum());
         sum.merge(self.kv.recompute_sum());
         sum
     }

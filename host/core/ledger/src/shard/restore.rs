@@ -11,12 +11,15 @@ use super::counters::ShardCounters;
 use super::epochs::{AdoptedAgent, AdoptedPolicy, EpochCount};
 use super::fairness::QuotaRecord;
 use super::journals::Record;
+use super::outbox::OutboxRecord;
 use super::packs::{self, PackError};
 use super::schedules::Schedule;
+use super::sessions::SessionRecord;
 use super::stored::StoredTask;
+use super::streams::StreamRecord;
 use super::task::Task;
 use super::tasks::TaskCounters;
-use super::{Lent, Shard, attempts};
+use super::{Lent, Shard, attempts, turns};
 use crate::clock::ApplyAt;
 use crate::command::Revocation;
 
@@ -81,6 +84,18 @@ impl Shard {
         self.journals.restore(record, &self.tasks, &mut self.blobs);
     }
 
+    pub(crate) fn restore_session_record(&mut self, record: SessionRecord) {
+        self.sessions.restore(record, &mut self.blobs, &mut self.kv);
+    }
+
+    pub(crate) fn restore_stream_record(&mut self, record: StreamRecord) {
+        self.streams.restore(record, |id| self.sessions.shared_id(id));
+    }
+
+    pub(crate) fn restore_outbox_record(&mut self, record: OutboxRecord) {
+        self.outbox.insert(record, &mut self.blobs);
+    }
+
     pub(crate) fn restore_pack(&mut self, pack: Arc<Pack>) {
         self.archive.store_pack(pack, &mut self.blobs, &mut self.queues);
     }
@@ -131,6 +146,7 @@ impl Shard {
             assert!(revoked.is_some(), "the indexed lease of {id} is missing");
         }
         journals.follow_up(cx, 0);
+        turns::follow_up(cx, journals, 0);
 
         self.epochs.reset_generation();
         self.kv.reset_generation(at);

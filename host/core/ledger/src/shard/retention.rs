@@ -1,19 +1,20 @@
 //! Orders the ways in which tasks leave memory: a sweep, an operator's removal, and the archive.
 //!
 //! A sweep dead-letters tasks past their deadline or queue timeout, and purges finished tasks after
-//! their retention, or sooner if there are too many. It also fires the timers of workflows. The
-//! leader proposes the sweep, and ledger time decides what is due.
+//! their retention, or sooner if there are too many. It also fires the timers of workflows,
+//! sessions and streams. The leader proposes the sweep, and ledger time decides what is due.
 
 use std::sync::Arc;
 
 use quorate_types::doctor::Evictions;
 use quorate_types::recovery::TasksChanged;
+use quorate_types::service::StreamId;
 use quorate_types::{Digest, TaskId, TaskState, Time};
 
 use super::eviction::{Eviction, excess};
 use super::packs::{self, Drafts};
 use super::task::Phase;
-use super::{Lent, Shard};
+use super::{Lent, Shard, turns};
 use crate::clock::ApplyAt;
 use crate::limits::SWEEP_MAX;
 use crate::outcome::{Events, Outcome};
@@ -35,8 +36,8 @@ impl Shard {
                 self.time_out(at, id, events);
                 dead += 1;
                 records += 1;
-            } else if self.fire_timer(at, events) {
-                records += 1;
+            } else if let Some(changed) = self.fire_timer(at, events) {
+                records += changed;
             } else if let Some(id) = self.next_purged(now, rule) {
                 if rule == Eviction::FromLargest {
                     self.count_if_early(now, id);
@@ -45,7 +46,7 @@ impl Shard {
                 purged += 1;
             } else if self.archive.expire_pack(now, &mut self.blobs, &mut self.queues) {
                 records += SWEEP_MAX / DROPPED_MAX;
-            } else if self.fairness.drop_paid_debt(now) {
+            } else if self.fairness.drop_paid_debt(now) || self.streams.expire(now) {
                 records += 1;
             } else {
                 break;
@@ -55,6 +56,8 @@ impl Shard {
         let more = self.tasks.overdue(now).is_some()
             || self.next_purged(now, rule).is_some()
             || self.journals.next_due(now).is_some_and(|due| due <= now)
+            || self.sessions.next_due().is_some_and(|(due, _id)| *due <= now)
+            || self.streams.next_due().is_some_and(|due| due <= now)
             || self.archive.next_due().is_some_and(|due| due <= now);
         Outcome::Swept { dead, purged, more }
     }
@@ -67,6 +70,8 @@ impl Shard {
             self.archive.next_due(),
             self.journals.next_due(now),
             self.fairness.next_due(),
+            self.sessions.next_due().map(|(due, _id)| *due),
+            self.streams.next_due(),
         ];
         times.into_iter().flatten().min()
     }
@@ -96,17 +101,23 @@ impl Shard {
         } else {
             "no agent took it within its queue timeout"
         };
-        self.lend(at, events).cx.end(&task, Phase::DeadLetter { at: at.now }, reason);
+
+        let Lent { cx, journals, .. } = &mut self.lend(at, events);
+        cx.end(&task, Phase::DeadLetter { at: at.now }, reason);
+        // The same sweep must not take the turn's session for idle.
+        turns::on_changed(cx, journals, id);
     }
 
-    fn fire_timer(&mut self, at: ApplyAt, events: &mut Events) -> bool {
+    /// Fires one timer of a workflow or a session, and returns the number of records changed.
+    fn fire_timer(&mut self, at: ApplyAt, events: &mut Events) -> Option<usize> {
         let Lent { cx, journals, .. } = &mut self.lend(at, events);
-        journals.fire_timer(cx)
+        journals.fire_timer(cx).then_some(1).or_else(|| turns::fire_timer(cx, journals))
     }
 
     fn discard(&mut self, at: ApplyAt, id: TaskId, events: &mut Events) -> usize {
         let Lent { cx, journals, .. } = &mut self.lend(at, events);
-        journals.discard(cx, id)
+        turns::before_purge(cx, journals, id);
+        journals.discard(cx, id) + cx.streams.remove(&StreamId::Task(id))
     }
 
     /// Removes those of the tasks that are finished, and in `state` if one is given.
@@ -157,7 +168,11 @@ impl Shard {
             tasks.iter().map(|task| packs::leaving(task, &self.journals)).collect();
         let pack = self.archive.describe(at.now, digest, namespace, &leaving, &self.faults);
 
-        tasks.iter().for_each(|task| _ = self.discard(at, task.id, events));
+        let Lent { cx, journals, .. } = &mut self.lend(at, events);
+        for task in &tasks {
+            cx.streams.detach(task);
+            journals.discard(cx, task.id);
+        }
         self.archive.store_pack(Arc::new(pack), &mut self.blobs, &mut self.queues);
         Outcome::Done
     }

@@ -8,6 +8,7 @@ use super::context::Ctx;
 use super::journals::Journals;
 use super::listing::Listing;
 use super::task::Task;
+use super::turns;
 use crate::limits::check_timer;
 use crate::outcome::{Outcome, StepResult};
 
@@ -81,6 +82,11 @@ pub(super) fn cancel_tasks(
     Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
 }
 
+fn check_retry(cx: &Ctx<'_>, journals: &Journals, task: &Task) -> Result<(), RequestError> {
+    journals.check_retry(cx, task)?;
+    turns::check_retry(cx, task)
+}
+
 pub(super) fn retry_tasks(
     cx: &mut Ctx<'_>,
     journals: &mut Journals,
@@ -91,7 +97,7 @@ pub(super) fn retry_tasks(
 
     let mut changed = TasksChanged { next, ..TasksChanged::default() };
     for task in tasks {
-        if let Err(error) = journals.check_retry(cx, &task) {
+        if let Err(error) = check_retry(cx, journals, &task) {
             if matches!(selector, TaskSelector::Id(_)) {
                 return Err(error);
             }
@@ -122,7 +128,7 @@ pub(super) fn retry_from(
 ) -> StepResult {
     let (tasks, next) = select(cx.listing(), &TaskSelector::Id(id), &RETRY)?;
     let task = cx.find(id)?;
-    journals.check_retry(cx, &task)?;
+    check_retry(cx, journals, &task)?;
     if task.finished().is_some() {
         cx.tasks().check_capacity(journals.open_bytes())?;
     }

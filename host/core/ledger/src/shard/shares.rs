@@ -59,7 +59,7 @@ impl<K: Ord> Default for Shares<K> {
     }
 }
 
-impl<K: Ord + Copy> Shares<K> {
+impl<K: Ord + Clone> Shares<K> {
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
@@ -69,11 +69,15 @@ impl<K: Ord + Copy> Shares<K> {
     }
 
     pub(crate) fn first(&self) -> Option<(Time, K)> {
-        self.firsts.get_min().copied()
+        self.firsts.get_min().cloned()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Share<K>)> {
         self.parts.iter().map(|(namespace, share)| (&**namespace, share))
+    }
+
+    pub(crate) fn of(&self, namespace: &str) -> Option<&Share<K>> {
+        self.parts.get(namespace)
     }
 
     pub(crate) fn largest(&self, measure: Measure) -> Option<&Share<K>> {
@@ -90,7 +94,7 @@ impl<K: Ord + Copy> Shares<K> {
         present: bool,
     ) {
         let share = slot(&mut self.parts, namespace);
-        let (first, ranks) = (share.records.get_min().copied(), share.ranks());
+        let (first, ranks) = (share.records.get_min().cloned(), share.ranks());
         if present {
             self.len += usize::from(record.is_some_and(|it| share.records.insert(it).is_none()));
             (share.weight, self.weight) = (share.weight + weight, self.weight + weight);
@@ -98,7 +102,7 @@ impl<K: Ord + Copy> Shares<K> {
             self.len -= usize::from(record.is_some_and(|it| share.records.remove(&it).is_some()));
             (share.weight, self.weight) = (share.weight - weight, self.weight - weight);
         }
-        let (new_first, new_ranks) = (share.records.get_min().copied(), share.ranks());
+        let (new_first, new_ranks) = (share.records.get_min().cloned(), share.ranks());
         if new_first != first {
             first.iter().for_each(|first| _ = self.firsts.remove(first));
             self.firsts.extend(new_first);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Serialize, Serializer};
 
+use quorate_types::session::{LABEL_SESSION, SessionId, SessionSettings, SessionTarget};
 use quorate_types::task::LABEL_FAIRNESS_KEY;
 use quorate_types::{
     Digest, Payload, Requirements, Retry, TaskDefinition, Time, Timeouts, TraceId,
@@ -119,6 +120,7 @@ struct Extras {
     /// Ordered by name. A `BTreeMap` takes over 500 bytes for a single label.
     labels: Box<[(Box<str>, Box<str>)]>,
     fairness_key: Option<Box<str>>,
+    session: Option<Box<(SessionId, SessionSettings)>>,
 }
 
 /// A [`TaskDefinition`] in compact form, with the nonce of its submission.
@@ -179,6 +181,26 @@ impl Spec {
         self.extras.as_ref()?.fairness_key.as_deref()
     }
 
+    /// The labels as programs see them.
+    pub(crate) fn shown_labels(&self) -> BTreeMap<String, String> {
+        let mut labels = self.labels();
+        labels.extend(self.session().map(|id| (LABEL_SESSION.to_owned(), id.name().to_owned())));
+        labels
+    }
+
+    pub(crate) fn session(&self) -> Option<&SessionId> {
+        self.session_with_settings().map(|(id, _settings)| id)
+    }
+
+    pub(super) fn session_with_settings(&self) -> Option<&(SessionId, SessionSettings)> {
+        self.extras.as_ref()?.session.as_deref()
+    }
+
+    fn session_target(&self) -> Option<SessionTarget> {
+        let (id, settings) = self.session_with_settings()?;
+        Some(SessionTarget { name: id.name().to_owned(), settings: *settings })
+    }
+
     /// The specification as it was submitted.
     pub(crate) fn expand(&self) -> TaskDefinition {
         TaskDefinition {
@@ -199,6 +221,7 @@ impl Spec {
             retention_ms: self.retention_ms,
             deterministic: self.deterministic,
             liars_max: self.liars_max,
+            session: self.session_target().map(Box::new),
         }
     }
 }
@@ -228,6 +251,8 @@ struct BorrowedSpec<'a> {
     deterministic: bool,
     #[serde(skip_serializing_if = "is_zero")]
     liars_max: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<SessionTarget>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -254,6 +279,7 @@ impl Serialize for Spec {
             retention_ms: self.retention_ms,
             deterministic: self.deterministic,
             liars_max: self.liars_max,
+            session: self.session_target(),
         }
         .serialize(serializer)
     }
@@ -289,10 +315,19 @@ impl SpecCache {
     pub(crate) fn template(&mut self, spec: &TaskDefinition) -> Template {
         let TaskDefinition { not_before, deadline, ref labels, ref fairness_key, .. } = *spec;
         let has_times = not_before.is_some() || deadline.is_some();
-        let extras = (has_times || !labels.is_empty() || fairness_key.is_some()).then(|| {
+        let has_names = !labels.is_empty() || fairness_key.is_some() || spec.session.is_some();
+        let extras = (has_times || has_names).then(|| {
             let labels = labels.iter().map(|(name, value)| (name[..].into(), value[..].into()));
             let fairness_key = fairness_key.as_deref().map(Box::from);
-            Arc::new(Extras { not_before, deadline, labels: labels.collect(), fairness_key })
+            let settings = spec.session.as_ref().map(|target| target.settings);
+            let session = SessionId::of(spec).zip(settings).map(Box::new);
+            Arc::new(Extras {
+                not_before,
+                deadline,
+                labels: labels.collect(),
+                fairness_key,
+                session,
+            })
         });
         Template { kind: self.share(spec), extras }
     }
@@ -339,6 +374,10 @@ mod tests {
             retention_ms: 6,
             deterministic: true,
             liars_max: 1,
+            session: Some(Box::new(SessionTarget {
+                name: text("name"),
+                settings: SessionSettings::new(Some(7), None),
+            })),
         };
         let only_deadline = TaskDefinition { deadline: Some(Time(2)), ..TaskDefinition::default() };
         let mut cache = SpecCache::default();

@@ -1,16 +1,19 @@
 //! The one way in which a task's record changes. Each change is a [`Transition`], and this file
 //! orders the parts that are told of it.
 
+use quorate_types::session::{SessionId, StateChanges};
 use quorate_types::{Faults, TaskId, Time, Token};
 
 use super::blobs::Blobs;
 use super::fairness::{Fairness, Limiter};
 use super::leases::Leases;
 use super::queues::Queues;
+use super::sessions::Sessions;
 use super::task::Task;
 use super::tasks::Tasks;
 use super::transition::Transition;
 use crate::clock::ClockOffset;
+use crate::kv::Kv;
 
 /// Borrows the parts that index tasks, and keeps them consistent with the records.
 pub(super) struct TaskStore<'a> {
@@ -19,21 +22,24 @@ pub(super) struct TaskStore<'a> {
     leases: &'a mut Leases,
     blobs: &'a mut Blobs,
     fairness: &'a mut Fairness,
+    sessions: &'a mut Sessions,
     offset: ClockOffset,
     faults: &'a Faults,
 }
 
 impl<'a> TaskStore<'a> {
+    #[expect(clippy::too_many_arguments, reason = "one for each part")]
     pub(super) const fn new(
         tasks: &'a mut Tasks,
         queues: &'a mut Queues,
         leases: &'a mut Leases,
         blobs: &'a mut Blobs,
         fairness: &'a mut Fairness,
+        sessions: &'a mut Sessions,
         offset: ClockOffset,
         faults: &'a Faults,
     ) -> Self {
-        Self { tasks, queues, leases, blobs, fairness, offset, faults }
+        Self { tasks, queues, leases, blobs, fairness, sessions, offset, faults }
     }
 
     pub(super) const fn tasks(&self) -> &Tasks {
@@ -55,6 +61,22 @@ impl<'a> TaskStore<'a> {
     /// The reference counts, for the other records that refer to blobs.
     pub(super) const fn blobs_mut(&mut self) -> &mut Blobs {
         self.blobs
+    }
+
+    pub(super) const fn sessions(&self) -> &Sessions {
+        self.sessions
+    }
+
+    pub(super) const fn sessions_mut(&mut self) -> &mut Sessions {
+        self.sessions
+    }
+
+    pub(super) fn change_state(&mut self, id: &SessionId, changes: StateChanges, kv: &mut Kv) {
+        self.sessions.change_state(id, changes, self.blobs, kv);
+    }
+
+    pub(super) fn remove_session(&mut self, id: &SessionId, kv: &mut Kv) -> usize {
+        self.sessions.remove(id, self.blobs, kv)
     }
 
     /// Stores a task that has the shard's next id.
@@ -90,6 +112,7 @@ impl<'a> TaskStore<'a> {
         self.leases.on_transition(&transition);
         self.blobs.on_transition(&transition);
         self.fairness.on_transition(&transition);
+        self.sessions.on_transition(&transition);
 
         // Tasks without a key take their turn among the keys, so they use the same clock.
         if let Some(task) = transition.served_without_key() {

@@ -11,7 +11,7 @@ use super::journals::Journals;
 use super::spec::{Template, body_digest};
 use super::task::Task;
 use crate::command::{BatchedTask, SubmitNonce, TaskBatch};
-use crate::limits::check_task;
+use crate::limits::check_task_or_turn;
 use crate::outcome::Outcome;
 
 /// Compares two specifications, ignoring the trace id, which differs for every request.
@@ -84,7 +84,7 @@ fn submit_like(
     graph_keys: GraphKeys,
 ) -> Result<Submitted, RequestError> {
     let Submission { ref mut spec, nonce, counts_lost, delay_ms } = *submission;
-    check_task(spec)?;
+    check_task_or_turn(spec)?;
     if delay_ms > 0 {
         // A repetition counts from the first submission, so that it has the same spec.
         let first = cx.tasks().by_key(spec).and_then(|id| cx.task(id));

@@ -48,7 +48,8 @@ pub(crate) enum Phase {
     Cancelled {
         at: Time,
     },
-    /// Waiting for entries of its journal. Released clients know no such state, so it shows as queued.
+    /// Waiting for entries of its journal, or in its session's line. Released clients know no such
+    /// state, so it shows as queued.
     Suspended,
 }
 
@@ -425,7 +426,7 @@ impl Task {
             policy_epoch: lease.map(|lease| lease.policy_epoch),
             reason,
             result: self.result().cloned(),
-            labels: self.spec.labels(),
+            labels: self.spec.shown_labels(),
         }
     }
 }

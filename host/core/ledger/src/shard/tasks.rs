@@ -277,7 +277,7 @@ impl Tasks {
 
     /// Checks the capacity for children or a signal. Running workflows get twice the limits, because a
     /// shard that is full of parents empties only if their children are admitted.
-    pub(super) fn check_workflow_capacity(
+    pub(crate) fn check_workflow_capacity(
         &self,
         children: u64,
         journal_bytes: u64,

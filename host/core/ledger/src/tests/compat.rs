@@ -2,6 +2,8 @@
 
 #[path = "../../../../../tests/fixtures/samples.rs"]
 mod samples;
+#[path = "../../../../../tests/fixtures/session_values.rs"]
+mod session_values;
 #[path = "../../../../../tests/fixtures/values.rs"]
 mod values;
 #[path = "../../../../../tests/fixtures/workflow_values.rs"]
@@ -16,6 +18,7 @@ use quorate_types::view::Submitted;
 use quorate_types::{RequestError, Submission, cbor};
 
 use self::samples::{Samples, all, check, variants, wrap};
+use self::session_values::*;
 use self::values::*;
 use self::workflow_values::*;
 use crate::{
@@ -221,6 +224,13 @@ fn shard_commands() -> Samples<ShardCommand> {
         "submit-batches" => SubmitBatches(crate::TaskBatch::group(batched_submissions())),
         "submit-tasks" => SubmitTasks(crate::TaskBatch::group(batched_submissions())),
         "write-with-notes" => WriteWithNotes(noted_write()),
+        "submit-turns" => SubmitTasks(crate::TaskBatch::group(vec![turn()])),
+        "write-with-events" => WriteWithNotes(sending_write()),
+        "finish-turn" => Finish { namespace: None, attempts: vec![(end_of_turn(), None)] },
+        "configure-session" => ConfigureSession(session_id(), SESSION_SETTINGS),
+        "remove-session" => RemoveSession(session_id(), true),
+        "deliver" => Deliver(delivery()),
+        "delivered" => Delivered(quorate_types::GroupId(1), 5),
         "retry-from" => RetryFrom(task(), "upload".into()),
         "skip-time" => SkipTime("team".into(), 86_400_000),
         "assign" => Assign(vec![assignment(Some(WITNESS)), assignment(None)]),
@@ -265,7 +275,7 @@ fn shard_commands() -> Samples<ShardCommand> {
             namespace: Some("team".into()),
             attempts: vec![(
                 quorate_types::worker::AttemptEnd {
-                    task: task(), token: TOKEN, result: failure(), signature: Some(SIGNATURE),
+                    task: task(), token: TOKEN, result: failure(), signature: Some(SIGNATURE), effects: None,
                 },
                 Some(recovery_plan(NextAttempt::After(5))),
             )],

@@ -54,6 +54,8 @@ impl World {
         assert_same_indexes(&restored, &self.ledger);
         assert_eq!(restored.shard.schedules(), self.ledger.shard.schedules());
         assert_eq!(restored.shard.journals(), self.ledger.shard.journals());
+        assert_eq!(restored.shard.sessions(), self.ledger.shard.sessions());
+        assert_eq!(restored.shard.streams(), self.ledger.shard.streams());
         assert_eq!(restored.shard.fairness(), self.ledger.shard.fairness());
         assert_eq!(restored.shard.archive(), self.ledger.shard.archive());
         assert_eq!(restored.shard.kv.caps, self.ledger.shard.kv.caps);

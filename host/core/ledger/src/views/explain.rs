@@ -9,6 +9,7 @@ use super::Views;
 use crate::ledger::Ledger;
 use crate::query::ReadyTask;
 use crate::shard::journals::Entry;
+use crate::shard::sessions::place_of;
 use crate::shard::task::{Phase, Task};
 use crate::system::agents::Tag;
 use crate::system::records::Agent;
@@ -62,6 +63,9 @@ impl Views {
         task: &Task,
         now: &dyn Fn(&Ledger) -> Time,
     ) -> Option<String> {
+        if let Some(reason) = line_reason(shard, task, now(shard)) {
+            return Some(reason);
+        }
         if task.is_suspended() {
             return Some(suspension_reason(shard, task.id, now(shard)));
         }
@@ -180,6 +184,22 @@ fn running_steps(shard: &Ledger, task: &Task, now: Time) -> Option<String> {
     });
     let described: Vec<_> = described.take(RUNNING_STEPS_MAX).collect();
     (!described.is_empty()).then(|| described.join("; "))
+}
+
+/// Explains the wait of a turn that is not its session's current one.
+fn line_reason(shard: &Ledger, task: &Task, now: Time) -> Option<String> {
+    let id = task.spec.session().filter(|_id| task.is_suspended())?;
+    let (due, _turn) = place_of(task, shard.clock_offset());
+    match shard.shard.sessions().get(id)?.current {
+        Some(current) if current == task.id => None,
+        Some(current) if due <= now => {
+            Some(format!("it waits in the line of session `{id}`, whose current turn is {current}"))
+        }
+        Some(_) | None => Some(format!(
+            "it joins the line of session `{id}` in {} ms",
+            due.since(now).as_millis()
+        )),
+    }
 }
 
 /// Names the first entries that a suspended task waits for.

@@ -147,4 +147,7 @@ pub const FEATURE_LEVEL_ROUTING: u32 = 26;
 /// The level that adds a deployment's arguments, mounts, limits and streamed output.
 pub const FEATURE_LEVEL_PROGRAMS: u32 = 26;
 
+/// The level that adds sessions, and the events of tasks.
+pub const FEATURE_LEVEL_SESSIONS: u32 = 26;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

@@ -83,6 +83,10 @@ impl ShardLayout {
 
     /// The group for a submission. A retry maps to the same group, which can then deduplicate it.
     pub fn group_of_submission(self, submission: &Submission) -> GroupId {
+        if let Some(session) = &submission.spec.session {
+            return self.group_of_session(&submission.spec.namespace, &session.name);
+        }
+
         let (node, incarnation, count) = submission.nonce;
         // A key's quotas are exact only if one shard has all of its tasks.
         let fairness_key = submission.spec.fairness_key.as_ref();
@@ -94,6 +98,11 @@ impl ShardLayout {
                 &(count / KEYLESS_RUN).to_be_bytes(),
             ]),
         }
+    }
+
+    /// The group that has the sessions with this name.
+    pub fn group_of_session(self, namespace: &str, name: &str) -> GroupId {
+        self.group_of_key(&[namespace.as_bytes(), name.as_bytes()])
     }
 
     /// The group for a composite key. Each part is hashed with its length to keep parts distinct.

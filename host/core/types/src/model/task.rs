@@ -1,6 +1,7 @@
 //! Task specifications, payloads and states.
 
 mod definition;
+mod turn;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::definition::TaskDefinition;
+pub use self::turn::{LABEL_SESSION, SessionSettings, SessionTarget};
 use crate::agent::Requirements;
 use crate::base::tolerant::tolerant_in_responses;
 use crate::id::{Digest, TraceId};

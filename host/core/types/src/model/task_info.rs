@@ -78,10 +78,13 @@ pub struct LeasedTask {
     pub lease: LeaseView,
     /// The task.
     pub spec: TaskDefinition,
+    /// For a turn, the session's whole state, if that is small and the node has it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub state: Option<BTreeMap<String, Payload>>,
 }
 
 impl From<LeasedTask> for LeaseGrant {
-    fn from(LeasedTask { lease, spec }: LeasedTask) -> Self {
+    fn from(LeasedTask { lease, spec, state: _ }: LeasedTask) -> Self {
         Self { lease, spec: spec.into() }
     }
 }

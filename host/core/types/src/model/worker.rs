@@ -16,6 +16,7 @@ use crate::id::{
 use crate::passthrough::{RequestHead, ResponseHead};
 use crate::progress::Progress;
 use crate::routing::Metrics;
+use crate::session::Effects;
 use crate::task::Payload;
 use crate::task_info::LeasedTask;
 use crate::view::LeaseGrant;
@@ -227,6 +228,16 @@ pub struct AttemptEnd {
     /// The signature of the worker's node, if the task's results are compared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<[Digest; 2]>,
+    /// The state and events that commit with a result. Requires feature level 26.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub effects: Option<Box<Effects>>,
+}
+
+impl AttemptEnd {
+    /// Creates an end without a signature or effects.
+    pub const fn new(task: TaskId, token: Token, result: AttemptResult) -> Self {
+        Self { task, token, result, signature: None, effects: None }
+    }
 }
 
 /// A request of an external worker, or about its work.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::feature_level::{FEATURE_LEVEL_REPLAY, FEATURE_LEVEL_WORKFLOWS};
 use crate::id::{TaskId, Token};
 use crate::task::{Payload, Submission, TaskState};
+use crate::task_event::NewEvent;
 use crate::time::Time;
 
 /// Maximum entries in one journal.
@@ -203,13 +204,16 @@ pub enum EntryContent {
         /// The timer's length, milliseconds.
         sleep_ms: u64,
     },
+    /// A message to a session, which is recorded as a step with an empty value. The ledger ignores
+    /// the nonce, and sets the namespace and the trace. Requires feature level 26.
+    Send(Box<Submission>),
 }
 
 impl EntryContent {
     /// The kind of the entry that this creates.
     pub const fn kind(&self) -> EntryKind {
         match self {
-            Self::Step { .. } => EntryKind::Step,
+            Self::Step { .. } | Self::Send(_) => EntryKind::Step,
             Self::Child { .. } => EntryKind::Child,
             Self::Signal { .. } => EntryKind::Signal,
             Self::Sleep { .. } => EntryKind::Sleep,
@@ -233,6 +237,9 @@ pub struct JournalWrite {
     pub handled: Vec<String>,
     /// The wait that ends the lease, unless it is already met.
     pub suspend: Option<Wait>,
+    /// The events to store. Requires feature level 26.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub events: Vec<NewEvent>,
 }
 
 impl JournalWrite {
@@ -241,9 +248,15 @@ impl JournalWrite {
         let is_new = |entry: &NewEntry| {
             entry.began_after.is_some()
                 || entry.cause.is_some()
+                || matches!(entry.content, EntryContent::Send(_))
+                || matches!(&entry.content, EntryContent::Child { submission, .. } if submission.spec.session.is_some())
                 || note::writable_kind(&entry.name).is_some()
         };
-        if self.entries.iter().any(is_new) { FEATURE_LEVEL_REPLAY } else { FEATURE_LEVEL_WORKFLOWS }
+        if self.entries.iter().any(is_new) || !self.events.is_empty() {
+            FEATURE_LEVEL_REPLAY
+        } else {
+            FEATURE_LEVEL_WORKFLOWS
+        }
     }
 }
 

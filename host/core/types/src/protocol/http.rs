@@ -9,6 +9,7 @@ mod gossip;
 mod names;
 mod recovery;
 mod routing;
+mod session;
 mod task_input;
 mod trace;
 mod workflow;
@@ -34,6 +35,9 @@ pub use self::recovery::{
 };
 pub use self::routing::{
     AgentInfo, AgentInfoPage, DetailedDecisions, HandedCall, ReportMetrics, ResponsePart,
+};
+pub use self::session::{
+    EventInput, PublishEvents, ResultEffects, SessionSignalled, SignalSession,
 };
 pub use self::task_input::{TaskInput, agreed_namespace};
 pub use self::trace::{TraceParent, trace_of, traceparent};

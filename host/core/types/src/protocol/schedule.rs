@@ -181,6 +181,7 @@ impl NewSchedule {
 
         let counts_lost = task.sets_attempts_max();
         let mut task = task.into_definition(namespace)?;
+        task.refuse_session("the task of a schedule")?;
         let labelled = task.labels.remove(LABEL_OVERLAP).and_then(|it| Overlap::from_name(&it));
         let overlap = overlap.or(labelled).unwrap_or_default();
         let time_zone = time_zone.unwrap_or_else(|| TIME_ZONE_DEFAULT.to_owned());

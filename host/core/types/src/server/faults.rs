@@ -93,6 +93,16 @@ pub struct Bugs {
     pub timer_early: bool,
     /// ledger: a signal is accepted after its timeout.
     pub timeout_ignored: bool,
+    /// ledger: a session's turn does not wait for the one before it.
+    pub turns_overlap: bool,
+    /// ledger: a completion with a stale token still changes its session's state.
+    pub state_unfenced: bool,
+    /// ledger: a repeated delivery from another shard's outbox creates its turns again.
+    pub send_doubled: bool,
+    /// ledger: readers are not told to drop the events of a lost attempt.
+    pub drop_omitted: bool,
+    /// ledger: the events outside steps are not counted, so a replay emits them again.
+    pub events_uncounted: bool,
     /// ledger: attached children outlive their parent.
     pub children_orphaned: bool,
     /// ledger: a quota on a queue or a namespace does not limit its running tasks.

@@ -9,6 +9,7 @@ mod keyring;
 pub mod op;
 mod permits;
 mod request;
+mod session;
 mod spec;
 mod workflow;
 
@@ -24,6 +25,7 @@ pub use self::keyring::Keyring;
 pub use self::op::TypedRequest;
 pub use self::permits::Resource;
 pub use self::request::{Reply, Request};
+pub use self::session::{Delivery, EventQuery, Publication, SessionRequest, StateQuery, StreamId};
 pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
 pub use self::workflow::WorkflowRequest;
 use crate::access::TokenInfo;

@@ -27,6 +27,8 @@ use super::submitter::stopping;
 
 /// Timeout of a read barrier, long enough to replace a lost leader.
 const BARRIER_MS: u64 = 10_000;
+/// Each takes a read barrier, of about a millisecond.
+const CAPTURES_MAX: usize = 200;
 
 /// The source that a backup's header records.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,7 +192,25 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
         Ok(first)
     }
 
+    /// Captures the groups at points between which no message of a session is lost or repeated.
+    /// They differ only while this node's replica of one shard lags behind that of another.
     async fn capture(&self, groups: Vec<GroupId>) -> Result<Vec<CapturedGroup>, RequestError> {
+        for _attempt in 0..CAPTURES_MAX {
+            let all = self.capture_once(groups.clone()).await?;
+            let agrees = |from: &CapturedGroup| {
+                all.iter().all(|to| from.ledger.is_consistent_with(&to.ledger))
+            };
+            if all.iter().all(agrees) {
+                return Ok(all);
+            }
+        }
+
+        // A recovery from a lost quorum can leave shards that disagree for good.
+        tracing::warn!("the shards of a backup disagree on the messages between their sessions");
+        self.capture_once(groups).await
+    }
+
+    async fn capture_once(&self, groups: Vec<GroupId>) -> Result<Vec<CapturedGroup>, RequestError> {
         self.handle.request(Request::ReadBarrier(groups.clone()), BARRIER_MS).await?;
         let rafts = &self.handle.parts().groups;
         let captured = groups.into_iter().filter_map(|group| {

@@ -88,6 +88,7 @@ impl Workflows {
                 }
                 EntryContent::Step { .. }
                 | EntryContent::Child { .. }
+                | EntryContent::Send(_)
                 | EntryContent::Signal { .. } => {}
             }
         }

@@ -119,7 +119,7 @@ async fn poll_leases(
     }
 }
 
-async fn perform(api: Api, mut rng: Rng, LeasedTask { lease, spec }: LeasedTask) {
+async fn perform(api: Api, mut rng: Rng, LeasedTask { lease, spec, .. }: LeasedTask) {
     SimRuntime::sleep(Duration::from_millis(10 + rng.below(200))).await;
     let LeaseView { task, token, .. } = lease;
     // After the faults end, workers behave correctly so that all tasks finish.

@@ -224,7 +224,9 @@ impl ExternalWorkers {
             };
             let is_current = lease.token == token;
             let order = (Reverse(spec.priority), created, task);
-            leases.extend(is_current.then_some((order, LeasedTask { lease, spec })));
+            let state =
+                spec.session.as_ref().and_then(|_| cx.view.shard_of(task)?.small_state(task));
+            leases.extend(is_current.then_some((order, LeasedTask { lease, spec, state })));
             is_current
         });
         leases.sort_unstable_by_key(|(order, _grant)| *order);

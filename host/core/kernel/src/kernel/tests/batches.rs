@@ -63,6 +63,7 @@ fn exchange((agent, incarnation): Worker, leases: &[LeaseView], wait_ms: u64) ->
         token,
         result: Ok(Payload::default()),
         signature: None,
+        effects: None,
     };
     let attempts = reported.iter().map(end).collect();
     let (holding, running) = (None, Vec::new());

@@ -2,6 +2,8 @@
 
 #[path = "../../../../../../tests/fixtures/samples.rs"]
 mod samples;
+#[path = "../../../../../../tests/fixtures/session_values.rs"]
+mod session_values;
 #[path = "../../../../../../tests/fixtures/values.rs"]
 mod values;
 #[path = "../../../../../../tests/fixtures/workflow_values.rs"]
@@ -24,6 +26,8 @@ use quorate_types::rollout::{LatencyHistogram, RolloutEvent, RolloutView, Step, 
 use quorate_types::service::{
     AgentFilter, Consistency, RolloutAction, TaskFilter, WorkflowRequest,
 };
+use quorate_types::service::{EventQuery, Publication, SessionRequest, StateQuery, StreamId};
+use quorate_types::task_event::{EventDrop, EventsPublished, TaskEvent};
 use quorate_types::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseView, MemberView, NodeView, PolicyView,
@@ -33,6 +37,7 @@ use quorate_types::workflow::{JournalPage, TaskTree, TreeTask};
 use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Term, Time};
 
 use self::samples::{Samples, all, check, variants, wrap};
+use self::session_values::*;
 use self::values::*;
 use self::workflow_values::*;
 use crate::frame::swarm::{Content, MemberOutcome, Refusal, SwarmFrame};
@@ -77,7 +82,13 @@ fn output_part() -> OutputPart {
 }
 
 fn worker_requests() -> Samples<WorkerRequest> {
-    let end = AttemptEnd { task: task(), token: TOKEN, result: Ok(inline()), signature: None };
+    let end = AttemptEnd {
+        task: task(),
+        token: TOKEN,
+        result: Ok(inline()),
+        signature: None,
+        effects: None,
+    };
     variants!(WorkerRequest;
         "poll" => Poll(WorkPoll {
             agent: AGENT, incarnation: INCARNATION, max: 2, wait_ms: 30,
@@ -209,6 +220,35 @@ fn schedule_requests() -> Samples<ScheduleRequest> {
         "list" => List(listing(), Consistency::Stale),
         "get" => Get(scoped_name(), Consistency::Stale),
     )
+}
+
+fn session_requests() -> Samples<SessionRequest> {
+    let consistency = Consistency::Stale;
+    let listing =
+        quorate_types::queue::Listing { namespace: "team".into(), cursor: None, limit: 6 };
+    let drops = vec![EventDrop { seq: 3, ranges: vec![[1, 2]] }];
+    let query =
+        |stream| EventQuery { stream, turn: Some(task()), after: 7, waits: true, consistency };
+    variants!(SessionRequest;
+        "list" => List(listing, Some("chat".into()), consistency),
+        "get" => Get(session_id(), consistency),
+        "state" => State(session_id(), StateQuery::Key("key".into()), consistency),
+        "turn-state" => TurnState(task(), TOKEN, StateQuery::After("key".into()), consistency),
+        "configure" => Configure(session_id(), SESSION_SETTINGS),
+        "remove" => Remove { session: session_id(), force: true },
+        "publish" => Publish(Publication { task: task(), token: TOKEN, events: new_events(), drops }),
+        "events" => Events(query(StreamId::Session(session_id()))),
+        "task-events" => Events(query(StreamId::Task(task()))),
+        "deliver" => Deliver(GroupId(1), delivery()),
+    )
+}
+
+fn task_events() -> Vec<TaskEvent> {
+    vec![
+        TaskEvent::emitted(1, task(), "\"token\"".into()),
+        TaskEvent::dropping(2, vec![[1, 1]]),
+        TaskEvent::ended(3, task(), quorate_types::TaskState::DeadLetter, Some("why".into())),
+    ]
 }
 
 fn workflow_requests() -> Samples<WorkflowRequest> {
@@ -415,6 +455,7 @@ fn requests() -> Samples<Request> {
         "quota" => Quota(QuotaRequest::Change(quota_change())),
         "slot" => Slot(SlotRequest::Remove("failure/namespace=team".into())),
         "agent-routing" => AgentRouting(vec![AGENT]),
+        "session" => Session(SessionRequest::Get(session_id(), Consistency::Stale)),
         "workflow" => Workflow(WorkflowRequest::Fields(Vec::new())),
         "agent-logs" => Deployment(DeploymentRequest::Logs(NODE, log_query())),
         "reserve-chosen" => ReserveChosen(NewVoters { group: GROUP, voters: [NODE].into() }),
@@ -436,6 +477,7 @@ fn requests() -> Samples<Request> {
     requests.extend(wrap("secret", secret_requests(), Request::Secret));
     requests.extend(wrap("quota", quota_requests(), Request::Quota));
     requests.extend(wrap("slot", slot_requests(), Request::Slot));
+    requests.extend(wrap("session", session_requests(), Request::Session));
     requests.extend(wrap("workflow", workflow_requests(), Request::Workflow));
     requests.extend(wrap("worker", worker_requests(), Request::Worker));
     requests
@@ -684,13 +726,18 @@ fn replies() -> Samples<Reply> {
         "registered" => Registered(AGENT, INCARNATION),
         "progress" => Progress(Some(Progress { done_ppm: 500_000, note: "half".into() })),
         "agents" => Agents(vec![agent]),
-        "leases" => Leases(vec![LeasedTask { lease: lease_view(), spec: task_spec() }]),
+        "leases" => Leases(vec![LeasedTask { lease: lease_view(), spec: task_spec(), state: None }]),
         "work" => Work(PolledWork {
             leases: Vec::new(), calls: vec![worker_call()], cancelled: vec![WORKER_CALL],
             heads: Vec::new(),
         }),
         "detailed-decisions" => DetailedDecisions(routing_decisions().into_iter().map(Into::into).collect()),
         "agent-routing" => AgentRouting([(AGENT, Default::default())].into()),
+        "sessions" => Sessions(Default::default()),
+        "session" => Session(Box::default()),
+        "session-state" => SessionState(Default::default()),
+        "events-published" => EventsPublished(EventsPublished { next: 1, stored_outside_steps: 2 }),
+        "task-events" => TaskEvents(task_events()),
         "reported" => Reported(vec![Ok(()), Err(error())]),
         "renewed" => Renewed(10_000),
         "kv" => Kv(vec![kv_answer()]),

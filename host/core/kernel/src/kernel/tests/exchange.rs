@@ -21,7 +21,7 @@ fn results_share_one_entry_and_each_has_its_own_answer() {
     let leases = env.leases(poll);
     let end = |at: usize, result: AttemptResult| {
         let lease = &leases[at].lease;
-        AttemptEnd { task: lease.task, token: lease.token, result, signature: None }
+        AttemptEnd { task: lease.task, token: lease.token, result, signature: None, effects: None }
     };
     let failure = |retry| Err(AttemptFailure { error: "broken".to_owned(), retry });
     let attempts = [

@@ -110,7 +110,13 @@ impl Shard {
         for (worker, request) in &mut self.workers {
             let end = |LeasedTask { lease, .. }| {
                 let result = Ok(Payload::default());
-                AttemptEnd { task: lease.task, token: lease.token, result, signature: None }
+                AttemptEnd {
+                    task: lease.task,
+                    token: lease.token,
+                    result,
+                    signature: None,
+                    effects: None,
+                }
             };
             *request = match env.response(*request) {
                 None => continue,

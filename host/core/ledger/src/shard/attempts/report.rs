@@ -10,6 +10,7 @@ use quorate_types::attestation::AttemptFailure;
 use quorate_types::error::legacy::DEFERRED;
 use quorate_types::limits::DEFER_MS_MAX;
 use quorate_types::recovery::RecoveryPlan;
+use quorate_types::session::Effects;
 use quorate_types::worker::{AttemptEnd, Deferral};
 use quorate_types::{Payload, RequestError, TaskId, Token};
 
@@ -29,33 +30,72 @@ pub(in crate::shard) fn finish(
     end: AttemptEnd,
     plan: Option<RecoveryPlan>,
 ) -> Result<(), RequestError> {
-    let AttemptEnd { task, token, result, signature } = end;
+    let AttemptEnd { task, token, result, signature, effects } = end;
     if namespace.is_some_and(|own| cx.listing().namespace_of(task) != Some(own)) {
         return Err(RequestError::NotFound(format!("task {task}")));
     }
 
     match (result, signature) {
+        (_, Some(_signature)) if effects.is_some() => Err(RequestError::Invalid(format!(
+            "task {task} compares results, so it cannot have events"
+        ))),
         (found, Some(signature)) => attest(cx, journals, task, token, found, signature),
-        (Ok(result), None) => complete(cx, task, token, result),
+        (Ok(result), None) => complete(cx, journals, task, token, result, effects),
         (Err(failure), None) => fail(cx, journals, task, token, failure, plan),
     }
 }
 
 fn complete(
     cx: &mut Ctx<'_>,
+    journals: &Journals,
     id: TaskId,
     token: Token,
     result: Payload,
+    effects: Option<Box<Effects>>,
 ) -> Result<(), RequestError> {
     let task = cx.find(id)?;
     if matches!(task.progress().stage, Phase::Completed { token: ended, .. } if ended == token) {
         return Ok(());
     }
     check_payload("the result", &result)?;
+    if cx.faults.injected().state_unfenced
+        && let Some(effects) = &effects
+    {
+        let state = effects.state.clone();
+        commit_effects(cx, journals, &task, Effects { state, events: Vec::new() })?;
+    }
     let lease = cx.check_token(&task, token)?;
     reject_unsigned(lease, id)?;
 
+    if let Some(Err(error)) = effects.map(|effects| commit_effects(cx, journals, &task, *effects)) {
+        // Another attempt would replay to the same changes, and hold up the line meanwhile.
+        let error = format!("its changes were refused: {error}");
+        let refusal = RequestError::Conflict(format!("task {id} has failed, because {error}"));
+        let failure = AttemptFailure { error, retry: false };
+        failed(cx, journals, Task::clone(&task), lease, token, failure, None);
+        return Err(refusal);
+    }
     completed(cx, Task::clone(&task), lease, token, result, None);
+    Ok(())
+}
+
+/// Stores the state and events of a completion, or nothing.
+fn commit_effects(
+    cx: &mut Ctx<'_>,
+    journals: &Journals,
+    task: &Task,
+    effects: Effects,
+) -> Result<(), RequestError> {
+    effects.check()?;
+    let Effects { state, events } = effects;
+
+    if !state.is_empty() {
+        let stateless = || RequestError::Invalid("only a turn of a session has state".to_owned());
+        let session = task.spec.session().ok_or_else(stateless)?;
+        cx.store.sessions().check_changes(session, &state, cx.kv)?;
+        cx.store.change_state(session, state, cx.kv);
+    }
+    cx.store_events(task, &events, journals.seq(task.id));
     Ok(())
 }
 

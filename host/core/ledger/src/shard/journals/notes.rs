@@ -31,7 +31,10 @@ pub(super) fn check_note(new: &NewEntry) -> Result<usize, RequestError> {
             Ok(value.len())
         }
         EntryContent::Sleep { sleep_ms } => check_timer("sleep_ms", *sleep_ms).map(|()| 0),
-        EntryContent::Step { .. } | EntryContent::Child { .. } | EntryContent::Signal { .. } => {
+        EntryContent::Step { .. }
+        | EntryContent::Child { .. }
+        | EntryContent::Signal { .. }
+        | EntryContent::Send(_) => {
             Err(RequestError::Invalid(format!("the note `{}` needs an inline value", new.name)))
         }
     }

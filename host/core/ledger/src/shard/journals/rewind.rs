@@ -70,6 +70,7 @@ impl Journals {
             }
         }
         self.forget_waits_after(cx, id, &from);
+        cx.streams.rewind(task, from.seq);
         for prefix in [note::RUNNING, note::RETRY, note::DIVERGED] {
             self.drop_notes(id, prefix, cx.store.blobs_mut());
         }

@@ -119,11 +119,14 @@ impl Journals {
     }
 
     /// Queues a task if it is suspended.
-    pub(super) fn wake(&mut self, cx: &mut Ctx<'_>, id: TaskId, reason: &str) {
+    pub(in crate::shard) fn wake(&mut self, cx: &mut Ctx<'_>, id: TaskId, reason: &str) {
         let Some(task) = cx.task(id).filter(|task| task.is_suspended()) else { return };
         let mut task = Task::clone(task);
         self.remove_wait(id);
-        self.update(id, |workflow| workflow.missing = 0);
+        // A turn that has waited in its line may have no journal.
+        if self.get(id).is_some() {
+            self.update(id, |workflow| workflow.missing = 0);
+        }
 
         if let Some(input) = self.piped_input(&task) {
             task.respecify(TaskDefinition { input, ..task.spec.expand() }, cx.specs);

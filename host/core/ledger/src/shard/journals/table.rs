@@ -60,6 +60,11 @@ impl Journals {
         self.get(task)?.parent.as_ref()
     }
 
+    /// The last `seq` that an entry of the task has got.
+    pub(crate) fn seq(&self, task: TaskId) -> u64 {
+        self.get(task).map_or(0, |workflow| workflow.seq)
+    }
+
     pub(crate) fn is_cancelling(&self, task: TaskId) -> bool {
         self.get(task).is_some_and(|workflow| workflow.cancel_by.is_some())
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_types::error::check_size;
+use quorate_types::task_event::check_events;
 use quorate_types::workflow::{
     DEPTH_MAX, ENTRY_CANCEL, ENTRY_INTERRUPTED, ENTRY_NAME_BYTES_MAX, EntryContent, EntryKind,
     JOURNAL_BYTES_MAX, JOURNAL_ENTRIES_MAX, JournalPage, JournalWrite, JournalWritten, NewEntry,
@@ -13,6 +14,7 @@ use quorate_types::{Payload, RequestError, Submission, TaskId, Time};
 
 use super::notes::{Notes, check_note};
 use super::records::{Entry, JournalSize, Parent, inline_bytes};
+use super::send::{check_send, send};
 use super::table::Journals;
 use crate::limits::{check_payload, check_task, check_timer, clip};
 use crate::outcome::{Outcome, StepResult};
@@ -62,6 +64,7 @@ fn check_entry(new: &NewEntry) -> Result<usize, RequestError> {
         }
         EntryContent::Signal { timeout_ms } => check_timer("timeout_ms", timeout_ms.unwrap_or(0))?,
         EntryContent::Sleep { sleep_ms } => check_timer("sleep_ms", *sleep_ms)?,
+        EntryContent::Send(_) => {}
     }
     Ok(0)
 }
@@ -105,7 +108,7 @@ impl Journals {
         } else {
             let unfenced = task.lease().filter(|_lease| cx.faults.injected().journal_unfenced);
             let lease = unfenced.map_or_else(|| cx.check_token(&task, write.token), Ok)?;
-            self.check_write(cx.tasks(), &task, &write, notes)?;
+            self.check_write(cx, &task, &write, notes)?;
             self.apply_write(cx, &task, lease, write, notes)
         };
 
@@ -115,7 +118,7 @@ impl Journals {
 
     fn check_write(
         &self,
-        tasks: &Tasks,
+        cx: &Ctx<'_>,
         task: &Task,
         write: &JournalWrite,
         notes: Notes,
@@ -131,6 +134,7 @@ impl Journals {
                 "{count} entries in one write; the limit is {WRITE_ENTRIES_MAX}"
             ));
         }
+        check_events(&write.events)?;
 
         let mut names = BTreeSet::new();
         let mut added = 0;
@@ -160,6 +164,9 @@ impl Journals {
                     bytes += size;
                 }
                 None => {
+                    if let EntryContent::Send(turn) = &new.content {
+                        check_send(cx, task, &new.name, turn)?;
+                    }
                     added += u32::from(new.name != ENTRY_INTERRUPTED);
                     children += u64::from(kind == EntryKind::Child);
                     bytes += size;
@@ -201,9 +208,9 @@ impl Journals {
         }
         check_journal_limits(id, size, added, bytes)?;
         if children > 0 {
-            tasks.check_workflow_capacity(children, self.open_bytes())
+            cx.tasks().check_workflow_capacity(children, self.open_bytes())
         } else {
-            self.check_journal_capacity(tasks)
+            self.check_journal_capacity(cx.tasks())
         }
     }
 
@@ -232,7 +239,9 @@ impl Journals {
         write: JournalWrite,
         notes: Notes,
     ) -> bool {
-        let JournalWrite { task: id, token: _, after, entries, handled, suspend } = write;
+        let JournalWrite { task: id, token: _, after, entries, handled, suspend, events } = write;
+        cx.store_events(task, &events, self.seq(id));
+
         let cancel = self.entry(id, ENTRY_CANCEL);
         let is_informed = cancel.is_none_or(|cancel| cancel.content.seq <= after);
 
@@ -241,7 +250,9 @@ impl Journals {
             let is_repeated = match new.content {
                 EntryContent::Step { .. } => cx.faults.injected().step_overwritten,
                 EntryContent::Child { .. } => cx.faults.injected().child_doubled,
-                EntryContent::Signal { .. } | EntryContent::Sleep { .. } => false,
+                EntryContent::Signal { .. }
+                | EntryContent::Sleep { .. }
+                | EntryContent::Send(_) => false,
             };
             let is_new = match notes {
                 Notes::Refused => self.entry(id, &new.name).is_none(),
@@ -252,11 +263,11 @@ impl Journals {
             }
 
             let is_note = notes.admit(&new);
-            let is_step = new.content.kind() == EntryKind::Step;
+            let is_step = matches!(new.content, EntryContent::Step { .. });
             has_progressed |=
                 !is_note && matches!(new.content, EntryContent::Step { result: Ok(_), .. });
             if notes == Notes::Accepted && (is_note || !is_step) {
-                new.began_after = Some(self.get(id).map_or(0, |workflow| workflow.seq));
+                new.began_after = Some(self.seq(id));
             }
 
             let is_attached = matches!(new.content, EntryContent::Child { detached: false, .. });
@@ -328,6 +339,11 @@ impl Journals {
             }
             EntryContent::Signal { timeout_ms } => stored.due = timeout_ms.map(later),
             EntryContent::Sleep { sleep_ms } => stored.due = Some(later(sleep_ms)),
+            EntryContent::Send(turn) => {
+                stored.settled = Some(now);
+                stored.value = Some(Payload::default());
+                send(cx, task, *turn);
+            }
         }
 
         let child = stored.task;

@@ -50,7 +50,8 @@ pub(crate) struct RecoveryState {
     pub(crate) retried: Option<Time>,
     /// The failure policy's latest decisions, oldest first.
     pub(crate) decisions: Vec<Recovery>,
-    /// Whether the task has its parent's fairness key, and so runs within its parent's turn.
+    /// Whether the task is outside the order of its fairness key: a child that has its parent's key
+    /// runs within its parent's turn, and a session orders its own turns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) inherits_key: bool,
 }

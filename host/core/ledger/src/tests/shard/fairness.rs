@@ -243,6 +243,7 @@ fn spawn_and_wait((task, token): (TaskId, Token), child: TaskDefinition) -> Shar
         after: 0,
         entries,
         handled: Vec::new(),
+        events: Vec::new(),
         suspend,
     })
 }

@@ -2,10 +2,12 @@
 
 mod archive;
 mod control;
+mod events;
 mod graphs;
 mod journal;
 mod notes;
 mod rewind;
+mod sessions;
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -101,7 +103,15 @@ impl Run {
 
 fn adds((task, token): Lease, entries: impl IntoIterator<Item = NewEntry>) -> JournalWrite {
     let entries = entries.into_iter().collect();
-    JournalWrite { task, token, after: 0, entries, handled: Vec::new(), suspend: None }
+    JournalWrite {
+        task,
+        token,
+        after: 0,
+        entries,
+        handled: Vec::new(),
+        events: Vec::new(),
+        suspend: None,
+    }
 }
 
 /// Adds the entries, and waits for all of them.

@@ -12,8 +12,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{LABEL_FAIRNESS_KEY, Payload, Retry, TaskSpec, Timeouts, is_zero};
+use super::{
+    LABEL_FAIRNESS_KEY, LABEL_SESSION, Payload, Retry, SessionTarget, TaskSpec, Timeouts, is_zero,
+};
 use crate::agent::Requirements;
+use crate::error::RequestError;
 use crate::id::TraceId;
 use crate::time::Time;
 
@@ -64,6 +67,9 @@ pub struct TaskDefinition {
     /// different nodes, out of at most 2N+1. With 0, the first result is accepted.
     #[serde(skip_serializing_if = "is_zero")]
     pub liars_max: u8,
+    /// The session of which the task is a turn. Requires feature level 26.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<Box<SessionTarget>>,
 }
 
 impl TaskDefinition {
@@ -80,10 +86,11 @@ impl TaskDefinition {
     /// A label's value, as filters and programs see it.
     pub fn label(&self, name: &str) -> Option<&str> {
         let key = self.fairness_key.as_ref().filter(|_key| name == LABEL_FAIRNESS_KEY);
-        key.or_else(|| self.labels.get(name)).map(String::as_str)
+        let session = self.session.as_ref().filter(|_session| name == LABEL_SESSION);
+        key.or(session.map(|it| &it.name)).or_else(|| self.labels.get(name)).map(String::as_str)
     }
 
-    /// The labels as they are encoded, and as programs see them.
+    /// The labels as they are encoded.
     pub fn all_labels(&self) -> Cow<'_, BTreeMap<String, String>> {
         let mut labels = Cow::Borrowed(&self.labels);
         if let Some(key) = &self.fairness_key {
@@ -98,6 +105,23 @@ impl TaskDefinition {
         let has_key = labels.get(LABEL_FAIRNESS_KEY).is_some_and(|key| !key.is_empty());
         let fairness_key = if has_key { labels.remove(LABEL_FAIRNESS_KEY) } else { None };
         Self { labels, fairness_key, ..self }
+    }
+
+    /// Makes the task a turn of the session with this name.
+    #[must_use]
+    pub fn in_session(self, name: impl Into<String>) -> Self {
+        let target = SessionTarget { name: name.into(), ..SessionTarget::default() };
+        Self { session: Some(Box::new(target)), ..self }
+    }
+
+    /// Fails for a turn, where `what` must be in a shard that its session does not choose.
+    pub fn refuse_session(&self, what: &str) -> Result<(), RequestError> {
+        if self.session.is_none() {
+            return Ok(());
+        }
+        Err(RequestError::Invalid(format!(
+            "{what} cannot be a turn of a session; remove `session`, and use `send` in a handler"
+        )))
     }
 
     /// Sets the fairness key.
@@ -171,6 +195,7 @@ impl From<TaskSpec> for TaskDefinition {
             retention_ms,
             deterministic,
             liars_max,
+            session: None,
         };
         task.with_all_labels(labels)
     }
@@ -197,7 +222,9 @@ impl From<TaskDefinition> for TaskSpec {
             retention_ms,
             deterministic,
             liars_max,
+            session,
         } = task;
+        labels.extend(session.map(|session| (LABEL_SESSION.to_owned(), session.name)));
         labels.extend(fairness_key.map(|key| (LABEL_FAIRNESS_KEY.to_owned(), key)));
 
         Self {

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{one, yes};
+use super::{ResultEffects, one, yes};
 use crate::attestation::{AttemptFailure, AttemptResult};
 use crate::id::{Incarnation, TaskId, Token};
 use crate::limits::DEADLINE_MS_MAX;
@@ -101,6 +101,10 @@ pub struct Exchange {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = EXCHANGE_ITEMS_MAX))]
     pub results: Vec<TaskReport>,
+    /// The state and events that commit with some of those results.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = EXCHANGE_ITEMS_MAX))]
+    pub effects: Vec<ResultEffects>,
     /// The outcomes of calls.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = EXCHANGE_ITEMS_MAX))]
@@ -134,6 +138,7 @@ impl Exchange {
         Self {
             incarnation,
             results: Vec::new(),
+            effects: Vec::new(),
             replies: Vec::new(),
             max,
             wait_ms,

@@ -13,7 +13,10 @@ use crate::id::TraceId;
 use crate::limits::{ATTEMPTS_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, LABELS_MAX, RETENTION_MS_MAX};
 use crate::parse;
 use crate::routing::{LABEL_COST, LABEL_ROUTING_KEY};
-use crate::task::{LABEL_FAIRNESS_KEY, Payload, Retry, TaskDefinition, TaskSpec, Timeouts};
+use crate::task::{
+    LABEL_FAIRNESS_KEY, Payload, Retry, SessionSettings, SessionTarget, TaskDefinition, TaskSpec,
+    Timeouts,
+};
 use crate::time::Time;
 
 /// A task, whose fields are all optional. Times are RFC 3339, or Unix times in any unit.
@@ -77,6 +80,11 @@ pub struct TaskInput {
     /// Tolerates this many Byzantine nodes by comparing results. Requires `deterministic`.
     #[schemars(range(max = BYZANTINE_MAX))]
     liars_max: u8,
+    /// Makes the task a turn of the session with this name and the task's first capability.
+    #[schemars(length(min = 1))]
+    session: Option<String>,
+    /// The settings that the session gets with this turn.
+    session_settings: SessionSettings,
 }
 
 /// A retry policy, with a default for each omitted field.
@@ -155,12 +163,25 @@ impl TaskInput {
 
     /// Like [`Self::into_child`], for a client.
     pub fn into_child_spec(self, parent: &TaskSpec) -> Result<TaskSpec, RequestError> {
-        self.into_child(&parent.clone().into()).map(TaskSpec::from)
+        self.into_child(&parent.clone().into()).and_then(released_spec)
     }
 
     /// Like [`Self::into_definition`], for a client.
     pub fn into_spec(self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {
-        self.into_definition(namespace).map(TaskSpec::from)
+        self.into_definition(namespace).and_then(released_spec)
+    }
+
+    /// Makes the task a turn of a session. The input's own capabilities follow the session's.
+    pub fn into_turn(mut self, capability: &str, name: &str) -> Result<Self, RequestError> {
+        if let Some(other) = self.session.replace(name.to_owned()).filter(|other| other != name) {
+            return Err(RequestError::Invalid(format!(
+                "the request is for session `{name}`, but the field `session` is `{other}`"
+            )));
+        }
+
+        self.capabilities.retain(|own| own != capability);
+        self.capabilities.insert(0, capability.to_owned());
+        Ok(self)
     }
 
     fn add_routing_labels(&mut self) -> Result<(), RequestError> {
@@ -205,6 +226,11 @@ impl TaskInput {
                 "the field `fairness_key` differs from the label `{LABEL_FAIRNESS_KEY}`; remove one"
             )));
         }
+        let settings = self.session_settings;
+        if self.session.is_none() && !settings.is_empty() {
+            let reason = "the field `session_settings` needs the field `session`";
+            return Err(RequestError::Invalid(reason.to_owned()));
+        }
 
         let default = TaskDefinition::default();
         let retry = self.retry;
@@ -231,11 +257,21 @@ impl TaskInput {
             retention_ms: self.retention_ms.unwrap_or(default.retention_ms),
             deterministic: self.deterministic,
             liars_max: self.liars_max,
+            session: self.session.map(|name| Box::new(SessionTarget { name, settings })),
         };
 
         let task = task.with_all_labels(self.labels);
         Ok(TaskDefinition { fairness_key: self.fairness_key.or(task.fairness_key), ..task })
     }
+}
+
+/// A [`TaskSpec`] has no session, so a turn would become a plain task.
+fn released_spec(task: TaskDefinition) -> Result<TaskSpec, RequestError> {
+    if task.session.is_some() {
+        let reason = "the field `session` is not accepted here; use `quorate session send`";
+        return Err(RequestError::Invalid(reason.to_owned()));
+    }
+    Ok(task.into())
 }
 
 /// A spec is serialised in microseconds and may be read again. Before March 1973 that number would

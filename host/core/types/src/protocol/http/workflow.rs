@@ -3,13 +3,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::TaskInput;
+use super::{EventInput, TaskInput};
 use crate::id::{TaskId, Token};
 use crate::problem::Problem;
 use crate::task::Payload;
 use crate::workflow::{JournalWritten, TIMER_MS_MAX, WRITE_ENTRIES_MAX, Wait};
 
-/// A new entry. It has exactly one of `value`, `error`, `child`, `signal` and `sleep_ms`.
+/// A new entry. It has exactly one of `value`, `error`, `child`, `send`, `signal` and `sleep_ms`.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EntryInput {
@@ -31,6 +31,8 @@ pub struct EntryInput {
     /// Whether the child outlives its parent.
     #[serde(default)]
     pub detached: bool,
+    /// A turn to send to the session that it names.
+    pub send: Option<TaskInput>,
     /// Whether the entry waits for a signal.
     #[serde(default)]
     pub signal: bool,
@@ -62,6 +64,9 @@ pub struct WriteJournal {
     pub handled: Vec<String>,
     /// The wait that ends the lease, unless it is already met.
     pub suspend: Option<Wait>,
+    /// The events to store: those of these steps, and those from outside any step.
+    #[serde(default)]
+    pub events: Vec<EventInput>,
 }
 
 /// Independent writes to journals: `POST /v1/tasks:journal`.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Reply, Request, WorkflowRequest};
+use super::{EventQuery, Publication, Reply, Request, SessionRequest, StateQuery, WorkflowRequest};
 use crate::access::{
     self, AccessChange, AccessList, AuditDetail, InvitationInfo, Joiner, TokenInfo,
 };
@@ -35,8 +35,10 @@ use crate::rollout::{Plan, VersionStats};
 use crate::routing::AgentRouting;
 use crate::schedule::{ScheduleInfoPage, ScheduleRequest};
 use crate::secret::{EncryptedSecret, SecretRequest, SecretValue, SecretValues, Secrets};
+use crate::session::{SessionId, SessionPage, SessionView, StatePage};
 use crate::swarm::{Envelope, SwarmDetail, SwarmLeader, SwarmReply, SwarmRequest, SwarmSummary};
 use crate::task::Submission;
+use crate::task_event::{EventsPublished, TaskEvent};
 use crate::task_info::{TaskInfo, TaskInfoPage};
 use crate::view::{MemberView, NodeView, PolicyView, SkippedTasks, Submitted};
 use crate::worker::{OutputPart, OutputPosition, WorkerRequest};
@@ -155,6 +157,20 @@ table! {
         Request::Schedule(ScheduleRequest::Get(name, read)), Reply::Schedules(it) => it;
     quotas(namespace: String, read: Consistency) -> QuotaList =
         Request::Quota(QuotaRequest::List(namespace, read)), Reply::Quotas(it) => it;
+
+    // Sessions and events.
+    sessions(listing: Listing, capability: Option<String>, read: Consistency) -> SessionPage =
+        Request::Session(SessionRequest::List(listing, capability, read)), Reply::Sessions(it) => it;
+    session(id: SessionId, read: Consistency) -> SessionView =
+        Request::Session(SessionRequest::Get(id, read)), Reply::Session(it) => *it;
+    session_state(id: SessionId, query: StateQuery, read: Consistency) -> StatePage =
+        Request::Session(SessionRequest::State(id, query, read)), Reply::SessionState(it) => it;
+    turn_state(task: TaskId, token: Token, query: StateQuery, read: Consistency) -> StatePage =
+        Request::Session(SessionRequest::TurnState(task, token, query, read)), Reply::SessionState(it) => it;
+    publish_events(publication: Publication) -> EventsPublished =
+        Request::Session(SessionRequest::Publish(publication)), Reply::EventsPublished(it) => it;
+    task_events(query: EventQuery) -> Vec<TaskEvent> =
+        Request::Session(SessionRequest::Events(query)), Reply::TaskEvents(it) => it;
 
     // Workflows.
     retry_from(task: TaskId, entry: String) -> TasksChanged =

@@ -1,7 +1,7 @@
 //! The requests that a restricted worker node may make, in one exhaustive table: those of a `worker`
 //! token with the same namespaces, and a node's reports about itself and its own agents.
 
-use super::{Request, WorkflowRequest};
+use super::{Request, SessionRequest, StreamId, WorkflowRequest};
 use crate::access::Role;
 use crate::agent::Promote;
 use crate::council::CouncilRequest;
@@ -158,6 +158,17 @@ impl Check<'_> {
             | Request::Workflow(WorkflowRequest::Roots(query, _) | WorkflowRequest::Search(TaskSearch { query, .. }, _)) =>
                 self.namespace(&query.filter.namespace),
 
+            // Sessions and events.
+            Request::Session(SessionRequest::List(listing, ..)) => self.namespace(&listing.namespace),
+            Request::Session(SessionRequest::Get(id, _) | SessionRequest::State(id, ..) | SessionRequest::Configure(id, _)) =>
+                self.namespace(id.namespace()),
+            Request::Session(SessionRequest::TurnState(task, ..)) => self.look_up([Task(*task)]),
+            Request::Session(SessionRequest::Publish(publication)) => self.look_up([Task(publication.task)]),
+            Request::Session(SessionRequest::Events(query)) => match &query.stream {
+                StreamId::Session(id) => self.namespace(id.namespace()),
+                StreamId::Task(task) => self.look_up([Task(*task)]),
+            }.and_then(|()| self.look_up(query.turn.map(Task))),
+
             // Queues, schedules and quotas.
             Request::Queue(QueueRequest::List(listing, _)) | Request::Schedule(ScheduleRequest::List(listing, _)) =>
                 self.namespace(&listing.namespace),
@@ -223,6 +234,7 @@ impl Check<'_> {
             // The work of servers, and requests whose role was refused above.
             Request::Cancel(_) | Request::RetryTasks(_) | Request::RemoveTasks(_)
             | Request::Workflow(WorkflowRequest::Cancel { .. } | WorkflowRequest::RetryFrom(..) | WorkflowRequest::SkipTime(..))
+            | Request::Session(SessionRequest::Remove { .. } | SessionRequest::Deliver(..))
             | Request::Queue(QueueRequest::SetPaused(..) | QueueRequest::SetPausedIn(..))
             | Request::Schedule(ScheduleRequest::Add(_) | ScheduleRequest::SetPaused(..) | ScheduleRequest::Remove(_))
             | Request::Quota(QuotaRequest::Change(_) | QuotaRequest::ChangeIn(..))

@@ -274,6 +274,8 @@ pub enum Request {
     Slot(crate::policy_slot::SlotRequest),
     /// Reads the labels and metrics of agents, as this node knows them.
     AgentRouting(Vec<AgentId>),
+    /// Changes or reads sessions, or publishes or reads events.
+    Session(super::SessionRequest),
 }
 
 /// The reply to a [`Request`].
@@ -397,6 +399,16 @@ pub enum Reply {
     DetailedDecisions(Vec<crate::replay::DetailedDecision>),
     /// To `AgentRouting`, without the agents that have nothing to show.
     AgentRouting(BTreeMap<AgentId, crate::routing::AgentRouting>),
+    /// To `SessionRequest::List`.
+    Sessions(crate::session::SessionPage),
+    /// To `SessionRequest::Get`.
+    Session(Box<crate::session::SessionView>),
+    /// To a read of a session's state.
+    SessionState(crate::session::StatePage),
+    /// To `SessionRequest::Publish`.
+    EventsPublished(crate::task_event::EventsPublished),
+    /// To `SessionRequest::Events`; empty if there are none yet.
+    TaskEvents(Vec<crate::task_event::TaskEvent>),
     /// To every other request: success.
     Done,
 }

@@ -1,7 +1,7 @@
 //! The rules of every request, in one exhaustive table. A new request does not compile until it has
 //! a row.
 
-use super::{Request, WorkflowRequest};
+use super::{Request, SessionRequest, WorkflowRequest};
 use crate::access::{AccessChange, Role};
 use crate::deployment::DeploymentRequest;
 use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
@@ -11,8 +11,9 @@ use crate::feature_level::{
     FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
     FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS, FEATURE_LEVEL_ROTATION as ROTATION,
     FEATURE_LEVEL_ROUTING as ROUTING, FEATURE_LEVEL_SECRETS as SECRETS,
-    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH,
-    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
+    FEATURE_LEVEL_SESSIONS as SESSIONS, FEATURE_LEVEL_SWARMS as SWARMS,
+    FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_WORKERS as WORKERS,
+    FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
@@ -105,6 +106,25 @@ impl Request {
                 op("an idempotency key", IDEMPOTENCY, WORKER, UNAUDITED, Other),
             Self::ReadBarrier(_) => read("a read barrier", OwnCopy),
 
+            // Sessions and events.
+            Self::Submit(batch) if batch.iter().any(|one| one.spec.session.is_some()) =>
+                op("a session", SESSIONS, WORKER, UNAUDITED, Other),
+            Self::Worker(WorkerRequest::Finish { attempts, .. }) if attempts.iter().any(|end| end.effects.is_some()) =>
+                op("a result with state or events", SESSIONS, WORKER, UNAUDITED, Other),
+            Self::Session(
+                SessionRequest::List(..)
+                | SessionRequest::Get(..)
+                | SessionRequest::State(..)
+                | SessionRequest::TurnState(..),
+            ) => op("a session", SESSIONS, VIEWER, UNAUDITED, Read(Server)),
+            Self::Session(SessionRequest::Configure(..)) => op("a session", SESSIONS, WORKER, UNAUDITED, Command),
+            Self::Session(SessionRequest::Remove { .. }) =>
+                op("removing a session", SESSIONS, OPERATOR, UNAUDITED, Command),
+            Self::Session(SessionRequest::Publish(_)) => op("an event", SESSIONS, WORKER, UNAUDITED, Other),
+            Self::Session(SessionRequest::Events(_)) => op("reading events", SESSIONS, VIEWER, UNAUDITED, Other),
+            Self::Session(SessionRequest::Deliver(..)) =>
+                op("delivering a shard's messages", SESSIONS, NODE, UNAUDITED, Other),
+
             // Tasks.
             Self::Submit(batch) if batch.iter().any(|one| one.delay_ms > 0) =>
                 op("a task with a delay", QUEUES, WORKER, UNAUDITED, Other),
@@ -124,7 +144,7 @@ impl Request {
 
             // Workflows.
             Self::Workflow(WorkflowRequest::Write(write)) if write.level() == REPLAY =>
-                op("a note in a journal", REPLAY, WORKER, UNAUDITED, Command),
+                op("an event, a send or a note in a journal", REPLAY, WORKER, UNAUDITED, Command),
             Self::Workflow(WorkflowRequest::RetryFrom(..)) =>
                 op("retrying from a step", REPLAY, OPERATOR, UNAUDITED, Command),
             Self::Workflow(WorkflowRequest::SkipTime(..)) =>

@@ -72,8 +72,15 @@ fn requests(rng: &mut Rng, rogue: NodeId, victim: &Victim) -> Vec<Request> {
     };
     let mut impostor = external_spec("victim", rogue, &["private"], 1);
     (impostor.namespace, impostor.node_incarnation) = (foreign(), Incarnation(1));
-    let attempts =
-        || vec![AttemptEnd { task, token, result: Ok(Payload::default()), signature: None }];
+    let attempts = || {
+        vec![AttemptEnd {
+            task,
+            token,
+            result: Ok(Payload::default()),
+            signature: None,
+            effects: None,
+        }]
+    };
     let filter =
         TaskFilter { namespace: foreign(), state: None, queue: None, cursor: None, limit: 10 };
     vec![

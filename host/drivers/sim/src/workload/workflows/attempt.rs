@@ -50,7 +50,7 @@ struct Attempt {
     after: u64,
 }
 
-pub(super) async fn perform(api: Api, rng: Rng, LeasedTask { lease, spec }: LeasedTask) {
+pub(super) async fn perform(api: Api, rng: Rng, LeasedTask { lease, spec, .. }: LeasedTask) {
     let Some(program) = Program::of(&spec.labels) else { return };
     let (task, token) = (lease.task, lease.token);
     let mut attempt = Attempt { api, rng, task, token, journal: BTreeMap::new(), after: 0 };
@@ -225,7 +225,15 @@ impl Attempt {
 
     fn write_of(&self, entries: Vec<NewEntry>, suspend: Option<Wait>) -> JournalWrite {
         let Self { task, token, after, .. } = *self;
-        JournalWrite { task, token, after, entries, handled: Vec::new(), suspend }
+        JournalWrite {
+            task,
+            token,
+            after,
+            entries,
+            handled: Vec::new(),
+            events: Vec::new(),
+            suspend,
+        }
     }
 
     async fn read(&mut self) -> Result<(), Stop> {

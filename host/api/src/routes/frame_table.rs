@@ -1,0 +1,47 @@
+//! The frames of the native stream, with their roles.
+
+use quorate_types::access::Role;
+use quorate_types::stream_protocol::ClientFrame;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// A kind of frame on the native stream, with the least role that may send it.
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+pub(crate) struct StreamRequest {
+    pub(crate) frame: &'static str,
+    pub(crate) role: Role,
+}
+
+pub(crate) const STREAM_REQUESTS: [StreamRequest; 11] = [
+    StreamRequest { frame: "read", role: Role::Viewer },
+    StreamRequest { frame: "watch", role: Role::Viewer },
+    StreamRequest { frame: "unwatch", role: Role::Viewer },
+    StreamRequest { frame: "kv", role: Role::Worker },
+    StreamRequest { frame: "keep-alive", role: Role::Worker },
+    StreamRequest { frame: "bind", role: Role::Worker },
+    StreamRequest { frame: "unbind", role: Role::Worker },
+    StreamRequest { frame: "submit", role: Role::Worker },
+    StreamRequest { frame: "call", role: Role::Worker },
+    StreamRequest { frame: "exchange", role: Role::Worker },
+    StreamRequest { frame: "cancel", role: Role::Worker },
+];
+
+impl StreamRequest {
+    pub(crate) const fn of(frame: &ClientFrame) -> Self {
+        let [read, watch, unwatch, kv, keep_alive, bind, unbind, submit, call, exchange, cancel] =
+            STREAM_REQUESTS;
+        match frame {
+            ClientFrame::Read { .. } => read,
+            ClientFrame::Watch { .. } => watch,
+            ClientFrame::Unwatch { .. } => unwatch,
+            ClientFrame::Kv { .. } => kv,
+            ClientFrame::KeepAlive { .. } => keep_alive,
+            ClientFrame::Bind { .. } => bind,
+            ClientFrame::Unbind { .. } => unbind,
+            ClientFrame::Submit { .. } => submit,
+            ClientFrame::Call { .. } => call,
+            ClientFrame::Exchange { .. } => exchange,
+            ClientFrame::Cancel { .. } => cancel,
+        }
+    }
+}

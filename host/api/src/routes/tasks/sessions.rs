@@ -1,0 +1,124 @@
+//! `/v1/sessions`: sessions, their state, and signals to their turns.
+
+use std::time::Duration;
+
+use quorate_types::http::{SessionSignalled, SignalSession};
+use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::service::{Consistency, SessionRequest, StateQuery, WorkflowRequest, op};
+use quorate_types::session::{SessionId, SessionPage, SessionSettings, SessionView, StatePage};
+use quorate_types::workflow::Signal;
+use quorate_types::{Request, RequestError, TaskId, Token};
+use tokio::time::Instant;
+
+use super::queues::listing;
+use crate::routes::blobs::check_payload;
+use crate::server::answer::{Json, NoContent};
+use crate::server::{ApiError, ApiResult, Input};
+
+/// The time that a signal gives its turn to begin the wait. A reader can see the event that asks
+/// for the signal just before that.
+const SIGNAL_WAIT_MS: u64 = 2_000;
+const SIGNAL_POLL: Duration = Duration::from_millis(25);
+
+/// The session in the path.
+pub(super) fn named(input: &Input) -> ApiResult<SessionId> {
+    let id = SessionId::new(&input.namespace(), &input.segment, &input.subresource);
+    id.check()?;
+    Ok(id)
+}
+
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<SessionPage>> {
+    let capability = input.params.one("capability")?;
+    let request = op::sessions(listing(input)?, capability, input.params.consistency()?);
+    input.request(request).await.map(Json)
+}
+
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<SessionView>> {
+    input.request(op::session(named(input)?, input.params.consistency()?)).await.map(Json)
+}
+
+pub(crate) async fn configure(input: &Input, settings: SessionSettings) -> ApiResult<NoContent> {
+    input.commit(Request::Session(SessionRequest::Configure(named(input)?, settings))).await
+}
+
+pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
+    let force = input.params.flag("force")?.unwrap_or(false);
+    input.commit(Request::Session(SessionRequest::Remove { session: named(input)?, force })).await
+}
+
+fn state_query(input: &Input) -> ApiResult<StateQuery> {
+    match (input.params.one("key")?, input.params.one::<String>("cursor")?) {
+        (Some(_), Some(_)) => Err(ApiError::invalid("`key` excludes `cursor`", "pass only one")),
+        (Some(key), None) => Ok(StateQuery::Key(key)),
+        (None, cursor) => Ok(StateQuery::After(cursor.unwrap_or_default())),
+    }
+}
+
+pub(crate) async fn state(input: &Input) -> ApiResult<Json<StatePage>> {
+    let request =
+        op::session_state(named(input)?, state_query(input)?, input.params.consistency()?);
+    input.request(request).await.map(Json)
+}
+
+/// The state cannot change during a lease, so the local copy is right if it has the lease.
+pub(crate) async fn turn_state(input: &Input) -> ApiResult<Json<StatePage>> {
+    let task = input.id()?;
+    let token = Token(input.params.required("token", "pass the lease's token")?);
+    let query = state_query(input)?;
+
+    let read = |consistency| op::turn_state(task, token, query.clone(), consistency);
+    match input.api.request_raw(read(Consistency::Stale), input.deadline()).await {
+        Err(RequestError::NotFound(_) | RequestError::Conflict(_)) => {
+            input.request(read(Consistency::Linearizable)).await.map(Json)
+        }
+        found => Ok(Json(found?)),
+    }
+}
+
+pub(crate) async fn signal(
+    input: &Input,
+    body: SignalSession,
+) -> ApiResult<Json<SessionSignalled>> {
+    let id = named(input)?;
+    check_payload(input, "the signal's value", &body.value).await?;
+
+    // The key records the choice of the turn, so that a repeat cannot reach the next one.
+    let identity = input.identity(&input.key_scope(), &(&id, &body));
+    let turn = input.once(identity, awaiting_turn(input, &id, &body)).await?;
+
+    let signal = Signal { task: turn, name: body.name, value: body.value };
+    input.request(Request::Workflow(WorkflowRequest::Signal(signal))).await?;
+    Ok(Json(SessionSignalled { turn }))
+}
+
+/// The turn that a signal is meant for, if that turn awaits it.
+async fn awaiting_turn(input: &Input, id: &SessionId, signal: &SignalSession) -> ApiResult<TaskId> {
+    let until = Instant::now() + Duration::from_millis(SIGNAL_WAIT_MS.min(input.deadline() / 2));
+    let read = || input.request(op::session(id.clone(), Consistency::Linearizable));
+
+    let mut session = read().await?;
+    let meant = signal.turn.or(session.current);
+    // Any other signal may repeat one for an earlier turn, so it must not wait for this turn.
+    let may_wait = signal.turn.is_some() || session.ended_turns == 0;
+    while let Some(turn) = session.current.filter(|turn| Some(*turn) == meant) {
+        if session.awaits.contains(&signal.name) {
+            return Ok(turn);
+        }
+        if !may_wait || Instant::now() >= until {
+            break;
+        }
+        tokio::time::sleep(SIGNAL_POLL).await;
+        session = read().await?;
+    }
+
+    let name = &signal.name;
+    let detail = match meant {
+        None => format!("session `{id}` has no current turn to take the signal `{name}`"),
+        Some(turn) if session.current != meant => {
+            format!("task {turn} is not the current turn of session `{id}`")
+        }
+        Some(turn) => format!("turn {turn} of session `{id}` does not await the signal `{name}`"),
+    };
+    let next = format!("see what it awaits: quorate session get {} {}", id.capability(), id.name());
+    Err(Problem::new(ProblemKind::Conflict, detail, next).into())
+}

@@ -1,0 +1,146 @@
+//! The plans of requests about sessions and events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_ledger::ShardCommand;
+use quorate_types::error::check_size;
+use quorate_types::queue::Listing;
+use quorate_types::service::{SessionRequest, StateQuery, StreamId};
+use quorate_types::session::{SessionId, SessionPage, SessionView};
+use quorate_types::task_event::{EventDrop, check_events};
+use quorate_types::workflow::{EntryContent, JournalWrite, WRITE_BYTES_MAX};
+use quorate_types::{Reply, RequestError, TaskId, Token, cbor};
+
+use super::plan::{Answer, Plan, Planned};
+use super::tasks::{missing, shard_of};
+use crate::context::{Ctx, lease_ended};
+use crate::message::{Target, ToLeader};
+
+const PAGE_MAX: u32 = 1000;
+
+pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
+    let layout = cx.config.layout;
+    Ok(match request {
+        SessionRequest::List(listing, capability, consistency) => {
+            Plan::read(consistency, layout.shards(), move |cx, stale| {
+                list(cx, &listing, capability.as_deref(), stale)
+            })
+        }
+        SessionRequest::Get(id, consistency) => {
+            let group = id.group(layout);
+            Plan::read(consistency, [group], move |cx, _stale| {
+                let view = cx.view.group(group).and_then(|shard| shard.session(&id));
+                view.map(|view| Reply::Session(Box::new(view))).ok_or_else(|| id.not_found())
+            })
+        }
+        SessionRequest::State(id, query, consistency) => {
+            Plan::read(consistency, [id.group(layout)], move |cx, _stale| state(cx, &id, &query))
+        }
+        SessionRequest::TurnState(task, token, query, consistency) => {
+            Plan::read(consistency, [shard_of(cx, task)?], move |cx, _stale| {
+                turn_state(cx, task, token, &query)
+            })
+        }
+        SessionRequest::Configure(id, settings) => {
+            Plan::propose(id.group(layout), ShardCommand::ConfigureSession(id, settings))
+        }
+        SessionRequest::Remove { session, force } => {
+            Plan::propose(session.group(layout), ShardCommand::RemoveSession(session, force))
+        }
+        SessionRequest::Publish(publication) => {
+            check_events(&publication.events)?;
+            publication.drops.iter().try_for_each(EventDrop::check)?;
+            check_size("the list of drops", cbor::length(&publication.drops), WRITE_BYTES_MAX)?;
+            let leader = Target::Leader(shard_of(cx, publication.task)?);
+            Plan::deliver(|id| ToLeader::Publish(id, Box::new(publication))).at(leader)
+        }
+        SessionRequest::Events(query) => {
+            let group = match &query.stream {
+                StreamId::Session(id) => id.group(layout),
+                StreamId::Task(task) => shard_of(cx, *task)?,
+            };
+            let consistency = query.consistency;
+            Plan::deliver(move |id| ToLeader::ReadEvents(id, group, Box::new(query)))
+                .at(Target::Leader(group))
+                .after(consistency, [group])
+        }
+        SessionRequest::Deliver(to, delivery) => {
+            let mut groups = delivery.messages.iter().map(|it| layout.group_of_submission(&it.1));
+            if delivery.messages.is_empty() || groups.any(|group| group != to) {
+                return Err(RequestError::Invalid(format!("the delivery is not for shard {to}")));
+            }
+            Plan::propose(to, ShardCommand::Deliver(delivery))
+        }
+    })
+}
+
+/// A delivery is never refused, so the sender's leader checks the limits in its own replica of the
+/// receiving shard.
+pub(super) fn check_sends(cx: &Ctx<'_>, write: &JournalWrite) -> Result<(), RequestError> {
+    let mut by_shard = BTreeMap::<_, BTreeSet<_>>::new();
+    for entry in &write.entries {
+        let EntryContent::Send(turn) = &entry.content else { continue };
+        // The ledger refuses the write if any of these is absent.
+        let Some(namespace) = cx.view.namespace_of(write.task) else { continue };
+        let Some(named) = SessionId::of(&turn.spec) else { continue };
+        if cx.view.shard_of(write.task).is_some_and(|it| it.has_step(write.task, &entry.name)) {
+            continue;
+        }
+
+        let id = SessionId::new(namespace, named.capability(), named.name());
+        by_shard.entry(id.group(cx.config.layout)).or_default().insert(id);
+    }
+
+    let mut shards = by_shard.iter().filter_map(|(group, ids)| Some((cx.view.group(*group)?, ids)));
+    shards.try_for_each(|(shard, ids)| shard.check_sends(ids))
+}
+
+fn state(cx: &Ctx<'_>, id: &SessionId, query: &StateQuery) -> Answer {
+    let shard = cx.view.group(id.group(cx.config.layout));
+    let page = shard.and_then(|shard| shard.session_state(id, query));
+    page.map(Reply::SessionState).ok_or_else(|| id.not_found())
+}
+
+fn turn_state(cx: &Ctx<'_>, task: TaskId, token: Token, query: &StateQuery) -> Answer {
+    cx.view.namespace_of(task).ok_or_else(|| missing(cx, task))?;
+    if cx.view.lease(task).is_none_or(|lease| lease.token != token) {
+        return Err(lease_ended(task, token));
+    }
+
+    let id = cx.view.shard_of(task).and_then(|shard| shard.session_of(task));
+    let stateless = || RequestError::Invalid(format!("task {task} is no turn of a session"));
+    state(cx, id.ok_or_else(stateless)?, query)
+}
+
+/// A capability and a name may contain any separator, so the cursor has the length of the first.
+fn cursor_of(SessionView { capability, name, .. }: &SessionView) -> String {
+    format!("{}:{capability}{name}", capability.len())
+}
+
+fn parse_cursor(cursor: &str) -> Option<(&str, &str)> {
+    let (length, rest) = cursor.split_once(':')?;
+    rest.split_at_checked(length.parse().ok()?)
+}
+
+fn list(cx: &Ctx<'_>, listing: &Listing, capability: Option<&str>, stale: bool) -> Answer {
+    let invalid = || RequestError::Invalid("the cursor is not from a page of sessions".to_owned());
+    let last =
+        listing.cursor.as_deref().map(|it| parse_cursor(it).ok_or_else(invalid)).transpose()?;
+    let (first, name) = last.unwrap_or_default().max((capability.unwrap_or_default(), ""));
+    let after = SessionId::new(&listing.namespace, first, name);
+    let limit = listing.limit.clamp(1, PAGE_MAX) as usize;
+
+    let mut page = SessionPage::default();
+    page.stale = stale;
+    for shard in cx.view.shards() {
+        let is_wanted = |view: &SessionView| capability.is_none_or(|it| it == view.capability);
+        page.sessions.extend(shard.sessions_after(&after).take_while(is_wanted).take(limit + 1));
+    }
+
+    page.sessions.sort_by(|a, b| (&a.capability, &a.name).cmp(&(&b.capability, &b.name)));
+    if page.sessions.len() > limit {
+        page.sessions.truncate(limit);
+        page.cursor = page.sessions.last().map(cursor_of);
+    }
+    Ok(Reply::Sessions(page))
+}

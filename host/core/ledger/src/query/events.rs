@@ -1,0 +1,210 @@
+//! Reads of streams, which merge the stored events with the live ones.
+//!
+//! A reader's whole position is one offset, because it gets the running attempt's events without a
+//! gap. Once that attempt has ended, the offsets that it did not store are those to drop.
+
+use quorate_types::service::{EventQuery, StreamId};
+use quorate_types::task_event::TaskEvent;
+use quorate_types::{RequestError, TaskId, TaskState};
+
+use super::live_events::{Live, LiveEvents};
+use crate::ledger::Ledger;
+use crate::shard::journals::PAGE_BYTES_MAX;
+use crate::shard::streams::{BLOCK, Content, DROP_SEQ, END_SEQ, block_at, end_error, stream_of};
+use crate::shard::task::Task;
+
+/// The encoding of an event or of a dropped range, apart from its content.
+const EVENT_BYTES: usize = 64;
+
+#[derive(Default)]
+struct Page {
+    events: Vec<TaskEvent>,
+    bytes: usize,
+}
+
+impl Page {
+    /// Adds an event. Returns `None` once the page is full.
+    fn push(&mut self, event: TaskEvent) -> Option<()> {
+        let content = event.bytes().len() + event.error.as_ref().map_or(0, String::len);
+        self.bytes += EVENT_BYTES * (1 + event.dropped.len()) + content;
+        self.events.push(event);
+        (self.bytes < PAGE_BYTES_MAX).then_some(())
+    }
+}
+
+/// One read. Its steps return `None` once the page is full.
+struct Read<'a> {
+    ledger: &'a Ledger,
+    query: &'a EventQuery,
+    /// The highest offset that the read has passed.
+    position: u64,
+    page: Page,
+}
+
+impl Ledger {
+    /// The stream to which a task in memory writes.
+    pub fn stream_of(&self, task: TaskId) -> Option<StreamId> {
+        self.shard.task(task).map(|task| stream_of(task))
+    }
+
+    /// The streams whose stored events differ from those of an earlier state of this group.
+    pub fn streams_changed_since(&self, earlier: &Self) -> Vec<StreamId> {
+        self.shard.streams().changed_since(earlier.shard.streams())
+    }
+
+    /// The next page of a stream. A session that does not exist yet has an empty one.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown task, and `Compacted` for an offset that is not in the stream.
+    pub fn events<'a>(
+        &self,
+        query: &EventQuery,
+        live: impl FnOnce(TaskId) -> Option<&'a LiveEvents>,
+    ) -> Result<Vec<TaskEvent>, RequestError> {
+        let streams = self.shard.streams();
+        let (writer, followed) = match &query.stream {
+            StreamId::Task(task) => (Some(*task), Some(*task)),
+            StreamId::Session(id) => {
+                (self.shard.sessions().get(id).and_then(|it| it.current), query.turn)
+            }
+        };
+        if let Some(task) = followed.filter(|task| !self.shard.listing().is_stored(*task)) {
+            return Err(RequestError::NotFound(format!("task {task}")));
+        }
+
+        let stream = streams.get(&query.stream);
+        let expired = stream.map_or(0, |stream| stream.expired);
+        let highest = match writer.map(|writer| self.shard.task(writer)) {
+            Some(Some(writer)) => streams.block_of(writer) + END_SEQ,
+            // The events of an archived task may have expired together with their stream.
+            Some(None) if stream.is_none() && query.after % BLOCK < DROP_SEQ => 0,
+            // Only the pack of an archived task has the number of its attempts.
+            Some(None) => u64::from(u32::MAX) * BLOCK,
+            None => stream.map_or(0, |stream| stream.base),
+        };
+        if query.after != 0 && !(expired..=highest).contains(&query.after) {
+            return Err(RequestError::Compacted(format!("offset {}", query.after)));
+        }
+
+        let running = writer.and_then(|it| self.shard.task(it)).filter(|it| it.lease().is_some());
+        let position = query.after.max(expired);
+        let mut read = Read { ledger: self, query, position, page: Page::default() };
+        let open_block = running.map_or(u64::MAX, |task| streams.block_of(task));
+        if read.ended_attempts(open_block).is_some() {
+            match (running, followed) {
+                (Some(task), _) if followed.is_none_or(|followed| followed == task.id) => {
+                    let token = task.lease().map(|lease| lease.token);
+                    read.running_attempt(
+                        task,
+                        live(task.id).filter(|it| Some(it.token()) == token),
+                    );
+                }
+                (_, Some(task)) => read.end_of(task),
+                (_, None) => {}
+            }
+        }
+        Ok(read.page.events)
+    }
+}
+
+impl Read<'_> {
+    /// Adds the stored events before `open_block`, and the drop for the block that the reader is in.
+    fn ended_attempts(&mut self, open_block: u64) -> Option<()> {
+        let EventQuery { stream, turn, after, .. } = self.query;
+        let mut drop = (*after < open_block).then(|| self.unstored()).flatten();
+
+        let runs = self.ledger.shard.streams().runs(stream, self.first_wanted());
+        for run in runs.take_while(|run| run.first < open_block) {
+            if let Some(drop) = drop.take_if(|drop| drop.offset < run.first) {
+                self.page.push(drop)?;
+            }
+            if turn.is_some_and(|turn| turn != run.task) {
+                continue;
+            }
+
+            // A retried turn has several ends, and its own reader must stop only at the last.
+            if turn.is_none() || matches!(run.content, Content::Data(_)) {
+                for offset in run.first.max(self.position + 1)..=run.last() {
+                    self.page.push(run.event(offset))?;
+                }
+            }
+            self.position = run.last();
+        }
+        drop.map_or(Some(()), |drop| self.page.push(drop))
+    }
+
+    /// The first offset to look at. A turn's new reader skips the session's earlier history.
+    fn first_wanted(&self) -> u64 {
+        let EventQuery { stream, turn, after, .. } = self.query;
+        let turn = turn.filter(|_turn| *after == 0).and_then(|turn| self.ledger.shard.task(turn));
+        match turn {
+            None => self.position + 1,
+            Some(turn) if turn.progress().attempts == 0 => u64::MAX,
+            Some(turn) => {
+                let mut runs = self.ledger.shard.streams().runs(stream, 0);
+                runs.rfind(|run| run.at < turn.created).map_or(0, |run| run.last() + 1)
+            }
+        }
+    }
+
+    /// The drop of the events that the reader may have got live, and that were never stored.
+    fn unstored(&self) -> Option<TaskEvent> {
+        let after = self.query.after;
+        let block = block_at(after);
+        if after >= block + DROP_SEQ || self.ledger.shard.faults().injected().drop_omitted {
+            return None;
+        }
+
+        // Among expired events, all from the first gap on are dropped, as new readers lack them too.
+        let stream = self.ledger.shard.streams().get(&self.query.stream);
+        let mut next = block.max(stream.map_or(0, |stream| stream.intact)) + 1;
+        let mut gaps = Vec::new();
+        let runs = self.ledger.shard.streams().runs(&self.query.stream, next);
+        for run in runs.take_while(|run| run.first <= after) {
+            gaps.extend((next < run.first).then(|| [next, run.first - 1]));
+            next = run.last() + 1;
+        }
+        gaps.extend((next <= after).then_some([next, after]));
+        (!gaps.is_empty()).then(|| TaskEvent::dropping(block + DROP_SEQ, gaps))
+    }
+
+    /// Adds the events of the running attempt, up to the first that the leader lacks.
+    fn running_attempt(&mut self, task: &Task, live: Option<&LiveEvents>) -> Option<()> {
+        let streams = self.ledger.shard.streams();
+        let block = streams.block_of(task);
+        let offset = |seq: u32| block + u64::from(seq);
+
+        let mut seq = u32::try_from(self.position.saturating_sub(block)).ok()?;
+        loop {
+            seq += 1;
+            if let Some(run) = streams.run_at(&self.query.stream, offset(seq)) {
+                self.page.push(run.event(offset(seq)))?;
+                continue;
+            }
+            match live?.get(seq) {
+                Some(Live::Data(data)) => {
+                    self.page.push(TaskEvent::emitted(offset(seq), task.id, data.clone()))?;
+                }
+                Some(Live::Drop(ranges)) => {
+                    let dropped = ranges.iter().map(|range| range.map(offset)).collect();
+                    self.page.push(TaskEvent::dropping(offset(seq), dropped))?;
+                }
+                None => seq = live?.dropped_through(seq)?,
+            }
+        }
+    }
+
+    /// Adds the end of the one task that the reader follows, if it has finished.
+    fn end_of(&mut self, id: TaskId) {
+        let task = self.ledger.shard.task(id);
+        // Only completed tasks are archived.
+        let state = task.map_or(TaskState::Completed, |task| task.state());
+        if state.is_final() {
+            // The position has passed a turn's stored end. Other tasks have none.
+            let plain = task.filter(|task| task.spec.session().is_none());
+            let block = plain.map_or(0, |task| self.ledger.shard.streams().block_of(task));
+            let offset = block.max(block_at(self.position)) + END_SEQ;
+            self.page.push(TaskEvent::ended(offset, id, state, task.and_then(|it| end_error(it))));
+        }
+    }
+}

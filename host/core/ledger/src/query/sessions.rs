@@ -1,0 +1,151 @@
+//! Reads of sessions, their state, and the outbox.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_types::service::{Delivery, StateQuery, StreamId};
+use quorate_types::session::{SessionId, SessionView, StatePage, TURNS_MAX, TurnView};
+use quorate_types::workflow::EntryKind;
+use quorate_types::{GroupId, Payload, RequestError, TaskId, cbor};
+
+use crate::ledger::Ledger;
+use crate::shard::journals::PAGE_BYTES_MAX;
+use crate::shard::sessions::Session;
+use crate::shard::streams::{Content, Stream};
+
+/// The ended turns that a session shows, and the unfinished ones.
+const TURNS_SHOWN: usize = 50;
+/// The largest state that a lease carries, which spares most turns a request.
+const SMALL_STATE_BYTES: u64 = 16 << 10;
+const SMALL_STATE_KEYS: u32 = 64;
+
+impl Ledger {
+    /// A session with its turns, and the signals that the current one awaits.
+    pub fn session(&self, id: &SessionId) -> Option<SessionView> {
+        let session = self.shard.sessions().get(id)?;
+        let mut view = self.session_summary(session);
+
+        let entries =
+            session.current.iter().flat_map(|turn| self.shard.journals().entries(*turn, 0));
+        let awaited = entries.filter(|it| it.content.kind == EntryKind::Signal && it.is_pending());
+        view.awaits = awaited.map(|entry| entry.content.name.clone()).collect();
+
+        let runs = self.shard.streams().runs(&StreamId::Session(id.clone()), 0).rev();
+        let ended = runs.filter_map(|run| {
+            let Content::End { state, error } = &run.content else { return None };
+            Some(TurnView::new(run.task, *state, self.display_time(run.at), error.clone()))
+        });
+        view.turns = ended.take(TURNS_SHOWN).collect();
+        view.turns.reverse();
+
+        let open = self.shard.sessions().line(id).filter_map(|(due, turn)| {
+            Some(TurnView::new(turn, self.shard.task(turn)?.state(), self.display_time(due), None))
+        });
+        view.turns.extend(open.take(TURNS_SHOWN));
+        Some(view)
+    }
+
+    /// The sessions that follow `after` in its namespace, without their turns.
+    pub fn sessions_after(&self, after: &SessionId) -> impl Iterator<Item = SessionView> {
+        let later = self.shard.sessions().after(after.clone());
+        let own = later.take_while(|session| session.id.namespace() == after.namespace());
+        own.map(|session| self.session_summary(session))
+    }
+
+    fn session_stream(&self, id: &SessionId) -> Option<&Stream> {
+        self.shard.streams().get(&StreamId::Session(id.clone()))
+    }
+
+    fn session_summary(&self, session: &Session) -> SessionView {
+        let id = &session.id;
+        let stream = self.session_stream(id);
+
+        let mut view = SessionView::default();
+        view.namespace = id.namespace().to_owned();
+        view.capability = id.capability().to_owned();
+        view.name = id.name().to_owned();
+        view.created = self.display_time(session.created);
+        view.active = self.display_time(session.active);
+        view.idle_ms = Some(session.idle_ms).filter(|ms| *ms > 0);
+        view.events_ms = stream.and_then(Stream::retention_ms).unwrap_or(0);
+        view.state_keys = session.state_keys;
+        view.state_bytes = session.state_bytes;
+        view.ended_turns = session.ended_turns;
+        view.open_turns = self.shard.sessions().length(id);
+        view.current = session.current;
+        view.offset = stream.map_or(0, Stream::resume_offset);
+        view
+    }
+
+    /// Values of a session's state.
+    pub fn session_state(&self, id: &SessionId, query: &StateQuery) -> Option<StatePage> {
+        let sessions = self.shard.sessions();
+        let mut page = StatePage::default();
+        page.offset = self.session_stream(id)?.resume_offset();
+
+        match query {
+            StateQuery::Key(key) => {
+                page.values.extend(sessions.value(id, key).map(|it| (key.clone(), it.clone())));
+            }
+            StateQuery::After(after) => {
+                let mut bytes = 0;
+                for (key, value) in sessions.values(id, after) {
+                    if bytes >= PAGE_BYTES_MAX {
+                        page.cursor = page.values.keys().next_back().cloned();
+                        break;
+                    }
+                    bytes += key.len() + cbor::length(value);
+                    page.values.insert(key.to_owned(), value.clone());
+                }
+            }
+        }
+        Some(page)
+    }
+
+    /// The session of a turn that is in memory.
+    pub fn session_of(&self, turn: TaskId) -> Option<&SessionId> {
+        self.shard.task(turn)?.spec.session()
+    }
+
+    /// The whole state of a turn's session, if it is small. A worker node's copy has no sessions.
+    pub fn small_state(&self, turn: TaskId) -> Option<BTreeMap<String, Payload>> {
+        let session = self.shard.sessions().get(self.session_of(turn)?)?;
+        if session.state_bytes > SMALL_STATE_BYTES || session.state_keys > SMALL_STATE_KEYS {
+            return None;
+        }
+        let values = self.shard.sessions().values(&session.id, "");
+        Some(values.map(|(key, value)| (key.to_owned(), value.clone())).collect())
+    }
+
+    /// Checks that sessions of this shard and of one namespace have space for turns from a running
+    /// task. Those get twice the limits, because a full line may move only once its turn has sent.
+    pub fn check_sends(&self, ids: &BTreeSet<SessionId>) -> Result<(), RequestError> {
+        let mut founded = 0;
+        for id in ids {
+            self.shard.sessions().check_turn(id, 2 * TURNS_MAX, &self.shard.kv)?;
+            founded += u64::from(self.shard.sessions().get(id).is_none());
+            self.shard.kv.check_state_caps(id.namespace(), founded, 0)?;
+        }
+        self.shard.tasks().check_workflow_capacity(1, self.shard.journals().open_bytes())
+    }
+
+    /// Whether a task has recorded a step or a send under this name.
+    pub fn has_step(&self, task: TaskId, name: &str) -> bool {
+        self.shard.journals().entry(task, name).is_some_and(|it| it.content.kind == EntryKind::Step)
+    }
+
+    /// The shards for which the outbox has messages.
+    pub fn recipients(&self) -> impl Iterator<Item = GroupId> {
+        self.shard.outbox().recipients()
+    }
+
+    /// Whether going on from both states would neither lose nor repeat a message to `receiver`.
+    pub fn is_consistent_with(&self, receiver: &Self) -> bool {
+        let received = receiver.shard.outbox().received(self.group());
+        self.shard.outbox().in_transit(receiver.group()).contains(&received)
+    }
+
+    /// The oldest messages for a shard, which is known to have those up to the number `after`.
+    pub fn delivery(&self, to: GroupId, after: u64) -> Delivery {
+        Delivery { from: self.group(), messages: self.shard.outbox().oldest(to, after) }
+    }
+}

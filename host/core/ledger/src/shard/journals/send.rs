@@ -1,0 +1,52 @@
+//! A task's messages to sessions. The journal entry makes each one happen once.
+
+use quorate_types::{GroupId, RequestError, Submission, TaskDefinition, Token};
+
+use crate::limits::{check_task_or_turn, check_timer};
+use crate::shard::context::Ctx;
+use crate::shard::task::Task;
+
+/// The turn as its sender's shard completes it.
+fn addressed(sender: &Task, mut turn: Submission) -> Submission {
+    let TaskDefinition { namespace, trace, .. } = &mut turn.spec;
+    namespace.clone_from(&sender.spec.namespace);
+    *trace = sender.spec.trace;
+    turn
+}
+
+/// The shard of the turn's session, unless that is the sender's own.
+fn other_shard(cx: &Ctx<'_>, sender: &Task, turn: &Submission) -> Option<GroupId> {
+    let layout = cx.outbox.layout();
+    let to = layout.group_of_submission(turn);
+    (Some(to) != layout.group_of_task(sender.id)).then_some(to)
+}
+
+/// Validates a new message. The leader has checked that its session has space for it.
+pub(super) fn check_send(
+    cx: &Ctx<'_>,
+    sender: &Task,
+    name: &str,
+    turn: &Submission,
+) -> Result<(), RequestError> {
+    let turn = addressed(sender, turn.clone());
+    check_task_or_turn(&turn.spec)?;
+    check_timer("delay_ms", turn.delay_ms)?;
+
+    let reason = if turn.spec.session.is_none() {
+        "names no `session`; add one, or spawn a child"
+    } else if turn.spec.idempotency_key.is_some() {
+        "has an idempotency key; remove it, because its name already identifies it"
+    } else {
+        return other_shard(cx, sender, &turn).map_or(Ok(()), |to| cx.outbox.check_space(to));
+    };
+    Err(RequestError::Invalid(format!("the message `{name}` {reason}")))
+}
+
+pub(super) fn send(cx: &mut Ctx<'_>, sender: &Task, turn: Submission) {
+    let turn = addressed(sender, turn);
+    let token = sender.lease().map_or(Token(0), |lease| lease.token);
+    match other_shard(cx, sender, &turn) {
+        Some(to) => cx.outbox.push(to, token, turn, cx.store.blobs_mut()),
+        None => _ = cx.create(turn, None, |_task| {}),
+    }
+}

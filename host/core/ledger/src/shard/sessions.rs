@@ -1,0 +1,363 @@
+//! The sessions of a shard, with their state and the lines of their unfinished turns. `turns` moves
+//! the lines along.
+
+mod records;
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::{OrdMap, OrdSet};
+
+use quorate_types::session::{STATE_BYTES_MAX, STATE_KEYS_MAX, SessionId, StateChanges};
+use quorate_types::{Payload, RequestError, TaskId, Time};
+
+pub(crate) use self::records::{Place, Session, SessionRecord};
+use super::blobs::Blobs;
+use super::task::Task;
+use super::transition::Transition;
+use crate::clock::ClockOffset;
+use crate::kv::Kv;
+use crate::limits::{BUSY_RETRY_MS, check_payload};
+use crate::maps::count_down;
+use crate::set_hash::SetHash;
+
+/// The memory of a shard's sessions with their inline state. Growth beyond it gets `Full`.
+const MEMORY_MAX: u64 = 1 << 30;
+/// The memory of a session and of a value, apart from their text. They decide admission, so they
+/// can change only with a feature level.
+const SESSION_OVERHEAD_BYTES: u64 = 400;
+const VALUE_OVERHEAD_BYTES: u64 = 160;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sessions {
+    records: OrdMap<SessionId, Arc<Session>>,
+    values: OrdMap<(SessionId, Arc<str>), Arc<Payload>>,
+    // The remaining fields are derived from those and from the tasks.
+    sum: SetHash,
+    memory: u64,
+    /// The unfinished turns, and their number.
+    lines: OrdSet<(SessionId, Place)>,
+    lengths: OrdMap<SessionId, u64>,
+    /// The sessions without a current turn, by the time of their next turn, or else of their expiry.
+    timers: OrdSet<(Time, SessionId)>,
+}
+
+/// The amounts that values count against the limits.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    keys: u32,
+    bytes: u64,
+    memory: u64,
+}
+
+impl Size {
+    fn with(self, key: &str, value: Option<&Payload>) -> Self {
+        let (inline, stored) = match value {
+            None => return self,
+            Some(Payload::Inline(bytes)) => (bytes.len() as u64, 0),
+            Some(Payload::Blob { size, .. }) => (0, *size),
+        };
+        let text = key.len() as u64 + inline;
+        Self {
+            keys: self.keys + 1,
+            bytes: self.bytes + text + stored,
+            memory: self.memory + text + VALUE_OVERHEAD_BYTES,
+        }
+    }
+}
+
+/// A delayed turn takes its place when it is due, so it holds back no other until then.
+pub(crate) fn place_of(task: &Task, offset: ClockOffset) -> Place {
+    let due = task.spec.not_before().map_or(Time::ZERO, |at| offset.undo(at));
+    (due.max(task.created), task.id)
+}
+
+/// Reads.
+impl Sessions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    pub(crate) fn get(&self, id: &SessionId) -> Option<&Session> {
+        self.records.get(id).map(Arc::as_ref)
+    }
+
+    /// An equal id that shares the memory of the session's own.
+    pub(super) fn shared_id(&self, id: &SessionId) -> SessionId {
+        self.get(id).map_or(id, |session| &session.id).clone()
+    }
+
+    pub(crate) fn after(&self, id: SessionId) -> impl Iterator<Item = &Session> {
+        let later = self.records.range((Bound::Excluded(id), Bound::Unbounded));
+        later.map(|(_id, session)| &**session)
+    }
+
+    pub(crate) fn value(&self, id: &SessionId, key: &str) -> Option<&Payload> {
+        self.values.get(&(id.clone(), Arc::from(key))).map(Arc::as_ref)
+    }
+
+    /// A session's values after a key, in order.
+    pub(crate) fn values<'a>(
+        &'a self,
+        id: &'a SessionId,
+        after: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a Payload)> + use<'a> {
+        let start = Bound::Excluded((id.clone(), Arc::<str>::from(after)));
+        let later = self.values.range((start, Bound::Unbounded));
+        let own = later.take_while(move |((session, _key), _value)| session == id);
+        own.map(|((_session, key), value)| (&**key, &**value))
+    }
+
+    /// A session's unfinished turns, in order.
+    pub(crate) fn line<'a>(&'a self, id: &'a SessionId) -> impl Iterator<Item = Place> + 'a {
+        let later = self.lines.range((id.clone(), (Time::ZERO, TaskId(0)))..);
+        later.take_while(move |(session, _place)| session == id).map(|(_session, place)| *place)
+    }
+
+    pub(crate) fn head(&self, id: &SessionId) -> Option<Place> {
+        let (session, place) = self.lines.get_next(&(id.clone(), (Time::ZERO, TaskId(0))))?;
+        (session == id).then_some(*place)
+    }
+
+    pub(crate) fn length(&self, id: &SessionId) -> u64 {
+        self.lengths.get(id).copied().unwrap_or(0)
+    }
+
+    pub(super) fn next_due(&self) -> Option<&(Time, SessionId)> {
+        self.timers.get_min()
+    }
+
+    pub(crate) fn record_count(&self) -> usize {
+        self.records.len() + self.values.len()
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = SessionRecord> {
+        let values = self.values.iter().map(|((session, key), value)| {
+            SessionRecord::Value(session.clone(), Arc::clone(key), Arc::clone(value))
+        });
+        self.records.values().cloned().map(SessionRecord::Session).chain(values)
+    }
+
+    pub(super) const fn sum(&self) -> SetHash {
+        self.sum
+    }
+
+    pub(super) fn recompute_sum(&self) -> SetHash {
+        self.records().map(SessionRecord::hash).collect()
+    }
+}
+
+/// Limits. A session counts as one key of its namespace, and so does each key of its state.
+impl Sessions {
+    /// Checks that a session can take another turn, or can be created.
+    pub(crate) fn check_turn(
+        &self,
+        id: &SessionId,
+        turns_max: u64,
+        kv: &Kv,
+    ) -> Result<(), RequestError> {
+        if self.length(id) >= turns_max {
+            let what = format!("the line of session `{id}` ({turns_max} turns)");
+            return Err(RequestError::Busy { what, retry_after_ms: BUSY_RETRY_MS });
+        }
+        if self.records.contains_key(id) {
+            return Ok(());
+        }
+        self.check_growth(id, Size { keys: 1, bytes: 0, memory: SESSION_OVERHEAD_BYTES }, kv)
+    }
+
+    /// Checks changes to a session's state. Those that only shrink it always pass.
+    pub(super) fn check_changes(
+        &self,
+        id: &SessionId,
+        changes: &StateChanges,
+        kv: &Kv,
+    ) -> Result<(), RequestError> {
+        let session = self.get(id).ok_or_else(|| id.not_found())?;
+        let mut removed = Size::default();
+        let mut added = Size::default();
+        for (key, value) in changes {
+            value.iter().try_for_each(|value| check_payload("a value of the state", value))?;
+            removed = removed.with(key, self.value(id, key));
+            added = added.with(key, value.as_ref());
+        }
+
+        let keys = session.state_keys - removed.keys + added.keys;
+        if keys > STATE_KEYS_MAX {
+            let reason = format!("the state has {keys} keys; the limit is {STATE_KEYS_MAX}");
+            return Err(RequestError::Invalid(reason));
+        }
+        let got = session.state_bytes - removed.bytes + added.bytes;
+        if got > STATE_BYTES_MAX {
+            let what = "the state".to_owned();
+            return Err(RequestError::TooLarge { what, got, limit: STATE_BYTES_MAX });
+        }
+
+        let growth = Size {
+            keys: added.keys.saturating_sub(removed.keys),
+            bytes: added.bytes.saturating_sub(removed.bytes),
+            memory: added.memory.saturating_sub(removed.memory),
+        };
+        self.check_growth(id, growth, kv)
+    }
+
+    fn check_growth(&self, id: &SessionId, growth: Size, kv: &Kv) -> Result<(), RequestError> {
+        if growth.memory > 0 && self.memory + growth.memory > MEMORY_MAX {
+            return Err(RequestError::Full {
+                what: "the shard's memory for sessions".to_owned(),
+                next: "remove sessions, or give them an idle expiry".to_owned(),
+            });
+        }
+        kv.check_state_caps(id.namespace(), growth.keys.into(), growth.bytes)
+    }
+}
+
+/// Changes.
+impl Sessions {
+    pub(super) fn on_transition(&mut self, transition: &Transition<'_>) {
+        let key = |task: Option<&Task>| {
+            let task = task?;
+            let session = task.spec.session().filter(|_session| task.finished().is_none())?;
+            Some((session.clone(), place_of(task, transition.offset)))
+        };
+        match (key(transition.before), key(transition.after)) {
+            (None, Some(key)) => self.retime(&key.0.clone(), |sessions| {
+                *sessions.lengths.entry(key.0.clone()).or_default() += 1;
+                sessions.lines.insert(key);
+            }),
+            (Some(key), None) => self.retime(&key.0, |sessions| {
+                count_down(&mut sessions.lengths, &key.0);
+                sessions.lines.remove(&key);
+            }),
+            (Some(_), Some(_)) | (None, None) => {}
+        }
+    }
+
+    /// Adds a session that the shard lacks.
+    pub(super) fn insert(&mut self, session: Arc<Session>, kv: &mut Kv) {
+        self.memory += SESSION_OVERHEAD_BYTES + session.id.as_str().len() as u64;
+        kv.count_state(session.id.namespace(), 1, 0, true);
+        self.store(session);
+    }
+
+    /// Changes a session's record, if it exists.
+    pub(super) fn update(&mut self, id: &SessionId, change: impl FnOnce(&mut Session)) {
+        let Some(before) = self.get(id) else { return };
+        let mut session = before.clone();
+        change(&mut session);
+        if session != *before {
+            self.store(Arc::new(session));
+        }
+    }
+
+    fn store(&mut self, session: Arc<Session>) {
+        let id = session.id.clone();
+        self.sum.add(SessionRecord::Session(Arc::clone(&session)).hash());
+        self.retime(&id, |sessions| {
+            if let Some(before) = sessions.records.insert(id.clone(), session) {
+                sessions.sum.remove(SessionRecord::Session(before).hash());
+            }
+        });
+    }
+
+    /// Applies changes that have passed [`Self::check_changes`].
+    pub(super) fn change_state(
+        &mut self,
+        id: &SessionId,
+        changes: StateChanges,
+        blobs: &mut Blobs,
+        kv: &mut Kv,
+    ) {
+        let id = self.shared_id(id);
+        let mut removed = Size::default();
+        let mut added = Size::default();
+        for (key, value) in changes {
+            added = added.with(&key, value.as_ref());
+            let before = self.replace_value(&id, key.as_str().into(), value.map(Arc::new), blobs);
+            removed = removed.with(&key, before.as_deref());
+        }
+
+        self.count(&id, added, removed, kv);
+        self.update(&id, |session| {
+            session.state_keys = session.state_keys + added.keys - removed.keys;
+            session.state_bytes = session.state_bytes + added.bytes - removed.bytes;
+        });
+    }
+
+    /// Removes a session that has no unfinished turn. Returns the number of records removed.
+    pub(super) fn remove(&mut self, id: &SessionId, blobs: &mut Blobs, kv: &mut Kv) -> usize {
+        assert_eq!(self.length(id), 0, "session {id} was removed before its turns ended");
+        let records = self.record_count();
+
+        let deletions = self.values(id, "").map(|(key, _value)| (key.to_owned(), None)).collect();
+        self.change_state(id, deletions, blobs, kv);
+        self.retime(id, |sessions| {
+            let Some(session) = sessions.records.remove(id) else { return };
+            sessions.sum.remove(SessionRecord::Session(session).hash());
+            sessions.memory -= SESSION_OVERHEAD_BYTES + id.as_str().len() as u64;
+            kv.count_state(id.namespace(), 1, 0, false);
+        });
+        records - self.record_count()
+    }
+
+    pub(super) fn restore(&mut self, record: SessionRecord, blobs: &mut Blobs, kv: &mut Kv) {
+        match record {
+            SessionRecord::Session(session) => self.insert(session, kv),
+            SessionRecord::Value(id, key, value) => {
+                self.count(&id, Size::default().with(&key, Some(&value)), Size::default(), kv);
+                self.replace_value(&self.shared_id(&id), key, Some(value), blobs);
+            }
+        }
+    }
+
+    fn replace_value(
+        &mut self,
+        id: &SessionId,
+        key: Arc<str>,
+        value: Option<Arc<Payload>>,
+        blobs: &mut Blobs,
+    ) -> Option<Arc<Payload>> {
+        let hash = |value: &Arc<Payload>| {
+            SessionRecord::Value(id.clone(), Arc::clone(&key), Arc::clone(value)).hash()
+        };
+        let place = (id.clone(), Arc::clone(&key));
+        let before = match value {
+            Some(value) => {
+                self.sum.add(hash(&value));
+                blobs.add_ref(&value);
+                self.values.insert(place, value)
+            }
+            None => self.values.remove(&place),
+        }?;
+
+        self.sum.remove(hash(&before));
+        blobs.drop_ref(&before);
+        Some(before)
+    }
+
+    fn count(&mut self, id: &SessionId, added: Size, removed: Size, kv: &mut Kv) {
+        self.memory = self.memory + added.memory - removed.memory;
+        kv.count_state(id.namespace(), added.keys.into(), added.bytes, true);
+        kv.count_state(id.namespace(), removed.keys.into(), removed.bytes, false);
+    }
+
+    fn due(&self, id: &SessionId) -> Option<Time> {
+        let session = self.get(id).filter(|session| session.current.is_none())?;
+        let idle = (session.idle_ms > 0).then(|| Duration::from_millis(session.idle_ms));
+        self.head(id).map(|(due, _turn)| due).or(idle.map(|idle| session.active + idle))
+    }
+
+    /// Makes a change to a session's record or line, and moves its timer.
+    fn retime(&mut self, id: &SessionId, change: impl FnOnce(&mut Self)) {
+        let before = self.due(id);
+        change(self);
+
+        let after = self.due(id);
+        if before != after {
+            let id = self.shared_id(id);
+            before.iter().for_each(|due| _ = self.timers.remove(&(*due, id.clone())));
+            self.timers.extend(after.map(|due| (due, id)));
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The records of sessions, and their digests.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use quorate_types::session::SessionId;
+use quorate_types::{Payload, TaskId, Time};
+
+use crate::set_hash::{RecordHash, canonical};
+
+/// A turn's place in its line: the ledger time at which it is due, and then its id.
+pub(crate) type Place = (Time, TaskId);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Session {
+    pub(crate) id: SessionId,
+    pub(crate) created: Time,
+    /// The time at which a turn last ended, or else `created`.
+    pub(crate) active: Time,
+    /// The idle time after which the session is deleted, or 0 for never.
+    pub(crate) idle_ms: u64,
+    /// The only turn that may run. It keeps that place until it ends, even while it is suspended.
+    pub(crate) current: Option<TaskId>,
+    /// The latest ended turn that had an attempt.
+    pub(crate) last_run: Option<Place>,
+    pub(crate) ended_turns: u64,
+    pub(crate) state_keys: u32,
+    pub(crate) state_bytes: u64,
+}
+
+impl Session {
+    pub(in crate::shard) const fn new(id: SessionId, now: Time) -> Self {
+        Self {
+            id,
+            created: now,
+            active: now,
+            idle_ms: 0,
+            current: None,
+            last_run: None,
+            ended_turns: 0,
+            state_keys: 0,
+            state_bytes: 0,
+        }
+    }
+}
+
+/// A record in a snapshot. Sessions precede values.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum SessionRecord {
+    Session(Arc<Session>),
+    Value(SessionId, Arc<str>, Arc<Payload>),
+}
+
+canonical!(Session {
+    id,
+    created,
+    active,
+    idle_ms,
+    current,
+    last_run,
+    ended_turns,
+    state_keys,
+    state_bytes
+});
+
+impl SessionRecord {
+    pub(super) fn hash(self) -> RecordHash {
+        match self {
+            Self::Session(session) => RecordHash::of("session", &session),
+            Self::Value(session, key, value) => {
+                RecordHash::of("session-value", &(session, key, value))
+            }
+        }
+    }
+}

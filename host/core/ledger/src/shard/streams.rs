@@ -1,0 +1,403 @@
+//! The stored events of tasks and sessions.
+//!
+//! Events are never refused for lack of space, because they are written with a step's result, and
+//! refusing that would repeat the step. The oldest events give way instead.
+
+mod records;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::ordmap::DiffItem;
+use imbl::{OrdMap, OrdSet};
+
+use quorate_types::service::StreamId;
+use quorate_types::session::{EVENTS_MS_DEFAULT, SessionId};
+use quorate_types::task_event::NewEvent;
+use quorate_types::text::clipped;
+use quorate_types::{Faults, TaskId, TaskState, Time};
+
+pub(crate) use self::records::{
+    BLOCK, Content, DROP_SEQ, END_SEQ, Run, Stream, StreamRecord, block_at,
+};
+use self::records::{Packed, Retention};
+use super::shares::{Measure, Share, Shares};
+use super::task::Task;
+use crate::set_hash::SetHash;
+
+/// The events of one stream.
+const STREAM_BYTES_MAX: u64 = 16 << 20;
+/// The events of a shard. Beyond it, the namespace that has the most loses its oldest.
+const SHARD_BYTES_MAX: u64 = 256 << 20;
+/// The events that one command evicts, which is more than it can add. Only a lowered cap needs more.
+const EVICTED_BYTES_MAX: u64 = 16 << 20;
+/// A namespace's cap evicts no younger event, so that the readers that follow a stream get it.
+const CAP_GRACE: Duration = Duration::from_secs(10);
+/// The part of an error that the end of a task shows.
+const END_ERROR_BYTES_MAX: usize = 512;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Streams {
+    streams: OrdMap<StreamId, Arc<Stream>>,
+    /// By their last offset.
+    runs: OrdMap<(StreamId, u64), Arc<Run>>,
+    floor: u64,
+    // The remaining fields are derived.
+    sum: SetHash,
+    /// The streams that have events, by the time of their first, and weighed by their size.
+    oldest: Shares<StreamId>,
+    /// The times at which a first run, or the whole stream of an archived task, expires.
+    timers: OrdSet<(Time, StreamId)>,
+}
+
+/// The keys of one stream in the indexes.
+#[derive(Default)]
+struct IndexKeys {
+    first_at: Option<Time>,
+    due: Option<Time>,
+}
+
+pub(crate) fn stream_of(task: &Task) -> StreamId {
+    task.spec.session().cloned().map_or(StreamId::Task(task.id), StreamId::Session)
+}
+
+pub(crate) fn end_error(task: &Task) -> Option<String> {
+    let error = task.progress().error.clone().filter(|_| task.state() == TaskState::DeadLetter);
+    error.map(|error| clipped(error, END_ERROR_BYTES_MAX))
+}
+
+/// Reads.
+impl Streams {
+    pub(crate) fn get(&self, id: &StreamId) -> Option<&Stream> {
+        self.streams.get(id).map(Arc::as_ref)
+    }
+
+    /// The start of the block of the latest attempt of a stream's current task.
+    pub(crate) fn block_of(&self, task: &Task) -> u64 {
+        let base = self.get(&stream_of(task)).map_or(0, |stream| stream.base);
+        base + u64::from(task.progress().attempts) * BLOCK
+    }
+
+    /// The runs that have an offset of at least `from`, in order.
+    pub(crate) fn runs(
+        &self,
+        id: &StreamId,
+        from: u64,
+    ) -> impl DoubleEndedIterator<Item = &Run> + use<'_> {
+        self.runs.range((id.clone(), from)..=(id.clone(), u64::MAX)).map(|(_key, run)| &**run)
+    }
+
+    fn next_run(&self, id: &StreamId, from: u64) -> Option<&Run> {
+        let (_key, run) = self.runs.get_next(&(id.clone(), from))?;
+        (run.stream == *id).then_some(run)
+    }
+
+    pub(crate) fn run_at(&self, id: &StreamId, offset: u64) -> Option<&Run> {
+        self.next_run(id, offset).filter(|run| run.first <= offset)
+    }
+
+    /// Whether the event at this offset is stored, or would have expired.
+    pub(crate) fn covers(&self, id: &StreamId, offset: u64) -> bool {
+        self.get(id).is_some_and(|it| offset <= it.expired) || self.run_at(id, offset).is_some()
+    }
+
+    pub(crate) fn bytes_in(&self, namespace: &str) -> u64 {
+        self.oldest.of(namespace).map_or(0, |share| share.weight)
+    }
+
+    /// The streams that differ from an earlier state. The cost depends only on the changes.
+    pub(crate) fn changed_since(&self, earlier: &Self) -> Vec<StreamId> {
+        let changes = earlier.streams.diff(&self.streams).map(|item| match item {
+            DiffItem::Add(id, _)
+            | DiffItem::Update { new: (id, _), .. }
+            | DiffItem::Remove(id, _) => id,
+        });
+        changes.cloned().collect()
+    }
+
+    pub(super) fn next_due(&self) -> Option<Time> {
+        self.timers.get_min().map(|(due, _id)| *due)
+    }
+
+    fn floor_record(&self) -> Option<StreamRecord> {
+        (self.floor > 0).then_some(StreamRecord::Floor(self.floor))
+    }
+
+    pub(crate) fn record_count(&self) -> usize {
+        usize::from(self.floor > 0) + self.streams.len() + self.runs.len()
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = StreamRecord> {
+        let streams = self.streams.values().cloned().map(StreamRecord::Stream);
+        let runs = self.runs.values().cloned().map(StreamRecord::Run);
+        self.floor_record().into_iter().chain(streams).chain(runs)
+    }
+
+    pub(super) const fn sum(&self) -> SetHash {
+        self.sum
+    }
+
+    pub(super) fn recompute_sum(&self) -> SetHash {
+        self.records().map(|record| record.hash()).collect()
+    }
+}
+
+/// Writing.
+impl Streams {
+    /// Creates a session's stream if it has none, and sets its retention if one is given.
+    pub(super) fn configure(&mut self, session: &SessionId, events_ms: Option<u64>) {
+        let id = StreamId::Session(session.clone());
+        let retention = Retention::Session(events_ms.unwrap_or(EVENTS_MS_DEFAULT));
+        match self.get(&id) {
+            None => self.insert_stream(Arc::new(Stream::new(id, retention, self.floor))),
+            Some(stream) if events_ms.is_none() || stream.retention == retention => {}
+            Some(_) => self.change(&id, |_streams, stream| stream.retention = retention),
+        }
+    }
+
+    /// Stores events of a leased task, except those that a repeated write has stored already.
+    pub(super) fn append(
+        &mut self,
+        now: Time,
+        task: &Task,
+        events: &[NewEvent],
+        journal_seq: u64,
+        faults: &Faults,
+    ) {
+        let id = stream_of(task);
+        if self.get(&id).is_none() {
+            let namespace = task.spec.namespace.as_str().into();
+            let retention = Retention::Task { namespace, until: None };
+            self.insert_stream(Arc::new(Stream::new(id.clone(), retention, 0)));
+        }
+
+        let block = self.block_of(task);
+        let placed = events.iter().map(|event| (block + u64::from(event.seq), event));
+        let placed: BTreeMap<_, _> = placed.collect();
+
+        self.change(&id, |streams, stream| {
+            let outside_steps = stream.stored_outside_steps(task.id);
+            stream.outside_steps = (task.id, outside_steps);
+            let mut new = Vec::with_capacity(placed.len());
+            for (offset, event) in placed {
+                let is_new = !streams.covers(&id, offset);
+                new.extend(is_new.then_some((offset, event)));
+                // An event that has expired before it arrives must not be replayed either.
+                let is_counted = !event.in_step && (is_new || offset > stream.last_outside);
+                if is_counted && !faults.injected().events_uncounted {
+                    stream.outside_steps.1 += 1;
+                    stream.last_outside = stream.last_outside.max(offset);
+                }
+            }
+
+            for run in new.chunk_by(|one, next| one.0 + 1 == next.0) {
+                let mut data = Vec::with_capacity(run.iter().map(|(_, it)| it.data.len()).sum());
+                let mut ends = Vec::with_capacity(run.len());
+                for (_offset, event) in run {
+                    data.extend_from_slice(&event.data);
+                    ends.push(u32::try_from(data.len()).unwrap_or(u32::MAX));
+                }
+                let packed = Packed { data: data.into(), ends, journal_seq, outside_steps };
+                streams.add_run(stream, now, task.id, run[0].0, Content::Data(Box::new(packed)));
+            }
+        });
+    }
+
+    /// Stores the end of a session's current turn, and gives the next turn blocks of its own.
+    pub(super) fn end_turn(&mut self, now: Time, task: &Task) {
+        let block = self.block_of(task);
+        let end = Content::End { state: task.state(), error: end_error(task) };
+        self.change(&stream_of(task), |streams, stream| {
+            stream.base = block + BLOCK;
+            streams.add_run(stream, now, task.id, block + END_SEQ, end);
+        });
+    }
+
+    /// Lets a task emit again what it emitted outside steps once its journal had reached `seq`.
+    pub(super) fn rewind(&mut self, task: &Task, seq: u64) {
+        let id = stream_of(task);
+        let own = self.runs(&id, 0).filter(|run| run.task == task.id);
+        let counts = own.filter_map(|run| match &run.content {
+            Content::Data(packed) if packed.journal_seq >= seq => Some(packed.outside_steps),
+            Content::Data(_) | Content::End { .. } => None,
+        });
+        if let Some(count) = counts.min() {
+            self.change(&id, |_streams, stream| stream.outside_steps = (task.id, count));
+        }
+    }
+
+    fn add_run(
+        &mut self,
+        stream: &mut Stream,
+        at: Time,
+        task: TaskId,
+        first: u64,
+        content: Content,
+    ) {
+        let run = Run { stream: stream.id.clone(), first, task, at, content };
+        stream.bytes += run.bytes();
+        self.insert_run(Arc::new(run));
+        while stream.bytes > STREAM_BYTES_MAX && self.drop_first(stream) {}
+    }
+}
+
+/// Retention.
+impl Streams {
+    /// Drops the oldest events while the namespace has more than `space`, or the shard too many.
+    pub(super) fn evict(&mut self, now: Time, namespace: &str, space: u64) {
+        let least = self.oldest.weight().saturating_sub(EVICTED_BYTES_MAX);
+        while self.oldest.weight() > least {
+            let is_over = |share: &&Share<StreamId>| {
+                let first = share.records.get_min();
+                share.weight > space && first.is_some_and(|(at, _id)| *at + CAP_GRACE <= now)
+            };
+            let is_full = self.oldest.weight() > SHARD_BYTES_MAX;
+            let largest = || is_full.then(|| self.oldest.largest(Measure::Weight)).flatten();
+            let share = self.oldest.of(namespace).filter(is_over).or_else(largest);
+            let Some((_at, id)) = share.and_then(|it| it.records.get_min()).cloned() else {
+                return;
+            };
+            self.change(&id, |streams, stream| _ = streams.drop_first(stream));
+        }
+    }
+
+    /// Drops one run, or one empty stream, whose time has come. Returns whether there was any.
+    pub(super) fn expire(&mut self, now: Time) -> bool {
+        let Some((_due, id)) = self.timers.get_min().filter(|(due, _id)| *due <= now).cloned()
+        else {
+            return false;
+        };
+        if self.next_run(&id, 0).is_some() {
+            self.change(&id, |streams, stream| _ = streams.drop_first(stream));
+        } else {
+            self.remove(&id);
+        }
+        true
+    }
+
+    /// Keeps the events of a task that leaves for the archive until its retention ends.
+    pub(super) fn detach(&mut self, task: &Task) {
+        self.change(&StreamId::Task(task.id), |_streams, stream| {
+            if let Retention::Task { until, .. } = &mut stream.retention {
+                *until = task.expires();
+            }
+        });
+    }
+
+    /// Removes a stream, if it exists. Returns the number of its runs.
+    pub(super) fn remove(&mut self, id: &StreamId) -> usize {
+        let runs = self.runs.len();
+        self.change(id, |streams, stream| while streams.drop_first(stream) {});
+        let Some(stream) = self.streams.get(id).cloned() else { return 0 };
+
+        self.reindex(&stream, self.index_keys(&stream), IndexKeys::default());
+        self.streams.remove(id);
+        if matches!(id, StreamId::Session(_)) {
+            // A reader's offset can equal `base`, and must not be valid in a later session.
+            self.set_floor(self.floor.max(stream.base + BLOCK));
+        }
+        self.sum.remove(StreamRecord::Stream(stream).hash());
+        runs - self.runs.len()
+    }
+
+    fn drop_first(&mut self, stream: &mut Stream) -> bool {
+        let key = self.next_run(&stream.id, 0).map(|run| (stream.id.clone(), run.last()));
+        let Some(run) = key.and_then(|key| self.runs.remove(&key)) else { return false };
+        stream.bytes -= run.bytes();
+        stream.expired = stream.expired.max(run.last());
+        let intact = stream.intact.max(block_at(run.first));
+        stream.intact = if run.first == intact + 1 { run.last() } else { intact };
+        self.sum.remove(StreamRecord::Run(run).hash());
+        true
+    }
+}
+
+/// The records with their digest and indexes.
+impl Streams {
+    /// Restores a record. `share` returns the equal id that another record has, to save its memory.
+    pub(super) fn restore(
+        &mut self,
+        record: StreamRecord,
+        share: impl Fn(&SessionId) -> SessionId,
+    ) {
+        match record {
+            StreamRecord::Floor(floor) => self.set_floor(floor),
+            StreamRecord::Stream(mut stream) => {
+                if let StreamId::Session(session) = &mut Arc::make_mut(&mut stream).id {
+                    *session = share(session);
+                }
+                self.insert_stream(stream);
+            }
+            StreamRecord::Run(mut run) => {
+                // A run without a stream is left out, and then the snapshot's digest differs.
+                let Some(stream) = self.streams.get(&run.stream).cloned() else { return };
+                Arc::make_mut(&mut run).stream = stream.id.clone();
+                let before = self.index_keys(&stream);
+                self.insert_run(run);
+                self.reindex(&stream, before, self.index_keys(&stream));
+            }
+        }
+    }
+
+    fn set_floor(&mut self, floor: u64) {
+        self.floor_record().iter().for_each(|record| self.sum.remove(record.hash()));
+        self.floor = floor;
+        self.floor_record().iter().for_each(|record| self.sum.add(record.hash()));
+    }
+
+    fn insert_stream(&mut self, stream: Arc<Stream>) {
+        self.reindex(&stream, IndexKeys::default(), self.index_keys(&stream));
+        self.oldest.count(stream.namespace(), None, stream.bytes, true);
+        self.streams.insert(stream.id.clone(), Arc::clone(&stream));
+        self.sum.add(StreamRecord::Stream(stream).hash());
+    }
+
+    fn insert_run(&mut self, run: Arc<Run>) {
+        self.runs.insert((run.stream.clone(), run.last()), Arc::clone(&run));
+        self.sum.add(StreamRecord::Run(run).hash());
+    }
+
+    /// Changes a stream and its runs, if it exists.
+    fn change(&mut self, id: &StreamId, change: impl FnOnce(&mut Self, &mut Stream)) {
+        let Some(before) = self.streams.get(id).cloned() else { return };
+        let keys = self.index_keys(&before);
+
+        let mut after = Stream::clone(&before);
+        change(self, &mut after);
+
+        self.reindex(&after, keys, self.index_keys(&after));
+        let growth = after.bytes.abs_diff(before.bytes);
+        self.oldest.count(after.namespace(), None, growth, after.bytes > before.bytes);
+        let after = Arc::new(after);
+        self.streams.insert(after.id.clone(), Arc::clone(&after));
+        self.sum.remove(StreamRecord::Stream(before).hash());
+        self.sum.add(StreamRecord::Stream(after).hash());
+    }
+
+    fn index_keys(&self, stream: &Stream) -> IndexKeys {
+        let first = self.next_run(&stream.id, 0);
+        let due = match stream.retention {
+            // The current turn keeps its events however long it waits.
+            Retention::Session(ms) => first
+                .filter(|run| run.first < stream.base)
+                .map(|run| run.at + Duration::from_millis(ms)),
+            // No limit covers an empty stream once its task has left memory.
+            Retention::Task { until: Some(_), .. } if first.is_none() => Some(Time::ZERO),
+            Retention::Task { until, .. } => until,
+        };
+        IndexKeys { first_at: first.map(|run| run.at), due }
+    }
+
+    fn reindex(&mut self, stream: &Stream, before: IndexKeys, after: IndexKeys) {
+        let key = |time: Option<Time>| time.map(|time| (time, stream.id.clone()));
+        if before.first_at != after.first_at {
+            self.oldest.count(stream.namespace(), key(before.first_at), 0, false);
+            self.oldest.count(stream.namespace(), key(after.first_at), 0, true);
+        }
+        if before.due != after.due {
+            key(before.due).iter().for_each(|key| _ = self.timers.remove(key));
+            self.timers.extend(key(after.due));
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The records of streams, and their digests.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use quorate_types::service::StreamId;
+use quorate_types::task_event::TaskEvent;
+use quorate_types::{TaskId, TaskState, Time};
+
+use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
+
+/// The offsets of one attempt. An event's offset is the start of the block plus its `seq`.
+pub(crate) const BLOCK: u64 = 1_000_000;
+/// The place in a block of the drop of all that the attempt did not store.
+pub(crate) const DROP_SEQ: u64 = BLOCK - 2;
+/// The place of a task's end, in the block of its last attempt.
+pub(crate) const END_SEQ: u64 = BLOCK - 1;
+
+pub(crate) const fn block_at(offset: u64) -> u64 {
+    offset - offset % BLOCK
+}
+
+/// The memory of a run and its index key. It decides eviction, so it changes only with a level.
+const RUN_OVERHEAD_BYTES: usize = 200;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Stream {
+    pub(crate) id: StreamId,
+    pub(super) retention: Retention,
+    /// The offset from which the current task counts its blocks. Earlier turns have ended.
+    pub(crate) base: u64,
+    /// The events up to this offset are gone.
+    pub(crate) expired: u64,
+    /// In the block of `expired`, every event up to this offset had been stored.
+    pub(crate) intact: u64,
+    /// The size of the runs.
+    pub(super) bytes: u64,
+    /// The task that stored events last, and how many it has stored from outside its steps.
+    pub(super) outside_steps: (TaskId, u64),
+    /// The offset of the latest of those events.
+    pub(super) last_outside: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) enum Retention {
+    /// The events of ended turns are kept for this many milliseconds.
+    Session(u64),
+    /// The events go with their task. Only an archived task has a time, because nothing purges it.
+    Task { namespace: Arc<str>, until: Option<Time> },
+}
+
+impl Stream {
+    pub(super) const fn new(id: StreamId, retention: Retention, base: u64) -> Self {
+        Self {
+            id,
+            retention,
+            base,
+            expired: base,
+            intact: base,
+            bytes: 0,
+            outside_steps: (TaskId(0), 0),
+            last_outside: 0,
+        }
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        match (&self.id, &self.retention) {
+            (StreamId::Session(session), _) => session.namespace(),
+            (StreamId::Task(_), Retention::Task { namespace, .. }) => namespace,
+            (StreamId::Task(task), Retention::Session(_)) => unreachable!("{task} is no session"),
+        }
+    }
+
+    pub(crate) const fn retention_ms(&self) -> Option<u64> {
+        if let Retention::Session(ms) = self.retention { Some(ms) } else { None }
+    }
+
+    /// The offset after which a reader gets what is kept of the turns that have not ended.
+    pub(crate) fn resume_offset(&self) -> u64 {
+        self.base.max(self.expired)
+    }
+
+    pub(crate) fn stored_outside_steps(&self, task: TaskId) -> u64 {
+        let (writer, count) = self.outside_steps;
+        if writer == task { count } else { 0 }
+    }
+}
+
+/// Events with consecutive offsets that one command has stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Run {
+    pub(super) stream: StreamId,
+    pub(crate) first: u64,
+    pub(crate) task: TaskId,
+    pub(crate) at: Time,
+    pub(crate) content: Content,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) enum Content {
+    Data(Box<Packed>),
+    End { state: TaskState, error: Option<String> },
+}
+
+/// The data of a run. A model's tokens have a few bytes each, so they share one buffer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Packed {
+    pub(super) data: Bytes,
+    /// The end of each event in `data`.
+    pub(super) ends: Vec<u32>,
+    /// The journal's `seq` and the count of events outside steps before the command, for a rewind.
+    pub(super) journal_seq: u64,
+    pub(super) outside_steps: u64,
+}
+
+impl Run {
+    pub(crate) fn last(&self) -> u64 {
+        match &self.content {
+            Content::Data(packed) => self.first + packed.ends.len() as u64 - 1,
+            Content::End { .. } => self.first,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        let content = match &self.content {
+            Content::Data(packed) => packed.data.len() + size_of_val(packed.ends.as_slice()),
+            Content::End { error, .. } => error.as_ref().map_or(0, String::len),
+        };
+        (RUN_OVERHEAD_BYTES + content) as u64
+    }
+
+    /// The event at one of the run's offsets.
+    pub(crate) fn event(&self, offset: u64) -> TaskEvent {
+        match &self.content {
+            Content::Data(packed) => {
+                let nth = usize::try_from(offset - self.first).unwrap_or(usize::MAX);
+                let start = nth.checked_sub(1).map_or(0, |before| packed.ends[before]);
+                let data = packed.data.slice(start as usize..packed.ends[nth] as usize);
+                TaskEvent::emitted(offset, self.task, data)
+            }
+            Content::End { state, error } => {
+                TaskEvent::ended(offset, self.task, *state, error.clone())
+            }
+        }
+    }
+}
+
+/// A record in a snapshot. Streams precede runs.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum StreamRecord {
+    /// The `base` of the next new session, which is above every offset of a deleted one.
+    Floor(u64),
+    Stream(Arc<Stream>),
+    Run(Arc<Run>),
+}
+
+impl StreamRecord {
+    pub(super) fn hash(&self) -> RecordHash {
+        match self {
+            Self::Floor(floor) => RecordHash::of("stream-floor", floor),
+            Self::Stream(stream) => RecordHash::of("stream", stream),
+            Self::Run(run) => RecordHash::of("events", run),
+        }
+    }
+}
+
+canonical!(Stream { id, retention, base, expired, intact, bytes, outside_steps, last_outside });
+canonical!(Run { stream, first, task, at, content });
+canonical!(Packed { data, ends, journal_seq, outside_steps });
+
+impl Canonical for StreamId {
+    fn write(&self, out: &mut HashWriter) {
+        match self {
+            Self::Session(session) => {
+                0_u8.write(out);
+                session.write(out);
+            }
+            Self::Task(task) => (1_u8, *task).write(out),
+        }
+    }
+}
+
+impl Canonical for Retention {
+    fn write(&self, out: &mut HashWriter) {
+        match self {
+            Self::Session(ms) => (0_u8, *ms).write(out),
+            Self::Task { namespace, until } => {
+                (1_u8, *until).write(out);
+                namespace.write(out);
+            }
+        }
+    }
+}
+
+impl Canonical for Content {
+    fn write(&self, out: &mut HashWriter) {
+        match self {
+            Self::Data(packed) => {
+                0_u8.write(out);
+                packed.write(out);
+            }
+            Self::End { state, error } => {
+                (1_u8, state.to_string()).write(out);
+                error.write(out);
+            }
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Sessions: a name, some state, and an ordered line of tasks, which are its *turns*.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::cbor;
+use crate::error::{RequestError, check_size};
+use crate::id::{GroupId, TaskId};
+use crate::sharding::ShardLayout;
+pub use crate::task::{LABEL_SESSION, SessionSettings, SessionTarget};
+use crate::task::{Payload, TaskDefinition, TaskState};
+use crate::task_event::{NewEvent, check_events};
+use crate::time::Time;
+use crate::workflow::WRITE_BYTES_MAX;
+
+/// Maximum name of a session, and key of its state, bytes.
+pub const SESSION_NAME_BYTES_MAX: usize = 256;
+/// Maximum keys in a session's state.
+pub const STATE_KEYS_MAX: u32 = 4096;
+/// Maximum size of a session's keys and values, including blobs, bytes.
+pub const STATE_BYTES_MAX: u64 = 64 << 20;
+/// Maximum unfinished turns of one session.
+pub const TURNS_MAX: u64 = 4096;
+/// The time for which a session keeps its events unless its settings say otherwise: seven days.
+pub const EVENTS_MS_DEFAULT: u64 = 7 * 24 * 3600 * 1000;
+
+const SEPARATOR: char = '\0';
+
+/// A session's namespace, capability and name. They share one allocation, because a shard may hold
+/// millions, and they are ordered by those parts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SessionId(Arc<str>);
+
+impl SessionId {
+    /// Creates an id, which [`Self::check`] may refuse.
+    pub fn new(namespace: &str, capability: &str, name: &str) -> Self {
+        Self(format!("{namespace}{SEPARATOR}{capability}{SEPARATOR}{name}").into())
+    }
+
+    /// The session of which a task is a turn.
+    pub fn of(task: &TaskDefinition) -> Option<Self> {
+        let target = task.session.as_ref()?;
+        let capability = task.capabilities.first().map_or("", String::as_str);
+        Some(Self::new(&task.namespace, capability, &target.name))
+    }
+
+    fn part(&self, nth: usize) -> &str {
+        self.0.splitn(3, SEPARATOR).nth(nth).unwrap_or_default()
+    }
+
+    /// The namespace.
+    pub fn namespace(&self) -> &str {
+        self.part(0)
+    }
+
+    /// The capability of the agents that run the turns.
+    pub fn capability(&self) -> &str {
+        self.part(1)
+    }
+
+    /// The name, which is unique for the capability.
+    pub fn name(&self) -> &str {
+        self.part(2)
+    }
+
+    /// All three parts, as they are encoded.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// The shard that has the session.
+    pub fn group(&self, layout: ShardLayout) -> GroupId {
+        layout.group_of_session(self.namespace(), self.name())
+    }
+
+    /// Validates the parts. A separator in any of them ends up in the name.
+    pub fn check(&self) -> Result<(), RequestError> {
+        check_size("the session's name", self.name().len(), SESSION_NAME_BYTES_MAX)?;
+        let reason = if self.capability().is_empty() {
+            "a session needs a capability"
+        } else if self.name().is_empty() {
+            "a session's name must not be empty"
+        } else if self.name().contains(char::is_control) {
+            "a session's name must not contain control characters"
+        } else {
+            return Ok(());
+        };
+        Err(RequestError::Invalid(reason.to_owned()))
+    }
+
+    /// The error for a session that does not exist.
+    pub fn not_found(&self) -> RequestError {
+        RequestError::NotFound(format!("session `{self}` in namespace `{}`", self.namespace()))
+    }
+}
+
+impl fmt::Display for SessionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.capability(), self.name())
+    }
+}
+
+/// New values of a session's state. `None` deletes its key.
+pub type StateChanges = BTreeMap<String, Option<Payload>>;
+
+/// The changes that commit together with a task's completion.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Effects {
+    /// The changes to the state. Only a turn can have any.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub state: StateChanges,
+    /// The events that no write has stored yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub events: Vec<NewEvent>,
+}
+
+impl Effects {
+    /// Validates all that does not depend on the session's state.
+    pub fn check(&self) -> Result<(), RequestError> {
+        self.state.keys().try_for_each(|key| check_state_key(key))?;
+        check_events(&self.events)?;
+        check_size("the inline state with the events", cbor::length(self), WRITE_BYTES_MAX)
+    }
+}
+
+/// Validates a key of a session's state.
+pub fn check_state_key(key: &str) -> Result<(), RequestError> {
+    if key.is_empty() {
+        return Err(RequestError::Invalid("a key of the state must not be empty".to_owned()));
+    }
+    check_size("a key of the state", key.len(), SESSION_NAME_BYTES_MAX)
+}
+
+/// Values of a session's state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StatePage {
+    /// The values, by key.
+    pub values: BTreeMap<String, Payload>,
+    /// The cursor for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// The events after this offset belong to turns that had not ended at the time of the read.
+    pub offset: u64,
+}
+
+/// A turn of a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct TurnView {
+    /// The task.
+    pub task: TaskId,
+    /// The task's state.
+    pub state: TaskState,
+    /// The time at which the turn ended, or else at which it takes its place in the line.
+    pub at: Time,
+    /// The start of the reason why the turn became a dead letter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+impl TurnView {
+    /// Creates a view.
+    pub const fn new(task: TaskId, state: TaskState, at: Time, error: Option<String>) -> Self {
+        Self { task, state, at, error }
+    }
+}
+
+/// A session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SessionView {
+    /// The namespace.
+    pub namespace: String,
+    /// The capability of the agents that run the turns.
+    pub capability: String,
+    /// The name.
+    pub name: String,
+    /// The time of the first message.
+    pub created: Time,
+    /// The time at which a turn last ended.
+    pub active: Time,
+    /// The idle time after which the session is deleted, milliseconds; absent for never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_ms: Option<u64>,
+    /// The time for which events are kept, milliseconds.
+    pub events_ms: u64,
+    /// The number of keys in the state.
+    pub state_keys: u32,
+    /// The size of the state, bytes.
+    pub state_bytes: u64,
+    /// The number of turns that have reached the head of the line and ended.
+    pub ended_turns: u64,
+    /// The number of unfinished turns, including the current one and delayed ones.
+    pub open_turns: u64,
+    /// The turn at the head of the line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current: Option<TaskId>,
+    /// The events after this offset belong to turns that have not ended.
+    pub offset: u64,
+    /// The signals that the current turn awaits. A listing omits them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaits: Vec<String>,
+    /// The latest 50 ended turns whose events are kept, and the next 50. A listing omits them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub turns: Vec<TurnView>,
+}
+
+/// One page of sessions, ordered by capability and name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SessionPage {
+    /// The sessions.
+    pub sessions: Vec<SessionView>,
+    /// The cursor for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// Whether the read skipped the leader and may be stale.
+    pub stale: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_of_an_id_can_pass_for_another() {
+        let id = SessionId::new("team", "chat", "a/b c");
+        assert_eq!((id.namespace(), id.capability(), id.name()), ("team", "chat", "a/b c"));
+        assert_eq!(id.check(), Ok(()));
+
+        for [namespace, capability, name] in
+            [["a\0b", "c", "d"], ["a", "b\0c", "d"], ["a", "", "d"], ["a", "b", ""]]
+        {
+            assert!(SessionId::new(namespace, capability, name).check().is_err());
+        }
+    }
+}
