@@ -3,6 +3,7 @@ import { createHash, randomUUID } from "node:crypto";
 import { timeLimit } from "./checks.js";
 import { resolve } from "./config.js";
 import { UnavailableError } from "./errors.js";
+import { readEvents, type TaskEvent } from "./events/reader.js";
 import * as gossip from "./gossip.js";
 import { holding } from "./held.js";
 import * as keys from "./keys.js";
@@ -13,6 +14,7 @@ import type * as records from "./records.js";
 import { readReply, ReplyStream } from "./reply-stream.js";
 import { callQuery } from "./routing.js";
 import { addSchedule, SCHEDULE } from "./schedules.js";
+import { Session, SESSION } from "./session/session.js";
 import type { Shape } from "./shape.js";
 import { taskFields } from "./submit.js";
 import { submitMany } from "./submit-many.js";
@@ -20,14 +22,13 @@ import { Submitter } from "./submitter.js";
 import * as swarms from "./swarms.js";
 import * as search from "./task-search.js";
 import { collect, type Query, type Request, segment, Transport } from "./transport.js";
-import { encode, fromInline, Payload, toInline } from "./values.js";
+import { encode, fromInline, INLINE_BYTES_MAX, Payload, toInline } from "./values.js";
 import type { Broadcast, Change, Entry, Inline, Listing, Stored, Task } from "./values.js";
 import type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
 import { TASK, taskFailed, Waiter } from "./waiting.js";
 import { warnOnce } from "./warnings.js";
 import * as workflows from "./workflow/requests.js";
 
-const INLINE_BYTES_MAX = 64 * 1024;
 // The time for which one node may transfer a blob.
 const BLOB_WAIT_MS = 60_000;
 
@@ -147,6 +148,14 @@ export class Client {
     return this.#waiter.follow(id, settings);
   }
 
+  /**
+   * Iterates over a task's events, up to its `end`. It resumes at any node, and while it follows, it
+   * waits for as long as the cluster is unreachable. An expired offset throws the kind `compacted`.
+   */
+  events(id: string, settings: options.EventsOptions = {}): AsyncGenerator<TaskEvent, void> {
+    return readEvents(this.http, "task", `/v1/tasks/${segment(id)}`, settings);
+  }
+
   /** Reads a task's progress. Returns `undefined` unless a running attempt has reported some. */
   async progress(id: string): Promise<Progress | undefined> {
     type Body = { progress: { done_ppm: number; note: string } | null };
@@ -208,6 +217,16 @@ export class Client {
   /** Deletes a task that has ended, and frees its idempotency key. */
   async remove(id: string): Promise<void> {
     await this.#command("DELETE", `/v1/tasks/${segment(id)}`);
+  }
+
+  /** Returns a session's handle, without a request. The settings travel with each message. */
+  session(capability: string, name: string, settings: options.SessionSettings = {}): Session {
+    return new Session(this, capability, name, settings);
+  }
+
+  /** Iterates over the sessions, or those of a capability. Pages are fetched as they are needed. */
+  sessions(filters: { capability?: string } = {}): AsyncGenerator<records.SessionInfo, void> {
+    return this.http.pages("/v1/sessions", { capability: filters.capability }, "sessions", SESSION);
   }
 
   /** Lists the queues. A queue exists while it has tasks or is paused. */

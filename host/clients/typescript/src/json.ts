@@ -2,7 +2,7 @@
 
 import { types } from "node:util";
 
-import { QuorateError } from "./errors.js";
+import { PermanentError, QuorateError } from "./errors.js";
 import type { Warn } from "./warnings.js";
 
 /** A value that JSON cannot hold. */
@@ -56,6 +56,18 @@ export function stringify(root: unknown, onLoss?: Warn): string {
   });
 
   if (warning) onLoss?.(warning);
+  return json;
+}
+
+/** Like `stringify`, but fails permanently, because another attempt would pass the same value. */
+export function stringifyForTask(what: string, value: unknown): string {
+  let json: string | undefined;
+  try {
+    json = stringify(value);
+  } catch (error) {
+    throw new PermanentError(`${what} is invalid: ${(error as Error).message}`);
+  }
+  if (json === undefined) throw new PermanentError(`${what} is undefined; use null`);
   return json;
 }
 

@@ -13,6 +13,8 @@ const QUEUE_WAIT_MS = 50;
 export interface Item {
   /** The item's JSON in a batch. */
   json: string;
+  /** The bytes that the item adds to other parts of the request. */
+  extraBytes?: number;
 }
 
 /** An item's result or error, or `undefined` if the response has neither. */
@@ -78,7 +80,7 @@ export class Merger<I extends Item, T> {
   }
 
   #enqueue(item: I, deadline: number, signal?: AbortSignal): Promise<Turn<T>> {
-    const bytes = Buffer.byteLength(item.json) + 1;
+    const bytes = Buffer.byteLength(item.json) + (item.extraBytes ?? 0) + 1;
     if (this.#queuedBytes + bytes > BATCH_BYTES_MAX) this.#flush();
     return new Promise((resolve, reject) => {
       const abort = () => {

@@ -1,6 +1,7 @@
 /** The options of the client and the worker. */
 
 import type { Metrics, Overlap } from "./records.js";
+import type { Schema } from "./schema.js";
 import type { TaskState } from "./values.js";
 
 /** Omitted settings come from the CLI's variables, and then from its context file. */
@@ -92,6 +93,32 @@ export interface TaskOptions {
 export interface SpawnOptions extends Omit<SubmitOptions, "key"> {
   /** Lets the child outlive its parent. */
   detached?: boolean;
+}
+
+/** The options of a session's handler. Here, `strict` is true by default. */
+export interface SessionOptions<Message = unknown> extends TaskOptions {
+  /** Validates and converts each message. A mismatch fails the turn without another attempt. */
+  schema?: Schema<Message>;
+}
+
+/** An omitted setting stays as it is. */
+export interface SessionSettings {
+  /** Deletes the session after this time without an unfinished turn. The default, 0, is never. */
+  idleExpiryMs?: number;
+  /** The time for which events are kept: at least a second, and by default 7 days. */
+  eventRetentionMs?: number;
+}
+
+/** The options of the turn that `job.send` starts. The send's name takes the place of a key. */
+export type SendOptions = Omit<SubmitOptions, "key">;
+
+export interface EventsOptions {
+  /** The offset to start after. The default, 0, starts at the oldest event that is kept. */
+  after?: number;
+  /** With `false`, the iteration ends after the latest event. */
+  follow?: boolean;
+  /** Ends the iteration. */
+  signal?: AbortSignal;
 }
 
 export interface GraphTask extends Omit<SubmitOptions, "key"> {

@@ -60,6 +60,32 @@ export interface TaskTree {
   truncated: boolean;
 }
 
+/** A session's settings, sizes and turns. */
+export interface SessionInfo {
+  namespace: string;
+  capability: string;
+  name: string;
+  created: number;
+  /** The time at which a turn last ended. */
+  active: number;
+  /** Absent if the session never expires. */
+  idle_ms?: number;
+  events_ms: number;
+  state_keys: number;
+  state_bytes: number;
+  ended_turns: number;
+  /** The unfinished turns, including the current one and delayed ones. */
+  open_turns: number;
+  /** The turn at the head of the line. */
+  current?: string;
+  /** The events after this offset belong to turns that have not ended. */
+  offset: number;
+  /** The signals that the current turn awaits, if any. A listing omits them. */
+  awaits?: string[];
+  /** The latest 50 ended turns whose events are kept, and the next 50. A listing omits them. */
+  turns?: { task: string; state: TaskState; at: number; error?: string }[];
+}
+
 /** A queue's backlog. */
 export interface Queue {
   name: string;

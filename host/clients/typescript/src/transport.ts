@@ -42,6 +42,8 @@ export interface Request {
   once?: boolean;
   /** The time for which a healthy node may hold the request. */
   waitMs?: number;
+  /** Like `waitMs`, but a node's own timeout is no answer, so the request is repeated. */
+  graceMs?: number;
   timeoutMs?: number;
   /** Passes the remaining time on to the node. */
   call?: boolean;
@@ -72,6 +74,8 @@ export interface EventOptions {
   signal?: AbortSignal;
   /** Waits for as long as no node serves the stream, and not only for the client's timeout. */
   patient?: boolean;
+  /** Ends with the first response that is complete. */
+  isFinite?: boolean;
 }
 
 /** Escapes a name for a path. URL parsers would remove the names `.` and `..`. */
@@ -109,6 +113,10 @@ export class Transport {
   /** Adds the client's namespace to a query. */
   scope(query: Query = {}): Query {
     return { namespace: this.#config.namespace, ...query };
+  }
+
+  sharesNodeWith(other: Transport): boolean {
+    return this.#config.urls.some((url) => other.#config.urls.includes(url));
   }
 
   close(): void {
@@ -186,7 +194,7 @@ export class Transport {
     request: Request,
     read: (trip: RoundTrip, response: http.IncomingMessage) => Promise<T>,
   ): Promise<T> {
-    const { waitMs = 0, call, repeatable = true, signal } = request;
+    const { waitMs = 0, graceMs = 0, call, repeatable = true, signal } = request;
     const deadline = performance.now() + waitMs + (request.timeoutMs ?? this.timeoutMs);
     const headers = { ...this.#headers(), ...request.headers };
     if (request.untraced) delete headers.traceparent;
@@ -202,7 +210,8 @@ export class Transport {
       const left = Math.max(Math.ceil(deadline - performance.now()), 1);
       // A silent node is abandoned early. Each round through the nodes waits longer.
       const round = Math.min(Math.floor((failures - 1) / this.#config.urls.length), 5);
-      const limitMs = call ? left + CALL_GRACE_MS : Math.min(left, waitMs + 2_000 * 2 ** round);
+      const silenceMs = waitMs + graceMs + 2_000 * 2 ** round;
+      const limitMs = call ? left + CALL_GRACE_MS : Math.min(left, silenceMs);
       const query = call ? { ...request.query, deadline_ms: left } : request.query;
       const trip = this.#start(node, { ...request, query }, headers, limitMs);
       let error: QuorateError;
@@ -260,8 +269,8 @@ export class Transport {
   async *events(
     path: string,
     query: Query,
-    { shapes, signal, patient }: EventOptions,
-  ): AsyncGenerator<ServerEvent, never> {
+    { shapes, signal, patient, isFinite }: EventOptions,
+  ): AsyncGenerator<ServerEvent, void> {
     for (let failures = 1, served = 0; ; failures++) {
       const node = this.#preferred;
       const limitMs = Math.min(2_000 * failures, STREAM_SILENCE_MS);
@@ -281,6 +290,7 @@ export class Transport {
           if (shape) yield event;
           else if (event?.id) yield { name: "position", id: event.id, data: undefined };
         }
+        if (isFinite) return;
         throw new UnavailableError("the node ended the stream", "unavailable");
       } catch (cause) {
         signal?.throwIfAborted();

@@ -5,6 +5,9 @@ import { types } from "node:util";
 import { parse, stringify } from "./json.js";
 import type { Warn } from "./warnings.js";
 
+/** A larger payload is stored as a blob. */
+export const INLINE_BYTES_MAX = 64 << 10;
+
 /** An input, a result or a value. */
 export class Payload {
   constructor(readonly data: Uint8Array) {}

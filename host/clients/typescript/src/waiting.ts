@@ -3,6 +3,7 @@
 import { looseTimeLimit } from "./checks.js";
 import { TaskFailedError, TimedOutError } from "./errors.js";
 import type { WaitOptions } from "./options.js";
+import { checkMayAwait } from "./session/deadlock.js";
 import type { Shape } from "./shape.js";
 import { sleep, withTimeLimit } from "./time.js";
 import { type Query, segment, type Transport } from "./transport.js";
@@ -44,13 +45,16 @@ export class Waiter {
       await sleep(pause, signal);
       const task = await this.http.json<Task>({ method: "GET", path, signal, shape: TASK });
       if (hasEnded(task)) return task;
+      checkMayAwait(this.http, task);
     }
     this.#watches++;
     try {
       for (;;) {
         const events = this.http.events(`${path}/watch`, {}, { shapes: { task: TASK }, signal });
         for await (const { name, data } of events) {
-          if (name === "task" && hasEnded(data as Task)) return data as Task;
+          if (name !== "task") continue;
+          if (hasEnded(data as Task)) return data as Task;
+          checkMayAwait(this.http, data as Task);
         }
       }
     } finally {

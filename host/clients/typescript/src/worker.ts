@@ -6,15 +6,18 @@ import { hostname } from "node:os";
 import { invalid, noOtherOptions, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
 import { QuorateError } from "./errors.js";
-import type { TaskOptions, WorkerOptions } from "./options.js";
+import type { SessionOptions, TaskOptions, WorkerOptions } from "./options.js";
 import type { Metrics } from "./records.js";
 import { type Profile, profileOf } from "./routing.js";
+import { checkSchema } from "./schema.js";
+import type { EmittingJob, SessionJob } from "./session/api.js";
+import { turnHandler } from "./session/message.js";
 import type { Registered } from "./worker/handlers.js";
 import { MetricsSource } from "./worker/metrics.js";
 import { checkReplay } from "./worker/replay-check.js";
 import { Runner } from "./worker/runner.js";
 import { StopSignals } from "./worker/signals.js";
-import type { ReplayProblem, TaskJob } from "./workflow/api.js";
+import type { ReplayProblem } from "./workflow/api.js";
 
 /** An agent that serves tasks, calls and broadcasts with the functions given to `task`. */
 export class Worker {
@@ -38,7 +41,11 @@ export class Worker {
   }
 
   /** Makes a function the handler of a capability. The type `Handler` says what it may return. */
-  task(capability: string, handler: (job: TaskJob) => unknown, options: TaskOptions = {}): this {
+  task(
+    capability: string,
+    handler: (job: EmittingJob) => unknown,
+    options: TaskOptions = {},
+  ): this {
     // A caller such as `forEach` may pass a further argument that is no options.
     const { strict = false, stepRetries = 0 } = Object(options) as TaskOptions;
     if (!Number.isInteger(stepRetries) || stepRetries < 0) {
@@ -50,6 +57,23 @@ export class Worker {
     }
     this.#handlers.set(capability, { handler, strict, stepRetries });
     return this;
+  }
+
+  /**
+   * Makes a function the handler of a capability's sessions. It gets one message of a session at a
+   * time, decoded from JSON or as a string. A call, or a task that is no turn, fails.
+   */
+  session<Message = unknown>(
+    capability: string,
+    handler: (job: SessionJob, message: Message) => unknown,
+    options: SessionOptions<Message> = {},
+  ): this {
+    const { schema, strict = true, stepRetries, ...others } = options;
+    noOtherOptions("session", others);
+    if (schema !== undefined) checkSchema("schema", schema);
+    if (typeof handler !== "function") throw invalid("handler", "a function", handler);
+
+    return this.task(capability, turnHandler(handler, schema), { strict, stepRetries });
   }
 
   /**

@@ -1,19 +1,21 @@
 /** One attempt of a task or call, from its wait for a slot to the report of its outcome. */
 
-import { TimedOutError } from "../errors.js";
+import { ConflictError, QuorateError, TimedOutError } from "../errors.js";
 import { fairnessKeyIn } from "../labels.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
-import { sleep } from "../time.js";
+import { asTurn, sessionOf } from "../session/deadlock.js";
+import { turnOf } from "../session/state.js";
+import { sleep, waitAtMost } from "../time.js";
 import { ofTask, ofUnrecordedCall } from "../trace.js";
 import { toInline } from "../values.js";
 import { Suspended } from "../workflow/scope.js";
-import { type Failure, failureOf } from "./failure.js";
+import { type Failure, failureOf, summaryOf } from "./failure.js";
 import type { Handlers, Outcome } from "./handlers.js";
-import type { Link } from "./link.js";
+import { type Link, throwSizeLimitAsFinal } from "./link.js";
 import { checkSize, Output, REPLY_BYTES_MAX } from "./output.js";
-import { progressReporter } from "./progress.js";
+import { ProgressReporter } from "./progress.js";
 import { type Call, type Grant, RENEWED } from "./protocol.js";
-import type { Report, Reports } from "./reports.js";
+import type { Effects, Report, Reports } from "./reports.js";
 import { Slots } from "./slots.js";
 
 // The longest time between renewals, which also reveal a cancellation.
@@ -23,10 +25,14 @@ const SLOT_WAIT_MS = 1_000;
 const NO_SLOT = { delay_ms: 0, reason: "the worker has no free slot" };
 // Progress and output may outlive their attempt by this time.
 const BACKGROUND = { timeoutMs: 5_000 };
+// The longest time for which they delay a suspension.
+const FLUSH_MS = 2_000;
 
 export class Attempts {
   readonly taskSlots: Slots;
   readonly callSlots: Slots;
+  // For each session, the latest turn whose handler runs here.
+  readonly #turns = new Map<string, { lease: Grant["lease"]; job: AbortController }>();
 
   constructor(
     private readonly link: Link,
@@ -43,6 +49,7 @@ export class Attempts {
     const { task: id, token, term_ms } = grant.lease;
     const [path, { signal }] = [`/v1/tasks/${id}`, job];
     const defer = (later: object) => this.#defer(path, { token, ...later }, signal);
+    this.#cancelEarlierTurn(grant);
     if (!(await this.taskSlots.acquire(signal, Math.min(SLOT_WAIT_MS, term_ms / 3)))) {
       this.link.warn(`task ${id} found no free slot, so the worker gives it up`);
       return defer(NO_SLOT);
@@ -52,10 +59,13 @@ export class Attempts {
     try {
       let verb = "complete";
       let body: Report;
+      let effects: Effects | undefined;
       try {
-        const { data } = await this.#executeTask(grant, job, ended.signal);
-        const store = () => this.link.store(data);
+        const execute = () => this.#executeTask(grant, job, ended.signal);
+        const outcome = await this.#inSession(grant, job, execute);
+        const store = () => this.link.store(outcome.data);
         body = { token, result: await this.link.persist("store a result", signal, store) };
+        effects = outcome.effects;
       } catch (thrown) {
         if (thrown instanceof Suspended) return true;
         signal.throwIfAborted();
@@ -64,11 +74,65 @@ export class Attempts {
         this.#log(id, failure);
         [verb, body] = ["fail", { token, reason: failure.reason, retry: failure.retry }];
       }
+
+      if (effects) {
+        const refusal = await this.#completeWithEffects(id, body, effects, signal);
+        if (!refusal) return true;
+        verb = "fail";
+        body = refusal;
+      }
+
       const report = () => this.reports.send(id, body, signal);
       await this.link.persist(`${verb} task ${id}`, signal, report);
       return true;
     } finally {
       ended.abort();
+    }
+  }
+
+  /** Returns the failure to report instead, if the node refuses the effects. */
+  async #completeWithEffects(
+    id: string,
+    result: Report,
+    effects: Effects,
+    signal: AbortSignal,
+  ): Promise<Report | undefined> {
+    const report = () =>
+      this.reports.send(id, result, signal, effects).catch(throwSizeLimitAsFinal);
+    try {
+      await this.link.persist(`complete task ${id}`, signal, report);
+      return undefined;
+    } catch (error) {
+      signal.throwIfAborted();
+      if (!(error instanceof QuorateError) || error instanceof ConflictError) throw error;
+
+      const reason = summaryOf(new Error(`cannot store the state and events: ${error.message}`));
+      this.link.warn(`job ${id} failed: ${reason}`);
+      // The next attempt may get past a fault of the cluster, such as a full shard.
+      return { token: result.token, reason, retry: (error.status ?? 0) >= 500 };
+    }
+  }
+
+  /** A turn's lease shows that the turns before it have ended, sooner than their renewals would. */
+  #cancelEarlierTurn({ lease, spec }: Grant): void {
+    const running = this.#turns.get(sessionOf(spec) ?? "");
+    if (!running || running.lease.task === lease.task || running.lease.token > lease.token) return;
+    running.job.abort(new ConflictError("a later turn of the session has started", "conflict"));
+  }
+
+  async #inSession(
+    { lease, spec }: Grant,
+    job: AbortController,
+    execute: () => Promise<Outcome>,
+  ): Promise<Outcome> {
+    const session = sessionOf(spec);
+    if (session === undefined) return execute();
+
+    this.#turns.set(session, { lease, job });
+    try {
+      return await asTurn(this.link.client.http, session, execute);
+    } finally {
+      if (this.#turns.get(session)?.job === job) this.#turns.delete(session);
     }
   }
 
@@ -83,14 +147,23 @@ export class Attempts {
       ),
     );
     try {
-      const progress = progressReporter((report) => tell("progress", report), ended);
+      const reporter = new ProgressReporter((report) => tell("progress", report), ended);
+      const progress = (done: number, note?: string) => reporter.report(done, note);
       const traceparent = ofTask(grant.spec.trace, id, token);
       const labels = grant.spec.labels ?? {};
       const fairnessKey = fairnessKeyIn(grant.spec);
       const facts = { id, token, attempt, traceparent, signal, labels, fairnessKey, progress };
-      const lose = (reason: unknown) => job.abort(reason);
-      const runTimeoutMs = grant.spec.timeouts?.run_ms;
-      const lease = { task: id, token, attempt, trace: grant.spec.trace, lose, runTimeoutMs };
+
+      const lease = {
+        task: id,
+        token,
+        attempt,
+        trace: grant.spec.trace,
+        lose: (reason: unknown) => job.abort(reason),
+        flush: () => waitAtMost(FLUSH_MS, Promise.all([reporter.flush(), output.flush()])),
+        runTimeoutMs: grant.spec.timeouts?.run_ms,
+        turn: turnOf(grant),
+      };
       return await this.handlers.run(grant.spec, facts, output, lease);
     } finally {
       this.taskSlots.release(signal);

@@ -4,11 +4,12 @@ import { setImmediate } from "node:timers/promises";
 
 import { Job, type RunningJob } from "../job.js";
 import type { TaskOptions } from "../options.js";
+import type { EmittingJob } from "../session/api.js";
 import { waitAtMost } from "../time.js";
 import { inHandlerSpan } from "../trace.js";
 import { encode, type Payload } from "../values.js";
 import { warnOnce } from "../warnings.js";
-import { CancelledError, type TaskJob } from "../workflow/api.js";
+import { CancelledError } from "../workflow/api.js";
 import type { HeldLease } from "../workflow/journal.js";
 import { Scope, Stopped, Suspended } from "../workflow/scope.js";
 import { failureOf } from "./failure.js";
@@ -16,6 +17,7 @@ import { drain, isStreamed } from "./generator.js";
 import type { Link } from "./link.js";
 import { checkSize, type Output } from "./output.js";
 import type { Input } from "./protocol.js";
+import type { Effects } from "./reports.js";
 import { owningStrays } from "./strays.js";
 
 // A cancelled handler that runs for longer is reported as stuck.
@@ -29,10 +31,11 @@ export type Facts = Omit<Job, keyof Payload | "capability" | "contentType">;
 export interface Outcome {
   offset: number;
   data: Uint8Array;
+  effects?: Effects;
 }
 
 export interface Registered extends TaskOptions {
-  handler: (job: TaskJob) => unknown;
+  handler: (job: EmittingJob) => unknown;
 }
 
 export class Handlers {
@@ -82,7 +85,7 @@ export class Handlers {
         };
         const outcome = await inHandlerSpan(job, () => scope.run(toOutcome));
         if (outcome instanceof Suspended) throw outcome;
-        return outcome as Outcome;
+        return { ...(outcome as Outcome), effects: await scope.effects() };
       });
     } catch (error) {
       const hasLease = !(error instanceof Suspended);

@@ -49,12 +49,14 @@ export class Link {
     return this.client.http.command({ method: "POST", path, ...more }, body);
   }
 
-  /** Makes a proxy's size limit final, because it would otherwise hold the task for ever. */
   store(data: Uint8Array): Promise<Stored> {
-    return this.client.store(data).catch((error: unknown) => {
-      const isTooLarge = error instanceof QuorateError && error.status === 413;
-      throw isTooLarge ? new QuorateError(error.message, "too-large", 413) : error;
-    });
+    return this.client.store(data).catch(throwSizeLimitAsFinal);
+  }
+
+  /** Like `store`, but makes a blob of a value of any size. */
+  async storeBlob(data: Uint8Array): Promise<Stored> {
+    const blob = await this.client.putBlob(data).catch(throwSizeLimitAsFinal);
+    return { blob, size: data.byteLength };
   }
 
   /** Fetches a value that a task needs, or throws `BlobUnavailable`. */
@@ -93,4 +95,10 @@ export class Link {
 /** Whether a node has rejected the request for good, or this process a node's certificate. */
 export function isFinal(error: unknown): boolean {
   return !(error instanceof QuorateError && (error.transient || error.isBrokenHandshake));
+}
+
+/** Makes a proxy's size limit final, because it would otherwise hold the task for ever. */
+export function throwSizeLimitAsFinal(error: unknown): never {
+  const isTooLarge = error instanceof QuorateError && error.status === 413;
+  throw isTooLarge ? new QuorateError(error.message, "too-large", 413) : error;
 }

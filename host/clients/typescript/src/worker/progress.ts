@@ -1,5 +1,4 @@
 import { checkProgress } from "../job.js";
-import { sleep } from "../time.js";
 import { clip } from "./failure.js";
 import { isFinal } from "./link.js";
 
@@ -11,36 +10,48 @@ interface Report {
   note: string;
 }
 
-/** Returns `job.progress` for a task. It sends the latest value in the background until `ended`. */
-export function progressReporter(
-  send: (report: Report) => Promise<void>,
-  ended: AbortSignal,
-): (done: number, note?: string) => void {
-  let latest: { done: number; note: string } | undefined;
-  let isSending = false;
+/** Sends a task's latest progress in the background until `ended`. */
+export class ProgressReporter {
+  #latest?: { done: number; note: string };
+  #request?: Promise<void>;
+  #pause?: NodeJS.Timeout;
+  #isRefused = false;
 
-  async function sendAll(): Promise<void> {
-    while (latest && !ended.aborted) {
-      const value = latest;
-      latest = undefined;
-      try {
-        const note = clip(value.note, NOTE_BYTES_MAX);
-        await send({ done_ppm: Math.round(value.done * 1_000_000), note });
-      } catch (error) {
-        // The lease has ended, or the cluster is too old. `isSending` stays set, so nothing follows.
-        if (isFinal(error)) return;
-        latest ??= value;
-      }
-      await sleep(INTERVAL_MS, ended);
-    }
-    isSending = false;
+  constructor(
+    private readonly send: (report: Report) => Promise<void>,
+    private readonly ended: AbortSignal,
+  ) {}
+
+  report(done: number, note = ""): void {
+    checkProgress(done, note);
+    this.#latest = { done, note };
+    if (!this.#pause) this.#sendLatest();
   }
 
-  return (done, note = "") => {
-    checkProgress(done, note);
-    latest = { done, note };
-    if (isSending) return;
-    isSending = true;
-    sendAll().catch(() => undefined);
-  };
+  /** Sends the latest value without the usual pause, and waits for the answer. */
+  async flush(): Promise<void> {
+    await this.#request;
+    this.#sendLatest();
+    await this.#request;
+  }
+
+  #sendLatest(): void {
+    clearTimeout(this.#pause);
+    this.#pause = undefined;
+    const value = this.#latest;
+    if (!value || this.#request || this.#isRefused || this.ended.aborted) return;
+
+    this.#latest = undefined;
+    const note = clip(value.note, NOTE_BYTES_MAX);
+    this.#request = this.send({ done_ppm: Math.round(value.done * 1_000_000), note })
+      .catch((error: unknown) => {
+        // A final error means that the lease has ended, or that the cluster is too old.
+        this.#isRefused = isFinal(error);
+        this.#latest ??= value;
+      })
+      .then(() => {
+        this.#request = undefined;
+        this.#pause = setTimeout(() => this.#sendLatest(), INTERVAL_MS).unref();
+      });
+  }
 }

@@ -20,9 +20,13 @@ export interface Grant {
   lease: { task: string; token: number; attempt: number; term_ms: number };
   spec: Input & {
     labels?: Record<string, string>;
+    namespace?: string;
+    session?: string;
     fairness_key?: string;
     timeouts?: { run_ms?: number };
   };
+  /** For a turn, the whole state of its session, unless the worker must read it. */
+  state?: Record<string, Stored>;
 }
 
 export interface Call extends Input {

@@ -4,6 +4,7 @@ import type { Client } from "../client.js";
 import { checkProgress } from "../job.js";
 import { fairnessKeyIn } from "../labels.js";
 import { hasKind } from "../problems.js";
+import { turnOf } from "../session/state.js";
 import { waitAtMost } from "../time.js";
 import { ofTask } from "../trace.js";
 import type { Task } from "../values.js";
@@ -76,7 +77,8 @@ async function replay(
     progress: checkProgress,
   };
   const lose = (reason: unknown) => job.abort(reason);
-  const lease = { ...held, task: task.id, trace: spec.trace, lose, isCheck: true };
+  const turn = turnOf({ spec });
+  const lease = { ...held, task: task.id, trace: spec.trace, lose, turn, isCheck: true };
 
   const ended = handlers.run(spec, facts, new Output("task", undefined), lease).then(
     () => ({ reason: undefined }),

@@ -47,7 +47,7 @@ export interface Workflow {
 /** A job with its basic workflow methods. */
 export interface WorkflowJob extends RunningJob, Workflow {}
 
-/** A job as a worker passes it to a handler. */
+/** A job with all its workflow methods. */
 export interface TaskJob extends WorkflowJob {
   /** Whether a graceful cancel has interrupted the handler, so that it should only compensate. */
   readonly cancelling: boolean;

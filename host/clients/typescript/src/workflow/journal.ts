@@ -3,10 +3,13 @@
 import { isDeepStrictEqual } from "node:util";
 
 import { PermanentError, QuorateError } from "../errors.js";
+import type { Emitter, StepEvents } from "../events/emitter.js";
+import { type Emitted, encodeEvent, REQUEST_BYTES_MAX, sizeOf } from "../events/publisher.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import type { EntryKind, JournalEntry } from "../records.js";
+import type { Turn } from "../session/state.js";
 import type { Stored } from "../values.js";
-import type { Link } from "../worker/link.js";
+import { type Link, throwSizeLimitAsFinal } from "../worker/link.js";
 import { RENEWED } from "../worker/protocol.js";
 import type { Cached } from "./cache.js";
 import { JOURNAL_PAGE, type JournalPage, readJournal } from "./requests.js";
@@ -29,6 +32,9 @@ export interface HeldLease {
   trace: string;
   /** Cancels the job, because the lease has ended. */
   lose(reason: unknown): void;
+  /** Sends the pending progress and output, which readers see during a suspension. */
+  flush?(): Promise<unknown>;
+  turn?: Turn;
   runTimeoutMs?: number;
   isStrict?: boolean;
   stepRetries?: number;
@@ -40,10 +46,14 @@ export interface HeldLease {
 export interface Addition {
   name: string;
   kind: EntryKind | "handled";
-  /** The entry's fields in the API, or for a child those of its task. */
+  /** The entry's fields in the API, or for a child or a send those of its task. */
   fields?: object;
   detached?: boolean;
-  /** A step's value or a child's input. */
+  /** Whether the entry sends a message. The journal stores that as a step. */
+  isSend?: boolean;
+  /** The events that are stored with a step's value. */
+  events?: StepEvents;
+  /** A step's value, a child's input or a message. */
   data?: Uint8Array;
   /** The journal's `seq` when the step began, or when the addition was made. */
   beganAfter?: number;
@@ -61,6 +71,7 @@ type Written = JournalPage & { suspended: boolean };
 interface Batch {
   entries: Record<string, unknown>[];
   handled: string[];
+  events: Emitted[];
   after: number;
 }
 
@@ -97,6 +108,7 @@ export class Journal {
     private readonly link: Link,
     private readonly lease: HeldLease,
     private readonly signal: AbortSignal,
+    private readonly emitter: Emitter,
     private readonly listener: Listener,
   ) {
     this.#path = `/v1/tasks/${lease.task}`;
@@ -141,6 +153,11 @@ export class Journal {
   async flush(): Promise<void> {
     while (this.holdsSteps) await this.#send(() => this.#write());
     this.check();
+  }
+
+  /** Stores events from outside steps, until the rest fits into any other write. */
+  async storeBacklog(): Promise<void> {
+    while (this.emitter.hasBacklog) await this.#send(() => this.#write());
   }
 
   /** Reads the journal, unless this attempt has already. */
@@ -250,15 +267,22 @@ export class Journal {
 
   async #write(suspension?: Suspension): Promise<void> {
     const { batch, taken } = await this.#batch();
-    const suspend = taken === this.#queue.length ? suspension : undefined;
+    for (const event of batch.events) event.isWriting = true;
+
+    const outside = batch.events.filter(({ isInStep }) => !isInStep);
+    const hasAll = taken === this.#queue.length && outside.length === this.emitter.due;
+    const suspend = hasAll ? suspension : undefined;
+    if (suspend) await this.lease.flush?.();
+
     const isRequired = this.#queue.slice(0, taken).some((addition) => addition.isRequired);
-    const isEmpty = !suspend && batch.entries.length + batch.handled.length === 0;
+    const isEmpty = !suspend && batch.entries.length + batch.handled.length + outside.length === 0;
     const page = isEmpty ? undefined : await this.#post({ ...batch, suspend }, isRequired);
     const rest =
       page?.more && !page.suspended
         ? await this.#changes(page.entries.at(-1)?.seq ?? this.seq)
         : [];
 
+    this.emitter.onStored(batch.events);
     this.#queue.splice(0, taken);
     this.#committed += taken;
     this.isSuspended = page?.suspended ?? false;
@@ -269,12 +293,16 @@ export class Journal {
   /** A cluster below feature level 26 refuses notes, so it gets the write without them. */
   async #post(write: Batch & { suspend?: Suspension }, isRequired: boolean): Promise<Written> {
     const { link } = this;
+    // Older nodes reject this field even if it is empty.
+    const events = write.events.length > 0 ? write.events.map(encodeEvent) : undefined;
     const post = (entries: object[]) => {
-      const body = { ...write, entries, token: this.lease.token };
+      const body = { ...write, entries, events, token: this.lease.token };
       const request = { shape: JOURNAL_PAGE, signal: this.signal };
-      return this.#persist("write the journal", () =>
-        link.ask<Written>(`${this.#path}/journal`, body, request),
-      );
+      return this.#persist("write the journal", () => {
+        const written = link.ask<Written>(`${this.#path}/journal`, body, request);
+        // A step's events cannot be split to fit a proxy's limit.
+        return events ? written.catch(throwSizeLimitAsFinal) : written;
+      });
     };
     if (!write.entries.some(needsNotes)) return post(write.entries);
 
@@ -299,13 +327,24 @@ export class Journal {
 
   /** Encodes the first `taken` additions, without those that the journal has. */
   async #batch(): Promise<{ batch: Batch; taken: number }> {
-    const batch: Batch = { entries: [], handled: [], after: this.seq };
+    if (this.emitter.due > 0) await this.emitter.numbered();
+
+    // A step with many events needs a write to itself, which later events must not keep from it.
+    const next = this.#queue[0]?.events;
+    const isLarge = next && next.bytes > REQUEST_BYTES_MAX;
+    const events = this.emitter.outside(isLarge ? next.list.at(-1)?.seq : undefined);
+    const batch: Batch = { entries: [], handled: [], events, after: this.seq };
     let taken = 0;
-    let bytes = 0;
+    let bytes = sizeOf(events);
+    // More such events may follow, and they precede the additions.
+    if (bytes > REQUEST_BYTES_MAX) return { batch, taken };
+
     for (const addition of this.#queue) {
       if (batch.entries.length === BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES_MAX) break;
       // The cluster would cancel the compensation's children along with the earlier ones.
       if (addition.name === INTERRUPTED && batch.after < this.seq) break;
+      if (bytes > 0 && bytes + (addition.events?.bytes ?? 0) > BATCH_BYTES_MAX) break;
+
       taken++;
       const { name, kind, data } = addition;
       if (kind === "handled") {
@@ -316,9 +355,14 @@ export class Journal {
         const entry = encodeEntry(addition, stored);
         this.#noteStart(addition, entry, batch);
         batch.entries.push(entry);
-        bytes += Buffer.byteLength(JSON.stringify(entry));
+        bytes += Buffer.byteLength(JSON.stringify(entry)) + (addition.events?.bytes ?? 0);
+        for (const event of addition.events?.list ?? []) events.push(event);
       }
     }
+
+    // A step that has ended meanwhile may have events without a `seq`.
+    if (events.length > 0) await this.emitter.numbered();
+    events.sort((one, other) => one.seq - other.seq);
     return { batch, taken };
   }
 
@@ -343,9 +387,10 @@ function needsNotes(entry: Record<string, unknown>): boolean {
 }
 
 function encodeEntry(
-  { name, kind, fields, detached }: Addition,
+  { name, kind, fields, detached, isSend }: Addition,
   stored?: Stored,
 ): Record<string, unknown> {
   if (kind === "child") return { name, child: { input: stored, ...fields }, detached };
+  if (isSend) return { name, send: { input: stored, ...fields } };
   return { name, value: stored, ...fields };
 }

@@ -1,5 +1,6 @@
 /** What a handler has asked for, and the branches that wait for it. */
 
+import type { StepEvents } from "../events/emitter.js";
 import type { EntryKind, JournalEntry } from "../records.js";
 import { recordedFailures } from "../worker/failure.js";
 import { ChildFailedError, StepFailedError } from "./api.js";
@@ -27,7 +28,7 @@ export type State = "new" | "running" | "backing-off" | "pending" | "settled";
 
 export interface StepPlan {
   /** Calls the function in the asynchronous context of the call of `step`. */
-  call: (...signal: AbortSignal[]) => unknown;
+  call: (events: StepEvents, ...signal: AbortSignal[]) => unknown;
   retries: number;
   backoffMs: number;
   timeoutMs?: number;
@@ -52,7 +53,7 @@ export class Operation {
   /** Records the failure, if the handler goes on after it. */
   failure?: Addition;
 
-  /** A step has a `plan`, and a child or a wait has an `addition`. */
+  /** A step has a `plan`, and a child, a send or a wait has an `addition`. */
   constructor(
     readonly name: string,
     readonly kind: EntryKind | "patch",
@@ -60,8 +61,13 @@ export class Operation {
     readonly plan?: StepPlan,
   ) {}
 
+  /** Whether this is a child or a send, which begin even if no branch waits for them. */
+  get startsTask(): boolean {
+    return this.kind === "child" || this.addition?.isSend === true;
+  }
+
   get isWanted(): boolean {
-    return this.kind === "child" || this.waits.size > 0;
+    return this.startsTask || this.waits.size > 0;
   }
 
   startTimer(ms: number | undefined): void {

@@ -4,9 +4,11 @@ import { setMaxListeners } from "node:events";
 
 import { duration, invalid, noOtherOptions } from "../checks.js";
 import { PermanentError } from "../errors.js";
+import type { Emitter } from "../events/emitter.js";
 import { heldAcrossWaits } from "../held.js";
 import { stringify } from "../json.js";
-import type { SpawnOptions, StepOptions } from "../options.js";
+import type { SendOptions, SpawnOptions, StepOptions } from "../options.js";
+import { checkSession } from "../session/requests.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
 import { encode, Payload } from "../values.js";
 import type { Link } from "../worker/link.js";
@@ -15,6 +17,7 @@ import { type Addition, type HeldLease, Journal } from "./journal.js";
 import { Operation, type Wait } from "./operation.js";
 import { OutcomePromise } from "./outcome-promise.js";
 import { type Ends, Scheduler } from "./scheduler.js";
+import type { StateReads } from "./state-reads.js";
 import { currentStep, stepPlan } from "./step.js";
 
 // The API's limit on a name.
@@ -39,15 +42,17 @@ export class Run {
     link: Link,
     private readonly lease: HeldLease,
     signal: AbortSignal,
+    emitter: Emitter,
+    reads: StateReads,
     ends: Ends,
   ) {
     const lost = new AbortController();
     setMaxListeners(0, lost.signal);
-    this.#journal = new Journal(link, lease, lost.signal, {
+    this.#journal = new Journal(link, lease, lost.signal, emitter, {
       onChanged: (entries) => this.#scheduler.onChanged(entries),
       onFailed: (error) => this.#scheduler.rejectAll(error),
     });
-    this.#scheduler = new Scheduler(this.#journal, lease, ends);
+    this.#scheduler = new Scheduler(this.#journal, lease, emitter, reads, ends);
 
     const stop = () => {
       // A renewal may learn of the suspension before the write's answer arrives.
@@ -67,6 +72,18 @@ export class Run {
     return this.#scheduler.finish(failure);
   }
 
+  stop(error: unknown): void {
+    this.#scheduler.stop(error);
+  }
+
+  onStateRead(): void {
+    this.#scheduler.onStateRead();
+  }
+
+  storeBacklog(): Promise<void> {
+    return this.#journal.storeBacklog();
+  }
+
   step(name: string, body: unknown, options: StepOptions = {}): Promise<unknown> {
     return this.#one("step", name, () => {
       const plan = stepPlan({ run: this, name }, body, options, this.lease.stepRetries ?? 0);
@@ -82,13 +99,7 @@ export class Run {
   ): Child {
     const addition = checked("child", name, (): Addition => {
       const { detached, ...settings } = options;
-      if ("key" in settings) noOtherOptions("spawn", { key: settings.key });
-      checkSubmitOptions("spawn", settings);
-      const { data, contentType } = encode(input);
-      // The handler may change its arguments before they are sent.
-      const task = stringify({ content_type: contentType, ...taskFields(capability, settings) });
-      const fields = JSON.parse(task) as object;
-      return { name, kind: "child", fields, detached, data: Buffer.from(data) };
+      return { name, kind: "child", detached, ...newTask("spawn", capability, input, settings) };
     });
     const operation = new Operation(name, "child", addition);
     if (!this.#scheduler.hasEnded) this.#claim(operation);
@@ -102,6 +113,21 @@ export class Run {
     const child: Child = { name, then: (...callbacks) => result().then(...callbacks) };
     this.#handles.set(child, operation);
     return child;
+  }
+
+  send(
+    name: string,
+    capability: string,
+    session: string,
+    message?: unknown,
+    options: SendOptions = {},
+  ): Promise<unknown> {
+    return this.#one("send", name, () => {
+      checkSession(capability, session);
+      const settings = { ...options, fields: { ...options.fields, session } };
+      const turn = newTask("send", capability, message, settings);
+      return new Operation(name, "step", { name, kind: "step", isSend: true, ...turn });
+    });
   }
 
   all(awaited: Iterable<unknown>): Promise<unknown[]> {
@@ -272,17 +298,32 @@ export class Run {
   }
 }
 
+/** Copies a child or a turn, because the handler may change its arguments before they are sent. */
+function newTask(
+  method: string,
+  capability: string | readonly string[],
+  input: unknown,
+  settings: SendOptions,
+): Pick<Addition, "fields" | "data"> {
+  if ("key" in settings) noOtherOptions(method, { key: settings.key });
+  checkSubmitOptions(method, settings);
+
+  const { data, contentType } = encode(input);
+  const task = stringify({ content_type: contentType, ...taskFields(capability, settings) });
+  return { fields: JSON.parse(task) as object, data: Buffer.from(data) };
+}
+
 function listOf(awaited: Iterable<unknown>): unknown[] {
   return Symbol.iterator in Object(awaited) ? [...awaited] : [undefined];
 }
 
 function valueOf(outcome: Outcome | undefined): unknown {
-  const [{ name, kind, plan, entry, error, isPatched }, data] = outcome as Outcome;
+  const [{ name, kind, plan, addition, entry, error, isPatched }, data] = outcome as Outcome;
   if (error) throw error;
   if (plan) return plan.decode(data);
   if (kind === "child") return new ChildResult(data, name, entry?.task ?? "");
   if (kind === "patch") return isPatched;
-  return kind === "sleep" || entry?.timed_out ? undefined : new Payload(data);
+  return kind === "sleep" || addition?.isSend || entry?.timed_out ? undefined : new Payload(data);
 }
 
 /** Checks a name, and makes bad arguments permanent, because the next attempt would repeat them. */

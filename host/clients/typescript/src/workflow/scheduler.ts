@@ -12,6 +12,7 @@
  */
 
 import { PermanentError } from "../errors.js";
+import type { Emitter } from "../events/emitter.js";
 import type { JournalEntry } from "../records.js";
 import { TIMER_MS_MAX } from "../time.js";
 import { fromInline, type Inline, type Stored } from "../values.js";
@@ -24,6 +25,7 @@ import type { HeldLease, Journal } from "./journal.js";
 import { DOUBT_STRICT_MS, DivergenceCheck } from "./divergence.js";
 import { NativeEvents } from "./native-events.js";
 import type { Operation, Wait } from "./operation.js";
+import type { StateReads } from "./state-reads.js";
 import { Steps } from "./steps.js";
 import { Waits } from "./waits.js";
 import { Watcher } from "./watcher.js";
@@ -65,11 +67,13 @@ export class Scheduler {
   constructor(
     private readonly journal: Journal,
     private readonly lease: HeldLease,
+    emitter: Emitter,
+    private readonly reads: StateReads,
     private readonly ends: Ends,
   ) {
     this.cancellation = new Cancellation(journal);
     this.needsJournal = lease.attempt > 1;
-    this.#steps = new Steps(journal, this);
+    this.#steps = new Steps(journal, emitter, this);
     this.#failures = new Failures(journal);
     this.#divergence = new DivergenceCheck(journal, lease, this.#native, {
       holdsFor: (ms) => this.#holdsUntil(this.#activeAt + ms),
@@ -107,6 +111,11 @@ export class Scheduler {
     if (this.#isPoked || this.hasEnded) return;
     this.#isPoked = true;
     setImmediate(() => this.#advance());
+  }
+
+  onStateRead(): void {
+    this.#activeAt = performance.now();
+    this.poke();
   }
 
   onChanged(entries: readonly JournalEntry[]): void {
@@ -210,7 +219,10 @@ export class Scheduler {
     const matters = ({ operations }: Wait) =>
       !hasSucceeded || operations.some(({ kind }) => kind === "step");
     this.poke();
-    while (!this.hasEnded && (this.#isPoked || this.#waits.some(matters))) {
+    while (
+      !this.hasEnded &&
+      (this.#isPoked || this.reads.arePending || this.#waits.some(matters))
+    ) {
       await new Promise<void>((resolve) => (this.#onQuiet = resolve));
     }
   }
@@ -221,12 +233,12 @@ export class Scheduler {
 
     for (const operation of this.#new) {
       const isDue = operation.plan && !failure && operation.isWanted;
-      if (!(isDue || operation.kind === "child")) this.#new.delete(operation);
+      if (!(isDue || operation.startsTask)) this.#new.delete(operation);
     }
     const [next] = this.#new;
     if (next && this.cancellation.isPending) {
-      // Completing the task would report a success although a child never existed.
-      const child = [...this.#new].find(({ kind }) => kind === "child");
+      // Completing the task would report a success although a child or a turn never existed.
+      const child = [...this.#new].find(({ startsTask }) => startsTask);
       return child && !failure ? this.stop(this.cancellation.error(child.name)) : undefined;
     }
     if ((failure && !next) || this.#isStopped || !this.#divergence.mayEnd(next?.name)) return;
@@ -241,6 +253,7 @@ export class Scheduler {
     this.#onQuiet?.();
     clearTimeout(this.#alarm);
     if (this.hasEnded || this.#isPaused || this.journal.isSuspending) return;
+    if (this.reads.arePending) return;
     if (this.#waits.size === 0) return this.#native.onQuiet();
     if (this.needsJournal && !this.journal.isLoaded) return this.#pauseFor(this.journal.load());
 
@@ -423,14 +436,17 @@ export class Scheduler {
     if (!this.#divergence.mayBegin(next?.name)) return false;
     if (!next) return true;
 
+    // A graceful cancel must not interrupt a send that a replay would find recorded.
+    const sends = [...this.#new].some(({ addition }) => addition?.isSend);
     this.#stage();
     // A step's side effect may depend on the children and decisions before it.
-    if (this.#new.size > 0 && this.journal.holdsSteps) this.#pauseFor(this.journal.flush());
+    const mustCommit = sends || (this.#new.size > 0 && this.journal.holdsSteps);
+    if (mustCommit) this.#pauseFor(this.journal.flush());
     else this.#startSteps();
     return true;
   }
 
-  /** Adds the new children and waits to the next write. */
+  /** Adds the new children, sends and waits to the next write. */
   #stage(): void {
     this.#failures.keep();
     for (const operation of this.#new) {

@@ -1,12 +1,20 @@
-/** Gives a job its workflow methods, and ends the attempt when its task suspends. */
+/** Gives a job its durable methods, and ends the attempt when its task suspends. */
+
+import { setMaxListeners } from "node:events";
 
 import { PermanentError } from "../errors.js";
+import { Emitter } from "../events/emitter.js";
+import { encodeEvent, sizeOf } from "../events/publisher.js";
 import type { RunningJob } from "../job.js";
 import { checkSchema, type Schema, validated } from "../schema.js";
-import type { Link } from "../worker/link.js";
-import type { TaskJob } from "./api.js";
+import type { EmittingJob } from "../session/api.js";
+import { TurnState } from "../session/state.js";
+import { BlobUnavailable, type Link } from "../worker/link.js";
+import type { Effects } from "../worker/reports.js";
 import type { HeldLease } from "./journal.js";
 import { Run } from "./run.js";
+import { StateReads } from "./state-reads.js";
+import { currentStep } from "./step.js";
 
 /** Ends an attempt without a report. It is also the reason of the job's signal. */
 export class Suspended extends Error {
@@ -27,18 +35,28 @@ export class Stopped extends Error {
 export class Scope {
   // Created by the first workflow method, so that other jobs pay nothing for it.
   #run?: Run;
+  #emitter?: Emitter;
+  readonly #state?: TurnState;
+  readonly #reads = new StateReads(() => this.#run?.onStateRead());
   #onEnded?: (end: Suspended | Stopped) => void;
+  // Whether the handler has ended, and whether its steps have too or the attempt was cut short.
   #hasEnded = false;
+  #isClosed = false;
 
   /** A call has no `lease`. */
   constructor(
     private readonly link: Link,
     private readonly lease: HeldLease | undefined,
     private readonly signal: AbortSignal,
-  ) {}
+  ) {
+    if (!lease?.turn) return;
+    // Each concurrent read listens to the signal.
+    setMaxListeners(0, signal);
+    this.#state = new TurnState(link, lease, lease.turn, signal);
+  }
 
-  /** Adds the workflow methods to a job. */
-  extend(job: RunningJob): TaskJob {
+  /** Adds the methods for workflows, events and sessions to a job. */
+  extend(job: RunningJob): EmittingJob {
     const run = () => this.#started();
     const methods = {
       step: (...args: Parameters<Run["step"]>) => run().step(...args),
@@ -52,17 +70,90 @@ export class Scope {
       patched: (name: string) => run().patched(name),
       result: (name: string) => run().result(name),
       parse: (schema: Schema) => parseInput(job, schema),
+      emit: (value: unknown) => this.#emit(value),
+      send: (...args: Parameters<Run["send"]>) => run().send(...args),
+      session: this.lease?.turn?.session,
+      state: this.#state && this.#stateMethods(this.#state),
     };
     const cancelling = { get: () => this.#run?.isCancelling ?? false };
-    return Object.defineProperty(Object.assign(job, methods), "cancelling", cancelling) as TaskJob;
+    Object.assign(job, methods);
+    return Object.defineProperty(job, "cancelling", cancelling) as EmittingJob;
   }
 
   /** Runs the handler and commits its buffer. May return `Suspended` or throw `Stopped` early. */
   run<T>(handler: () => Promise<T>): Promise<T | Suspended> {
-    return new Promise((resolve, reject) => {
+    return new Promise<T | Suspended>((resolve, reject) => {
       this.#onEnded = (end) => (end instanceof Suspended ? resolve(end) : reject(end));
       this.#toEnd(handler).then(resolve, reject);
+    }).finally(() => {
+      this.#isClosed = true;
+      this.#emitter?.close();
     });
+  }
+
+  /** The changes that must commit with the handler's result, if there are any. */
+  async effects(): Promise<Effects | undefined> {
+    await this.#emitter?.numbered();
+    if (this.#emitter?.hasBacklog) await this.#started().storeBacklog();
+
+    const events = this.#emitter?.outside() ?? [];
+    const state = await this.#state?.encodeChanges(sizeOf(events));
+    return events.length > 0 ? { state, events: events.map(encodeEvent) } : state && { state };
+  }
+
+  #emit(value: unknown): void {
+    if (!this.lease) throw new PermanentError("a call has no events, so `emit` needs a task");
+    if (!this.#isClosed) this.#events().emit(value, this.#step()?.events);
+  }
+
+  #events(): Emitter {
+    return (this.#emitter ??= new Emitter(this.link, this.#held(), this.signal, () => {
+      // The journal keeps its failure for the next write, or for `effects`.
+      const stored = this.#started().storeBacklog();
+      stored.catch(() => undefined);
+    }));
+  }
+
+  /** The step of this job that the caller is in. */
+  #step() {
+    const step = currentStep.getStore();
+    return step?.run === this.#run ? step : undefined;
+  }
+
+  #stateMethods(state: TurnState): object {
+    const changing = () => {
+      const step = this.#step();
+      if (!step) return state;
+      throw new PermanentError(
+        `the step "${step.name}" changes the state, which a replay would skip; ` +
+          "return the value, and set it in the handler",
+      );
+    };
+    return {
+      get: (key: string, fallback?: unknown, options?: { schema?: Schema }) => {
+        if (options) requireSchema(options.schema);
+        return this.#read(state.get(key, fallback, options?.schema));
+      },
+      keys: () => this.#read(state.keys()),
+      set: (key: string, value: unknown) => changing().set(key, value),
+      delete: (key: string) => changing().delete(key),
+    };
+  }
+
+  async #read<T>(read: Promise<T>): Promise<T> {
+    // A replay skips a step, so its reads have no place in the order of delivery.
+    if (this.#step()) return read;
+
+    try {
+      return await this.#reads.inOrder(read);
+    } catch (error) {
+      if (!this.#isClosed) {
+        if (!(error instanceof BlobUnavailable)) throw error;
+        this.#started().stop(error);
+      }
+      // No `catch` block may take an outage, or the attempt's end, for a missing value.
+      return new Promise(() => undefined);
+    }
   }
 
   async #toEnd<T>(handler: () => Promise<T>): Promise<T> {
@@ -91,7 +182,7 @@ export class Scope {
 
   #started(): Run {
     if (this.#run) return this.#run;
-    this.#run = new Run(this.link, this.#held(), this.signal, {
+    this.#run = new Run(this.link, this.#held(), this.signal, this.#events(), this.#reads, {
       onSuspended: () => this.#onEnded?.(new Suspended()),
       onStopped: (error) => this.#onEnded?.(new Stopped(error)),
       warn: (message) => this.link.warn(message),
@@ -102,13 +193,17 @@ export class Scope {
   }
 }
 
-function parseInput(job: RunningJob, schema: Schema): unknown {
+function requireSchema(schema: unknown): void {
   try {
     checkSchema("schema", schema);
   } catch (error) {
     // The next attempt would repeat the bad argument.
     throw new PermanentError((error as Error).message);
   }
+}
+
+function parseInput(job: RunningJob, schema: Schema): unknown {
+  requireSchema(schema);
 
   let input;
   try {

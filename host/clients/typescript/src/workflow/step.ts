@@ -4,6 +4,7 @@ import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 
 import { duration, invalid, noOtherOptions } from "../checks.js";
 import { PermanentError } from "../errors.js";
+import type { StepEvents } from "../events/emitter.js";
 import { parse, stringify } from "../json.js";
 import type { StepOptions } from "../options.js";
 import { describe } from "../problems.js";
@@ -16,7 +17,11 @@ const BACKOFF_DEFAULT_MS = 1_000;
 const UNDEFINED = Buffer.from("null\n");
 
 /** The step whose function is running, and the workflow that it belongs to. */
-export const currentStep = new AsyncLocalStorage<{ run: object; name: string }>();
+export const currentStep = new AsyncLocalStorage<{
+  run: object;
+  name: string;
+  events: StepEvents;
+}>();
 
 export function stepPlan(
   step: { run: object; name: string },
@@ -38,7 +43,9 @@ export function stepPlan(
   };
   const call = body as (...signal: AbortSignal[]) => unknown;
   return {
-    call: AsyncResource.bind((...signal: AbortSignal[]) => currentStep.run(step, call, ...signal)),
+    call: AsyncResource.bind((events: StepEvents, ...signal: AbortSignal[]) =>
+      currentStep.run({ ...step, events }, call, ...signal),
+    ),
     retries,
     backoffMs: duration("backoffMs", backoffMs) ?? BACKOFF_DEFAULT_MS,
     timeoutMs: timeoutMs === Infinity ? undefined : duration("timeoutMs", timeoutMs),

@@ -1,6 +1,7 @@
 /** Runs the functions of steps, with their timeouts and retries, and records their results. */
 
 import { PermanentError, TimedOutError } from "../errors.js";
+import { type Emitter, StepEvents } from "../events/emitter.js";
 import { RetryLater } from "../job.js";
 import { sleep, TIMER_MS_MAX } from "../time.js";
 import { summaryOf } from "../worker/failure.js";
@@ -43,6 +44,7 @@ export class Steps {
 
   constructor(
     private readonly journal: Journal,
+    private readonly emitter: Emitter,
     private readonly listener: StepListener,
   ) {}
 
@@ -92,10 +94,12 @@ export class Steps {
   async #tryUntilDone(operation: Operation, step: Running): Promise<void> {
     const plan = operation.plan as StepPlan;
     for (;;) {
+      const events = new StepEvents();
       let value;
       try {
-        value = await call(plan);
+        value = await call(plan, events);
       } catch (error) {
+        this.emitter.drop(events);
         if (error instanceof RetryLater) return this.listener.stop(error);
         const pauseMs = pauseAfter(plan, operation.tries++);
         if (pauseMs === undefined || error instanceof PermanentError) {
@@ -110,7 +114,9 @@ export class Steps {
         this.journal.check();
         continue;
       }
-      return this.#record(operation, step, value);
+
+      events.isOver = true;
+      return this.#record(operation, step, value, events);
     }
   }
 
@@ -125,18 +131,31 @@ export class Steps {
     return true;
   }
 
-  async #record({ name, mark }: Operation, step: Running, value: unknown): Promise<void> {
+  async #record(
+    { name, mark }: Operation,
+    step: Running,
+    value: unknown,
+    events: StepEvents,
+  ): Promise<void> {
     let data;
     try {
       data = encodeResult(name, value);
     } catch (error) {
+      this.emitter.drop(events);
       // The side effect has happened, so the handler must not take this for a failed step.
       return this.listener.stop(error);
     }
 
     step.isRecording = true;
     const fields = { took_ms: tookMs(step) };
-    const result: Addition = { name, kind: "step", fields, data, beganAfter: step.beganAfter };
+    const result: Addition = {
+      name,
+      kind: "step",
+      fields,
+      data,
+      events,
+      beganAfter: step.beganAfter,
+    };
     await this.journal.record(...(mark ? [mark, result] : [result]));
   }
 
@@ -173,8 +192,8 @@ function pauseAfter({ retries, backoffMs }: StepPlan, tries: number): number | u
 }
 
 /** Only a function with a timeout gets a signal, since another may have an optional parameter. */
-async function call({ call, timeoutMs }: StepPlan): Promise<unknown> {
-  if (timeoutMs === undefined) return call();
+async function call({ call, timeoutMs }: StepPlan, events: StepEvents): Promise<unknown> {
+  if (timeoutMs === undefined) return call(events);
 
   const limit = new AbortController();
   const timedOut = new Promise((_, reject) => {
@@ -183,7 +202,7 @@ async function call({ call, timeoutMs }: StepPlan): Promise<unknown> {
   const error = () => new TimedOutError(`the step took longer than ${timeoutMs} ms`, "timeout");
   const timer = setTimeout(() => limit.abort(error()), Math.min(timeoutMs, TIMER_MS_MAX));
   try {
-    return await Promise.race([timedOut, call(limit.signal)]);
+    return await Promise.race([timedOut, call(events, limit.signal)]);
   } finally {
     clearTimeout(timer);
   }

@@ -1,0 +1,162 @@
+/** Numbers an attempt's events, and shows them to readers until they are stored. */
+
+import type { Shape } from "../shape.js";
+import type { Link } from "../worker/link.js";
+import type { HeldLease } from "../workflow/journal.js";
+
+// An event that is stored within this time, as before a wait or a return, is never published.
+const BATCH_MS = 8;
+// The pause before events are published again, because the leader has changed or is full.
+const REPEAT_MS = 250;
+// A new leader lacks the unstored events, and only a request reveals that.
+const PROBE_MS = 1_500;
+/** The events of one request. As JSON, they fit into nginx's default limit of 1 MiB. */
+export const REQUEST_BYTES_MAX = 256 << 10;
+/** The size that the API adds to each event. */
+export const OVERHEAD_BYTES = 16;
+
+const PUBLISHED: Shape = { next: "number", stored_outside_steps: "number" };
+
+interface Published {
+  next: number;
+  stored_outside_steps: number;
+}
+
+export interface Emitted {
+  /** 0 until the event is numbered. */
+  seq: number;
+  readonly json: string;
+  readonly bytes: number;
+  readonly isInStep: boolean;
+  /** Whether a write is about to store the event. */
+  isWriting?: boolean;
+}
+
+interface Drop {
+  seq: number;
+  ranges: [number, number][];
+}
+
+export function encodeEvent({ seq, json, isInStep }: Emitted): object {
+  return { seq, data: json, in_step: isInStep || undefined };
+}
+
+export function sizeOf(events: readonly Emitted[]): number {
+  return events.reduce((sum, { bytes }) => sum + bytes, 0);
+}
+
+export class Publisher {
+  // Both by `seq`, so the limit on an attempt's events bounds them.
+  readonly #unstored = new Map<number, Emitted>();
+  readonly #drops = new Map<number, Drop>();
+  #last = 0;
+  // The first `seq` of the next request.
+  #next = 1;
+  // A new event starts a batch only while `idle`. Otherwise a request is due or in flight.
+  #state: "idle" | "busy" | "closed" = "idle";
+  #timer?: NodeJS.Timeout;
+
+  constructor(
+    private readonly link: Link,
+    private readonly lease: HeldLease,
+    private readonly signal: AbortSignal,
+  ) {}
+
+  /** The highest `seq` so far. */
+  get last(): number {
+    return this.#last;
+  }
+
+  add(event: Emitted): void {
+    event.seq = ++this.#last;
+    this.#unstored.set(event.seq, event);
+    if (this.#state === "idle") this.#schedule("busy", BATCH_MS);
+  }
+
+  /** Withdraws numbered events, which are given in order. */
+  drop(events: readonly Emitted[]): void {
+    const ranges: Drop["ranges"] = [];
+    for (const { seq } of events) {
+      const range = ranges.at(-1);
+      if (range?.[1] === seq - 1) range[1] = seq;
+      else ranges.push([seq, seq]);
+    }
+
+    this.forget(events);
+    const seq = ++this.#last;
+    this.#drops.set(seq, { seq, ranges });
+    if (this.#state === "idle") this.#schedule("busy", BATCH_MS);
+  }
+
+  forget(events: readonly Emitted[]): void {
+    for (const { seq } of events) this.#unstored.delete(seq);
+  }
+
+  close(): void {
+    this.#state = "closed";
+    clearTimeout(this.#timer);
+  }
+
+  /** Asks how many events the task has stored from outside its steps. */
+  async storedOutsideSteps(): Promise<number> {
+    const action = `count the events of task ${this.lease.task}`;
+    const published = await this.link.persist(action, this.signal, () => this.#post({}));
+    return published.stored_outside_steps;
+  }
+
+  #post(batch: object): Promise<Published> {
+    const { task, token } = this.lease;
+    const request = { shape: PUBLISHED, signal: this.signal, toLeader: true, untraced: true };
+    return this.link.ask(`/v1/tasks/${task}/events`, { token, ...batch }, request);
+  }
+
+  #schedule(state: "idle" | "busy", ms: number): void {
+    if (this.#state === "closed" || this.signal.aborted) return;
+
+    this.#state = state;
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => void this.#publish(), ms).unref();
+  }
+
+  async #publish(): Promise<void> {
+    const isProbe = this.#state === "idle" && this.#unstored.size + this.#drops.size > 0;
+    const { end, events, drops } = this.#batch();
+    const hasAll = end > this.#last;
+    this.#state = "busy";
+
+    let lacked = end;
+    try {
+      if (isProbe || events.length + drops.length > 0) {
+        lacked = (await this.#post({ events, drops })).next;
+      }
+    } catch {
+      // Readers still get the events once they are stored, and that write reports a refusal.
+      return this.#schedule("busy", PROBE_MS);
+    }
+
+    // A gap may also be closed by a drop in a later batch, or by the write in flight.
+    const isLost = hasAll && lacked < end && !this.#unstored.get(lacked)?.isWriting;
+    this.#next = isLost ? lacked : end;
+    if (isLost) this.#schedule("busy", REPEAT_MS);
+    else if (end <= this.#last) this.#schedule("busy", BATCH_MS);
+    else this.#schedule("idle", PROBE_MS);
+  }
+
+  #batch(): { end: number; events: object[]; drops: Drop[] } {
+    const events: object[] = [];
+    const drops: Drop[] = [];
+    let end = this.#next;
+    for (let bytes = 0; end <= this.#last && bytes < REQUEST_BYTES_MAX; end++) {
+      const event = this.#unstored.get(end);
+      const drop = this.#drops.get(end);
+      if (drop) {
+        drops.push(drop);
+        bytes += OVERHEAD_BYTES * drop.ranges.length;
+      } else if (event && !event.isWriting) {
+        events.push(encodeEvent(event));
+        bytes += event.bytes;
+      }
+    }
+    return { end, events, drops };
+  }
+}

@@ -1,0 +1,46 @@
+/** Refuses a turn's wait for a later turn of its own session, which could never start. */
+
+import { AsyncLocalStorage } from "node:async_hooks";
+
+import { PermanentError } from "../errors.js";
+import type { Transport } from "../transport.js";
+import type { Task } from "../values.js";
+
+interface Spec {
+  namespace?: string;
+  capabilities?: string[];
+  session?: string;
+}
+
+const currentTurn = new AsyncLocalStorage<{ http: Transport; session: string; isOver: boolean }>();
+
+/** Identifies the session of a turn within its cluster. */
+export function sessionOf({ namespace, capabilities, session }: Spec): string | undefined {
+  return session === undefined ? undefined : `${namespace}\0${capabilities?.[0]}\0${session}`;
+}
+
+export async function asTurn<T>(
+  http: Transport,
+  session: string,
+  body: () => Promise<T>,
+): Promise<T> {
+  const turn = { http, session, isOver: false };
+  try {
+    return await currentTurn.run(turn, body);
+  } finally {
+    turn.isOver = true;
+  }
+}
+
+/** Throws if the caller is a turn that holds back this unfinished task. */
+export function checkMayAwait(http: Transport, task: Task): void {
+  const turn = currentTurn.getStore();
+  if (!turn || turn.isOver || turn.session !== sessionOf(task.spec)) return;
+  // Another cluster may have a session of the same name.
+  if (!http.sharesNodeWith(turn.http)) return;
+
+  throw new PermanentError(
+    `a turn cannot wait for task ${task.id} of its own session, because turns run one at a time; ` +
+      "use `job.send`, and return",
+  );
+}

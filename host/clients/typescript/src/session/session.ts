@@ -1,0 +1,132 @@
+/** A client's handle of a session. */
+
+import { duration, invalid, noOtherOptions } from "../checks.js";
+import type { Client } from "../client.js";
+import { readEvents, type TaskEvent } from "../events/reader.js";
+import { parse } from "../json.js";
+import type { EventsOptions, SessionSettings, SubmitOptions } from "../options.js";
+import { unlessMissing } from "../problems.js";
+import type { SessionInfo } from "../records.js";
+import type { Shape } from "../shape.js";
+import { checkSubmitOptions } from "../submit.js";
+import type { Query, Request } from "../transport.js";
+import { encode } from "../values.js";
+import { checkSession, readState, sessionPath } from "./requests.js";
+
+// The time that a node may give a turn to begin the wait for a signal.
+const SIGNAL_WAIT_MS = 2_000;
+
+/** @internal */
+export const SESSION: Shape = { capability: "string", name: "string" };
+
+/** A name, some state and an ordered line of turns. A session exists from its first message. */
+export class Session {
+  readonly #client: Client;
+  readonly #path: string;
+  readonly #settings: Record<string, number>;
+
+  /** The same as `client.session`. */
+  constructor(
+    client: Client,
+    readonly capability: string,
+    readonly name: string,
+    settings: SessionSettings = {},
+  ) {
+    checkSession(capability, name);
+    this.#client = client;
+    this.#path = sessionPath(capability, name);
+    this.#settings = encodeSettings("session", settings);
+  }
+
+  /** Sends a message, and returns the id of the task that is its turn. */
+  async send(
+    message?: unknown,
+    options: SubmitOptions & { signal?: AbortSignal } = {},
+  ): Promise<string> {
+    const { signal, ...task } = options;
+    checkSubmitOptions("send", task);
+
+    const fields = { session_settings: this.#settings, ...task.fields, session: this.name };
+    return this.#client.submit(this.capability, message, { ...task, fields, signal });
+  }
+
+  /**
+   * Sends a signal to the current turn, and returns that turn's id. Throws `ConflictError` unless
+   * the turn waits for the signal. With `turn`, a repeat cannot reach a later turn.
+   */
+  async signal(name: string, value?: unknown, options: { turn?: string } = {}): Promise<string> {
+    const { turn, ...others } = options;
+    noOtherOptions("signal", others);
+
+    const body = { name, value: await this.#client.store(encode(value).data), turn };
+    const request = { ...this.#request("POST", "/signal"), shape: { turn: "string" } as const };
+    const sent = await this.#client.http.json<{ turn: string }>(
+      { ...request, graceMs: SIGNAL_WAIT_MS },
+      body,
+    );
+    return sent.turn;
+  }
+
+  /** Reads all values, or one. This needs no worker, and a missing session has an empty state. */
+  state(): Promise<Record<string, unknown>>;
+  state<T = unknown>(key: string): Promise<T | undefined>;
+  state<T>(key: string, fallback: T): Promise<T>;
+  async state(key?: string, fallback?: unknown): Promise<unknown> {
+    if (key !== undefined && typeof key !== "string") throw invalid("key", "a string", key);
+
+    const { http } = this.#client;
+    const stored = await readState(http, this.#path, http.scope({ key })).catch(unlessMissing);
+    const values = new Map<string, unknown>();
+    for (const [name, value] of stored ?? []) {
+      values.set(name, parse(await this.#client.load(value)));
+    }
+
+    if (key === undefined) return Object.fromEntries(values);
+    return values.has(key) ? values.get(key) : fallback;
+  }
+
+  /** Like `client.events`, but for all turns, so it goes on after an `end`. */
+  events(options: EventsOptions = {}): AsyncGenerator<TaskEvent, void> {
+    return readEvents(this.#client.http, "session", this.#path, options);
+  }
+
+  /** Reads the settings, sizes and turns. Throws `NotFoundError` before the first message. */
+  info(): Promise<SessionInfo> {
+    return this.#client.http.json({ ...this.#request("GET", ""), shape: SESSION });
+  }
+
+  /** Changes the given settings of a session that exists. */
+  async configure(settings: SessionSettings): Promise<void> {
+    const changes = encodeSettings("configure", settings);
+    await this.#client.http.command(this.#request("POST", "/settings"), changes);
+
+    // The handle's next message would otherwise undo the change.
+    for (const [name, ms] of Object.entries(changes)) {
+      if (name in this.#settings) this.#settings[name] = ms;
+    }
+  }
+
+  /** Deletes the state and the events. Unfinished turns are a conflict, or `force` cancels them. */
+  async delete(options: { force?: boolean } = {}): Promise<void> {
+    const { force, ...others } = options;
+    noOtherOptions("delete", others);
+    await this.#client.http.command(this.#request("DELETE", "", { force }));
+  }
+
+  #request(method: string, route: string, query?: Query): Request {
+    const path = this.#path + route;
+    return { method, path, query: this.#client.http.scope(query), once: method !== "GET" };
+  }
+}
+
+function encodeSettings(method: string, settings: SessionSettings): Record<string, number> {
+  const { idleExpiryMs, eventRetentionMs, ...others } = settings;
+  noOtherOptions(method, others);
+
+  const idle_ms = duration("idleExpiryMs", idleExpiryMs);
+  const events_ms = duration("eventRetentionMs", eventRetentionMs);
+  return {
+    ...(idle_ms !== undefined && { idle_ms }),
+    ...(events_ms !== undefined && { events_ms }),
+  };
+}

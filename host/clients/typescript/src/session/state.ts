@@ -1,0 +1,150 @@
+/** A turn's view of its session's state, and the changes that commit with its result. */
+
+import { invalid } from "../checks.js";
+import { PermanentError } from "../errors.js";
+import { parse, stringifyForTask } from "../json.js";
+import { type Schema, validated } from "../schema.js";
+import { fromInline, INLINE_BYTES_MAX, type Stored, toInline } from "../values.js";
+import type { Link } from "../worker/link.js";
+import type { Grant } from "../worker/protocol.js";
+import type { HeldLease } from "../workflow/journal.js";
+import { readState, sessionPath } from "./requests.js";
+
+// The API's limits on a key, and on a whole state.
+const KEY_BYTES_MAX = 256;
+const STATE_BYTES_MAX = 64 << 20;
+// Further values become blobs, so that a completion fits into nginx's default limit of 1 MiB.
+const INLINE_TOTAL_BYTES_MAX = 512 << 10;
+// A shorter value takes less space than a reference to a blob.
+const BLOB_BYTES_MIN = 64;
+// The blobs that one turn uploads at a time.
+const UPLOADS_MAX = 8;
+
+export interface Turn {
+  capability: string;
+  session: string;
+  /** The whole state, if the lease came with it. */
+  state?: Record<string, Stored>;
+}
+
+export function turnOf({ spec, state }: Pick<Grant, "spec" | "state">): Turn | undefined {
+  const { capabilities: [capability = ""] = [], session } = spec;
+  return session === undefined ? undefined : { capability, session, state };
+}
+
+/** A read sees the changes that were made before its call, however long it takes. */
+export class TurnState {
+  // The committed state cannot change during a turn, so each part is read once.
+  #all?: Promise<Map<string, Stored>>;
+  readonly #fetched = new Map<string, Promise<Uint8Array | undefined>>();
+  // `undefined` deletes its key.
+  readonly #changes = new Map<string, Uint8Array | undefined>();
+
+  constructor(
+    private readonly link: Link,
+    private readonly lease: HeldLease,
+    private readonly turn: Turn,
+    private readonly signal: AbortSignal,
+  ) {
+    if (turn.state) this.#all = Promise.resolve(new Map(Object.entries(turn.state)));
+  }
+
+  async get(key: string, fallback: unknown, schema?: Schema): Promise<unknown> {
+    checkKey(key);
+    const isChanged = this.#changes.has(key);
+    if (!isChanged && !this.#fetched.has(key)) this.#fetched.set(key, this.#fetch(key));
+    const data = isChanged ? this.#changes.get(key) : await this.#fetched.get(key);
+    if (!data) return fallback;
+
+    let value;
+    try {
+      value = parse(data);
+    } catch (cause) {
+      throw new PermanentError(`the state's "${key}" is not JSON`, { cause });
+    }
+    return schema ? validated(schema, value, `the state's "${key}"`) : value;
+  }
+
+  async keys(): Promise<string[]> {
+    const changes = [...this.#changes];
+    const keys = new Set((await (this.#all ??= this.#read())).keys());
+    for (const [key, data] of changes) {
+      if (data) keys.add(key);
+      else keys.delete(key);
+    }
+    return [...keys].sort();
+  }
+
+  set(key: string, value: unknown): void {
+    checkKey(key);
+    const data = Buffer.from(stringifyForTask(`the state's "${key}"`, value));
+    if (data.length > STATE_BYTES_MAX) {
+      throw new PermanentError(
+        `the state's "${key}" has ${data.length} bytes; the limit is 64 MiB`,
+      );
+    }
+    this.#changes.set(key, data);
+  }
+
+  delete(key: string): void {
+    checkKey(key);
+    this.#changes.set(key, undefined);
+  }
+
+  /** Uploads the large values, and returns the `state` of a completion that also has events. */
+  async encodeChanges(eventBytes: number): Promise<Record<string, Stored | null> | undefined> {
+    if (this.#changes.size === 0) return undefined;
+
+    // Escaping may double the size of the events.
+    let space = INLINE_TOTAL_BYTES_MAX - 2 * eventBytes;
+    for (const key of this.#changes.keys()) space -= Buffer.byteLength(key);
+
+    const encoded = new Map<string, Stored | null>();
+    const large = new Map<string, Uint8Array>();
+    for (const [key, data] of this.#changes) {
+      if (data && data.length > Math.max(BLOB_BYTES_MIN, Math.min(space, INLINE_BYTES_MAX))) {
+        large.set(key, data);
+      } else {
+        encoded.set(key, data ? toInline(data) : null);
+        space -= data?.length ?? 0;
+      }
+    }
+
+    const left = large.entries();
+    const uploadTheRest = async () => {
+      for (const [key, data] of left) {
+        encoded.set(key, await this.#persist("store", () => this.link.storeBlob(data)));
+      }
+    };
+    await Promise.all(Array.from({ length: Math.min(large.size, UPLOADS_MAX) }, uploadTheRest));
+    return Object.fromEntries(encoded);
+  }
+
+  async #fetch(key: string): Promise<Uint8Array | undefined> {
+    const stored = (await (this.#all ?? this.#read(key))).get(key);
+    if (!stored || !("blob" in stored)) return stored && fromInline(stored);
+    return this.#persist("fetch", () => this.link.loadOrDefer(stored));
+  }
+
+  #read(key?: string): Promise<Map<string, Stored>> {
+    const { http } = this.link.client;
+    const { task, token, isCheck } = this.lease;
+
+    // A checked replay has no lease, but its turn is the session's current one.
+    const path = isCheck
+      ? sessionPath(this.turn.capability, this.turn.session)
+      : `/v1/tasks/${task}`;
+    const query = isCheck ? http.scope({ key }) : { token, key };
+    return this.#persist("read", () => readState(http, path, query, this.signal));
+  }
+
+  #persist<T>(verb: string, request: () => Promise<T>): Promise<T> {
+    return this.link.persist(`${verb} the state of task ${this.lease.task}`, this.signal, request);
+  }
+}
+
+function checkKey(key: unknown): void {
+  const isText = typeof key === "string" && key !== "" && !/\p{Surrogate}/u.test(key);
+  if (isText && Buffer.byteLength(key) <= KEY_BYTES_MAX) return;
+  throw new PermanentError(invalid("key", `1 to ${KEY_BYTES_MAX} bytes of text`, key).message);
+}
