@@ -18,5 +18,8 @@ import "./local/workflow-waits.js";
 import "./local/workflow-cancels.js";
 import "./local/workflow-deploys.js";
 import "./local/workflow-cache.js";
+import "./local/sessions.js";
+import "./local/session-state.js";
+import "./local/events.js";
 import "./local/blob-outages.js";
 import "./local/testing.js";

@@ -51,6 +51,24 @@ worker.task(
   },
   { strict: true, stepRetries: 8 },
 );
+worker.session(
+  "chat",
+  async (job, message) => {
+    const count = await job.state.get("count", 0);
+    const last = await job.state.get("last", undefined, { schema: receipt });
+    // @ts-expect-error A key without a fallback may be missing.
+    (await job.state.get<string>("draft")).trim();
+    job.state.set("count", count + 1);
+    job.emit(last?.at.getTime() ?? message.at.getTime());
+    await job.send("remind", "chat", job.session, message, { delayMs: 1 });
+  },
+  { schema: receipt },
+);
+// @ts-expect-error Only a turn has a state.
+worker.task("stateless", (job) => job.emit(job.state));
+const chat = client.session("chat", "a", { idleExpiryMs: 1 });
+await chat.signal("approve", true, { turn: await chat.send({ at: 0 }, { key: "k" }) });
+for await (const event of chat.events({ after: await chat.state("seen", 0) })) event.drops(1);
 const graph = await client.submitGraph({
   a: { capability: "a" },
   b: { capability: "b", after: "a" },

@@ -16,6 +16,9 @@ export const problem = (kind, status) => {
 };
 export const next = async (iterator) => (await iterator.next()).value;
 
+/** Makes `serve` register a handler with `worker.session`. */
+export const turns = (handler, options) => ({ session: [handler, options] });
+
 export function fail(error) {
   throw error;
 }
@@ -83,8 +86,10 @@ export function scenario(title, body) {
     function serve(handlers, options = {}) {
       const logger = { warn: (message) => warnings.push(message) };
       const worker = cluster.worker({ ...settings, logger, drainTimeoutMs: 0, ...options });
-      for (const [capability, handler] of Object.entries(handlers))
-        worker.task(capability, ...[handler].flat());
+      for (const [capability, handler] of Object.entries(handlers)) {
+        if (handler.session) worker.session(capability, ...handler.session);
+        else worker.task(capability, ...[handler].flat());
+      }
       const running = worker.run();
       const stop = () => (worker.stop(), running);
       t.after(stop);
