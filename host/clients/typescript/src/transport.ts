@@ -22,6 +22,8 @@ const AGENT = { keepAlive: true, timeout: 15_000, autoSelectFamily: true };
 export const CALL_GRACE_MS = 2_000;
 // Tries at each node before a proxy's 413 is believed. Waiting does not raise a size limit.
 const TOO_LARGE_TRIES = 3;
+// The time that a stream gets to end after its last event, before its connection is closed.
+const STREAM_END_MS = 50;
 export const EVENT_STREAM = "text/event-stream";
 const OCTET_STREAM = "application/octet-stream";
 // Every response of a node has this header.
@@ -76,6 +78,8 @@ export interface EventOptions {
   patient?: boolean;
   /** Ends with the first response that is complete. */
   isFinite?: boolean;
+  /** Ends with this event. It is yielded once the response has ended, which frees the connection. */
+  isLast?(event: ServerEvent): boolean;
 }
 
 /** Escapes a name for a path. URL parsers would remove the names `.` and `..`. */
@@ -269,7 +273,7 @@ export class Transport {
   async *events(
     path: string,
     query: Query,
-    { shapes, signal, patient, isFinite }: EventOptions,
+    { shapes, signal, patient, isFinite, isLast }: EventOptions,
   ): AsyncGenerator<ServerEvent, void> {
     for (let failures = 1, served = 0; ; failures++) {
       const node = this.#preferred;
@@ -277,23 +281,28 @@ export class Transport {
       const request = { method: "GET", path, query, signal };
       const trip = this.#start(node, request, this.#headers(), limitMs);
       let error: QuorateError;
+      let last: ServerEvent | undefined;
       try {
         await expectType(trip, await this.#success(trip, node), EVENT_STREAM);
         trip.limit();
         yield { name: "open", id: "", data: undefined };
-        for await (const event of trip.events()) {
+        for await (const event of trip.events(() => (last ? STREAM_END_MS : STREAM_SILENCE_MS))) {
+          if (last) break;
           const shape = event && shapes[event.name];
           if (shape && !hasShape(event.data, shape)) {
             throw foreignAnswer(200, JSON.stringify(event.data));
           }
           failures = 1;
-          if (shape) yield event;
+          if (shape && isLast?.(event)) last = event;
+          else if (shape) yield event;
           else if (event?.id) yield { name: "position", id: event.id, data: undefined };
         }
+        if (last) return void (yield last);
         if (isFinite) return;
         throw new UnavailableError("the node ended the stream", "unavailable");
       } catch (cause) {
         signal?.throwIfAborted();
+        if (last) return void (yield last);
         error = this.#classify(cause, trip, node, failures);
       } finally {
         trip.abandon();

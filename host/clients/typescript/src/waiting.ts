@@ -49,8 +49,10 @@ export class Waiter {
     }
     this.#watches++;
     try {
+      const isLast = ({ data }: { data: unknown }) => hasEnded(data as Task);
+      const options = { shapes: { task: TASK }, signal, isLast };
       for (;;) {
-        const events = this.http.events(`${path}/watch`, {}, { shapes: { task: TASK }, signal });
+        const events = this.http.events(`${path}/watch`, {}, options);
         for await (const { name, data } of events) {
           if (name !== "task") continue;
           if (hasEnded(data as Task)) return data as Task;

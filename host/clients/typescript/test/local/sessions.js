@@ -1,4 +1,4 @@
-// Messages, signals and the life of a session.
+// Messages, signals and the lifecycle of a session.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 

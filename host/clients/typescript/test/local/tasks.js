@@ -110,7 +110,8 @@ scenario("dead letters are retried and removed", async ({ client, serve }) => {
   }
   await client.retry(one);
   assert.deepEqual(await client.retryAll({ labels: { user: "7" } }), { count: 1, skipped: 0 });
-  for (const id of [one, labelled]) assert.equal((await client.result(id, patient)).text, "repaired");
+  for (const id of [one, labelled])
+    assert.equal((await client.result(id, patient)).text, "repaired");
   assert.deepEqual(await idsOf(client.tasks({ state: "dead-letter" })), [other]);
   await client.remove(other);
   await assert.rejects(client.task(other), NotFoundError);
@@ -180,4 +181,23 @@ scenario("a task is found by its idempotency key", async ({ client }) => {
   assert.deepEqual(await find({ key: "order 17/a" }), [id]);
   assert.deepEqual(await find({ key: "order 17/a", state: "completed" }), []);
   assert.deepEqual(await find({ key: "order 18" }), []);
+});
+
+scenario("waits for results share a connection", async ({ client, serve, proxy }) => {
+  const sockets = new Set();
+  const relay = await proxy(({ socket }) => void sockets.add(socket));
+  serve({ echo: (job) => job.text });
+
+  for (const n of range(10)) await relay.client.result(await client.submit("echo", n));
+  // Load only costs a connection for each stream that ends late.
+  assert.ok(sockets.size < 10, `the waits took ${sockets.size} connections`);
+});
+
+scenario("a wait ends although a proxy keeps its stream open", async ({ proxy }) => {
+  const { client } = await proxy((_request, response) => {
+    response.writeHead(200, { "content-type": "text/event-stream" });
+    response.write('event: task\ndata: {"id": "t1", "state": "cancelled"}\n\n');
+    return true;
+  });
+  assert.equal((await client.wait("t1")).state, "cancelled");
 });
