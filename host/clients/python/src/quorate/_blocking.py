@@ -11,7 +11,9 @@ from typing import Concatenate, ParamSpec, Self, TypeVar
 
 from ._client import AsyncClient
 from ._durations import Duration
+from ._events import Event
 from ._lease import Lease, Lock
+from ._sessions import AsyncSession
 from ._streams import AsyncStream, Stream
 
 P = ParamSpec("P")
@@ -98,6 +100,37 @@ def _streaming(
     return wrapper
 
 
+def _in_session(
+    method: Callable[Concatenate[AsyncSession, P], Awaitable[T]],
+) -> Callable[Concatenate["Session", P], T]:
+    @functools.wraps(method)
+    def wrapper(self: "Session", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _run(method(self._session, *args, **kwargs))
+
+    return wrapper
+
+
+class Session:
+    """The blocking form of `AsyncSession`. Get one from `Client.session`."""
+
+    def __init__(self, _client: "Client", _session: AsyncSession) -> None:
+        self.capability = _session.capability
+        self.name = _session.name
+        self._client = _client
+        self._session = _session
+
+    send = _in_session(AsyncSession.send)
+    signal = _in_session(AsyncSession.signal)
+    state = _in_session(AsyncSession.state)
+    info = _in_session(AsyncSession.info)
+    configure = _in_session(AsyncSession.configure)
+    delete = _in_session(AsyncSession.delete)
+
+    def events(self, *, after: int = 0, follow: bool = True) -> Generator[Event, None, None]:
+        """Iterates over the events of all turns, as `AsyncSession.events` does."""
+        return self._client._iterate(self._session.events(after=after, follow=follow))
+
+
 class Client:
     """The blocking form of `AsyncClient`, with the same methods. Threads may share one."""
 
@@ -133,6 +166,7 @@ class Client:
     wait = _blocking(AsyncClient.wait)
     result = _blocking(AsyncClient.result)
     follow = _iterating(AsyncClient.follow)
+    events = _iterating(AsyncClient.events)
     progress = _blocking(AsyncClient.progress)
     why = _blocking(AsyncClient.why)
     tasks = _iterating(AsyncClient.tasks)
@@ -183,6 +217,22 @@ class Client:
     keys = _blocking(AsyncClient.keys)
     txn = _blocking(AsyncClient.txn)
     watch = _watching(AsyncClient.watch)
+
+    sessions = _iterating(AsyncClient.sessions)
+
+    def session(
+        self,
+        capability: str,
+        name: str,
+        *,
+        idle_expiry: Duration | None = None,
+        event_retention: Duration | None = None,
+    ) -> Session:
+        """Returns a session's handle, without a request, as `AsyncClient.session` does."""
+        session = self._client.session(
+            capability, name, idle_expiry=idle_expiry, event_retention=event_retention
+        )
+        return Session(self, session)
 
     def lease(self, partition_key: str, *, ttl: Duration = 10) -> AbstractContextManager[Lease]:
         """Keeps a lease alive during a `with` block, and then revokes it."""

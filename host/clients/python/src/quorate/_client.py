@@ -7,20 +7,20 @@ from ._keys import Keys
 from ._queues import Queues
 from ._quotas import Quotas
 from ._schedules import Schedules
-from ._submissions import Submissions
+from ._sessions import Sessions
 from ._swarms import Swarms
 from ._tasks import Tasks
 from ._workflows import Workflows
 
 
 class AsyncClient(
-    Submissions, Tasks, Workflows, Queues, Quotas, Schedules, Calls, Agents, Swarms, Keys, Gossip
+    Sessions, Tasks, Workflows, Queues, Quotas, Schedules, Calls, Agents, Swarms, Keys, Gossip
 ):
     """A connection to a cluster that fails over between its nodes.
 
     A duration is a number of seconds or a `timedelta`, and a time is a `datetime`. An input or
     value is bytes, text, or anything else that `json.dumps` accepts.
 
-    Use `async for` directly on `tasks`, `stream` and `follow`. Await a watch first: it has begun
-    when that returns.
+    Use `async for` directly on `tasks`, `sessions`, `stream`, `follow` and `events`. Await a watch
+    first: it has begun when that returns.
     """

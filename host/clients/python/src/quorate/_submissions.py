@@ -77,7 +77,9 @@ class Submissions(Connection):
             heartbeat_timeout=heartbeat_timeout,
             fields=fields,
         )
-        spec = task_fields(capability, options)
+        return await self._submit(task_fields(capability, options), input, key)
+
+    async def _submit(self, spec: dict[str, Any], input: object, key: str | None) -> str:
         task = await self._task(spec, encode(input), uuid.uuid4().hex if key is None else key)
         parse = partial(shaped, id=str, existed=bool)
 

@@ -9,9 +9,12 @@ from typing import Any, Self
 
 from ._connection import Connection
 from ._durations import Duration, invalid, limit, milliseconds
-from ._errors import QuorateError, TaskFailedError, TimedOutError
+from ._errors import PermanentError, QuorateError, TaskFailedError, TimedOutError
+from ._events import Event, read_events
+from ._sessions import SessionInfo
 from ._task_fields import names
 from ._transport import segment
+from ._turn import SessionId, current_turn, session_path
 from ._values import Payload, Task, from_inline, shaped
 
 # Each watched task takes a connection and one of the node's streams. Further waits poll.
@@ -77,11 +80,31 @@ class Tasks(Connection):
         timeout = limit("timeout", timeout)
         try:
             async with asyncio.timeout(timeout):
+                await self._refuse_deadlock(id)
                 return await self._wait(id)
         except QuorateError:
             raise
         except TimeoutError:
             raise TimedOutError(f"task {id} has not ended after {timeout:g} s", "timeout") from None
+
+    async def _refuse_deadlock(self, id: str) -> None:
+        """Raises if the caller is the turn that has to end before the task `id` can."""
+        if not (turn := current_turn.get()):
+            return
+        session = turn.session
+        task = await self.task(id)
+        if task.finished or id == turn.task or SessionId.of(task.record["spec"]) != session:
+            return
+
+        # The caller may have outlived its turn.
+        path = session_path(session.capability, session.name)
+        scope = {"namespace": session.namespace}
+        info = await self._http.json("GET", path, SessionInfo.parse, query=scope)
+        if info.current == turn.task:
+            raise PermanentError(
+                f"turn {turn.task} would wait for ever for {id}, a later turn of its own session;"
+                " use `job.spawn` for work whose result it needs"
+            )
 
     async def _wait(self, id: str) -> Task:
         pause = 0.1
@@ -115,6 +138,7 @@ class Tasks(Connection):
             shaped(data, attempt=int, offset=int)
             return from_inline(data["chunk"]), data["attempt"], data["offset"]
 
+        await self._refuse_deadlock(id)
         position: dict[str, int] = {}
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
         events = self._http.events(f"/v1/tasks/{segment(id)}/output", position, parse)
@@ -128,6 +152,24 @@ class Tasks(Connection):
         _completed(event)
         if text := decoder.decode(b"", final=True):
             yield OutputChunk(b"", text, **position)
+
+    async def events(
+        self, id: str, *, after: int = 0, follow: bool = True
+    ) -> AsyncGenerator[Event, None]:
+        """Iterates over the events of a task or turn, up to its `end`, and resumes at any node.
+
+        `after=0` starts at the oldest event that is kept. Without `follow`, the iteration ends at
+        the latest event. An offset that has expired raises an error of the kind `compacted`.
+        """
+        if follow:
+            await self._refuse_deadlock(id)
+
+        events = read_events(self._http, f"/v1/tasks/{segment(id)}/events", {}, after, follow)
+        async with aclosing(events):
+            async for event in events:
+                yield event
+                if event.kind == "end":
+                    return
 
     async def progress(self, id: str) -> Progress | None:
         """Reads a running task's progress. Returns `None` if its attempt has reported none."""

@@ -270,11 +270,13 @@ class Transport:
         parse: Callable[[str, str, Any], T | None],
         *,
         patient: Callable[[], bool] = lambda: False,
+        ends: bool = False,
     ) -> AsyncGenerator[T, None]:
         """Yields what `parse` makes of each server-sent event's name, id and data, except `None`.
 
         Reconnects with the current `query`, in which the caller keeps its position. Gives up when
-        no node has served the stream for the timeout, unless it is `patient` by then.
+        no node has served the stream for the timeout, unless it is `patient` by then. A stream that
+        `ends` is resumed only if it was cut short.
         """
         failures, served = 0, time.monotonic()
         limits = aiohttp.ClientTimeout(sock_connect=_CONNECT_TIMEOUT, sock_read=_STREAM_SILENCE)
@@ -296,6 +298,8 @@ class Transport:
                         failures = 0
                         if item is not None:
                             yield item
+                if ends:
+                    return
                 error: QuorateError = UnavailableError("the node ended the stream", "unavailable")
             except QuorateError as problem:
                 if not problem.transient:

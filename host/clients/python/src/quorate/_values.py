@@ -57,6 +57,12 @@ def to_json(value: object, **style: Any) -> str:
     return json.dumps(json_form(value), allow_nan=False, **style)
 
 
+def compact_json(value: object) -> bytes:
+    # A lone surrogate has no UTF-8 form, and becomes a JSON escape.
+    text = to_json(value, separators=(",", ":"), ensure_ascii=False)
+    return text.encode(errors="backslashreplace")
+
+
 def clip(text: str, size: int) -> str:
     """Returns the start of `text` that fits in `size` bytes of valid UTF-8."""
     return text[:size].encode(errors="replace")[:size].decode(errors="ignore")
@@ -138,6 +144,12 @@ class Task:
     def fairness_key(self) -> str | None:
         """The key by which the task shares slots with the others of its priority."""
         return fairness_key_of(self.record["spec"])
+
+    @property
+    def session(self) -> str | None:
+        """For a turn, the name of its session."""
+        name: str | None = self.record["spec"].get("session")
+        return name
 
     @property
     def finished(self) -> bool:

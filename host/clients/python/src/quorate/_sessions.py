@@ -1,0 +1,233 @@
+"""The client's side of sessions."""
+
+import json
+import time
+from collections.abc import AsyncGenerator
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any, Self, Unpack
+
+from ._durations import Duration, from_microseconds, invalid, milliseconds
+from ._errors import NotFoundError, QuorateError, TimedOutError
+from ._events import Event, read_events
+from ._submissions import Submissions
+from ._task_fields import SubmitOptions, task_fields
+from ._turn import session_path
+from ._typed import decoder
+from ._values import encode, shaped, without_none
+
+# Seconds for which a node holds a signal whose turn has yet to begin the wait.
+_SIGNAL_WAIT = 2.0
+
+
+@dataclass(frozen=True)
+class SessionTurn:
+    """A turn. `at` is the time at which it ended, or else at which it is due."""
+
+    id: str
+    state: str
+    at: datetime
+    error: str | None
+
+    @classmethod
+    def parse(cls, record: dict[str, Any]) -> Self:
+        at = from_microseconds(record["at"])
+        return cls(record["task"], record["state"], at, record.get("error"))
+
+
+@dataclass(frozen=True)
+class SessionInfo:
+    """A session's settings and sizes, its `current` turn, and the signals that this turn `awaits`.
+
+    The events after `offset` belong to turns that have not ended. `turns` has the recent and the
+    next turns. In a listing, `awaits` and `turns` are empty.
+    """
+
+    capability: str
+    name: str
+    created: datetime
+    active: datetime
+    idle_expiry: timedelta | None
+    event_retention: timedelta
+    state_keys: int
+    state_bytes: int
+    ended_turns: int
+    open_turns: int
+    current: str | None
+    offset: int
+    awaits: list[str]
+    turns: list[SessionTurn]
+    record: dict[str, Any] = field(repr=False)
+
+    @classmethod
+    def parse(cls, record: dict[str, Any]) -> Self:
+        idle_ms = record.get("idle_ms")
+        return cls(
+            capability=record["capability"],
+            name=record["name"],
+            created=from_microseconds(record["created"]),
+            active=from_microseconds(record["active"]),
+            idle_expiry=timedelta(milliseconds=idle_ms) if idle_ms else None,
+            event_retention=timedelta(milliseconds=record["events_ms"]),
+            state_keys=record["state_keys"],
+            state_bytes=record["state_bytes"],
+            ended_turns=record["ended_turns"],
+            open_turns=record["open_turns"],
+            current=record.get("current"),
+            offset=record["offset"],
+            awaits=record.get("awaits", []),
+            turns=[SessionTurn.parse(turn) for turn in record.get("turns", [])],
+            record=record,
+        )
+
+
+class AsyncSession:
+    """A name, some state, and an ordered line of turns. Get one from `AsyncClient.session`."""
+
+    def __init__(
+        self, _client: Submissions, _capability: str, _name: str, _settings: dict[str, int]
+    ) -> None:
+        self.capability = _capability
+        self.name = _name
+        self._client = _client
+        self._http = _client._http
+        self._settings = _settings
+        self._path = session_path(_capability, _name)
+
+    async def send(
+        self, message: object = None, *, key: str | None = None, **options: Unpack[SubmitOptions]
+    ) -> str:
+        """Sends a message with the options of `submit`, and returns the task id of its turn."""
+        spec = task_fields(self.capability, options)
+        spec["session"] = self.name
+        if self._settings:
+            spec["session_settings"] = self._settings | spec.get("session_settings", {})
+        return await self._client._submit(spec, message, key)
+
+    async def signal(self, name: str, value: object = None, *, turn: str | None = None) -> str:
+        """Sends a signal to the current turn, and returns that turn's id.
+
+        Raises `ConflictError` unless the turn awaits the signal. Pass the `turn` that it is meant
+        for, so that a late repeat cannot reach the next one.
+        """
+        payload = await self._client._store(encode(value)[0])
+        return await self._http.json(
+            "POST",
+            f"{self._path}/signal",
+            lambda answer: str(shaped(answer, turn=str)["turn"]),
+            without_none(name=name, value=payload, turn=turn),
+            query=self._client._scope(),
+            once=True,
+            wait=_SIGNAL_WAIT,
+        )
+
+    async def state(
+        self, key: str | None = None, default: object = None, *, returns: object = None
+    ) -> Any:
+        """Reads one value as the completed turns left it, or without a `key` a dict of them all.
+
+        `returns` is the type of each value. A session that does not exist has no values.
+        """
+        if not isinstance(key, str | None):
+            raise invalid("key", "a string", key)
+        decode = decoder(Any if returns is None else returns)
+
+        values = {}
+        for name, payload in (await self._payloads(key)).items():
+            data = await self._client._load(payload)
+            try:
+                values[name] = decode(json.loads(data))
+            except ValueError as error:
+                detail = f"cannot decode the state's value {name!r}: {error}"
+                raise QuorateError(detail, "invalid") from None
+        return values if key is None else values.get(key, default)
+
+    def events(self, *, after: int = 0, follow: bool = True) -> AsyncGenerator[Event, None]:
+        """Iterates over the events of all turns, and resumes at any node.
+
+        `after=0` starts at the oldest event that is kept. Without `follow`, the iteration ends at
+        the latest event. An offset that has expired raises an error of the kind `compacted`.
+        """
+        return read_events(self._http, f"{self._path}/events", self._client._scope(), after, follow)
+
+    async def info(self) -> SessionInfo:
+        """Reads the session. Raises `NotFoundError` before its first message."""
+        scope = self._client._scope()
+        return await self._http.json("GET", self._path, SessionInfo.parse, query=scope)
+
+    async def configure(
+        self, *, idle_expiry: Duration | None = None, event_retention: Duration | None = None
+    ) -> None:
+        """Changes the given settings of an existing session. An `idle_expiry` of 0 means never."""
+        changes = _settings(idle_expiry, event_retention)
+        scope = self._client._scope()
+        await self._http.command("POST", f"{self._path}/settings", changes, query=scope, once=True)
+
+        # Otherwise the next message would undo the change.
+        self._settings = {name: changes.get(name, old) for name, old in self._settings.items()}
+
+    async def delete(self, *, force: bool = False) -> None:
+        """Deletes the state and events. Unfinished turns are a conflict; `force` cancels them."""
+        query = self._client._scope(force=bool(force))
+        await self._http.command("DELETE", self._path, query=query, once=True)
+
+    async def _payloads(self, key: str | None = None) -> dict[str, Any]:
+        deadline = time.monotonic() + self._http.timeout
+        try:
+            while (payloads := await self._read_pages(key)) is None:
+                if time.monotonic() > deadline:
+                    detail = "the state changes faster than it can be read; read one key at a time"
+                    raise TimedOutError(detail, "timeout")
+        except NotFoundError:
+            return {}
+        return payloads
+
+    async def _read_pages(self, key: str | None) -> dict[str, Any] | None:
+        """Returns `None` if a turn has ended between two pages."""
+        read = partial(self._http.json, "GET", f"{self._path}/state", state_page)
+        first = page = await read(query=self._client._scope(key=key))
+
+        payloads = dict(first["values"])
+        while cursor := page.get("cursor"):
+            page = await read(query=self._client._scope(cursor=cursor))
+            if page["offset"] != first["offset"]:
+                return None
+            payloads |= page["values"]
+        return payloads
+
+
+class Sessions(Submissions):
+    def session(
+        self,
+        capability: str,
+        name: str,
+        *,
+        idle_expiry: Duration | None = None,
+        event_retention: Duration | None = None,
+    ) -> AsyncSession:
+        """Returns a session's handle, without a request. The session exists from its first message.
+
+        The settings go with each message. The session is deleted after `idle_expiry` without an
+        unfinished turn, and keeps its events for `event_retention`.
+        """
+        if not isinstance(capability, str):
+            raise invalid("capability", "a string", capability)
+        if not isinstance(name, str):
+            raise invalid("name", "a string", name)
+        return AsyncSession(self, capability, name, _settings(idle_expiry, event_retention))
+
+    def sessions(self, capability: str | None = None) -> AsyncGenerator[SessionInfo, None]:
+        """Iterates over the sessions, by capability and name."""
+        return self._pages("/v1/sessions", "sessions", SessionInfo.parse, capability=capability)
+
+
+def state_page(answer: Any) -> dict[str, Any]:
+    return shaped(answer, values=dict, offset=int)
+
+
+def _settings(idle_expiry: Duration | None, event_retention: Duration | None) -> dict[str, int]:
+    return without_none(
+        idle_ms=milliseconds("idle_expiry", idle_expiry),
+        events_ms=milliseconds("event_retention", event_retention),
+    )

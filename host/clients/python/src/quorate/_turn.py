@@ -1,0 +1,37 @@
+"""Identifies the turn that a handler runs."""
+
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, Self
+
+from ._transport import segment
+
+
+@dataclass(frozen=True)
+class SessionId:
+    namespace: str
+    capability: str
+    name: str
+
+    @classmethod
+    def of(cls, spec: dict[str, Any]) -> Self | None:
+        """The session of which a task is a turn."""
+        if not spec.get("session"):
+            return None
+        return cls(spec.get("namespace", "default"), spec["capabilities"][0], spec["session"])
+
+
+@dataclass(frozen=True)
+class Turn:
+    task: str
+    session: SessionId
+    # The payloads of the whole state, if they came with the lease.
+    state: dict[str, Any] | None
+
+
+# The turn whose handler the caller is part of.
+current_turn: ContextVar[Turn | None] = ContextVar("quorate_turn", default=None)
+
+
+def session_path(capability: str, name: str) -> str:
+    return f"/v1/sessions/{segment(capability)}/{segment(name)}"
