@@ -1,7 +1,7 @@
 """Client and worker library for Quorate. Start with `Worker`, `Client` or `AsyncClient`."""
 
 from ._agents import Agent
-from ._blocking import Client
+from ._blocking import Client, Session
 from ._client import AsyncClient
 from ._errors import (
     Cancelled,
@@ -16,6 +16,7 @@ from ._errors import (
     TimedOutError,
     UnavailableError,
 )
+from ._events import Event
 from ._gossip import GossipEntry, GossipWritten
 from ._job import Job
 from ._lease import Lease, Lock
@@ -24,6 +25,7 @@ from ._quotas import Quota, QuotaUsage, Stored
 from ._replay_check import ReplayProblem
 from ._retry_later import RetryLater
 from ._schedules import Schedule
+from ._sessions import AsyncSession, SessionInfo, SessionTurn
 from ._streams import AsyncStream, Stream
 from ._swarms import Swarm, SwarmLeader, SwarmMember
 from ._tasks import Explanation, OutputChunk, Progress, Retried
@@ -41,11 +43,13 @@ from ._values import (
 )
 from ._worker import Worker
 from ._workflow.results import Child, ChildResult, Handle, Winner
+from ._workflow.state import SessionState
 from ._workflows import GraphTask, JournalEntry, TaskTree, TreeTask
 
 __all__ = [
     "Agent",
     "AsyncClient",
+    "AsyncSession",
     "AsyncStream",
     "Broadcast",
     "Cancelled",
@@ -56,6 +60,7 @@ __all__ = [
     "Client",
     "ConflictError",
     "Entry",
+    "Event",
     "Explanation",
     "GossipEntry",
     "GossipWritten",
@@ -80,6 +85,10 @@ __all__ = [
     "Retried",
     "RetryLater",
     "Schedule",
+    "Session",
+    "SessionInfo",
+    "SessionState",
+    "SessionTurn",
     "StepFailed",
     "Stored",
     "Stream",

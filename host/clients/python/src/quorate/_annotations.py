@@ -24,6 +24,15 @@ def return_type(function: Any) -> tuple[Any, LocalTypes]:
 
     Evaluating an annotation can raise any exception.
     """
+    return _declared_type(function, "return")
+
+
+def parameter_type(function: Any, name: str) -> Any:
+    """Like `return_type`, for a parameter."""
+    return _declared_type(function, name)[0]
+
+
+def _declared_type(function: Any, name: str) -> tuple[Any, LocalTypes]:
     owner = None
     while not isinstance(get_origin(function) or function, type):
         if isinstance(function, functools.partial):
@@ -35,25 +44,25 @@ def return_type(function: Any) -> tuple[Any, LocalTypes]:
         elif (wrapped := inspect.unwrap(function)) is not function:
             function = wrapped
         elif inspect.isfunction(function):
-            return _annotated_return_type(function, owner)
+            return _annotated_type(function, name, owner)
         elif inspect.isfunction(call := inspect.getattr_static(type(function), "__call__", None)):
             function = types.MethodType(call, function)
         else:
             return Any, {}
 
-    return function, {}
+    return (function if name == "return" else Any), {}
 
 
-def _annotated_return_type(function: Any, owner: type | None) -> tuple[Any, LocalTypes]:
+def _annotated_type(function: Any, name: str, owner: type | None) -> tuple[Any, LocalTypes]:
     annotations = _own_annotations(function)
-    if "return" not in annotations:
+    if name not in annotations:
         return Any, {}
 
     local_types = _closure_types(function)
     if owner is not None:
         local_types.setdefault(owner.__name__, owner)
 
-    annotation = _evaluate(annotations["return"], function.__globals__, local_types)
+    annotation = _evaluate(annotations[name], function.__globals__, local_types)
     if get_origin(annotation) in (abc.Awaitable, abc.Coroutine):
         annotation = get_args(annotation)[-1]
     return _substitute(annotation, {Self: owner or Any}), local_types

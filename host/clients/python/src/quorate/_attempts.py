@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from . import _trace
 from ._blobs import load_or_defer
 from ._client import AsyncClient
+from ._effects import Effects
 from ._errors import Cancelled, ConflictError, NotFoundError, QuorateError
 from ._execution import Executor, Outcome
 from ._failure import Failure
@@ -19,8 +20,10 @@ from ._job import Job
 from ._output import REPLY_BYTES_MAX, Output, ProgressSender
 from ._reports import Reports
 from ._retry import persist, within_size_limit
+from ._running_turns import RunningTurns
 from ._slots import NoSlot, Slots
 from ._stalls import Stalls
+from ._turn import SessionId, Turn
 from ._values import fairness_key_of, shaped, to_inline
 from ._workflow.journal import Journal
 from ._workflow.link import Link
@@ -34,7 +37,7 @@ log = logging.getLogger("quorate")
 
 # The most seconds between renewals, which also reveal a cancellation.
 _RENEW_INTERVAL_MAX = 1.0
-# Seconds for which a failure's report waits for the output that preceded the failure.
+# Seconds for which a failure's report or a suspension waits for the output that preceded it.
 _FLUSH_WAIT = 2.0
 
 
@@ -50,6 +53,7 @@ class Attempts:
         self._client, self._http = client, client._http
         self._executors, self._stalls = executors, stalls
         self._settings = settings
+        self._turns = RunningTurns()
         self.task_slots, self.call_slots = Slots("task", slots), Slots("call", slots)
 
     async def persist(self, action: str, request: Callable[[], Awaitable[T]]) -> T:
@@ -80,35 +84,37 @@ class Attempts:
 
         progress = ProgressSender(send_progress)
         output = Output(lambda offset, chunk: post("output", offset=offset, chunk=to_inline(chunk)))
+
+        async def flush_reports() -> None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_FLUSH_WAIT):
+                    await progress.flush()
+                    await output.flush()
+
         link = self.link
-        run = Run(Journal(id, token, lambda: link, lost), self._settings_of(grant))
+        run = Run(Journal(id, token, lambda: link, lost, flush_reports), self._settings_of(grant))
         renewing = asyncio.create_task(self._renew(id, token, term, lost))
         try:
             with self._stalls.watching(id, term), closing(progress), closing(output), closing(run):
-                outcome = await self._execute(
-                    spec,
-                    self.task_slots,
-                    output,
-                    id=id,
-                    attempt=lease["attempt"],
-                    traceparent=_trace.of_task(spec.get("trace", ""), id, token),
-                    token=token,
-                    labels=spec.get("labels", {}),
-                    _fairness_key=fairness_key_of(spec),
-                    _report=progress.report,
-                    _run=run,
-                )
+                async with self._turns.hold(SessionId.of(spec), token, lost):
+                    outcome = await self._execute(
+                        spec,
+                        self.task_slots,
+                        output,
+                        id=id,
+                        attempt=lease["attempt"],
+                        traceparent=_trace.of_task(spec.get("trace", ""), id, token),
+                        token=token,
+                        labels=spec.get("labels", {}),
+                        _fairness_key=fairness_key_of(spec),
+                        _report=progress.report,
+                        _run=run,
+                    )
             if not isinstance(outcome, Failure):
-                store = partial(self._store, outcome or output.since(0))
-                try:
-                    result = await self.persist("store a result", store)
-                    complete = partial(reports.complete, id, token, result)
-                    await self.persist(f"send {path}/complete", complete)
+                result = outcome or output.since(0)
+                outcome = await self._complete(reports, id, token, result, run.effects)
+                if outcome is None:
                     return True
-                except ConflictError:
-                    raise
-                except QuorateError as error:
-                    outcome = Failure.of(error)
             if not (outcome.deferral and await _defer(post, *outcome.deferral)):
                 _log_failure(id, outcome)
                 fail = partial(reports.fail, id, token, outcome.reason, outcome.retry)
@@ -124,13 +130,37 @@ class Attempts:
         finally:
             renewing.cancel()
 
+    async def _complete(
+        self, reports: Reports, id: str, token: int, result: bytes, effects: Effects | None
+    ) -> Failure | None:
+        """Returns the failure to report instead, if the cluster refuses the completion."""
+
+        async def put_blob(data: bytes) -> str:
+            put = partial(self._client.put_blob, data)
+            return await self.persist("store a value", lambda: within_size_limit(put()))
+
+        try:
+            payload = await self.persist("store a result", partial(self._store, result))
+            fields = await effects.encode(put_blob) if effects else None
+            send = partial(reports.complete, id, token, payload, fields)
+            await self.persist(f"send /v1/tasks/{id}/complete", lambda: within_size_limit(send()))
+        except QuorateError as error:
+            if isinstance(error, ConflictError) and error.code != "needs-upgrade":
+                raise
+            # Every further attempt would have the same effects.
+            is_final = effects is not None and error.status in (400, 413)
+            return replace(Failure.of(error), retry=not is_final)
+        return None
+
     def _settings_of(self, grant: Json) -> Settings:
         spec = grant["spec"]
         run_ms = spec.get("timeouts", {}).get("run_ms")
+        session = SessionId.of(spec)
         return replace(
             self._settings.get(self._capability_of(spec) or "", Settings()),
             is_replay=grant["lease"]["attempt"] > 1,
             run_timeout=None if run_ms is None else run_ms / 1000,
+            turn=Turn(grant["lease"]["task"], session, grant.get("state")) if session else None,
         )
 
     def _capability_of(self, work: Json) -> str | None:

@@ -10,11 +10,12 @@ from ._durations import Duration, invalid, number, seconds
 from ._errors import PermanentError
 from ._task_fields import SubmitOptions
 from ._typed import Mismatch, decoder
-from ._values import LABEL_FAIRNESS_KEY, Payload, clip
+from ._values import LABEL_FAIRNESS_KEY, Payload, clip, compact_json
 from ._workflow import arguments
 from ._workflow.dual import perform
 from ._workflow.operations import Operation
 from ._workflow.results import Child, Handle
+from ._workflow.state import SessionState
 
 if TYPE_CHECKING:
     from ._workflow.run import Run
@@ -64,6 +65,21 @@ class Job(Payload):
         return self._fairness_key or self.labels.get(LABEL_FAIRNESS_KEY) or None
 
     @property
+    def session(self) -> str | None:
+        """For a turn, the name of its session."""
+        turn = self._run.settings.turn if self._run else None
+        return turn.session.name if turn else None
+
+    @property
+    def state(self) -> SessionState:
+        """The state of a turn's session."""
+        if not (self._run and self._run.state):
+            raise PermanentError(
+                "only a session's turn has `job.state`; send it with `client.session(...).send`"
+            )
+        return self._run.state
+
+    @property
     def cancelled(self) -> bool:
         """Whether the outcome is no longer wanted. A long blocking handler should check this."""
         return self._cancelled.is_set()
@@ -110,6 +126,19 @@ class Job(Payload):
             raise invalid("note", "a string", note)
         if self._report:
             self._report(round(number(done) * 1_000_000), clip(note, _NOTE_BYTES_MAX))
+
+    def emit(self, value: object) -> None:
+        """Adds a JSON value of up to 64 KiB to the task's events. Returns at once, on any thread.
+
+        A step's events, up to 1 MiB, are stored with its result, and dropped if its try fails.
+        Outside steps, every attempt must emit the same events, and readers get each of them once.
+        """
+        run = self._workflow("emit")
+        try:
+            data = compact_json(value)
+        except (TypeError, ValueError, RecursionError) as error:
+            raise PermanentError(f"the event is invalid: {error}") from None
+        run.emit(data)
 
     def step(
         self,
@@ -174,6 +203,22 @@ class Job(Payload):
         child = arguments.child(name, capability, input, detached, options)
         run.start(child)
         return Child(name, run, child)
+
+    def send(
+        self,
+        name: str,
+        capability: str,
+        session: str,
+        message: object = None,
+        **options: Unpack[SubmitOptions],
+    ) -> Any:
+        """Sends a message to a session exactly once, with the options of `submit` except `key`.
+
+        Await it like a step. It waits until the message is recorded, and not for its turn.
+        """
+        return self._workflow("send").call(
+            partial(arguments.send, name, capability, session, message, options)
+        )
 
     def all(self, children: Iterable[object], *, return_exceptions: bool = False) -> Any:
         """Waits for all of these children, steps, signals and sleeps, and returns their results.

@@ -41,11 +41,14 @@ class BatchRoute(Generic[T]):
     parse_outcome: Callable[[Any], T | QuorateError]
     fields: Json = field(default_factory=dict)
     query: Json = field(default_factory=dict)
+    # An item's field of this name moves to a second list of the request.
+    side_list: str | None = None
 
 
 @dataclass(eq=False)
 class _Waiter(Generic[T]):
     item: bytes
+    side_item: bytes
     deadline: float
     # `None` tells the caller to send its own request.
     outcome: asyncio.Future[T | QuorateError | None]
@@ -92,7 +95,7 @@ class Merger(Generic[T]):
                 return await single(timeout=timeout)
             finally:
                 self._ended(loop, single)
-        waiter = self._enqueue(loop, json.dumps(item()).encode(), loop.time() + timeout)
+        waiter = self._enqueue(loop, item(), loop.time() + timeout)
         try:
             outcome = await _outcome(waiter)
             errors = RetryErrors(uncertain=copy.copy(waiter.batch.errors.uncertain))
@@ -106,14 +109,23 @@ class Merger(Generic[T]):
         finally:
             self._ended(loop, waiter)
 
-    def _enqueue(self, loop: asyncio.AbstractEventLoop, item: bytes, deadline: float) -> _Waiter[T]:
+    def _enqueue(
+        self, loop: asyncio.AbstractEventLoop, fields: Json, deadline: float
+    ) -> _Waiter[T]:
+        side_item = b""
+        if (side_list := self._route.side_list) and side_list in fields:
+            fields = dict(fields)
+            side_item = json.dumps(fields.pop(side_list)).encode()
+        item = json.dumps(fields).encode()
+        size = len(item) + len(side_item)
+
         lane = self._lanes[loop]
-        if lane.queued.size + len(item) > BATCH_BYTES and lane.queued.waiting():
+        if lane.queued.size + size > BATCH_BYTES and lane.queued.waiting():
             self._flush(loop)
         batch = lane.queued
-        waiter = _Waiter(item, deadline, loop.create_future(), batch)
+        waiter = _Waiter(item, side_item, deadline, loop.create_future(), batch)
         batch.waiters[waiter] = None
-        batch.size += len(item)
+        batch.size += size
         if len(batch.waiters) >= BATCH_ITEMS_MAX:
             self._flush(loop)
         elif not batch.timer:
@@ -151,7 +163,10 @@ class Merger(Generic[T]):
             if not sent:
                 raise asyncio.CancelledError
             start = json.dumps(route.fields | {route.name: []}).encode().removesuffix(b"]}")
-            return start + b",".join(waiter.item for waiter in sent) + b"]}"
+            items = b",".join(waiter.item for waiter in sent)
+            if side_items := b",".join(waiter.side_item for waiter in sent if waiter.side_item):
+                items += f'],"{route.side_list}":['.encode() + side_items
+            return start + items + b"]}"
 
         def parse(data: bytes) -> dict[_Waiter[T], T | QuorateError]:
             outcomes = map(route.parse_outcome, json.loads(data)[route.name])
@@ -197,4 +212,4 @@ async def _outcome(waiter: _Waiter[T]) -> T | QuorateError | None:
         raise
     finally:
         del batch.waiters[waiter]
-        batch.size -= len(waiter.item)
+        batch.size -= len(waiter.item) + len(waiter.side_item)

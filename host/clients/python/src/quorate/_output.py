@@ -4,6 +4,7 @@ import asyncio
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from contextlib import suppress
 
 from . import _loops
 from ._errors import PermanentError, QuorateError
@@ -110,6 +111,7 @@ class ProgressSender:
         self._lock = threading.Lock()
         self._latest = 0, ""
         self._sending = self._closed = False
+        self._hurry = asyncio.Event()
         self._sender: asyncio.Task[None] | None = None
 
     def report(self, done_ppm: int, note: str) -> None:
@@ -118,6 +120,19 @@ class ProgressSender:
             if not self._sending:
                 self._sending = True
                 _loops.post(self._loop, self._start)
+
+    async def flush(self) -> None:
+        """Sends the latest value without the usual pause, and waits for the answer."""
+        if not self._sending:
+            return
+        await asyncio.sleep(0)  # `report` may have only just posted the start
+
+        if self._sender:
+            self._hurry.set()
+            try:
+                await asyncio.wait([self._sender])
+            finally:
+                self._hurry.clear()
 
     def close(self) -> None:
         self._closed = True
@@ -141,4 +156,7 @@ class ProgressSender:
             except QuorateError as error:
                 if not error.transient:  # the lease has ended, or the cluster is too old
                     return
-            await asyncio.sleep(_PROGRESS_INTERVAL)
+                self._hurry.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_PROGRESS_INTERVAL):
+                    await self._hurry.wait()

@@ -1,5 +1,6 @@
 """Runs a handler in a child process, and relays its progress, output and outcome."""
 
+import asyncio
 import os
 import signal
 import socket
@@ -68,6 +69,11 @@ class InChild:
                 case "output", part:
                     if caught_up := self._write(part):
                         caught_up.result()
+                case "flush", _ if job._run:
+                    job._run.flush_reports()
+                    channel.send(None)
+                case "effects", effects if job._run:
+                    job._run.effects = effects
                 case "released", _ if job._run:
                     job._run.release()
                 case "outcome", (bytes() | Failure() | None) as outcome:
@@ -117,6 +123,15 @@ def run_child(
         # The child uses its journal directly. Only a workflow pays for the connection.
         return Link(connect(), _blocking._loop())
 
+    async def flush_reports() -> None:
+        """The worker answers once the cluster has the progress and output."""
+
+        def ask() -> None:
+            send("flush", None)
+            channel.recv()
+
+        await asyncio.to_thread(ask)
+
     def release() -> None:
         """The worker answers by killing this process."""
         flush_streams()
@@ -127,7 +142,7 @@ def run_child(
         channel.send(child)
         facts, settings = channel.recv()
         if facts["token"] is not None:
-            run = Run(Journal(facts["id"], facts["token"], link, release), settings)
+            run = Run(Journal(facts["id"], facts["token"], link, release, flush_reports), settings)
             facts |= {"_report": report, "_run": run}
         job = Job(**facts)
         handler = handlers[job.capability]
@@ -135,6 +150,8 @@ def run_child(
         flush_streams()
         _trace.flush()
         if os.getpid() == child:  # not a fork that has returned from the handler too
+            if job._run and job._run.effects:
+                send("effects", job._run.effects)
             send(
                 "outcome", replace(outcome, error=None) if isinstance(outcome, Failure) else outcome
             )

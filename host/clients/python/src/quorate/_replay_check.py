@@ -11,6 +11,7 @@ from ._errors import NotFoundError
 from ._execution import InProcess
 from ._failure import Failure
 from ._job import Handler, Job
+from ._turn import SessionId, Turn
 from ._values import Task, fairness_key_of
 from ._workflow.journal import Journal
 from ._workflow.link import Link
@@ -62,9 +63,18 @@ async def _replay(
     client: AsyncClient, link: Link, task: Task, capability: str, handler: Handler, timeout: float
 ) -> str | None:
     spec = task.record["spec"]
+    turn = None
+    if session := SessionId.of(spec):
+        state = await client.session(session.capability, session.name)._payloads()
+        # If the turn has ended meanwhile, this may not be the state that it read.
+        with suppress(NotFoundError):
+            if (await client.task(task.id)).finished:
+                return None
+        turn = Turn(task.id, session, state)
+
     # No lease has the token 0, so the cluster would refuse any write.
     journal = Journal(task.id, 0, lambda: link, lambda: None)
-    run = Run(journal, Settings(is_replay=True, is_check=True))
+    run = Run(journal, Settings(is_replay=True, is_check=True, turn=turn))
     job = Job(
         await client._load(spec["input"]),
         id=task.id,

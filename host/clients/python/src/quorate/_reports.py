@@ -15,11 +15,18 @@ class Reports:
         path = f"/v1/agents/{agent['id']}/exchange"
         fields = {"incarnation": agent["incarnation"], "max": 0}
         self._http = http
-        self._merger = Merger[bool](http, BatchRoute(path, "results", _receipt, fields))
+        route = BatchRoute(path, "results", _receipt, fields, side_list="effects")
+        self._merger = Merger[bool](http, route)
 
-    async def complete(self, id: str, token: int, result: Json) -> None:
+    async def complete(
+        self, id: str, token: int, result: Json, effects: Json | None = None
+    ) -> None:
         body = {"token": token, "result": result}
-        await self._send(f"/v1/tasks/{id}/complete", body, {"task": id, **body})
+        item = {"task": id, **body}
+        if effects:
+            body |= effects
+            item["effects"] = {"task": id, "token": token, **effects}
+        await self._send(f"/v1/tasks/{id}/complete", body, item)
 
     async def fail(self, id: str, token: int, reason: str, retry: bool) -> None:
         body = {"token": token, "reason": reason, "retry": retry}

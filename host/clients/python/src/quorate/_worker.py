@@ -17,6 +17,7 @@ from ._errors import QuorateError
 from ._execution import Executor, InProcess
 from ._fork_server import ForkServer
 from ._job import Handler
+from ._messages import SessionHandler, task_handler
 from ._metrics import Metrics, MetricsCallback, MetricsSource
 from ._process import InChild, run_child
 from ._replay_check import check
@@ -27,6 +28,7 @@ from ._workflow.dual import running_loop
 from ._workflow.scheduler import Settings
 
 H = TypeVar("H", bound=Handler)
+S = TypeVar("S", bound=SessionHandler)
 
 
 class Worker:
@@ -138,6 +140,51 @@ class Worker:
             self._settings[name] = Settings(is_strict=bool(strict), step_retries=step_retries)
             if process:
                 self._isolated.add(name)
+            return handler
+
+        return add(capability) if callable(capability) else add
+
+    @overload
+    def session(
+        self,
+        capability: S,
+        /,
+        *,
+        process: bool = False,
+        strict: bool = True,
+        step_retries: int = 0,
+    ) -> S: ...
+
+    @overload
+    def session(
+        self,
+        capability: str | None = None,
+        /,
+        *,
+        process: bool = False,
+        strict: bool = True,
+        step_retries: int = 0,
+    ) -> Callable[[S], S]: ...
+
+    def session(
+        self,
+        capability: S | str | None = None,
+        /,
+        *,
+        process: bool = False,
+        strict: bool = True,
+        step_retries: int = 0,
+    ) -> S | Callable[[S], S]:
+        """Like `task`, for the turns of sessions. The function takes a `Job` and a message.
+
+        The message is decoded into the type of its annotation, and one that does not fit fails its
+        turn without a retry. Without an annotation, it is a JSON value or text.
+        """
+
+        def add(handler: S) -> S:
+            name = capability if isinstance(capability, str) else handler.__name__
+            register = self.task(name, process=process, strict=strict, step_retries=step_retries)
+            register(task_handler(handler))
             return handler
 
         return add(capability) if callable(capability) else add

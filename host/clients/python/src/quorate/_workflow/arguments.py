@@ -59,6 +59,18 @@ def child(
     return Operation(name, "child", Addition(name, "child", fields, data))
 
 
+def send(
+    name: str, capability: str, session: str, message: object, options: Mapping[str, Any]
+) -> Operation:
+    """The journal has a sent message as a step."""
+    with _permanent("message", name):
+        if not (isinstance(session, str) and session):
+            raise invalid("session", "a session's name", session)
+        data, content_type = encode(message)
+        turn = {"content_type": content_type, "session": session} | task_fields(capability, options)
+    return Operation(name, "step", Addition(name, "step", {"send": turn}, data))
+
+
 def signal(name: str, timeout: Duration | None) -> Operation:
     with _permanent("signal", name):
         fields = without_none(signal=True, timeout_ms=milliseconds("timeout", timeout))

@@ -6,13 +6,14 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn, TypeVar
 
 from .. import _loops
 from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
 from .._values import from_inline
 from . import dual
+from .events import Emitted, EventLog
 from .link import REQUEST_BYTES, Json, Link
 
 T = TypeVar("T")
@@ -35,7 +36,7 @@ class AttemptEnded(asyncio.CancelledError):
 class Addition:
     """A part of a write. `kind` is an entry's kind, or `handled`.
 
-    `data` is a step's value or a child's input, which may have to become a blob first.
+    `data` is a step's value, a child's input or a message, which may have to become a blob first.
     """
 
     name: str
@@ -46,6 +47,26 @@ class Addition:
     began_after: int | None = None
     # Whether the attempt cannot do without this note.
     is_required: bool = False
+    # The number of events that the attempt had emitted when the addition was made.
+    events_before: int = 0
+    # A step's events, which must be in the same write.
+    events: list[Emitted] = field(default_factory=list)
+
+
+@dataclass
+class _Write:
+    body: Json
+    # The number of additions that it takes from the buffer.
+    count: int = 0
+    size: int = 0
+    events: list[Emitted] = field(default_factory=list)
+
+    def add_events(self, events: list[Emitted]) -> None:
+        for event in events:
+            event.is_storing = True
+            self.events.append(event)
+            self.body.setdefault("events", []).append(event.encode())
+            self.size += event.size
 
 
 def is_early_signal(entry: Json) -> bool:
@@ -58,14 +79,21 @@ class Journal:
 
     `release` tells the worker that the lease has ended. The worker then cancels the handler, and
     calls `close`. A refused request fails the rest of the attempt, because later entries may depend
-    on those that were refused.
+    on those that were refused. `flush_reports` sends the progress and output that are pending.
     """
 
     def __init__(
-        self, task: str, token: int, link: Callable[[], Link], release: Callable[[], None]
+        self,
+        task: str,
+        token: int,
+        link: Callable[[], Link],
+        release: Callable[[], None],
+        flush_reports: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self.lock = threading.RLock()
         self.task, self._token, self._link, self._release = task, token, link, release
+        self._flush_reports = flush_reports
+        self.events = EventLog()
         self.is_loaded = False
         # Gets the entries that have just changed, under the lock.
         self.on_merged: Callable[[list[Json]], None] = lambda _: None
@@ -116,6 +144,11 @@ class Journal:
         with self.lock:
             if addition.kind == "child":
                 addition = replace(addition, began_after=self.seq)
+            elif addition.kind == "signal":
+                # A reader may answer an event with the signal, which a session takes only if awaited.
+                self.events.hold_for_write()
+            if self.events.count:
+                addition = replace(addition, events_before=self.events.count)
             self._buffer.append(addition)
             self._added += 1
             if precedes_steps:
@@ -202,6 +235,28 @@ class Journal:
         await asyncio.gather(*(fetch() for _ in range(_FETCHES_MAX)))
         return [fetched[one["blob"]] if "blob" in one else from_inline(one) for one in payloads]
 
+    async def flush_reports(self) -> None:
+        if self._flush_reports:
+            await self._flush_reports()
+
+    async def read_state(self, **query: str | None) -> Json:
+        read = self._link().read_state(self.task, {"token": self._token, **query})
+        return await self._under_lease(read)
+
+    async def publish(self, body: Json) -> int:
+        """Returns the first `seq` of an event that the leader lacks."""
+        published = await self._link().publish(self.task, {"token": self._token, **body})
+        with self.lock:
+            self.events.on_stored_count(published["stored_outside_steps"])
+        return int(published["next"])
+
+    async def number_events(self) -> None:
+        """Asks how many of a replay's events are stored, if any event waits for that."""
+        with self.lock:
+            is_needed = self.events.needs_stored_count
+        if is_needed:
+            await self._under_lease(self.publish({}))
+
     async def read(self, *, again: bool = False) -> None:
         async with self._turn:
             if not self.is_loaded:
@@ -232,49 +287,71 @@ class Journal:
     async def flush(self, suspend: Callable[[], Json | None] | None = None) -> None:
         """Commits what was added before. `suspend` may give a wait for the last write."""
         wanted = self._added
+        emitted = self.events.count
         async with self._turn:
             while not self.stopped.done():
-                count, body, size = await self._next_write(wanted)
-                is_last = self._committed + count >= wanted
+                write = _Write({"entries": [], "handled": [], "after": self.seq})
+                has_all_events = await self._fill(write, wanted, emitted)
+                is_last = has_all_events and self._committed + write.count >= wanted
                 # A wait may be as large as a write, so it does not go with a large one.
-                is_last &= not suspend or size < REQUEST_BYTES // 4
+                is_last &= not suspend or write.size < REQUEST_BYTES // 4
                 if is_last and suspend and self._added == wanted and (wait := suspend()):
-                    body["suspend"] = wait
-                    size += len(json.dumps(wait))
-                changes = await self._write(body, size) if size else None
+                    write.body["suspend"] = wait
+                    write.size += len(json.dumps(wait))
+                changes = await self._write(write.body, write.size) if write.size else None
 
                 with self.lock:
-                    self._committed += count
+                    self._committed += write.count
+                    self.events.on_stored(write.events)
                     if changes is not None:
                         self._merge(changes)
                 if is_last:
                     return
 
-    async def _next_write(self, wanted: int) -> tuple[int, Json, int]:
-        """Takes additions from the buffer. Returns their number, the write and its size."""
-        body: Json = {"entries": [], "handled": [], "after": self.seq}
-        count = size = 0
-        while self._committed < wanted and self._buffer:
-            if count == _WRITE_ENTRIES_MAX or size >= REQUEST_BYTES:
-                break
-            # The cluster would cancel the compensation's children along with the earlier ones.
-            if self._buffer[0].name == _INTERRUPTED and body["after"] < self.seq:
-                break
-            addition = self._buffer.popleft()
-            count += 1
-            stored = self.entries.get(addition.name)
-            if addition.kind == "handled":
-                body["handled"].append(addition.name)
-                size += len(json.dumps(addition.name))
-            elif not (stored and stored["kind"] == addition.kind) or _is_running_note(
-                addition.name
-            ):
-                entry = await self._encode(addition)
-                self._note_start(addition, entry, body)
-                self._has_required_note |= addition.is_required
-                body["entries"].append(entry)
-                size += len(json.dumps(entry))
-        return count, body, size
+    async def _fill(self, write: _Write, wanted: int, emitted: int) -> bool:
+        """Takes additions from the buffer, each after the events that were emitted before it.
+
+        Returns false if one of those, or of the first `emitted` events, is left for another write.
+        """
+        while True:
+            await self.number_events()
+            with self.lock:
+                is_due = self._committed < wanted and bool(self._buffer)
+                # Later events wait, or a steady flow of them could keep a large step out for ever.
+                until = self._buffer[0].events_before if is_due else emitted
+                write.add_events(self.events.take_outside(until, REQUEST_BYTES - write.size))
+                if self.events.awaits_write(until):
+                    return False
+                if not (is_due and self._has_space(write)):
+                    return True
+                addition = self._buffer.popleft()
+            await self._include(write, addition)
+
+    def _has_space(self, write: _Write) -> bool:
+        addition = self._buffer[0]
+        # The cluster would cancel the compensation's children along with the earlier ones.
+        if addition.name == _INTERRUPTED and write.body["after"] < self.seq:
+            return False
+
+        size = write.size + sum(event.size for event in addition.events)
+        return write.count < _WRITE_ENTRIES_MAX and (size < REQUEST_BYTES or not write.size)
+
+    async def _include(self, write: _Write, addition: Addition) -> None:
+        write.count += 1
+        stored = self.entries.get(addition.name)
+        if addition.kind == "handled":
+            write.body["handled"].append(addition.name)
+            write.size += len(json.dumps(addition.name))
+        elif stored and stored["kind"] == addition.kind and not _is_running_note(addition.name):
+            with self.lock:
+                self.events.drop(addition.events)
+        else:
+            entry = await self._encode(addition)
+            self._note_start(addition, entry, write.body)
+            self._has_required_note |= addition.is_required
+            write.body["entries"].append(entry)
+            write.size += len(json.dumps(entry))
+            write.add_events(addition.events)
 
     def _note_start(self, addition: Addition, entry: Json, body: Json) -> None:
         """Says what had happened when the entry began, if something has happened since."""
@@ -297,6 +374,8 @@ class Journal:
                 raise
             if addition.kind == "child":
                 entry["child"] = {"input": payload, **entry["child"]}
+            elif "send" in entry:
+                entry["send"] = {"input": payload, **entry["send"]}
             else:
                 entry["value"] = payload
         return entry
@@ -304,13 +383,7 @@ class Journal:
     async def _write(self, body: Json, size: int) -> list[Json]:
         """Returns the entries that have changed."""
         body |= {"task": self.task, "token": self._token}
-        try:
-            written = await self._send(body, size)
-        except (ConflictError, NotFoundError):
-            # A name of another kind is a conflict too.
-            if await self._link().holds_lease(self.task, self._token):
-                raise
-            await self._end_lease()
+        written = await self._under_lease(self._send(body, size))
 
         if written["suspended"]:
             self._link().cache.put(self.task, self.entries)
@@ -342,6 +415,15 @@ class Journal:
         if link.takes_notes:
             link.on_notes_refused()
         return written
+
+    async def _under_lease(self, request: Awaitable[T]) -> T:
+        try:
+            return await request
+        except (ConflictError, NotFoundError):
+            # A name of another kind is a conflict too.
+            if await self._link().holds_lease(self.task, self._token):
+                raise
+            await self._end_lease()
 
     async def _end_lease(self) -> NoReturn:
         """Keeps the turn until `close` cancels it, so nothing resumes before the cancellation."""

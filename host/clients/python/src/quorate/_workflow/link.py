@@ -14,6 +14,7 @@ from .._blobs import load_or_defer
 from .._client import AsyncClient
 from .._errors import ConflictError, NotFoundError, QuorateError, from_problem
 from .._retry import persist, within_size_limit
+from .._sessions import state_page
 from .._values import shaped
 from .._workflows import journal_page
 from .cache import JournalCache
@@ -26,6 +27,8 @@ REQUEST_BYTES = 768 << 10
 _WRITES_MAX = 256
 # Seconds for which a request holds back the next, whose writes may be for a healthier shard.
 _HOLD_BACK = 0.1
+# A node gets a second longer for this many events, or a busy one would never answer in time.
+_EVENTS_PER_SECOND = 2000
 # Seconds for which no notes are sent to a cluster that has refused them.
 _WITHOUT_NOTES = 60.0
 
@@ -75,6 +78,16 @@ class Link:
 
     async def read(self, task: str, after: int) -> Json:
         return await persist("read a journal", partial(self._client._journal_page, task, after))
+
+    async def read_state(self, task: str, query: Json) -> Json:
+        read = partial(self._http.json, "GET", f"/v1/tasks/{task}/state", state_page, query=query)
+        return await persist("read a session's state", read)
+
+    async def publish(self, task: str, body: Json) -> Json:
+        path = f"/v1/tasks/{task}/events"
+        parse = partial(shaped, next=int, stored_outside_steps=int)
+        post = partial(self._http.json, "POST", path, parse, body, timeout=10, wait=_wait([body]))
+        return await persist("publish events", lambda: within_size_limit(post()))
 
     async def store(self, data: bytes) -> Json:
         return await persist("store a value", lambda: within_size_limit(self._client._store(data)))
@@ -146,11 +159,16 @@ class Link:
                 write.answer.set_result(outcome)
 
     async def _post(self, writes: list[Json]) -> list[Json | Exception]:
+        post = partial(self._http.json, "POST", timeout=10, wait=_wait(writes))
         if len(writes) == 1:
             path = f"/v1/tasks/{writes[0]['task']}/journal"
-            return [await self._http.json("POST", path, _written, writes[0], timeout=10)]
+            return [await post(path, _written, writes[0])]
         parse, body = partial(_outcomes, len(writes)), {"writes": writes}
-        return await self._http.json("POST", "/v1/tasks:journal", parse, body, timeout=10)
+        return await post("/v1/tasks:journal", parse, body)
+
+
+def _wait(bodies: list[Json]) -> int:
+    return sum(len(body.get("events", ())) for body in bodies) // _EVENTS_PER_SECOND
 
 
 def _written(answer: Any) -> Json:

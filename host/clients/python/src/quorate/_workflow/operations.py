@@ -4,7 +4,7 @@ import asyncio
 import contextvars
 import enum
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any
@@ -48,12 +48,17 @@ class StepPlan:
 
 @dataclass(eq=False)
 class Operation:
-    """`kind` is that of an entry, or `patch`. A step has a `plan`, and a wait an `addition`."""
+    """`kind` is that of an entry, `patch`, or `read` for a read of the session's state.
+
+    A step has a `plan`. A wait or a sent message has an `addition`.
+    """
 
     name: str
     kind: str
     addition: Addition | None = None
     plan: StepPlan | None = None
+    # The request that a read needs before it is delivered.
+    fetch: Callable[[], Awaitable[None]] | None = None
     state: State = State.NEW
     is_claimed: bool = False
     # Whether it begins even if no branch waits for it.
@@ -82,6 +87,10 @@ class Operation:
     @property
     def is_wanted(self) -> bool:
         return self.is_eager or bool(self.waits)
+
+    @property
+    def is_send(self) -> bool:
+        return self.kind == "step" and self.plan is None
 
     @property
     def has_failed(self) -> bool:

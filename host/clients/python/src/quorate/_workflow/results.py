@@ -72,7 +72,9 @@ def value_of(operation: Operation, data: bytes) -> Any:
     if operation.kind == "patch":
         return json.loads(data)
     if not operation.plan:
-        is_empty = operation.kind == "sleep" or operation.entry.get("timed_out")
+        is_empty = (
+            operation.is_send or operation.kind == "sleep" or operation.entry.get("timed_out")
+        )
         return None if is_empty else Payload(data)
 
     # A worker that uses the HTTP protocol may have recorded any bytes.

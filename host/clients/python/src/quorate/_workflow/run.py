@@ -3,18 +3,23 @@
 import asyncio
 import contextvars
 import inspect
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, NoReturn
 
 from .. import _loops
-from .._blobs import in_task
+from .._blobs import BlobUnavailable, in_task
+from .._effects import Effects
 from .._errors import Cancelled, ChildFailed, PermanentError, QuorateError, StepFailed
+from .._turn import current_turn
 from . import dual, quiet, steps
+from .events import StepTry
 from .journal import AttemptEnded, Journal
-from .operations import Operation, Wait
+from .operations import Operation, State, Wait
+from .publisher import Publisher
 from .results import Handle, Winner, failure_of, value_of
 from .scheduler import Replayed, Scheduler, Settings
+from .state import SessionState, StoredState
 
 
 class Run:
@@ -33,11 +38,20 @@ class Run:
         # The coroutines that the handler has got, which it may pass to `all` or `first`.
         self._coroutines: dict[Coroutine[Any, Any, Any], Operation] = {}
 
+        self._publisher = Publisher(journal)
+        if settings.is_replay:
+            journal.events.expect_replay()
+        turn = settings.turn
+        self.state = SessionState(self, StoredState(journal, turn.state)) if turn else None
+        # Set by `finish`, if anything has to commit with the result.
+        self.effects: Effects | None = None
+
     def enter(self) -> None:
         """Marks the caller as the handler's main branch."""
         self._root = dual.branch()
         quiet.owner.set(self._journal)
         in_task.set(True)
+        current_turn.set(self.settings.turn)
 
     @property
     def is_cancelling(self) -> bool:
@@ -59,8 +73,66 @@ class Run:
         """Reports that the lease has ended in the handler's child process."""
         self._journal.release()
 
+    def flush_reports(self) -> None:
+        """Blocks until the cluster has the progress and output of the handler's child process."""
+        self._journal.start(self._journal.flush_reports).result()
+
     def close(self) -> None:
         self._journal.close()
+
+    def calling_step(self) -> StepTry | None:
+        """The try of a step that the caller is part of."""
+        if (step := steps.current.get()) and step[0] is self._journal:
+            return step[1]
+        if quiet.owner.get() is self._journal or (self._scheduler and self._scheduler.has_threads):
+            return None
+
+        # A plain thread inherits no context, so it is taken for a helper of the running step.
+        with self._lock:
+            tries = list(self._journal.events.open_tries)
+        if len(tries) > 1:
+            raise PermanentError(
+                "cannot tell which of the running steps this thread belongs to;"
+                " start it with `asyncio.to_thread` or `contextvars.copy_context().run`"
+            )
+        return tries[0] if tries else None
+
+    def emit(self, data: bytes) -> None:
+        if not (self.settings.is_check or self._journal.stopped.done()):
+            self._publisher.emit(data, self.calling_step())
+
+    async def read(self, fetch: Callable[[], Awaitable[None]] | None) -> None:
+        """Waits until the caller may read the state, which `fetch` has to load first.
+
+        The scheduler delivers each read, with or without a request. So the order of branches does
+        not depend on what this attempt happens to have loaded.
+        """
+        self._journal.check()
+        if quiet.owner.get() is not self._journal or steps.current.get():
+            return await self._read_unordered(fetch) if fetch else None
+
+        wait = Wait([Operation("$state", "read", fetch=fetch, state=State.SETTLED)])
+        with self._lock:
+            scheduler = self._started()
+            if self._has_ended or scheduler.has_ended:
+                raise AttemptEnded
+            scheduler.has_branches |= wait.branch is not self._root
+            wait.operations[0].is_compensation = scheduler.cancellation.has_interrupted
+            scheduler.add_wait(wait)
+        await self._delivery(scheduler, wait)
+
+    async def _read_unordered(self, fetch: Callable[[], Awaitable[None]]) -> None:
+        """For a step or a plain thread, whose order no replay has to repeat."""
+
+        async def try_fetch() -> BlobUnavailable | None:
+            try:
+                await fetch()
+            except BlobUnavailable as outage:
+                return outage
+            return None
+
+        if outage := await self._journal.request(try_fetch):
+            self.defer(outage)
 
     def call(self, operation: Callable[[], Operation]) -> Any:
         """Returns the outcome to a blocking caller, and a coroutine to any other."""
@@ -107,6 +179,8 @@ class Run:
             )
             if self._scheduler or is_checked:
                 await self._finish(error)
+            if error is None:
+                self.effects = await self._collect_effects()
         finally:
             self._has_ended = True
 
@@ -115,6 +189,23 @@ class Run:
         for coroutine, operation in list(self._coroutines.items()):
             if operation.is_claimed and _is_unstarted(coroutine):
                 coroutine.close()
+
+    async def _collect_effects(self) -> Effects | None:
+        journal = self._journal
+        with self._lock:
+            journal.events.seal(has_failed=False)
+
+        if journal.events.needs_stored_count:
+            await journal.request(journal.number_events)
+        if journal.events.has_backlog:
+            await journal.request(journal.flush)
+        if journal.events.count:
+            journal.check()  # a write of events may have been refused
+
+        with self._lock:
+            events = journal.events.for_completion()
+        changes = dict(self.state._changes) if self.state else {}
+        return Effects(changes, events) if changes or events else None
 
     async def _finish(self, error: BaseException | None) -> None:
         with self._lock:
@@ -130,6 +221,7 @@ class Run:
                     self._stage_the_rest(scheduler, error)
         finally:
             with self._lock:
+                self._journal.events.seal(has_failed=error is not None)
                 scheduler.end(error)
             await self._until(lambda: not scheduler.steps.are_running)
 
@@ -194,7 +286,9 @@ class Run:
             await dual.result(changed)
 
     def _started(self) -> Scheduler:
-        self._scheduler = self._scheduler or Scheduler(self._journal, self.settings)
+        self._scheduler = self._scheduler or Scheduler(
+            self._journal, self._publisher, self.settings
+        )
         return self._scheduler
 
     def _enter(self) -> Scheduler:
@@ -205,7 +299,7 @@ class Run:
             raise AttemptEnded
         if (step := steps.current.get()) and step[0] is self._journal:
             raise PermanentError(
-                f"the step {step[1]!r} calls a workflow method, which a replay would skip;"
+                f"the step {step[1].name!r} calls a workflow method, which a replay would skip;"
                 " call it in the handler"
             )
 
@@ -263,7 +357,9 @@ class Run:
             for operation in wait.operations:
                 self._claim(scheduler, operation)
             scheduler.add_wait(wait)
+        return await self._delivery(scheduler, wait)
 
+    async def _delivery(self, scheduler: Scheduler, wait: Wait) -> Wait:
         try:
             while not await self._park(scheduler, wait):
                 pass

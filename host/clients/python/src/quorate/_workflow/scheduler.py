@@ -22,6 +22,7 @@ from .. import _loops
 from .._blobs import BlobUnavailable
 from .._errors import ChildFailed, PermanentError
 from .._retry_later import RetryLater
+from .._turn import Turn
 from .._values import from_inline
 from . import dual, quiet
 from .cancels import Cancellation
@@ -30,6 +31,7 @@ from .history import RETRY, Diverged, History
 from .journal import AttemptEnded, Journal
 from .link import Json
 from .operations import AT_ONCE, Operation, Position, State, Wait
+from .publisher import Publisher
 from .steps import Steps
 from .suspension import Suspension
 from .timers import NativeEvents
@@ -52,6 +54,7 @@ class Settings:
     run_timeout: float | None = None
     # Whether the attempt ends, with `Replayed`, where it would write or wait.
     is_check: bool = False
+    turn: Turn | None = None
 
 
 class Replayed(Exception):
@@ -61,11 +64,11 @@ class Replayed(Exception):
 class Scheduler:
     """Any thread may call the methods, under the journal's lock."""
 
-    def __init__(self, journal: Journal, settings: Settings) -> None:
+    def __init__(self, journal: Journal, publisher: Publisher, settings: Settings) -> None:
         self._journal = journal
         self._settings = settings
         self.history = History()
-        self.steps = Steps(journal, self)
+        self.steps = Steps(journal, publisher, self)
         self.cancellation = Cancellation(journal)
         self.failures = Failures(journal)
         self.native = NativeEvents()
@@ -105,6 +108,8 @@ class Scheduler:
         self._alarm = 0.0
         # Resolves whenever the handler is quiet or a step has ended.
         self._changed: Future[None] | None = None
+        if journal.is_loaded:  # by a write of events
+            self.cancellation.refresh()
         journal.on_merged = self._on_merged
         journal.stopped.add_done_callback(lambda _: self._on_stopped())
 
@@ -212,6 +217,7 @@ class Scheduler:
         """Unwinds the handler as a suspension does, so that it cannot take this for a failure."""
         if not (self.ending or self._journal.stopped.done()):
             self.ending = error
+            self._journal.events.seal(has_failed=True)
             self._close()
 
     def on_steps_changed(self) -> None:
@@ -434,7 +440,9 @@ class Scheduler:
             for operation in wait.operations:
                 operation.is_eager &= operation.kind == "child"
             self.failures.on_delivered(wait.branch, met)
-            self.native.on_delivered(is_failure=any(one.has_failed for one in met))
+            # A read is no result: the handler still reacts to whatever came before it.
+            if not (met and met[0].kind == "read"):
+                self.native.on_delivered(is_failure=any(one.has_failed for one in met))
             self._end_wait(wait, wait.error)
             if wait.loop:
                 self.poke()
@@ -442,18 +450,21 @@ class Scheduler:
         return False
 
     def _has_values(self, wait: Wait, met: list[Operation]) -> bool:
-        """Fetches the values that are blobs. Later outcomes must not overtake them meanwhile."""
+        """Fetches blobs and state. Later outcomes must not overtake them meanwhile."""
         if wait.values is not None:
             return True
         is_needed = wait.takes_failures or not any(one.has_failed for one in met)
         entries = [one.entry if is_needed and not one.has_failed else {} for one in met]
         payloads = [entry.get("value", {"text": ""}) for entry in entries]
-        if not any("blob" in payload for payload in payloads):
+        reads = [one.fetch for one in met if one.fetch]
+        if not (reads or any("blob" in payload for payload in payloads)):
             wait.values = [from_inline(payload) for payload in payloads]
             return True
 
         async def fetch() -> None:
             try:
+                for read in reads:
+                    await read()
                 wait.values = await self._journal.values(payloads)
             except BlobUnavailable as outage:
                 with self._journal.lock:
@@ -564,17 +575,24 @@ class Scheduler:
     def _begin(self) -> None:
         if any(operation.loop for operation in self._new):
             self.failures.keep_all()
-        for operation in self._new:
-            if operation.addition:
-                self.stage(operation)
+        staged = [operation for operation in self._new if operation.addition]
+        for operation in staged:
+            self.stage(operation)
         self._new = {one: None for one in self._new if one.state is State.NEW}
 
-        if self._new and self._journal.holds_up_steps:
-            # A step's side effect may depend on the children and decisions before it.
+        # A step's side effect may depend on the children and decisions before it.
+        if (self._new and self._journal.holds_up_steps) or any(map(self._is_urgent, staged)):
             return self._pause_for(self._journal.start(self._journal.flush))
         for operation in self._new:
             self.steps.start(operation)
         self._new.clear()
+
+    def _is_urgent(self, operation: Operation) -> bool:
+        """Whether an entry must not wait for the write that suspends the task."""
+        # A session refuses a signal until the entry exists.
+        if operation.kind == "signal" and self._settings.turn:
+            return not self._suspension.writes_soon
+        return operation.is_send
 
     def stage(self, operation: Operation) -> None:
         """Adds the entry of a child or a wait to the next write."""

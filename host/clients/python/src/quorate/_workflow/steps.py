@@ -7,8 +7,9 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent import futures
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -19,9 +20,11 @@ from .._failure import summarize
 from .._retry_later import RetryLater
 from .._values import to_json
 from . import causes, dual, quiet
+from .events import StepTry
 from .history import RETRY, note
 from .journal import Addition, Journal
 from .operations import Operation, State, StepPlan
+from .publisher import Publisher
 
 log = logging.getLogger("quorate")
 
@@ -34,8 +37,8 @@ _NOTICE_AFTER = 1.0
 # Seconds for which a step that no branch waits for any more may still hold up the attempt.
 _ABANDONED_TIMEOUT = 10.0
 
-# The journal and the name of the step whose function is running.
-current: ContextVar[tuple[Journal, str] | None] = ContextVar("quorate_step", default=None)
+# The journal and the try of the step whose function is running.
+current: ContextVar[tuple[Journal, StepTry] | None] = ContextVar("quorate_step", default=None)
 
 # Orders the failures that have the same `seq` before them, behind any that are recorded.
 _failures = itertools.count(1 << 32)
@@ -72,7 +75,8 @@ class _Running:
 class Steps:
     """The running steps. All methods but `execute` need the journal's lock."""
 
-    def __init__(self, journal: Journal, listener: Listener) -> None:
+    def __init__(self, journal: Journal, publisher: Publisher, listener: Listener) -> None:
+        self._publisher = publisher
         self._journal = journal
         self._listener = listener
         self._running: dict[Operation, _Running] = {}
@@ -158,7 +162,6 @@ class Steps:
     async def execute(self, operation: Operation) -> None:
         """Runs a step that `start` has been called for. The outcome goes to the listener."""
         step = self._running[operation]
-        outer = current.set((self._journal, operation.name))
         try:
             await self._try_until_done(operation, step)
         except BaseException as error:  # noqa: BLE001 - the handler gets it
@@ -168,7 +171,6 @@ class Steps:
                 else:
                     self._settle_unrecorded(operation, error)
         finally:
-            current.reset(outer)
             with self._journal.lock:
                 if self._running.get(operation) is step:
                     del self._running[operation]
@@ -182,7 +184,8 @@ class Steps:
             if step.is_cancelled:
                 raise asyncio.CancelledError
             try:
-                value = await _call(plan, step)
+                with self._one_try(operation.name) as this_try:
+                    value = await _call(plan, step)
             except RetryLater as deferral:
                 return self._stop(deferral)
             except Exception as error:  # noqa: BLE001 - the handler gets it as the cause
@@ -195,13 +198,26 @@ class Steps:
                     "retrying step %r of task %s: %s", operation.name, self._journal.task, cause
                 )
             else:
-                return await self._record(operation, step, value)
+                return await self._record(operation, step, value, this_try)
 
             # A step that backs off is interrupted by a graceful cancel, and gets no further try.
             backs_off = pause > _PAUSE_IN_SLOT_MAX or self._journal.awaits_interruption
             if backs_off and await self._hand_over(operation, pause):
                 return None
             await dual.pause(pause, self._journal.stopped)
+
+    @contextmanager
+    def _one_try(self, name: str) -> Iterator[StepTry]:
+        """Collects the events of one call of a step's function, and drops them if it raises."""
+        this_try = self._publisher.begin_try(name)
+        outer = current.set((self._journal, this_try))
+        has_failed = True
+        try:
+            yield this_try
+            has_failed = False
+        finally:
+            self._publisher.end_try(this_try, has_failed=has_failed)
+            current.reset(outer)
 
     async def _hand_over(self, operation: Operation, pause: float) -> bool:
         """Leaves the pause to the cluster. Returns false if the cluster is too old for that."""
@@ -216,7 +232,9 @@ class Steps:
             self._listener.back_off(operation, timer.name)
             return True
 
-    async def _record(self, operation: Operation, step: _Running, value: object) -> None:
+    async def _record(
+        self, operation: Operation, step: _Running, value: object, this_try: StepTry
+    ) -> None:
         try:
             data = to_json(value, separators=(",", ":")).encode()
         except (TypeError, ValueError, RecursionError) as error:
@@ -230,7 +248,9 @@ class Steps:
             if operation.mark:
                 self._journal.add(operation.mark, precedes_steps=False)
             fields = {"took_ms": _took_ms(step)}
-            result = Addition(operation.name, "step", fields, data, step.began_after)
+            result = Addition(
+                operation.name, "step", fields, data, step.began_after, events=this_try.events
+            )
             self._journal.add(result, precedes_steps=False)
         await self._journal.request(self._journal.flush)
 

@@ -67,6 +67,11 @@ class Suspension:
             self._is_watching = True
             self._journal.start(self._watch)
 
+    @property
+    def writes_soon(self) -> bool:
+        """Whether a wait that begins now is written within the shortest linger."""
+        return not (self._is_watching or self._handler.has_branches)
+
     def _has_parked(self) -> bool:
         waits = self._handler.waits
         return any(_awaited_name(operation) for wait in waits for operation in wait.pending)
@@ -94,6 +99,8 @@ class Suspension:
                 not is_blocked and time.monotonic() - active_at > _LINGER
             )
             await asyncio.sleep(_LINGER if is_slow else _LINGER_ALONE)
+            if is_blocked:
+                await self._journal.flush_reports()
             with self._journal.lock:
                 may_suspend = is_blocked and self._is_idle_since(active_at)
                 if may_suspend:

@@ -1,0 +1,232 @@
+"""The events that an attempt has emitted and not yet stored. See the event protocol."""
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from .._errors import PermanentError
+from .._values import to_inline
+from .link import REQUEST_BYTES, Json
+
+# The API's limits. Each event of a step counts with the overhead.
+_EVENT_BYTES_MAX = 64 << 10
+_STEP_BYTES_MAX = 1 << 20
+_OVERHEAD_BYTES = 16
+_SEQ_MAX = 999_990
+# An event's or a drop's JSON, apart from its content, and that of a dropped range.
+_FRAME_BYTES = 64
+_RANGE_BYTES = 18
+# From this size, the events outside steps get a write of their own.
+_BACKLOG_BYTES = 256 << 10
+# `emit` cannot wait for the cluster, so it raises at this size.
+_BACKLOG_BYTES_MAX = 128 << 20
+
+
+@dataclass(eq=False)
+class Emitted:
+    data: bytes
+    in_step: bool
+    # The number of earlier events, including those that take no `seq`.
+    index: int
+    # 0 until the event is numbered.
+    seq: int = 0
+    # Whether a write is about to store it, so that it need not be published.
+    is_storing: bool = False
+
+    @property
+    def size(self) -> int:
+        """The size in a request, which exceeds the size that the API's limits count."""
+        return _FRAME_BYTES + len(self.data) * 4 // 3
+
+    def encode(self) -> Json:
+        assert self.seq
+        return {"seq": self.seq, "data": to_inline(self.data), "in_step": self.in_step}
+
+
+@dataclass(eq=False)
+class StepTry:
+    """One call of a step's function."""
+
+    name: str
+    events: list[Emitted] = field(default_factory=list)
+    counted_bytes: int = 0
+
+
+class EventLog:
+    """All methods need the journal's lock."""
+
+    def __init__(self) -> None:
+        self.open_tries: set[StepTry] = set()
+        self.count = 0
+        self._count_at_last_try = 0
+        self._is_sealed = False
+        # The numbers that events have taken, and that they and their drops may yet take.
+        self._reserved = 0
+        self.last_seq = 0
+        # How many more events outside steps an earlier attempt has stored; `None` if unknown.
+        self._to_skip: int | None = 0
+        self._unnumbered: deque[Emitted] = deque()
+        self._unstored: dict[int, Emitted] = {}
+        self._drops: dict[int, list[list[int]]] = {}
+        # The numbered events outside steps that no write has taken.
+        self._outside: deque[Emitted] = deque()
+        # The size of all unstored events outside steps.
+        self._backlog_bytes = 0
+
+    # Emitting.
+
+    def add(self, data: bytes, step: StepTry | None) -> None:
+        """Ignores an event that comes after the end of its try, or of the handler."""
+        if len(data) > _EVENT_BYTES_MAX:
+            raise PermanentError(f"the event has {len(data)} bytes; the limit is 64 KiB")
+        is_late = step not in self.open_tries if step else self._is_sealed
+        if is_late:
+            return
+
+        numbers = 2 if step and not step.events else 1
+        if self._reserved + numbers > _SEQ_MAX:
+            raise PermanentError(f"an attempt can emit at most {_SEQ_MAX} events")
+
+        event = Emitted(data, step is not None, self.count)
+        if step:
+            counted_bytes = step.counted_bytes + _OVERHEAD_BYTES + len(data)
+            if counted_bytes > _STEP_BYTES_MAX:
+                raise PermanentError(f"the events of the step {step.name!r} exceed 1 MiB")
+            step.counted_bytes = counted_bytes
+            step.events.append(event)
+        elif self._backlog_bytes > _BACKLOG_BYTES_MAX:
+            raise BufferError("the handler emits events faster than the cluster stores them")
+        else:
+            self._backlog_bytes += event.size
+
+        self.count += 1
+        self._reserved += numbers
+        self._unnumbered.append(event)
+        self._number()
+
+    def begin_try(self, name: str) -> StepTry:
+        step = StepTry(name)
+        self.open_tries.add(step)
+        self._count_at_last_try = self.count
+        return step
+
+    def drop(self, events: list[Emitted]) -> None:
+        """Withdraws the events of a try."""
+        if unnumbered := {event for event in events if not event.seq}:
+            self._unnumbered = deque(one for one in self._unnumbered if one not in unnumbered)
+
+        ranges: list[list[int]] = []
+        for seq in (event.seq for event in events if event.seq):
+            del self._unstored[seq]
+            if ranges and ranges[-1][1] == seq - 1:
+                ranges[-1][1] = seq
+            else:
+                ranges.append([seq, seq])
+
+        if ranges:
+            self.last_seq += 1
+            self._drops[self.last_seq] = ranges
+
+    def seal(self, *, has_failed: bool) -> None:
+        """Takes no further event from outside a step.
+
+        The last events before a failure may report it. If the write of a step that still runs
+        stored them, the next attempt would skip as many of its own.
+        """
+        self._is_sealed = True
+        if not has_failed:
+            return
+
+        def is_kept(event: Emitted) -> bool:
+            return event.in_step or event.index < self._count_at_last_try
+
+        self._outside = deque(filter(is_kept, self._outside))
+        self._unnumbered = deque(filter(is_kept, self._unnumbered))
+        self._number()
+
+    # Replaying.
+
+    def expect_replay(self) -> None:
+        self._to_skip = None
+
+    @property
+    def needs_stored_count(self) -> bool:
+        return bool(self._unnumbered)
+
+    def on_stored_count(self, count: int) -> None:
+        """Only the first answer counts, because later ones include this attempt's events."""
+        if self._to_skip is None:
+            self._to_skip = count
+            self._number()
+
+    def _number(self) -> None:
+        while self._unnumbered and (self._to_skip is not None or self._unnumbered[0].in_step):
+            event = self._unnumbered.popleft()
+            if self._to_skip and not event.in_step:
+                self._to_skip -= 1
+                self._reserved -= 1
+                self._backlog_bytes -= event.size
+                continue
+
+            self.last_seq += 1
+            event.seq = self.last_seq
+            self._unstored[event.seq] = event
+            if not event.in_step:
+                self._outside.append(event)
+
+    # Storing.
+
+    def awaits_write(self, until: int) -> bool:
+        """Whether one of the first `until` events is from outside a step, and in no write."""
+        waiting = self._outside or self._unnumbered
+        return bool(waiting) and waiting[0].index < until
+
+    @property
+    def has_backlog(self) -> bool:
+        return self._backlog_bytes > _BACKLOG_BYTES
+
+    def hold_for_write(self) -> None:
+        """Keeps the unpublished events outside steps from readers until they are stored."""
+        for event in (*self._outside, *self._unnumbered):
+            event.is_storing |= not event.in_step
+
+    def take_outside(self, until: int, space: int) -> list[Emitted]:
+        taken = []
+        while self._outside and self._outside[0].index < until and self._outside[0].size <= space:
+            space -= self._outside[0].size
+            taken.append(self._outside.popleft())
+        return taken
+
+    def on_stored(self, events: Iterable[Emitted]) -> None:
+        for event in events:
+            del self._unstored[event.seq]
+            if not event.in_step:
+                self._backlog_bytes -= event.size
+
+    def for_completion(self) -> list[Json]:
+        """Repeats the events of a write in flight, which the completion may overtake."""
+        assert self._is_sealed and not self._unnumbered
+        self.hold_for_write()
+        return [event.encode() for event in self._unstored.values() if not event.in_step]
+
+    # Publishing.
+
+    @property
+    def has_live(self) -> bool:
+        """Whether a new leader would lack anything."""
+        return bool(self._unstored or self._drops or self._unnumbered)
+
+    def publication(self, seq: int) -> tuple[Json, int]:
+        """Returns a request with the events and drops from `seq` on, and the `seq` after them."""
+        events = []
+        drops = []
+        size = 0
+        while seq <= self.last_seq and size < REQUEST_BYTES:
+            if ranges := self._drops.get(seq):
+                drops.append({"seq": seq, "ranges": ranges})
+                size += _FRAME_BYTES + _RANGE_BYTES * len(ranges)
+            elif (event := self._unstored.get(seq)) and not event.is_storing:
+                events.append(event.encode())
+                size += event.size
+            seq += 1
+        return {"events": events, "drops": drops}, seq
