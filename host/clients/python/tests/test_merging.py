@@ -216,6 +216,21 @@ class Submissions(Case):
 
 
 class Results(Case):
+    async def test_effects_go_with_their_results(self) -> None:
+        reports = Reports(self.client._http, {"id": 7, "incarnation": 2})
+        effects = {"state": {"draft": None}}
+        callers = asyncio.gather(
+            *(reports.complete(f"t{n}", n, {}, None if n == 1 else effects) for n in range(3))
+        )
+        (lone := await self.next()).answer(None, 204)
+        self.assertEqual(lone.body, {"token": 0, "result": {}, **effects})
+
+        (batch := await self.next()).answer({"results": [{"accepted": True}] * 2})
+        results = [{"task": f"t{n}", "token": n, "result": {}} for n in (1, 2)]
+        self.assertEqual(batch.body["results"], results)
+        self.assertEqual(batch.body["effects"], [{"task": "t2", "token": 2, **effects}])
+        await callers
+
     async def test_reports_share_an_exchange_at_the_leader(self) -> None:
         reports = Reports(self.client._http, {"id": 7, "incarnation": 2})
         completions = [reports.complete(f"t{n}", n, {"text": "x"}) for n in range(3)]
