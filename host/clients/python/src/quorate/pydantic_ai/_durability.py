@@ -1,0 +1,155 @@
+"""Quorate as one of Pydantic AI's durable execution engines."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterable, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from datetime import UTC, datetime
+from typing import Any
+
+from pydantic_ai import (
+    AgentStreamEvent,
+    DeferredToolRequests,
+    DeferredToolResults,
+    RunContext,
+    ToolCallPart,
+)
+from pydantic_ai.agent import EventStreamHandler
+from pydantic_ai.durable_exec import (
+    JSON_CODEC,
+    BaseDurabilityCapability,
+    DurabilityEngineSpec,
+    conversation_id_from_run_id,
+)
+from pydantic_ai.models import Model
+
+from .._durations import Duration, milliseconds
+from .._errors import Cancelled, PermanentError
+from .._workflow import steps
+from .._workflow.journal import AttemptEnded
+from . import _events, _scope, _waits
+from ._steps import StepBackend, StepOptions, checked
+
+
+class QuorateDurability(BaseDurabilityCapability[Any]):
+    """The capability that an agent needs for `run_agent`. Any other run is not recorded."""
+
+    engine_spec = DurabilityEngineSpec(
+        engine_name="Quorate",
+        durable_unit_noun="step",
+        durable_container_noun="task",
+        codec=JSON_CODEC,
+        serialization_failure=lambda error: PermanentError(f"the result is not JSON: {error}"),
+        toolset_lifecycles={
+            "function": "enter-always",
+            "mcp": "enter-in-durable-unit",
+            "dynamic": "enter-never",
+        },
+        # The tools of a toolset that is passed to one run would be called again by each replay.
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        cancellation_error_types=(Cancelled,),
+        control_flow_error_types=(AttemptEnded,),
+    )
+
+    def __init__(
+        self,
+        *,
+        events: bool = True,
+        approval_timeout: Duration | None = None,
+        model_step: StepOptions | None = None,
+        tool_step: StepOptions | None = None,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[Any] | None = None,
+        name: str | None = None,
+    ) -> None:
+        """Without `events`, only approvals are emitted, and the model need not stream.
+
+        A tool call is denied if its approval takes longer than `approval_timeout`. A tool's
+        `metadata={"quorate": {...}}` overrides `tool_step`. The last three arguments are those of
+        every engine of Pydantic AI.
+        """
+        handler = _emit_and(event_stream_handler) if events else event_stream_handler
+        super().__init__(models=models, event_stream_handler=handler, name=name)
+
+        milliseconds("approval_timeout", approval_timeout)
+        self._approval_timeout = approval_timeout
+        self._model_step = checked(model_step or {})
+        self._tool_step = checked(tool_step or {})
+        self._has_event_handler = event_stream_handler is not None
+
+    @property
+    def in_durable_context(self) -> bool:
+        return _scope.current() is not None and steps.current.get() is None
+
+    def get_durable_operation_backend(self) -> StepBackend:
+        return StepBackend(
+            self.name, self._model_step, self._tool_step, has_event_handler=self._has_event_handler
+        )
+
+    def get_default_run_id(self) -> str | None:
+        if not self.in_durable_context:
+            return None
+        scope = _scope.required()
+        return _scope.digest(scope.job.key(scope.name(f"run:{self.name}")))
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        return conversation_id_from_run_id(run_id) if self.in_durable_context else None
+
+    async def get_run_start_time(self, run_id: str) -> datetime | None:
+        if not self.in_durable_context:
+            return None
+        scope = _scope.required()
+        return datetime.fromtimestamp(await scope.job.step(scope.name("start"), time.time), UTC)
+
+    async def durable_sleep(self, seconds: float) -> None:
+        scope = _scope.required()
+        await scope.job.sleep(scope.name("sleep"), max(seconds, 0))
+
+    def external_event_waiter(self) -> _waits.SignalWaiter:
+        return _waits.SignalWaiter()
+
+    async def wrap_run(self, ctx: RunContext[Any], **arguments: Any) -> Any:
+        scope = _scope.current()
+        if not (scope and self.in_durable_context) or scope.agent == self.name:
+            return await super().wrap_run(ctx, **arguments)
+        with scope.enter(self.name):
+            return await super().wrap_run(ctx, **arguments)
+
+    async def wrap_tool_validate(self, ctx: RunContext[Any], **arguments: Any) -> Any:
+        with _call_scope("validate:", arguments["call"]):
+            return await super().wrap_tool_validate(ctx, **arguments)
+
+    async def wrap_tool_execute(self, ctx: RunContext[Any], **arguments: Any) -> Any:
+        with _call_scope("", arguments["call"]):
+            return await super().wrap_tool_execute(ctx, **arguments)
+
+    async def handle_deferred_tool_calls(
+        self, ctx: RunContext[Any], *, requests: DeferredToolRequests
+    ) -> DeferredToolResults | None:
+        if not (self.in_durable_context and requests.approvals):
+            return None
+
+        waits = [_waits.approval(call, self._approval_timeout) for call in requests.approvals]
+        verdicts = await asyncio.gather(*waits)
+        ids = [call.tool_call_id for call in requests.approvals]
+        return DeferredToolResults(approvals=dict(zip(ids, verdicts, strict=True)))
+
+
+def _call_scope(prefix: str, call: ToolCallPart) -> AbstractContextManager[None]:
+    if not (scope := _scope.current()):
+        return nullcontext()
+    return scope.enter(f"{prefix}{call.tool_name}:{call.tool_call_id}", call=call.tool_call_id)
+
+
+def _emit_and(handler: EventStreamHandler[Any] | None) -> EventStreamHandler[Any]:
+    async def handle(ctx: RunContext[Any], events: AsyncIterable[AgentStreamEvent]) -> None:
+        if scope := _scope.current():
+            events = _events.emitting(scope, events)
+        if handler:
+            await handler(ctx, events)
+
+        # The handler may have stopped reading early.
+        async for _ in events:
+            pass
+
+    return handle

@@ -1,0 +1,65 @@
+"""Waits for approvals and external events, as signals."""
+
+import json
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from typing import Any
+
+from pydantic_ai import ToolApproved, ToolCallPart, ToolDenied
+from pydantic_ai.durable_exec import ExternalEventError, ExternalEventWaiter, durable_unit_scope
+
+from .._durations import Duration
+from .._values import Payload
+from . import _events, _scope
+from ._steps import run_step
+
+
+async def approval(call: ToolCallPart, timeout: Duration | None) -> ToolApproved | ToolDenied:
+    scope = _scope.required()
+    # An answer must fit no other turn, nor other arguments after a retry from an earlier step.
+    subject = [scope.job.id, scope.name("approval"), call.tool_name, call.args_as_dict()]
+    signal = f"approve-{_scope.digest(json.dumps(subject, sort_keys=True))}"
+
+    _events.emit(scope, "approval", signal=signal, **_events.describe(call))
+    verdict = _verdict(await scope.job.signal(signal, timeout))
+    _events.emit(scope, "decision", signal=signal, approved=isinstance(verdict, ToolApproved))
+    return verdict
+
+
+def _verdict(answer: Payload | None) -> ToolApproved | ToolDenied:
+    if answer is None:
+        return ToolDenied("The tool call was not approved in time.")
+    try:
+        value = answer.json()
+    except ValueError:
+        value = answer.data.decode(errors="replace")
+
+    if value is True:
+        return ToolApproved()
+    if value and isinstance(value, str):
+        return ToolDenied(f"The tool call was denied: {value}")
+    return ToolDenied()
+
+
+class SignalWaiter(ExternalEventWaiter):
+    """The resume token is the task's id, a slash, and the signal's name."""
+
+    async def wait(
+        self, name: str, *, ask: Callable[[str], Awaitable[Any]], timeout: timedelta | None
+    ) -> Any:
+        scope = _scope.required()
+        signal = scope.name(f"event:{name}")
+
+        async def hand_over() -> object:
+            with durable_unit_scope():
+                return await ask(f"{scope.job.id}/{signal}")
+
+        if (immediate := await run_step(f"ask:{name}", hand_over, {})) is not None:
+            return immediate
+
+        if (answer := await scope.job.signal(signal, timeout)) is None:
+            raise ExternalEventError(f"the signal {signal!r} did not arrive within {timeout}")
+        try:
+            return answer.json()
+        except ValueError:
+            raise ExternalEventError(f"the value of the signal {signal!r} is not JSON") from None
