@@ -1,0 +1,70 @@
+"""An OpenAI-compatible model for the chat example, whose answers stop halfway until released."""
+
+import json
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+# The two halves of each answer. The gate of that name is between them.
+ANSWERS = {
+    "expert": ("Damaged goods are", " refunded within 30 days."),
+    "reply": ("I am sorry about your teapot.", " That settles message {number}."),
+}
+CALLS: dict[str, dict[str, object]] = {
+    "research": {"look_up": {"order": 17}, "ask_expert": {"question": "Broken?"}},
+    "refund": {"refund": {"order": 17}},
+}
+
+
+class GatedModel(ThreadingHTTPServer):
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.url = f"http://127.0.0.1:{self.server_port}/v1"
+        self.gates = {name: threading.Event() for name in ANSWERS}
+        self.requests: Counter[str] = Counter()
+
+    def choices(self, request: Any) -> Iterator[dict[str, object]]:
+        roles = [message["role"] for message in request["messages"]]
+        stages = ["research", "refund", "reply"]
+        stage = stages[roles.count("assistant") % 3] if request.get("tools") else "expert"
+        self.requests[stage] += 1
+
+        if stage in CALLS:
+            for index, (tool, args) in enumerate(CALLS[stage].items()):
+                function = {"name": tool, "arguments": json.dumps(args)}
+                call = {"index": index, "id": f"call_{len(roles)}_{index}", "function": function}
+                yield {"delta": {"tool_calls": [call | {"type": "function"}]}}
+            yield {"delta": {}, "finish_reason": "tool_calls"}
+            return
+
+        first, second = ANSWERS[stage]
+        yield from _tokens(first)
+        self.gates[stage].wait()
+        yield from _tokens(second.format(number=roles.count("user")))
+        yield {"delta": {}, "finish_reason": "stop"}
+
+
+def _tokens(text: str) -> Iterator[dict[str, object]]:
+    for start in range(0, len(text), 4):
+        yield {"delta": {"content": text[start : start + 4]}}
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: GatedModel
+
+    def do_POST(self) -> None:
+        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        self.send_response(200)
+        self.send_header("content-type", "text/event-stream")
+        self.end_headers()
+
+        envelope = {"id": "1", "object": "chat.completion.chunk", "created": 1, "model": "mock"}
+        # The worker may have been killed.
+        with suppress(ConnectionError):
+            for choice in self.server.choices(request):
+                chunk = envelope | {"choices": [choice | {"index": 0}]}
+                self.wfile.write(f"data: {json.dumps(chunk)}\n\n".encode())
+            self.wfile.write(b"data: [DONE]\n\n")

@@ -1,0 +1,420 @@
+"""Tests `quorate.pydantic_ai` on a real node, with scripted models."""
+
+import asyncio
+import itertools
+import json
+import os
+import re
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+
+import pytest
+from pydantic_ai import Agent, FunctionToolset, ModelHTTPError, ModelRetry, UsageLimitExceeded
+from pydantic_ai.capabilities import ModelFallback
+from pydantic_ai.exceptions import UserError
+from pydantic_ai.external_events import wait_for_external_event
+from pydantic_ai.models.function import DeltaThinkingPart, DeltaToolCall, FunctionModel
+from python.tests.test_surface import check
+from python.tests.waiting import WAIT, until
+
+import quorate.pydantic_ai
+from quorate import ConflictError, PermanentError
+from quorate.pydantic_ai import QuorateDurability, run_agent
+from quorate.testing import LocalCluster
+
+GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/pydantic-ai.md"
+numbers = itertools.count()
+
+
+class Script:
+    """An agent whose model gives each response once, so that a repeated request fails the test."""
+
+    def __init__(self, *responses, name="agent", capabilities=(), **options):
+        self.requests = []
+        self._responses = responses
+        self.model = FunctionModel(stream_function=self._stream)
+        capabilities = [*capabilities, QuorateDurability(**options)]
+        self.agent = Agent(self.model, name=name, capabilities=capabilities)
+
+    async def _stream(self, messages, _):
+        self.requests.append(messages)
+        for index, chunk in enumerate(self._responses[len(self.requests) - 1]):
+            if isinstance(chunk, Exception):
+                raise chunk
+            yield chunk if isinstance(chunk, str) else {index: chunk}
+            # A real stream also lets the worker renew its leases.
+            await asyncio.sleep(0)
+
+    def last_results(self):
+        return {part.tool_call_id: part.content for part in self.requests[-1][-1].parts}
+
+
+def call(id, tool, **args):
+    return DeltaToolCall(tool, json.dumps(args), tool_call_id=id)
+
+
+class Chat:
+    """A session whose turns wait for a signal at their end, so that each is replayed in full."""
+
+    def __init__(self, cluster):
+        self._cluster = cluster
+        self._capability = f"chat-{next(numbers)}"
+        self.client = cluster.client()
+        self.session = self.client.session(self._capability, "one")
+        self.worker = cluster.worker()
+        self.outputs = []
+
+    def start(self, agent, **options):
+        async def run(job, message):
+            return (await run_agent(job, agent, message, **options)).output
+
+        self.start_with(run)
+
+    def start_with(self, run):
+        @self.worker.session(self._capability)
+        async def handle(job, message: str):
+            self.outputs.append(await run(job, message))
+            await job.signal("replay")
+
+        self._cluster.start(self.worker)
+        self.send("hi")
+
+    def send(self, message):
+        self.outputs.clear()
+        self.turn = self.session.send(message)
+
+    def is_waiting(self):
+        task = self.client.task(self.turn)
+        assert task.state != "dead-letter", task.error
+        return "waiting" in task.record
+
+    def finish(self):
+        until(lambda: (bool(self.outputs), self.is_waiting()) == (True, True))
+        self.session.signal("replay")
+        self.client.result(self.turn, timeout=WAIT)
+
+        first, replayed = self.outputs
+        assert first == replayed
+        return first
+
+    def events(self, type=None):
+        data = [it.json() for it in self.session.events(follow=False) if it.kind == "data"]
+        return [event for event in data if type in (None, event["type"])]
+
+    def approvals(self, count):
+        until(lambda: self.is_waiting() and len(self.events("approval")) == count)
+        return [event["signal"] for event in self.events("approval")]
+
+    def steps(self):
+        entries = self.client.journal(self.turn)
+        return [it.name for it in entries if it.kind == "step" and not it.name.startswith("$")]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def chat(cluster):
+    chat = Chat(cluster)
+    yield chat
+    chat.worker.stop()
+
+
+def add_pay(agent, **options):
+    paid = []
+
+    @agent.tool_plain(**options)
+    def pay(amount: int, note: str = "") -> int:
+        paid.append(amount)
+        if amount < 0:
+            raise ModelRetry("the amount is negative")
+        return amount
+
+    return paid
+
+
+def test_steps_and_events_with_a_model_retry(chat):
+    answer = [DeltaThinkingPart(content="Hm"), "Pa", "id"]
+    script = Script([call("a", "pay", amount=-1)], [call("b", "pay", amount=1)], answer)
+    paid = add_pay(script.agent)
+    chat.start(script.agent)
+
+    assert chat.finish() == "Paid"
+    assert paid == [-1, 1]
+    # Suspended tasks depend on these names.
+    names = ["model", "pay:a/call", "model~2", "pay:b/call", "model~3"]
+    assert chat.steps() == [f"agent/{name}" for name in names]
+    assert chat.events() == [
+        {"type": "tool", "call": "a", "tool": "pay", "args": {"amount": -1}},
+        {"type": "result", "call": "a", "outcome": "retried"},
+        {"type": "tool", "call": "b", "tool": "pay", "args": {"amount": 1}},
+        {"type": "result", "call": "b", "outcome": "success"},
+        {"type": "thinking", "text": "Hm"},
+        {"type": "text", "text": "Pa"},
+        {"type": "text", "text": "id"},
+    ]
+
+
+def test_parallel_calls_overlap_and_keep_their_results(chat):
+    ids = [f"{'long' * 80}{number}" for number in range(8)]
+    script = Script([call(id, "echo", number=it) for it, id in enumerate(ids)], ["ok"])
+    may_end = [asyncio.Event() for _ in ids]
+    may_end[-1].set()
+    ended = []
+
+    @script.agent.tool_plain
+    async def echo(number: int) -> int:
+        await may_end[number].wait()
+        ended.append(number)
+        may_end[number - 1].set()
+        return number
+
+    chat.start(script.agent, history="history")
+    chat.finish()
+
+    assert ended == [7, 6, 5, 4, 3, 2, 1, 0]
+    replayed = chat.session.state("history")[2]["parts"]
+    assert [(it["content"], it["tool_call_id"]) for it in replayed] == list(enumerate(ids))
+    assert sorted(event["call"] for event in chat.events("result")) == ids
+
+
+def test_history_has_only_the_completed_turns(chat):
+    long = "é" * 100_000
+    script = Script([long], [UserError("no")], ["bye"])
+    chat.start(script.agent, history="history")
+    chat.finish()
+    chat.send("fails")
+    assert chat.client.wait(chat.turn, timeout=WAIT).state == "dead-letter"
+    chat.send("again")
+
+    assert chat.finish() == "bye"
+    assert [it.parts[0].content for it in script.requests[-1]] == ["hi", long, "again"]
+    assert len(chat.session.state("history")) == 4
+
+
+def test_only_true_approves_and_in_any_order(chat):
+    answers = [True, False, "too much", None, 1, b"\xff"]
+    script = Script([call(f"c{it}", "pay", amount=it) for it in range(6)], ["ok"])
+    paid = add_pay(script.agent, requires_approval=True)
+    chat.start(script.agent)
+
+    signals = chat.approvals(6)
+    for index in reversed(range(6)):
+        until(chat.is_waiting)
+        assert not paid
+        chat.session.signal(signals[index], answers[index])
+    chat.finish()
+
+    assert paid == [0]
+    assert "too much" in script.last_results()["c2"]
+    decisions = [(event["signal"], event["approved"]) for event in chat.events("decision")]
+    assert decisions == [(signal, signal == signals[0]) for signal in reversed(signals)]
+
+
+def test_a_repeated_approval_does_not_approve_the_next_turn(chat):
+    script = Script(*[[call("a", "pay", amount=1)], ["ok"]] * 2)
+    paid = add_pay(script.agent, requires_approval=True)
+    chat.start(script.agent)
+    [signal] = chat.approvals(1)
+    chat.session.signal(signal, True)
+    chat.finish()
+
+    chat.send("again")
+    chat.approvals(2)
+    with pytest.raises(ConflictError):
+        chat.session.signal(signal, True)
+    assert paid == [1]
+
+
+def test_a_timeout_denies_and_large_arguments_are_left_out(chat):
+    script = Script([call("a", "pay", amount=1, note="x" * 70_000)], ["ok"], approval_timeout=0.2)
+    paid = add_pay(script.agent, requires_approval=True)
+    chat.start(script.agent)
+    chat.finish()
+
+    assert not paid
+    assert [event["args"] for event in chat.events("approval")] == [None]
+
+
+@pytest.mark.parametrize("is_one_step", [True, False])
+def test_sub_agent(chat, is_one_step):
+    outer = Script([call("a", "ask")], ["outer"])
+    inner = Script([call("b", "pay", amount=1)], ["inner"], name="sub")
+    paid = add_pay(inner.agent, requires_approval=not is_one_step)
+
+    @outer.agent.tool_plain(durable=is_one_step)
+    async def ask() -> str:
+        return (await inner.agent.run("hi")).output
+
+    chat.start(outer.agent)
+    if not is_one_step:
+        chat.session.signal(*chat.approvals(1), True)
+    chat.finish()
+
+    assert paid == [1]
+    names = ["call"] if is_one_step else ["sub/model", "sub/pay:b/call", "sub/model~2"]
+    assert chat.steps()[1:-1] == [f"agent/ask:a/{name}" for name in names]
+    texts = [(event["text"], event.get("parent")) for event in chat.events("text")]
+    assert texts == [("inner", "a"), ("outer", None)]
+
+
+def test_concurrent_runs_have_their_own_stable_ids(chat):
+    script = Script(["one"], ["two"])
+
+    async def run(job, message):
+        runs = [run_agent(job, script.agent, message, timeout=WAIT) for _ in range(2)]
+        return {(it.run_id, it.conversation_id): it.output for it in await asyncio.gather(*runs)}
+
+    chat.start_with(run)
+    assert sorted(chat.finish().values()) == ["one", "two"]
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_broken_stream_leaves_no_tokens(chat, retries):
+    broken = ["lost", ModelHTTPError(503, "model")]
+    script = Script(broken, ["kept"], model_step={"retries": retries, "backoff": 0})
+    chat.start(script.agent)
+
+    assert chat.finish() == "kept"
+    assert chat.events() == [{"type": "text", "text": "kept"}]
+
+
+def test_a_fallback_is_replayed(chat):
+    spare = Script(["spare"]).model
+    options = {"capabilities": [ModelFallback(spare)], "models": {"spare": spare}}
+    script = Script([ModelHTTPError(503, "model")], **options)
+    chat.start(script.agent)
+
+    assert chat.finish() == "spare"
+    assert len(script.requests) == 1
+
+
+def test_a_rejected_answer_is_marked(chat):
+    script = Script(["bad"], ["good"])
+
+    @script.agent.output_validator
+    def validate(output: str) -> str:
+        if output == "bad":
+            raise ModelRetry("try again")
+        return output
+
+    chat.start(script.agent)
+    chat.finish()
+    assert [it.get("text", it["type"]) for it in chat.events()] == ["bad", "rejected", "good"]
+
+
+def test_a_tool_is_retried_until_an_error_that_no_retry_can_fix(chat):
+    script = Script([call("a", "fail")], tool_step={"backoff": 0})
+    errors = [OSError(), UsageLimitExceeded("spent"), OSError()]
+
+    @script.agent.tool_plain(metadata={"quorate": {"retries": 5}})
+    def fail() -> None:
+        raise errors.pop(0)
+
+    async def run(job, message):
+        with pytest.raises(PermanentError) as raised:
+            await run_agent(job, script.agent, message)
+        return isinstance(raised.value.__cause__, UsageLimitExceeded)
+
+    chat.start_with(run)
+    assert chat.finish()
+    assert len(errors) == 1
+
+
+def test_a_long_answer_fits_the_limit_on_a_steps_events(chat):
+    tokens = [f"{number} " for number in range(25_000)]
+    chat.start(Script(tokens).agent)
+
+    assert chat.finish() == "".join(tokens)
+    assert "".join(event["text"] for event in chat.events()) == "".join(tokens)
+
+
+@pytest.mark.parametrize("events", [True, False])
+def test_an_event_stream_handler_sees_each_event_once(chat, events):
+    seen = []
+
+    async def handle(_, stream):
+        seen.extend([event.event_kind async for event in stream])
+
+    script = Script(
+        [call("a", "pay", amount=1)], ["ok"], event_stream_handler=handle, events=events
+    )
+    add_pay(script.agent)
+    chat.start(script.agent)
+    chat.finish()
+
+    assert seen.count("function_tool_call") == 1
+    assert seen.count("part_start") == 2
+    assert [it["type"] for it in chat.events()] == (["tool", "result", "text"] if events else [])
+
+
+def test_external_events_and_sleeps_are_in_the_journal(chat):
+    script = Script([call("a", "wait")], ["ok"])
+    tokens = []
+
+    async def ask(token):
+        tokens.append(token)
+
+    @script.agent.tool_plain(durable=False)
+    async def wait() -> object:
+        await QuorateDurability.from_agent(script.agent).durable_sleep(0.01)
+        return await wait_for_external_event(name="reply", ask=ask)
+
+    chat.start(script.agent)
+    until(lambda: chat.is_waiting() and tokens)
+    chat.client.signal(*tokens[0].split("/", 1), {"answer": 42})
+    chat.finish()
+
+    assert len(tokens) == 1
+    assert script.last_results() == {"a": {"answer": 42}}
+    assert "sleep" in [entry.kind for entry in chat.client.journal(chat.turn)]
+
+
+def test_misuse_is_refused_before_any_request(chat):
+    script = Script()
+
+    async def run(job, message):
+        job.state.set("other", [1])
+        for agent, options in [
+            (Agent(script.model), {}),
+            (script.agent, {"history": "other"}),
+            (script.agent, {"history": "history", "message_history": []}),
+            (script.agent, {"toolsets": [FunctionToolset([lambda: 1])]}),
+        ]:
+            with pytest.raises(PermanentError):
+                await run_agent(job, agent, message, **options)
+
+    chat.start_with(run)
+    chat.finish()
+    assert not script.requests
+    with pytest.raises(UserError):
+        QuorateDurability(tool_step={"attempts": 1})
+
+
+def test_the_agent_also_runs_without_a_job():
+    script = Script([call("a", "pay", amount=1)], ["ok"])
+    paid = add_pay(script.agent)
+
+    assert asyncio.run(script.agent.run("hi")).output == "ok"
+    assert paid == [1]
+
+
+def test_the_guide(cluster):
+    worker, client = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    env = os.environ | {"QUORATE_URL": cluster.url, "QUORATE_TOKEN": cluster.token}
+    with subprocess.Popen([sys.executable, "-c", worker], env=env) as process:
+        try:
+            output = subprocess.check_output([sys.executable, "-c", client], env=env, timeout=WAIT)
+        finally:
+            process.kill()
+    assert json.loads(output) == {"refund": "refunded"}
+
+
+class TestSurface(unittest.TestCase):
+    def test_released_names_and_signatures_remain(self):
+        check(self, "python-pydantic-ai.txt", [quorate.pydantic_ai])

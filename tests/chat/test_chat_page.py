@@ -1,0 +1,200 @@
+"""Drives docs/examples/chat in Chromium, on three servers, through reloads and kills."""
+
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from gated_model import ANSWERS, GatedModel
+from playwright.sync_api import expect, sync_playwright
+from python.tests.waiting import WAIT
+from with_cluster import Cluster, until
+
+EXAMPLE = Path(__file__).resolve().parents[2] / "docs/examples/chat"
+MESSAGE = "Order 17 arrived broken."
+QUESTION = 'Allow refund {"order":17}? '
+
+
+class Application:
+    def __init__(self, home, stack):
+        self._stack = stack
+        self._output = home / "output"
+        self._processes = {}
+        self.cluster = Cluster(os.environ["QUORATE_BIN"], home, stack)
+        self.model = stack.enter_context(GatedModel())
+        threading.Thread(target=self.model.serve_forever).start()
+        stack.callback(self.model.shutdown)
+
+        self._listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}/"
+        self.restart_worker()
+        self.restart_web()
+
+    def _restart(self, *arguments):
+        if old := self._processes.get(arguments):
+            old.kill()
+            old.wait()
+
+        model = {"OPENAI_BASE_URL": self.model.url, "OPENAI_API_KEY": "none", "MODEL": "mock"}
+        with self._output.open("a") as output:
+            process = subprocess.Popen(
+                [sys.executable, *arguments],
+                cwd=EXAMPLE,
+                env=self.cluster.env | self.cluster.settings | model,
+                stdout=output,
+                pass_fds=[self._listener.fileno()],
+            )
+        self._processes[arguments] = self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+
+    def restart_worker(self):
+        self._restart("support.py")
+
+    def restart_web(self):
+        self._restart("-m", "uvicorn", "web:app", "--fd", str(self._listener.fileno()))
+
+    def restart_leader(self):
+        """The session's shard is one of the groups, so the leader of each is killed in turn."""
+        for index in until("leaders", self._leaders):
+            self._kill(index)
+            until("new leaders", self._leaders)
+            self.cluster.start(index)
+
+    def restart_servers(self):
+        for index in self.cluster.nodes:
+            self._kill(index)
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(self.cluster.start, list(self.cluster.nodes)))
+
+    def restart_everything(self):
+        self._processes["support.py",].kill()
+        self.restart_servers()
+        self.restart_worker()
+        self.restart_web()
+
+    def _kill(self, index):
+        self.cluster.nodes[index].kill()
+        self.cluster.nodes[index].wait()
+
+    def _leaders(self):
+        """The indexes of the leading nodes, if each group has a live one."""
+        nodes = json.loads(self.cluster.run("cluster", "status"))["nodes"]
+        ids = {group.get("leader") for node in nodes for group in node["groups"]}
+        live = {index + 1 for index, node in self.cluster.nodes.items() if node.poll() is None}
+        return ids <= live and [id - 1 for id in ids]
+
+    def refunds(self):
+        return self._output.read_text().count("refunding order 17")
+
+
+@pytest.fixture(scope="module")
+def app(tmp_path_factory):
+    with ExitStack() as stack:
+        yield Application(tmp_path_factory.mktemp("chat"), stack)
+
+
+@pytest.fixture(scope="module")
+def browser():
+    path = shutil.which(os.environ.get("CHROMIUM", "chromium"))
+    assert path, "install Chromium, or set CHROMIUM to its path"
+    expect.set_options(timeout=WAIT * 1000)
+    with sync_playwright() as playwright:
+        args = ["--disable-gpu", "--disable-quic", "--disable-background-networking"]
+        yield playwright.chromium.launch(executable_path=path, args=args)
+
+
+@pytest.fixture
+def page(app, browser):
+    errors = []
+    with browser.new_page(viewport={"width": 800, "height": 600}) as page:
+        page.set_default_timeout(WAIT * 1000)
+        page.on("pageerror", lambda error: errors.append(error))
+        page.on("dialog", lambda dialog: (errors.append(dialog.message), dialog.dismiss()))
+        page.goto(f"{app.url}#{uuid.uuid4()}")
+        yield page
+    assert not errors
+
+
+def transcript(number, decision):
+    return [
+        MESSAGE,
+        'look_up {"order":17}',
+        'ask_expert {"question":"Broken?"}',
+        "".join(ANSWERS["expert"]),
+        'refund {"order":17}',
+        QUESTION + decision,
+        "".join(ANSWERS["reply"]).format(number=number),
+    ]
+
+
+def converse(app, page, faults, *, number=1, button="Approve"):
+    """Runs one turn, with a fault at each named point, and returns the lines of the page."""
+
+    def reach(point, last_line):
+        expect(page.locator("main p").last).to_have_text(last_line)
+        if fault := faults.get(point):
+            fault()
+            expect(page.locator("main p").last).to_contain_text(last_line)
+
+    app.model.requests.clear()
+    for gate in app.model.gates.values():
+        gate.clear()
+    page.get_by_label("Message").fill(MESSAGE)
+    page.get_by_role("button", name="Send").click()
+
+    reach("expert", ANSWERS["expert"][0])
+    app.model.gates["expert"].set()
+    reach("approval", QUESTION + "ApproveDeny")
+    page.get_by_role("button", name=button).click()
+    reach("reply", ANSWERS["reply"][0])
+    app.model.gates["reply"].set()
+
+    # The model counts the user's messages, so this also checks the history.
+    expect(page.locator("main p").last).to_contain_text(f"message {number}.")
+    return page.locator("main p").all_text_contents()
+
+
+def screenshot(page, name):
+    page.screenshot(path=Path(os.environ["SCREENSHOTS"], f"{name}.png"), full_page=True)
+
+
+def test_reloads(app, page):
+    faults = dict.fromkeys(["expert", "approval", "reply"], page.reload)
+    assert converse(app, page, faults) == transcript(1, "Approved.")
+    assert set(app.model.requests.values()) == {1}
+
+
+@pytest.mark.parametrize("point", ["expert", "approval", "reply"])
+@pytest.mark.parametrize("victim", ["worker", "leader", "servers", "web", "everything"])
+def test_kill(app, page, victim, point):
+    refunds = app.refunds()
+    first = transcript(1, "Approved.")
+    assert converse(app, page, {point: getattr(app, f"restart_{victim}")}) == first
+    repeated = {stage for stage, count in app.model.requests.items() if count > 1}
+    assert repeated <= {point}
+
+    both = first + transcript(2, "Denied.")
+    pause = {"approval": lambda: screenshot(page, f"{victim}-{point}")}
+    assert converse(app, page, pause, number=2, button="Deny") == both
+    assert app.refunds() == refunds + 1
+
+    page.reload()
+    expect(page.locator("main p")).to_have_text(both)
+
+
+def test_a_page_that_ignores_drops_fails_the_check(app, page):
+    broken = (EXAMPLE / "index.html").read_text().replace('event.kind === "drop"', "false")
+    page.route(app.url, lambda route: route.fulfill(body=broken, content_type="text/html"))
+    page.reload()
+
+    *before, reply = transcript(1, "Approved.")
+    lines = converse(app, page, {"reply": app.restart_worker})
+    assert lines == [*before, ANSWERS["reply"][0] + reply]
