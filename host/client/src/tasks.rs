@@ -1,10 +1,12 @@
 //! Client methods to submit, read, cancel, retry and remove tasks.
 
+pub(crate) mod events;
 pub(crate) mod output;
 pub(crate) mod queues;
 mod quotas;
 pub(crate) mod routing;
 mod schedules;
+pub(crate) mod sessions;
 mod submit;
 pub(crate) mod watch;
 pub(crate) mod workflows;
@@ -301,7 +303,11 @@ pub(crate) fn task_body(spec: &TaskSpec, counts_lost: bool) -> serde_json::Value
     body
 }
 
-fn delayed_task_body(spec: &TaskSpec, counts_lost: bool, delay: Duration) -> serde_json::Value {
+pub(crate) fn delayed_task_body(
+    spec: &TaskSpec,
+    counts_lost: bool,
+    delay: Duration,
+) -> serde_json::Value {
     let mut body = task_body(spec, counts_lost);
     if !delay.is_zero() {
         body["delay_ms"] = millis(delay).into();

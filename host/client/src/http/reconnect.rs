@@ -1,12 +1,12 @@
 //! A server-sent event stream that reconnects after a break, trying another node first.
 
-use quorate_types::problem::Problem;
+use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::tolerant::read_response;
 use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::http::retry::HttpRequest;
+use crate::http::retry::{HttpRequest, is_outage};
 use crate::http::sse::{Frame, Frames, SseError};
 
 #[derive(Debug)]
@@ -58,6 +58,36 @@ impl ReconnectingReader {
                     }
                 }
             }
+        }
+    }
+
+    /// Like [`Self::next`], and also reconnects if the node reports an outage in the stream. If the
+    /// stream `is_finite`, returns `None` once a node has ended it.
+    pub(crate) async fn next_or_end(
+        &mut self,
+        resume: impl Fn() -> HttpRequest,
+        is_finite: bool,
+    ) -> Result<Option<Frame>, ClientError> {
+        loop {
+            let frames = match &mut self.frames {
+                Some(frames) => frames,
+                None => self.connect(resume()).await?,
+            };
+            match frames.next().await {
+                Ok(frame) if frame.event == "problem" => {
+                    let error = ClientError::from(self.json::<Problem>(&frame)?);
+                    if !is_outage(&error) && error.kind() != Some(ProblemKind::Busy) {
+                        return Err(error);
+                    }
+                }
+                Ok(frame) => return Ok(Some(frame)),
+                Err(SseError::Garbled(what)) => return Err(self.malformed(what)),
+                Err(SseError::Lost) if is_finite && frames.is_complete => return Ok(None),
+                Err(SseError::Lost) => {}
+            }
+
+            self.frames = None;
+            self.client.fail_over().await;
         }
     }
 

@@ -80,11 +80,18 @@ pub(crate) struct Frames {
     response: Response,
     parser: Parser,
     ready: std::collections::VecDeque<Frame>,
+    /// Whether the server has ended the response, as opposed to losing the connection.
+    pub(crate) is_complete: bool,
 }
 
 impl Frames {
     pub(crate) fn of(response: Response) -> Self {
-        Self { response, parser: Parser::default(), ready: std::collections::VecDeque::new() }
+        Self {
+            response,
+            parser: Parser::default(),
+            ready: std::collections::VecDeque::new(),
+            is_complete: false,
+        }
     }
 
     /// The next frame. Cancellation safe.
@@ -94,6 +101,7 @@ impl Frames {
                 return Ok(frame);
             }
             let chunk = tokio::time::timeout(SILENCE_MAX, self.response.chunk()).await;
+            self.is_complete = matches!(chunk, Ok(Ok(None)));
             let Ok(Ok(Some(bytes))) = chunk else { return Err(SseError::Lost) };
             let mut frames = Vec::new();
             self.parser.push(&bytes, &mut frames)?;

@@ -8,6 +8,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::reconnect::ReconnectingReader;
 use crate::http::retry::HttpRequest;
+use crate::tasks::sessions::check_awaitable;
 
 /// A task's current state, then its state after each change until it finishes. The stream
 /// reconnects by itself, and each connection starts with the current state.
@@ -26,13 +27,14 @@ impl Client {
         Ok(TaskStream { reader, id, last: None, ended: false })
     }
 
-    /// Waits until a task reaches a final state.
+    /// Waits until a task reaches a final state. Fails if a turn waits for a later turn of its own
+    /// session, which could never start.
     pub async fn wait(&self, id: TaskId) -> Result<TaskView, ClientError> {
         let mut stream = self.watch(id).await?;
         loop {
             match stream.next().await {
                 Some(Ok(task)) if task.state.is_final() => return Ok(task),
-                Some(Ok(_unfinished)) => {}
+                Some(Ok(unfinished)) => check_awaitable(&unfinished)?,
                 Some(Err(error)) => return Err(error),
                 None => stream = self.watch(id).await?,
             }
