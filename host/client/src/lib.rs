@@ -41,10 +41,13 @@ pub use http::trace::with_traceparent;
 pub use stream::{
     Campaign, HolderStream, KvStream, LeaseOptions, LockGuard, SessionLease, StreamSession,
 };
+pub use tasks::events::{EventJson, TaskEventStream};
 pub use tasks::output::{OutputEvent, TaskOutput};
 pub use tasks::routing::TaskRouting;
+pub use tasks::sessions::Session;
 pub use tasks::watch::TaskStream;
 pub use tasks::workflows::{GraphTask, WithWorkflow, WorkflowPage, WorkflowTree};
 pub use worker_loop::{
-    Child, EntryValue, Job, JobError, ReplayProblem, StepOptions, Worker, WorkflowFailure,
+    Child, Emitter, EntryValue, Job, JobError, ReplayProblem, SessionState, StepOptions, Worker,
+    WorkflowFailure,
 };

@@ -4,6 +4,7 @@ mod attempt;
 mod failure;
 mod feed;
 mod functions;
+mod grant;
 mod job;
 pub(crate) mod metrics;
 pub(crate) mod persist;
@@ -12,6 +13,7 @@ mod replay_check;
 mod results;
 mod slots;
 mod threads;
+mod turns;
 mod workflow;
 
 use std::fmt;
@@ -26,6 +28,8 @@ use futures::{Stream, StreamExt as _, stream};
 use quorate_types::http::Registration;
 use quorate_types::routing::AgentProfile;
 use quorate_types::task::NAMESPACE_DEFAULT;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use self::attempt::Attempts;
 pub use self::failure::{JobError, WorkflowFailure};
@@ -35,9 +39,10 @@ use self::metrics::MetricsSource;
 use self::poll::Poller;
 pub use self::replay_check::ReplayProblem;
 use self::workflow::Mode;
-pub use self::workflow::{Child, EntryValue, StepOptions};
+pub use self::workflow::{Child, Emitter, EntryValue, SessionState, StepOptions};
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::tasks::sessions::encode;
 
 /// Shorter than the 30 s after which Kubernetes kills a process that it has asked to stop.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -199,6 +204,31 @@ impl Worker {
     {
         self.functions.insert(capability.into(), Mode::Strict, function);
         self
+    }
+
+    /// Like [`Self::strict_task`], for the turns of sessions. The message and the result are JSON. A
+    /// message that does not parse fails its turn permanently, and so does a task that is no turn.
+    ///
+    /// ```no_run
+    /// # fn add(worker: quorate_client::Worker) -> quorate_client::Worker {
+    /// worker.session("counter", |job: quorate_client::Job, amount: u64| async move {
+    ///     let total = amount + job.state().get::<u64>("total").await?.unwrap_or(0);
+    ///     job.state().set("total", &total)?;
+    ///     Ok(total)
+    /// })
+    /// # }
+    /// ```
+    pub fn session<F, Fut, M, T>(self, capability: impl Into<String>, function: F) -> Self
+    where
+        F: Fn(Job, M) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, JobError>> + Send + 'static,
+        M: DeserializeOwned,
+        T: Serialize,
+    {
+        self.strict_task(capability, move |job: Job| {
+            let turn = job.message().map(|message| function(job, message));
+            async move { encode("the result", &turn?.await?).map_err(JobError::invalid) }
+        })
     }
 
     /// Replays the waiting runs of the worker's namespace against its functions, and returns those

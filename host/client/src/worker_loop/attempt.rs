@@ -7,24 +7,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::attestation::AttemptFailure;
-use quorate_types::http::{Registered, Renew, Renewed, TraceParent};
+use quorate_types::http::{EventInput, Registered, Renew, Renewed, ResultEffects, TraceParent};
 use quorate_types::limits::CALL_BYTES_MAX;
+use quorate_types::problem::ProblemKind;
 use quorate_types::progress::Progress;
+use quorate_types::session::StateChanges;
 use quorate_types::text::error_chain;
 use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::worker::{WorkerCall, WorkerCallId};
-use quorate_types::{Payload, TaskId, TraceId};
+use quorate_types::{ErrorCode, Payload, TaskId, TraceId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Functions;
 use super::failure::JobError;
-use super::feed::{CHUNK_BYTES_MAX, Feed};
+use super::feed::{CHUNK_BYTES_MAX, FLUSH_WAIT, Feed};
+use super::grant::Leased;
 use super::job::Job;
 use super::persist::{OnOutage, has_ended, is_transient, load, persist, persist_upload};
 use super::results::Results;
 use super::slots::{Slot, Slots};
-use super::workflow::{Attempt, Link, Mode, OpenRun, Run};
+use super::turns::{Claim, Turns, superseded};
+use super::workflow::{Attempt, Link, Mode, OpenRun, Run, TurnState, failure};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
@@ -35,8 +39,6 @@ const BEAT: Duration = Duration::from_secs(1);
 /// A task or call that gets no slot within this time goes back to the node.
 const SLOT_WAIT: Duration = Duration::from_secs(1);
 const NO_SLOT: &str = "the worker has no free slot";
-/// The time for which a task's failure waits for the output before it to be sent.
-const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
 /// The state that a worker's attempts share.
 pub(super) struct Attempts {
@@ -48,6 +50,13 @@ pub(super) struct Attempts {
     /// Makes every task renew its lease now.
     renew_now: Notify,
     results: Results,
+    turns: Turns,
+}
+
+/// The whole result of a task's function, and the events that no write has stored.
+struct Returned {
+    data: Bytes,
+    events: Vec<EventInput>,
 }
 
 /// Ends a feed when its attempt ends, so that a cancelled function's writes fail.
@@ -70,11 +79,13 @@ impl Attempts {
             call_slots,
             renew_now: Notify::new(),
             results: Results::new(),
+            turns: Turns::default(),
         }
     }
 
     /// Runs a task while it renews the lease. Returns whether the outcome was recorded.
-    pub(super) async fn task(&self, grant: &LeaseGrant) -> bool {
+    pub(super) async fn task(&self, leased: &Leased) -> bool {
+        let grant = &leased.grant;
         if self.task_slots.is_full() {
             // The node has seen a slot become free, so one of the other leases has ended.
             self.renew_now.notify_waiters();
@@ -83,7 +94,7 @@ impl Attempts {
         let reported = tokio::select! {
             biased;
             never = report_stalls(grant.lease.task, term) => match never {},
-            reported = self.run_and_report(grant) => reported,
+            reported = self.run_and_report(leased) => reported,
             ended = self.renew(&grant.lease) => Err(ended),
         };
         if let Err(error) = &reported {
@@ -92,42 +103,77 @@ impl Attempts {
         reported.is_ok()
     }
 
-    async fn run_and_report(&self, grant: &LeaseGrant) -> Result<(), ClientError> {
-        let (client, task, token) = (&self.client, grant.lease.task, grant.lease.token);
+    async fn run_and_report(&self, leased: &Leased) -> Result<(), ClientError> {
+        let client = &self.client;
+        let grant = &leased.grant;
+        let LeaseView { task, token, .. } = grant.lease;
+
+        let claim = self.turns.claim(leased.session.as_ref(), token).await;
         let Ok(slot) = timeout(SLOT_WAIT, self.task_slots.take()).await else {
             tracing::warn!(%task, "handing a task back: {NO_SLOT}");
             let hand_back = || client.defer(task, token, Duration::ZERO, NO_SLOT);
             return persist("hand a task back", hand_back).await;
         };
+
         let feed = OpenFeed(Arc::default());
         let write = |offset: u64, chunk: Bytes| client.write_output(task, token, offset, chunk);
         let report = |progress: Progress| async move {
             client.report_progress(task, token, &progress).await
         };
-        let run = self.open_run(grant);
+        let run = self.open_run(leased, claim.as_ref());
         let outcome = tokio::select! {
             biased;
             outcome = self.run_task(slot, grant, &feed.0, &run) => outcome,
-            suspended = run.0.write_until_suspended() => match suspended {
+            suspended = run.0.write_until_suspended(Some(&feed.0)) => match suspended {
                 Ok(()) => return Ok(()),
                 Err(refused) => Err(refused),
             },
+            () = superseded(claim) => return Ok(()),
+            never = run.0.events.publish(client, task, token) => match never {},
             never = feed.0.send_output(write) => match never {},
             never = feed.0.send_progress(report) => match never {},
         };
-        drop(run);
+        let run = run.end();
+
         let stored = match outcome {
-            Ok(data) => self.store(data).await,
+            Ok(returned) => self.store(&grant.lease, &run, returned).await,
             Err(error) => Err(error),
         };
-        let failure = match stored {
-            Ok(result) => {
-                let complete = || self.results.complete(client, &grant.lease, &result);
-                return persist("complete a task", complete).await;
-            }
-            Err(failure) => failure,
-        };
-        let (reason, retry) = (failure.reason.as_str(), failure.retry);
+        drop(run);
+        match stored {
+            Ok((result, effects)) => self.complete(&grant.lease, &result, &effects).await,
+            Err(failure) => self.fail(&grant.lease, failure).await,
+        }
+    }
+
+    /// Fails the task if the cluster refuses its effects.
+    async fn complete(
+        &self,
+        lease: &LeaseView,
+        result: &Payload,
+        effects: &ResultEffects,
+    ) -> Result<(), ClientError> {
+        let client = &self.client;
+        if effects.state.is_empty() && effects.events.is_empty() {
+            return persist("complete a task", || self.results.complete(client, lease, result))
+                .await;
+        }
+
+        let complete = || self.results.complete_with(client, lease, result, effects);
+        let Err(error) = persist_upload("complete a task", complete).await else { return Ok(()) };
+        if error.kind() == Some(ProblemKind::Conflict)
+            && error.code() != Some(ErrorCode::NeedsUpgrade)
+        {
+            return Err(error);
+        }
+        self.fail(lease, failure("cannot commit the state and the events", &error)).await
+    }
+
+    async fn fail(&self, lease: &LeaseView, failure: JobError) -> Result<(), ClientError> {
+        let client = &self.client;
+        let LeaseView { task, token, .. } = *lease;
+        let reason = failure.reason.as_str();
+
         if let Some(delay) = failure.delay {
             let deferred = persist("defer a task", || client.defer(task, token, delay, reason));
             if deferred.await.is_ok() {
@@ -135,24 +181,25 @@ impl Attempts {
             }
         }
         tracing::warn!(%task, reason, "task failed");
-        persist("fail a task", || client.fail(task, token, reason, retry)).await
+        persist("fail a task", || client.fail(task, token, reason, failure.retry)).await
     }
 
-    fn open_run(&self, LeaseGrant { lease, spec }: &LeaseGrant) -> OpenRun {
+    fn open_run(&self, leased: &Leased, claim: Option<&Claim<'_>>) -> OpenRun {
+        let LeaseGrant { lease, spec } = &leased.grant;
         let served = self.functions.find(&spec.capabilities);
         let mode = served.map_or(Mode::Lenient, |(_capability, served)| served.mode);
         let LeaseView { task, token, attempt: number, .. } = *lease;
-        Run::open(&self.link, &Attempt { task, spec, token, number, mode })
+        let turn = TurnState::of_lease(leased, claim.map(|claim| claim.presence.clone()));
+        Run::open(&self.link, Attempt { task, spec, token, number, mode, turn })
     }
 
-    /// Returns the task's whole result.
     async fn run_task(
         &self,
         slot: Slot,
         grant: &LeaseGrant,
         feed: &Arc<Feed>,
         OpenRun(run): &OpenRun,
-    ) -> Result<Bytes, JobError> {
+    ) -> Result<Returned, JobError> {
         let spec = &grant.spec;
         let job = Job {
             id: grant.lease.task.to_string(),
@@ -172,7 +219,9 @@ impl Attempts {
         if outcome.is_err() {
             timeout(FLUSH_WAIT, feed.flush(0)).await.ok();
         }
-        Ok(feed.finish(outcome?)?.unwrap_or_else(|| feed.end().0))
+
+        let data = feed.finish(outcome?)?.unwrap_or_else(|| feed.end().0);
+        Ok(Returned { data, events: run.events.finish().await? })
     }
 
     /// Renews a lease until it ends, and returns the error that said so.
@@ -332,9 +381,21 @@ impl Attempts {
         slot.run(Arc::clone(&served.function), job).await
     }
 
-    async fn store(&self, data: Bytes) -> Result<Payload, JobError> {
+    /// Uploads the blobs of a completion.
+    async fn store(
+        &self,
+        lease: &LeaseView,
+        run: &Run,
+        Returned { data, events }: Returned,
+    ) -> Result<(Payload, ResultEffects), JobError> {
         let stored = persist_upload("store a result", || self.client.payload(data.clone())).await;
-        stored.map_err(|error| JobError::retryable(error_chain(&error)))
+        let result = stored.map_err(|error| JobError::retryable(error_chain(&error)))?;
+
+        let state = match &run.turn {
+            Some(turn) => turn.finish(&self.client).await?,
+            None => StateChanges::new(),
+        };
+        Ok((result, ResultEffects::new(lease.task, lease.token, state, events)))
     }
 }
 

@@ -5,9 +5,9 @@ use std::fmt;
 use std::panic::Location;
 use std::time::Duration;
 
-use quorate_types::TaskId;
 use quorate_types::limits::{DEFER_MS_MAX, REASON_BYTES_MAX};
 use quorate_types::text::{clipped, error_chain};
+use quorate_types::{RequestError, TaskId};
 
 const DELAY_MAX: Duration = Duration::from_millis(DEFER_MS_MAX);
 /// The longest line of a trace, bytes, so that one long cause does not displace the others.
@@ -112,6 +112,15 @@ impl JobError {
     pub(super) fn child_failed(name: String, id: TaskId, error: String) -> Self {
         let failed = Self::permanent(format!("the child `{name}` ({id}) failed: {error}"));
         Self { workflow: Some(Box::new(WorkflowFailure::Child { name, id, error })), ..failed }
+    }
+
+    /// An argument that every attempt would refuse.
+    pub(super) fn invalid(error: RequestError) -> Self {
+        Self::permanent(error.to_string())
+    }
+
+    pub(super) fn attempt_ended() -> Self {
+        Self::retryable("the attempt has ended, or its task has suspended")
     }
 
     pub(super) fn cancelled(place: &str) -> Self {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_types::limits::OUTPUT_BYTES_MAX;
 use quorate_types::progress::Progress;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::failure::JobError;
 use super::persist::{is_transient, persist};
@@ -21,6 +21,8 @@ pub(super) const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// A call's function waits in `write` while more than this many bytes are unsent.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// The time for which a task's failure or suspension waits for its output and progress to be sent.
+pub(super) const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
 /// The state that a function shares with its attempt.
 #[derive(Default)]
@@ -44,6 +46,11 @@ struct State {
     has_ended: bool,
     /// The latest report, unless it has been sent.
     progress: Option<Progress>,
+    /// Whether a report is in flight.
+    is_reporting: bool,
+    is_progress_refused: bool,
+    /// Whether a suspension waits for the latest report.
+    is_urgent: bool,
 }
 
 impl State {
@@ -54,6 +61,12 @@ impl State {
         }
         self.output.extend_from_slice(data);
         Ok(())
+    }
+
+    fn next_report(&mut self) -> Option<Progress> {
+        self.is_urgent = false;
+        self.is_reporting = self.progress.is_some();
+        self.progress.take()
     }
 
     fn next_chunk(&self) -> Option<(usize, Bytes)> {
@@ -123,6 +136,20 @@ impl Feed {
         self.until(|state| is_flushed(state).then_some(())).await;
     }
 
+    /// Waits briefly until the node has all output and progress, which it keeps while the task waits.
+    pub(super) async fn flush_for_suspension(&self) {
+        let is_reported = |state: &State| {
+            state.is_progress_refused || (state.progress.is_none() && !state.is_reporting)
+        };
+        let flushed = async {
+            self.flush(0).await;
+            self.until(|state| is_reported(state).then_some(())).await;
+        };
+
+        self.change(|state| state.is_urgent = state.progress.is_some());
+        timeout(FLUSH_WAIT, flushed).await.ok();
+    }
+
     /// Adds the function's return value. If the function wrote nothing, returns that value instead.
     pub(super) fn finish(&self, last: Bytes) -> Result<Option<Bytes>, JobError> {
         self.change(|state| {
@@ -167,7 +194,7 @@ impl Feed {
         F: Future<Output = Result<(), ClientError>>,
     {
         loop {
-            let progress = self.until(|state| state.progress.take()).await;
+            let progress = self.until(|state| state.next_report()).await;
             let sent = send(progress.clone()).await;
             match sent {
                 Ok(()) => {}
@@ -176,10 +203,16 @@ impl Feed {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "the node takes no progress");
+                    self.change(|state| state.is_progress_refused = true);
                     return pending().await;
                 }
             }
-            sleep(PROGRESS_INTERVAL).await;
+
+            self.change(|state| state.is_reporting = false);
+            tokio::select! {
+                () = sleep(PROGRESS_INTERVAL) => {}
+                () = self.until(|state| state.is_urgent.then_some(())) => {}
+            }
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join;
-use quorate_types::http::{Exchange, Exchanged, Registered, Registration};
+use quorate_types::http::{Exchange, Registered, Registration};
 use quorate_types::problem::ProblemKind;
 use quorate_types::routing::AgentProfile;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCallId};
@@ -14,6 +14,7 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::attempt::Attempts;
+use super::grant::Work;
 use super::metrics::{MetricsSource, report_from};
 use super::persist::{RETRY_PAUSE, has_ended, persist};
 use crate::client::Client;
@@ -129,7 +130,7 @@ impl Poller {
             }
             let has_limits = exchange.max_leases.or(exchange.max_calls).is_some();
             let (client, exchange) = (&self.client, &exchange);
-            let polled = persist("poll", || client.exchange(agent.id, exchange)).await;
+            let polled = persist("poll", || client.exchange_as(agent.id, exchange)).await;
             match polled {
                 Ok(work) => self.accept(agent, work),
                 Err(error) if has_limits && error.kind() == Some(ProblemKind::Invalid) => {
@@ -148,16 +149,16 @@ impl Poller {
         exchange
     }
 
-    fn accept(&mut self, agent: Registered, work: Exchanged) {
+    fn accept(&mut self, agent: Registered, work: Work) {
         self.register_pause = RETRY_PAUSE;
         self.reap();
-        for grant in work.leases {
-            let key = (grant.lease.task, grant.lease.token);
+        for leased in work.leases {
+            let key = (leased.grant.lease.task, leased.grant.lease.token);
             if self.leases.contains_key(&key) || self.reported.contains(&key) {
                 continue;
             }
             let attempts = Arc::clone(&self.attempts);
-            let job = self.jobs.spawn(async move { attempts.task(&grant).await.then_some(key) });
+            let job = self.jobs.spawn(async move { attempts.task(&leased).await.then_some(key) });
             self.leases.insert(key, job);
         }
         for call in work.calls {
@@ -205,7 +206,7 @@ impl Poller {
             let polled = tokio::select! {
                 biased;
                 () = self.join_jobs() => return,
-                polled = persist("poll", || client.exchange(agent.id, &exchange)) => polled,
+                polled = persist("poll", || client.exchange_as(agent.id, &exchange)) => polled,
             };
             // The registration has ended, or a node of an earlier release rejects the limits.
             let Ok(work) = polled else { break };

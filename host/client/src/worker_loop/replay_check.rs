@@ -18,9 +18,10 @@ use super::failure::JobError;
 use super::job::Job;
 use super::persist::{OnOutage, load};
 use super::slots::Slots;
-use super::workflow::{Attempt, Link, Mode, OpenRun, Run};
+use super::workflow::{Attempt, Link, Mode, OpenRun, Run, TurnState};
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::tasks::sessions::labelled_session;
 
 /// The runs that are replayed at a time.
 const RUNS_MAX: usize = 16;
@@ -133,7 +134,9 @@ async fn replay(
     // No lease has the token 0, so the cluster would refuse any write.
     let token = Token(0);
     let number = task.attempts.saturating_add(1);
-    let open = Run::open(link, &Attempt { task: task.id, spec, token, number, mode: Mode::Check });
+    let turn = labelled_session(spec).and_then(TurnState::without_lease);
+    let attempt = Attempt { task: task.id, spec, token, number, mode: Mode::Check, turn };
+    let open = Run::open(link, attempt);
     let OpenRun(run) = &open;
 
     let job = Job {
@@ -156,6 +159,6 @@ async fn replay(
     tokio::select! {
         biased;
         ended = function => ended,
-        verdict = run.write_until_suspended() => verdict,
+        verdict = run.write_until_suspended(None) => verdict,
     }
 }

@@ -15,9 +15,10 @@ use super::failure::JobError;
 use super::job::Job;
 use super::{Function, threads};
 use crate::http::trace::with_traceparent;
+use crate::tasks::sessions::OWN_SESSION;
 
 /// A cancelled function that has not stopped after this long counts as stuck.
-const STOP_GRACE: Duration = Duration::from_millis(500);
+pub(super) const STOP_GRACE: Duration = Duration::from_millis(500);
 
 type Outcome = Result<Bytes, JobError>;
 
@@ -72,12 +73,15 @@ impl Slot {
         let (cancel, cancelled) = oneshot::channel::<()>();
         let (id, capability) = (job.id.clone(), job.capability.clone());
         let traceparent = job.traceparent.clone().unwrap_or_default();
+        let session = job.session_id().cloned();
         let call = with_traceparent(&traceparent, async move {
             match job.run.clone() {
                 Some(run) => run.observe(function(job)).await,
                 None => function(job).await,
             }
         });
+        let call = OWN_SESSION.scope(session, call);
+
         let task = async move {
             let ended = select(cancelled, threads::catch_panic(call).boxed()).await;
             // The function's future is dropped before `finished`, whose end frees the slot.

@@ -7,15 +7,19 @@
 mod activity;
 mod cache;
 mod cancellation;
+mod emitter;
+mod events;
 mod history;
 mod journal;
 mod link;
 mod operation;
 mod run;
 mod scheduler;
+mod session;
 mod step;
 mod suspension;
 mod timers;
+mod turn_state;
 mod waits;
 mod writer;
 
@@ -30,14 +34,17 @@ use quorate_types::{Payload, TaskId, TaskSpec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::emitter::Emitter;
 use self::journal::Content;
-pub(super) use self::link::Link;
+pub(super) use self::link::{Link, failure};
 use self::operation::{OperationId, Request};
 pub(super) use self::run::{Attempt, OpenRun, Run};
 use self::scheduler::Delivery;
 pub(super) use self::scheduler::Mode;
+pub use self::session::SessionState;
 use self::step::Step;
 pub use self::step::StepOptions;
+pub(super) use self::turn_state::TurnState;
 use self::waits::Need;
 use super::failure::JobError;
 use super::job::{Job, parse_json};

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::TaskSpec;
+use quorate_types::session::SessionId;
 use quorate_types::workflow::{EntryKind, JournalEntry, note};
 use serde_json::Value;
 
+use super::events::TryEvents;
 use crate::worker_loop::failure::JobError;
 
 /// The entries of a journal, by name.
@@ -19,6 +21,8 @@ pub(super) struct Addition {
     pub(super) content: Content,
     /// The journal's `seq` when the step or the child began.
     pub(super) began_after: Option<u64>,
+    /// The events that are stored with a step's result.
+    pub(super) events: Option<TryEvents>,
 }
 
 pub(super) enum Content {
@@ -36,6 +40,12 @@ pub(super) enum Content {
         spec: Box<TaskSpec>,
         detached: bool,
     },
+    /// A message to a session, which the journal records as a step.
+    Send {
+        spec: Box<TaskSpec>,
+        session: SessionId,
+        delay: Duration,
+    },
     Signal {
         timeout: Option<Duration>,
     },
@@ -46,7 +56,7 @@ pub(super) enum Content {
 
 impl Addition {
     pub(super) fn new(name: &str, content: Content) -> Self {
-        Self { name: name.to_owned(), content, began_after: None }
+        Self { name: name.to_owned(), content, began_after: None, events: None }
     }
 
     pub(super) fn note(name: &str, value: &Value) -> Self {
@@ -57,7 +67,7 @@ impl Addition {
 impl Content {
     pub(super) const fn kind(&self) -> EntryKind {
         match self {
-            Self::Step { .. } | Self::Failure { .. } => EntryKind::Step,
+            Self::Step { .. } | Self::Failure { .. } | Self::Send { .. } => EntryKind::Step,
             Self::Child { .. } | Self::Handled => EntryKind::Child,
             Self::Signal { .. } => EntryKind::Signal,
             Self::Sleep(_) => EntryKind::Sleep,
@@ -68,7 +78,11 @@ impl Content {
         match self {
             Self::Signal { timeout } => *timeout,
             Self::Sleep(duration) => Some(*duration),
-            Self::Step { .. } | Self::Failure { .. } | Self::Child { .. } | Self::Handled => None,
+            Self::Step { .. }
+            | Self::Failure { .. }
+            | Self::Child { .. }
+            | Self::Send { .. }
+            | Self::Handled => None,
         }
     }
 }
@@ -164,6 +178,11 @@ impl Journal {
             }
         }
         Ok(None)
+    }
+
+    /// Leaves the addition that was taken last to the next write.
+    pub(super) fn put_back(&mut self, addition: Addition) {
+        self.buffer.push_front(addition);
     }
 
     /// The number of additions that have been taken.

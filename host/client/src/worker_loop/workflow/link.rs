@@ -155,7 +155,7 @@ fn refused(error: ClientError) -> JobError {
     failure("cannot use the journal", &error)
 }
 
-pub(super) fn failure(what: &str, error: &ClientError) -> JobError {
+pub(in crate::worker_loop) fn failure(what: &str, error: &ClientError) -> JobError {
     let reason = format!("{what}: {}", error_chain(error));
     let may_pass = matches!(error, ClientError::Refused(problem) if problem.status >= 500);
     if may_pass { JobError::retryable(reason) } else { JobError::permanent(reason) }

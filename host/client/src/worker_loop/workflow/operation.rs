@@ -27,7 +27,7 @@ pub(super) struct Position {
 /// The thing that a function asks for.
 pub(super) enum Request {
     Step,
-    /// A child, signal or sleep, with the entry that begins it.
+    /// A child, send, signal or sleep, with the entry that begins it.
     Entry(Content),
     Dependency,
     Patch,
@@ -49,7 +49,9 @@ pub(super) struct Operation {
     pub(super) name: String,
     /// Absent from a call of `patched`.
     pub(super) kind: Option<EntryKind>,
-    /// The entry of a child, signal or sleep, until it is added to a write.
+    /// Whether the entry is a step only in the journal, and has no function to run.
+    pub(super) is_send: bool,
+    /// The entry of a child, send, signal or sleep, until it is added to a write.
     pub(super) content: Option<Content>,
     pub(super) phase: Phase,
     pub(super) waits: BTreeSet<WaitId>,
@@ -96,6 +98,7 @@ impl Operation {
         Self {
             name,
             kind,
+            is_send: matches!(content, Some(Content::Send { .. })),
             content,
             phase: Phase::New,
             waits: BTreeSet::new(),
@@ -110,7 +113,7 @@ impl Operation {
     }
 
     pub(super) fn is_step(&self) -> bool {
-        self.kind == Some(EntryKind::Step)
+        self.kind == Some(EntryKind::Step) && !self.is_send
     }
 
     pub(super) fn is_child(&self) -> bool {

@@ -12,11 +12,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::activity::Activity;
+use super::events::Events;
 use super::link::Link;
 use super::operation::{OperationId, Request};
 use super::scheduler::{Delivery, Mode, Scheduler, Turn};
 use super::step::current_step;
 use super::suspension::stay_deadline;
+use super::turn_state::TurnState;
 use super::waits::{Need, WaitId};
 use crate::worker_loop::failure::JobError;
 
@@ -30,6 +32,7 @@ pub(in crate::worker_loop) struct Attempt<'a> {
     pub(in crate::worker_loop) token: Token,
     pub(in crate::worker_loop) number: u32,
     pub(in crate::worker_loop) mode: Mode,
+    pub(in crate::worker_loop) turn: Option<TurnState>,
 }
 
 /// The state that a task's function shares with its attempt.
@@ -41,6 +44,9 @@ pub(in crate::worker_loop) struct Run {
     inherited: TaskSpec,
     pub(super) stay_deadline: Instant,
     state: Mutex<State>,
+    /// Its lock is taken after that of `state`.
+    pub(in crate::worker_loop) events: Arc<Events>,
+    pub(in crate::worker_loop) turn: Option<TurnState>,
     pub(super) activity: Arc<Activity>,
     /// Wakes the writer, which may have a request to send.
     pub(super) has_work: Notify,
@@ -63,10 +69,18 @@ pub(super) struct State {
 /// Ends a run with its attempt, so that the methods fail in any task that the function has spawned.
 pub(in crate::worker_loop) struct OpenRun(pub(in crate::worker_loop) Arc<Run>);
 
+impl OpenRun {
+    /// Ends the run, which can then only be read.
+    pub(in crate::worker_loop) fn end(self) -> Arc<Run> {
+        Arc::clone(&self.0)
+    }
+}
+
 impl Drop for OpenRun {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.has_ended = true;
+        self.0.events.end();
         state.scheduler.waits.wake_all();
         self.0.answered.notify_waiters();
     }
@@ -79,8 +93,8 @@ impl fmt::Debug for Run {
 }
 
 impl Run {
-    pub(in crate::worker_loop) fn open(link: &Arc<Link>, attempt: &Attempt<'_>) -> OpenRun {
-        let Attempt { task, spec, token, number, mode } = *attempt;
+    pub(in crate::worker_loop) fn open(link: &Arc<Link>, attempt: Attempt<'_>) -> OpenRun {
+        let Attempt { task, spec, token, number, mode, turn } = attempt;
         let inherited = TaskSpec {
             namespace: spec.namespace.clone(),
             queue: spec.queue.clone(),
@@ -89,6 +103,9 @@ impl Run {
             ..TaskSpec::default()
         };
         let scheduler = Scheduler::new(task, mode, number > 1);
+        // A checked replay leaves out every event.
+        let stored_events =
+            if mode == Mode::Check { Some(u64::MAX) } else { (number <= 1).then_some(0) };
 
         OpenRun(Arc::new(Self {
             link: Arc::clone(link),
@@ -97,6 +114,8 @@ impl Run {
             inherited,
             stay_deadline: stay_deadline(spec.timeouts.run_ms.map(Duration::from_millis)),
             state: Mutex::new(State { scheduler, needs_committed: 0, probes: 0, has_ended: false }),
+            events: Arc::new(Events::new(stored_events)),
+            turn,
             activity: Arc::default(),
             has_work: Notify::new(),
             answered: Notify::new(),
@@ -160,6 +179,11 @@ impl Run {
         &self.inherited
     }
 
+    /// Whether the caller is the function itself, which may act before it returns its future.
+    pub(super) fn is_own_future(&self) -> bool {
+        self.activity.is_caller() || self.activity.polls() == 0
+    }
+
     pub(super) fn key(&self, name: &str) -> String {
         // The trace id tells this task from one with the same id in another cluster.
         format!("{}-{}/{name}", self.inherited.trace, self.task)
@@ -209,7 +233,7 @@ impl Run {
 
     fn open_state(&self) -> Result<MutexGuard<'_, State>, JobError> {
         let state = Some(self.state()).filter(|state| !state.has_ended);
-        state.ok_or_else(|| JobError::retryable("the attempt has ended, or its task has suspended"))
+        state.ok_or_else(JobError::attempt_ended)
     }
 
     fn enter(&self) -> Result<MutexGuard<'_, State>, JobError> {

@@ -29,6 +29,7 @@ use super::journal::{Addition, Journal};
 use super::operation::{Operation, OperationId, Outcome, Phase};
 use super::suspension::Blocked;
 use super::timers::NativeEvents;
+use super::turn_state::StatePart;
 use super::waits::{Offer, WaitId, Waits};
 use crate::worker_loop::failure::JobError;
 
@@ -83,6 +84,8 @@ pub(super) struct Scheduler {
     pub(super) alarm: Option<Instant>,
     /// The wait whose values have to be fetched before anything else is delivered.
     pub(super) fetch: Option<(WaitId, Vec<Payload>)>,
+    /// The parts of the session's state that have to be fetched before anything is delivered.
+    pub(super) unread: BTreeSet<StatePart>,
     failure_deadline: Option<Instant>,
     /// Whether a write that may suspend the task is in flight.
     pub(super) is_suspending: bool,
@@ -116,6 +119,7 @@ impl Scheduler {
             active_at: Instant::now(),
             alarm: None,
             fetch: None,
+            unread: BTreeSet::new(),
             failure_deadline: None,
             is_suspending: false,
             ending: None,
@@ -155,7 +159,8 @@ impl Scheduler {
             self.waits.withdraw_offers();
         }
         self.alarm = None;
-        let is_waiting = self.fetch.is_some() || self.is_suspending || self.ending.is_some();
+        let is_fetching = self.fetch.is_some() || !self.unread.is_empty();
+        let is_waiting = is_fetching || self.is_suspending || self.ending.is_some();
         if is_waiting || (self.needs_journal && !self.journal.is_loaded()) {
             return true;
         }
@@ -298,7 +303,7 @@ impl Scheduler {
         }
     }
 
-    /// Adds the entry of a child, signal or sleep to the next write.
+    /// Adds the entry of a child, send, signal or sleep to the next write.
     fn stage(&mut self, id: OperationId) {
         let operation = &mut self.operations[id];
         let Some(content) = operation.content.take() else { return };

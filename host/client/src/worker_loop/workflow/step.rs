@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
+use super::events::{Origin, TryEvents};
 use super::operation::{OperationId, Request};
 use super::run::{Run, Waiter};
 use super::scheduler::Turn;
@@ -22,10 +23,16 @@ const PAUSE_IN_SLOT_MAX: Duration = Duration::from_secs(1);
 tokio::task_local! {
     /// The name of the step whose function is being polled.
     static STEP: String;
+    /// The current try of that step.
+    static TRY: Origin;
 }
 
 pub(super) fn current_step() -> Option<String> {
     STEP.try_with(String::clone).ok()
+}
+
+pub(super) fn current_try() -> Option<Origin> {
+    TRY.try_with(|origin| *origin).ok()
 }
 
 /// The retries and the timeout of [`Job::step_with`](crate::Job::step_with). The default has neither.
@@ -68,6 +75,9 @@ impl StepOptions {
     }
 }
 
+/// The outcome of one try of a step's function.
+type Tried<T> = Result<(T, TryEvents), JobError>;
+
 pub(super) struct Step<'a> {
     run: &'a Run,
     name: String,
@@ -89,7 +99,7 @@ impl<'a> Step<'a> {
         if let Some(recorded) = self.turn().await? {
             return self.decode(&recorded);
         }
-        let outcome = self.call(async move { function().await }).await?;
+        let outcome = self.try_once(async move { function().await }).await?;
         self.end(outcome).await
     }
 
@@ -107,7 +117,7 @@ impl<'a> Step<'a> {
             if needs_turn && let Some(recorded) = self.turn().await? {
                 return self.decode(&recorded);
             }
-            let error = match self.call(within(options.timeout, &mut function)).await? {
+            let error = match self.try_once(within(options.timeout, &mut function)).await? {
                 Err(error) if error.delay.is_none() => error,
                 outcome => return self.end(outcome).await,
             };
@@ -136,6 +146,17 @@ impl<'a> Step<'a> {
         Ok(Some(value.map(|value| value.data).unwrap_or_default()))
     }
 
+    /// Runs the function once. Its events are withdrawn unless it returns a value.
+    async fn try_once<T>(
+        &mut self,
+        function: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<Tried<T>, JobError> {
+        let mut events = self.run.events.begin_try();
+        let outcome = self.call(TRY.scope(events.origin(), function)).await?;
+        events.close();
+        Ok(outcome.map(|value| (value, events)))
+    }
+
     /// Runs a part of the step. Fails if a graceful cancel can wait for it no longer.
     async fn call<F: Future>(&mut self, part: F) -> Result<F::Output, JobError> {
         tokio::select! {
@@ -161,22 +182,22 @@ impl<'a> Step<'a> {
     }
 
     /// Returns the outcome once it is the step's turn.
-    async fn end<T>(mut self, outcome: Result<T, JobError>) -> Result<T, JobError>
+    async fn end<T>(mut self, outcome: Tried<T>) -> Result<T, JobError>
     where
         T: Serialize + DeserializeOwned,
     {
-        let encoded = outcome.map(|value| encode(&value));
+        let encoded = outcome.map(|(value, events)| (encode(&value), events));
         let mut result = None;
         {
             let mut state = self.run.state();
             match encoded {
-                Ok(Ok((data, value))) => {
+                Ok((Ok((data, value)), events)) => {
                     result = Some(value);
-                    state.scheduler.record_step(self.id, data);
+                    state.scheduler.record_step(self.id, data, events);
                     state.needs_committed = state.scheduler.journal.added();
                 }
                 // The side effect has happened, so this must not look like a failed step.
-                Ok(Err(unfit)) => state.scheduler.stop_at_step(self.id, unfit),
+                Ok((Err(unfit), _events)) => state.scheduler.stop_at_step(self.id, unfit),
                 Err(later) if later.delay.is_some() => state.scheduler.stop_at_step(self.id, later),
                 Err(error) => state.scheduler.fail_step(self.id, error),
             }

@@ -1,5 +1,6 @@
 //! Sends the requests of one attempt's journal, one at a time, and suspends its task.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,14 +12,17 @@ use quorate_types::workflow::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
+use super::events::Batch;
 use super::journal::{Addition, Content};
 use super::link::failure;
 use super::run::{Run, State};
 use super::scheduler::Mode;
 use super::suspension::Blocked;
+use super::turn_state::StatePart;
 use super::waits::WaitId;
-use crate::tasks::{millis, task_body};
+use crate::tasks::{delayed_task_body, millis, task_body};
 use crate::worker_loop::failure::JobError;
+use crate::worker_loop::feed::Feed;
 use crate::worker_loop::persist::{OnOutage, load, persist_upload};
 
 /// With one more entry, a request stays below the 1 MiB to which proxies commonly limit a body.
@@ -37,6 +41,7 @@ enum Next {
     Read,
     Write,
     Fetch(WaitId, Vec<Payload>),
+    FetchState(BTreeSet<StatePart>),
     End(Result<(), JobError>),
     /// Nothing until the function acts, or until this time.
     Rest(Option<Instant>),
@@ -60,7 +65,10 @@ enum Leave {
 impl Run {
     /// Serves the function's workflow methods until the task has suspended, or a checked replay has
     /// passed. An error ends the attempt, because later entries may depend on those that were refused.
-    pub(in crate::worker_loop) async fn write_until_suspended(&self) -> Result<(), JobError> {
+    pub(in crate::worker_loop) async fn write_until_suspended(
+        &self,
+        feed: Option<&Feed>,
+    ) -> Result<(), JobError> {
         let mut pace = Pace { answered: Instant::now(), poll: (0, Instant::now()) };
         loop {
             match self.next_request(&mut pace) {
@@ -70,13 +78,14 @@ impl Run {
                     self.merge(self.link.changes(self.task, seq).await?, None);
                 }
                 Next::Write => {
-                    if self.write().await? {
+                    if self.write(feed).await? {
                         let entries = self.state().scheduler.journal.take_entries();
                         self.link.remember(self.task, entries);
                         return Ok(());
                     }
                 }
                 Next::Fetch(wait, payloads) => self.fetch(wait, payloads).await,
+                Next::FetchState(parts) => self.fetch_state(parts).await,
                 Next::End(ending) => return ending,
                 Next::Rest(Some(until)) => {
                     timeout_at(until, self.has_work.notified()).await.ok();
@@ -109,6 +118,12 @@ impl Run {
         }
         if let Some((ending, deadline)) = ending {
             return deadline.map_or(Next::End(ending), |deadline| Next::Rest(Some(deadline)));
+        }
+        if self.events.needs_write() {
+            return Next::Write;
+        }
+        if !scheduler.unread.is_empty() {
+            return Next::FetchState(scheduler.unread.clone());
         }
         if let Some((wait, payloads)) = scheduler.fetch.clone() {
             return Next::Fetch(wait, payloads);
@@ -176,20 +191,41 @@ impl Run {
         }
     }
 
+    async fn fetch_state(&self, parts: BTreeSet<StatePart>) {
+        let Some(turn) = &self.turn else { unreachable!("only a turn reads state") };
+        let fetch = |part| turn.fetch(&self.link.client, part);
+        let fetches: Vec<_> = parts.iter().cloned().map(fetch).collect();
+        let fetched = stream::iter(fetches).buffered(FETCHES_MAX).try_collect::<()>().await;
+
+        let scheduler = &mut self.state().scheduler;
+        scheduler.unread.retain(|part| !parts.contains(part));
+        if let Err(error) = fetched {
+            scheduler.stop(Err(error));
+        }
+    }
+
     /// Sends the buffered additions that fit into one write. Returns whether the task has suspended.
-    async fn write(&self) -> Result<bool, JobError> {
+    async fn write(&self, feed: Option<&Feed>) -> Result<bool, JobError> {
+        self.events.numbered().await?;
+
         let seq = self.state().scheduler.journal.seq();
         let knows_cancel = self.state().scheduler.journal.entries().contains_key(ENTRY_CANCEL);
         let mut entries = Vec::new();
         let mut handled = Vec::new();
         let mut after = seq;
         let mut size = 0;
+        let mut batch = Batch::default();
 
-        while entries.len() < WRITE_ENTRIES_MAX && size < WRITE_BYTES {
+        while entries.len() < WRITE_ENTRIES_MAX && size + batch.weight < WRITE_BYTES {
             // The cluster would cancel the compensation's children along with the earlier ones.
             let end = (after < seq).then_some(ENTRY_INTERRUPTED);
             let next = self.state().scheduler.journal.take(end)?;
-            let Some(addition) = next else { break };
+            let Some(mut addition) = next else { break };
+            if !self.take_events(&mut addition, &mut batch, size) {
+                self.state().scheduler.journal.put_back(addition);
+                break;
+            }
+
             let kind = addition.content.kind();
             let began_after = addition.began_after.unwrap_or(u64::MAX);
             let is_late = addition.began_after.is_some() && (began_after < seq || size > 0);
@@ -207,10 +243,17 @@ impl Run {
 
         let mut body =
             json!({ "token": self.token, "after": after, "entries": entries, "handled": handled });
-        let (taken, suspend) = self.close_write(size);
+        let (taken, suspend) = self.close_write(size, &mut batch);
+        if !batch.events.is_empty() {
+            batch.events.sort_unstable_by_key(|event| event.seq);
+            body["events"] = json!(batch.events);
+        }
         if let Some(wait) = suspend {
             body["suspend"] = wait;
-        } else if size == 0 {
+            if let Some(feed) = feed {
+                feed.flush_for_suspension().await;
+            }
+        } else if size + batch.weight == 0 {
             self.state().scheduler.journal.commit(taken);
             self.answered.notify_waiters();
             return Ok(false);
@@ -220,6 +263,7 @@ impl Run {
         if written.suspended {
             return Ok(true);
         }
+        self.events.on_written();
         if written.more {
             let after = written.entries.last().map_or(seq, |last| last.seq);
             written.entries.extend(self.link.changes(self.task, after).await?);
@@ -228,19 +272,43 @@ impl Run {
         Ok(false)
     }
 
+    /// Takes the events that precede an addition, and its own, for a write whose entries have `size`
+    /// bytes. Returns false if the addition has to wait for the next write.
+    fn take_events(&self, addition: &mut Addition, batch: &mut Batch, size: usize) -> bool {
+        // A step that was put back is not held up again by the events since then.
+        let is_next = addition.events.as_ref().is_some_and(|own| own.is_next);
+        if !is_next && !self.events.take_outside(batch, WRITE_BYTES.saturating_sub(size)) {
+            return false;
+        }
+        let Some(mut own) = addition.events.take() else { return true };
+
+        // A step's events cannot be split, but always fit into an empty write.
+        let used = size + batch.weight;
+        if used > 0 && used + own.weight > WRITE_BYTES {
+            own.is_next = true;
+            addition.events = Some(own);
+            return false;
+        }
+        own.add_to(batch);
+        true
+    }
+
     /// Returns the number of additions up to this write, and the wait to suspend on with it, if any.
-    fn close_write(&self, size: usize) -> (usize, Option<Value>) {
+    fn close_write(&self, size: usize, batch: &mut Batch) -> (usize, Option<Value>) {
         let state = &mut *self.state();
         let taken = state.scheduler.journal.taken();
         let has_work = self.advance(state);
-        if !matches!(self.leave(state, has_work), Some(Leave::Now)) {
+        let is_blocked = matches!(self.leave(state, has_work), Some(Leave::Now));
+        let has_all_events = self.events.take_outside(batch, WRITE_BYTES.saturating_sub(size));
+        if !is_blocked || !has_all_events {
             return (taken, None);
         }
 
         let scheduler = &mut state.scheduler;
         scheduler.keep_failures();
         // A wait may be as large as a write, so it does not go with a large one.
-        scheduler.is_suspending = size < WRITE_BYTES / 4 && !scheduler.journal.has_buffered();
+        let is_small = size + batch.weight < WRITE_BYTES / 4;
+        scheduler.is_suspending = is_small && !scheduler.journal.has_buffered();
         let wait = scheduler.is_suspending.then(|| scheduler.blocked().union()).flatten();
         scheduler.is_suspending = wait.is_some();
         (taken, wait.map(|wait| json!(wait)))
@@ -263,6 +331,14 @@ impl Run {
                     spec.input = self.store(&name, data).await?;
                 }
                 json!({ "name": name, "child": task_body(&spec, false), "detached": detached })
+            }
+            Content::Send { mut spec, session, delay } => {
+                if let Payload::Inline(data) = spec.input.clone() {
+                    spec.input = self.store(&name, data).await?;
+                }
+                let mut turn = delayed_task_body(&spec, false, delay);
+                turn["session"] = json!(session.name());
+                json!({ "name": name, "send": turn })
             }
             Content::Signal { timeout: Some(timeout) } => {
                 json!({ "name": name, "signal": true, "timeout_ms": millis(timeout) })

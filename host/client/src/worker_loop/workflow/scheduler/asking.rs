@@ -116,7 +116,10 @@ impl Scheduler {
         let wait = self.waits.get_mut(id);
         let outcomes = wait.and_then(|wait| wait.met.take().zip(wait.values.take()));
         let (met, values) = outcomes.unwrap_or_default();
-        self.native.on_delivered();
+        // A read of the state waits for no operation, and must not hide a native timer before it.
+        if !met.is_empty() {
+            self.native.on_delivered();
+        }
         self.remove_wait(id);
 
         self.raised

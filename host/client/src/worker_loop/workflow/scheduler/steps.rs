@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::Scheduler;
 use crate::worker_loop::failure::JobError;
+use crate::worker_loop::workflow::events::TryEvents;
 use crate::worker_loop::workflow::history::retry_timer;
 use crate::worker_loop::workflow::journal::{Addition, Content};
 use crate::worker_loop::workflow::operation::{OperationId, Outcome, Phase, Position};
@@ -88,7 +89,12 @@ impl Scheduler {
     }
 
     /// Buffers a step's result. The function gets it once it is in the journal.
-    pub(in crate::worker_loop::workflow) fn record_step(&mut self, id: OperationId, data: Bytes) {
+    pub(in crate::worker_loop::workflow) fn record_step(
+        &mut self,
+        id: OperationId,
+        data: Bytes,
+        events: TryEvents,
+    ) {
         let Some(step) = self.running.get_mut(&id) else { return };
         let operation = &mut self.operations[id];
         step.is_recording = true;
@@ -99,8 +105,8 @@ impl Scheduler {
         }
         let result = Content::Step { data, took: step.started.elapsed() };
         let began_after = Some(step.began_after);
-        self.journal
-            .add_beside_steps(Addition { began_after, ..Addition::new(&operation.name, result) });
+        let addition = Addition::new(&operation.name, result);
+        self.journal.add_beside_steps(Addition { began_after, events: Some(events), ..addition });
     }
 
     /// Gives a failure its position. It is recorded only if the function goes on after it.

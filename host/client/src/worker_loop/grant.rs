@@ -1,0 +1,49 @@
+//! The work that a poll returns, with the fields of a turn that [`LeaseGrant`] lacks.
+
+use std::collections::BTreeMap;
+
+use quorate_types::session::SessionId;
+use quorate_types::view::{LeaseGrant, LeaseView};
+use quorate_types::worker::{WorkerCall, WorkerCallId};
+use quorate_types::{Payload, TaskSpec};
+use serde::Deserialize;
+
+#[derive(Deserialize)]
+pub(super) struct Work {
+    pub(super) leases: Vec<Leased>,
+    pub(super) calls: Vec<WorkerCall>,
+    pub(super) cancelled: Vec<WorkerCallId>,
+}
+
+#[derive(Deserialize)]
+#[serde(from = "LeaseBody")]
+pub(super) struct Leased {
+    pub(super) grant: LeaseGrant,
+    pub(super) session: Option<SessionId>,
+    /// The session's whole state, unless the worker must read it.
+    pub(super) state: Option<BTreeMap<String, Payload>>,
+}
+
+#[derive(Deserialize)]
+struct LeaseBody {
+    lease: LeaseView,
+    spec: SpecBody,
+    state: Option<BTreeMap<String, Payload>>,
+}
+
+#[derive(Deserialize)]
+struct SpecBody {
+    #[serde(flatten)]
+    spec: TaskSpec,
+    /// Any task can have the label `quorate.session`, but only a turn has this.
+    session: Option<String>,
+}
+
+impl From<LeaseBody> for Leased {
+    fn from(LeaseBody { lease, spec, state }: LeaseBody) -> Self {
+        let SpecBody { spec, session } = spec;
+        let capability = spec.capabilities.first().map_or("", String::as_str);
+        let session = session.map(|name| SessionId::new(&spec.namespace, capability, &name));
+        Self { grant: LeaseGrant { lease, spec }, session, state }
+    }
+}
