@@ -2,7 +2,7 @@
 
 mod config;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use quorate_types::passthrough::RequestHead;
 use quorate_types::plugin::{PluginOrigin, Trust};
 use quorate_types::progress::AgentUpdate;
 use quorate_types::rotation::SecretReport;
+use quorate_types::session::Effects;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     AgentId, CallId, CapabilitySet, Digest, EventKind, GroupId, Incarnation, Index, Lane,
@@ -101,6 +102,10 @@ pub struct WorkOrder {
     pub start_within: Option<Duration>,
     /// The head of the request, if the work is an HTTP request.
     pub http: Option<Box<RequestHead>>,
+    /// The session's name, if the task is a turn.
+    pub session: Option<String>,
+    /// The session's whole state, if it is small and this node has it.
+    pub state: Option<BTreeMap<String, Payload>>,
 }
 
 /// The failure of a task or call on a hosted agent.
@@ -322,6 +327,8 @@ pub enum Input {
     Disk(DiskHealth),
     /// Running work started, made progress, or produced part of its reply.
     WorkUpdate(WorkId, AgentUpdate),
+    /// The state and events that commit with a task's result, if the next `WorkEnded` has one.
+    WorkEffects(WorkId, Box<Effects>),
     /// The result of `Effect::StartWork`.
     WorkEnded(WorkId, Result<Payload, WorkFailure>),
     /// The result of `Effect::Prepare`.

@@ -186,6 +186,9 @@ impl Kernel {
             Input::WorkUpdate(work, update) => {
                 self.run(now, |s, cx| s.agents.on_work_update(cx, work, update));
             }
+            Input::WorkEffects(work, effects) => {
+                self.subsystems.agents.hosted.on_work_effects(work, effects);
+            }
             Input::WorkEnded(work, result) => {
                 self.run(now, |s, cx| s.agents.hosted.on_work_finished(cx, work, result));
             }

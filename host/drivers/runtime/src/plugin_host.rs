@@ -9,6 +9,7 @@ use quorate_types::Payload;
 use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::service::ReplyFuture;
+use quorate_types::session::Effects;
 
 /// Runs a node's agents and prepares its plugins.
 pub trait PluginHost: Send + Sync + 'static {
@@ -20,6 +21,18 @@ pub trait PluginHost: Send + Sync + 'static {
         listener: Listener,
         position: ReadPosition,
     ) -> ReplyFuture<Result<Payload, WorkFailure>>;
+
+    /// Like [`Self::run`], for a task. If state or events are to commit with its result, the host
+    /// passes them to the callback before it returns that result.
+    fn run_task(
+        &self,
+        order: WorkOrder,
+        listener: Listener,
+        position: ReadPosition,
+        _on_effects: Box<dyn FnOnce(Box<Effects>) + Send>,
+    ) -> ReplyFuture<Result<Payload, WorkFailure>> {
+        self.run(order, listener, position)
+    }
 
     /// Starts a task on the agents' threads. The tasks that it spawns run there too.
     fn spawn(&self, task: ReplyFuture<()>);

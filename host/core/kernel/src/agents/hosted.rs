@@ -18,6 +18,7 @@ use quorate_ledger::REPLICA_STOPPED;
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::progress::{AgentUpdate, Progress};
 use quorate_types::routing::Metrics;
+use quorate_types::session::Effects;
 use quorate_types::text::clipped;
 use quorate_types::{AgentId, Digest, Incarnation, Request, TaskId, Time};
 
@@ -174,6 +175,10 @@ impl HostedAgents {
         if let Some(metrics) = self.metrics.record(cx.now.mono, index, reporter, metrics) {
             cx.post(Message::MetricsReported(None, agent, metrics));
         }
+    }
+
+    pub(crate) fn on_work_effects(&mut self, work: WorkId, effects: Box<Effects>) {
+        self.tasks.set_effects(work, effects);
     }
 
     /// Sends a task's result to the log, or a call's result to its caller.

@@ -54,7 +54,14 @@ pub(super) fn create<RT: AsyncRuntime, D: Disk, W: Network>(
         }
         Ok(())
     });
-    let running = parts.plugins.run(order, listener, position);
+
+    let running = if is_task {
+        let inputs = inputs.clone();
+        let on_effects = move |effects| inputs.push_quietly(Input::WorkEffects(work, effects));
+        parts.plugins.run_task(order, listener, position, Box::new(on_effects))
+    } else {
+        parts.plugins.run(order, listener, position)
+    };
     let blobs = parts.blobs.clone();
     Box::pin(async move {
         let run = async move { convert_output(&blobs, running.await?, is_task).await };

@@ -140,6 +140,8 @@ impl HostedAgents {
             role: role_of(cx, agent),
             start_within,
             http: spec.http.map(|http| Box::new(http.head)),
+            session: None,
+            state: None,
         };
         let (work, deadline, queued) =
             (self.next_work_id(), now + timeout, start_within.and(budget));

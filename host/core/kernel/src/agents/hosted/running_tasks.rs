@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::deadlines::Deadlines;
 use quorate_types::progress::Progress;
+use quorate_types::session::Effects;
 use quorate_types::{Request, TaskId, Time, Token};
 
 use crate::agents::LeaseKey;
@@ -22,6 +23,7 @@ pub(super) struct RunningTask {
     /// Set if the attempt crashed or timed out.
     pub(super) abort: Option<Abort>,
     progress: Option<Progress>,
+    effects: Option<Box<Effects>>,
 }
 
 #[derive(Clone, Debug)]
@@ -45,8 +47,16 @@ pub(super) struct RunningTasks {
 impl RunningTasks {
     pub(super) fn insert(&mut self, work: WorkId, agent: usize, lease: LeaseKey, now: Time) {
         self.by_lease.insert(lease, work);
-        let (deadline, phase, abort, progress) = (None, Phase::Active, None, None);
-        let task = RunningTask { agent, lease, received_at: now, deadline, phase, abort, progress };
+        let task = RunningTask {
+            agent,
+            lease,
+            received_at: now,
+            deadline: None,
+            phase: Phase::Active,
+            abort: None,
+            progress: None,
+            effects: None,
+        };
         self.table.insert(work, task);
     }
 
@@ -115,6 +125,16 @@ impl RunningTasks {
         if let Some(task) = self.table.get_mut(&work) {
             task.abort = abort;
         }
+    }
+
+    pub(super) fn set_effects(&mut self, work: WorkId, effects: Box<Effects>) {
+        if let Some(task) = self.table.get_mut(&work) {
+            task.effects = Some(effects);
+        }
+    }
+
+    pub(super) fn take_effects(&mut self, work: WorkId) -> Option<Box<Effects>> {
+        self.table.get_mut(&work)?.effects.take()
     }
 
     pub(super) fn set_progress(&mut self, work: WorkId, progress: Progress) {

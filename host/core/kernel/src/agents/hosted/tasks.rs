@@ -6,7 +6,7 @@ use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::attestation::AttemptFailure;
 use quorate_types::task_info::LeasedTask;
 use quorate_types::view::LeaseView;
-use quorate_types::worker::{Deferral, FEATURE_LEVEL_HANDLERS, WorkerRequest};
+use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS, WorkerRequest};
 use quorate_types::{GroupId, Payload, Reply, Request, RequestError, TaskId, Token};
 
 use super::running_tasks::Phase;
@@ -76,7 +76,7 @@ impl HostedAgents {
     }
 
     fn deliver_task(&self, cx: &mut Ctx<'_>, work: WorkId, index: usize, grant: LeasedTask) {
-        let LeasedTask { lease, spec, state: _ } = grant;
+        let LeasedTask { lease, spec, state } = grant;
         let order = WorkOrder {
             agent: index,
             version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
@@ -93,6 +93,8 @@ impl HostedAgents {
             role: role_of(cx, lease.agent),
             start_within: None,
             http: None,
+            session: spec.session.map(|target| target.name),
+            state,
         };
         cx.emit(Effect::StartWork(work, Box::new(order)));
     }
@@ -116,6 +118,7 @@ impl HostedAgents {
     }
 
     pub(super) fn on_task_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
+        let effects = self.tasks.take_effects(work);
         let Some(running) = self.tasks.get(work) else { return };
         if matches!(running.phase, Phase::Finished(_)) {
             // The run timeout fired first, and is being recorded.
@@ -147,7 +150,14 @@ impl HostedAgents {
         self.supervise(cx, index, CrashCause::Task(task), &result);
         let result =
             result.map_err(|fault| AttemptFailure { error: fault.message, retry: fault.retry });
-        let request = attested(cx, task, token, result);
+        let request = if effects.is_some() && result.is_ok() {
+            // Only a turn has state, and the leader has agreed to a task's first event. So the
+            // cluster has the feature level, and the result needs no signature.
+            let attempts = vec![AttemptEnd { effects, ..AttemptEnd::new(task, token, result) }];
+            Request::Worker(WorkerRequest::Finish { namespace: None, attempts })
+        } else {
+            attested(cx, task, token, result)
+        };
         self.record_result(cx, work, request);
     }
 
@@ -172,7 +182,7 @@ impl HostedAgents {
         work: WorkId,
         result: OpResult,
     ) {
-        match result {
+        match unbatched(result) {
             Ok(Response::Api(reply)) if *reply == Reply::Done => self.drop_task(cx, work),
             Err(OperationError::Refused(
                 error @ (RequestError::Conflict(_)
@@ -186,9 +196,16 @@ impl HostedAgents {
             // renewed along with the agent's others.
             Err(OperationError::Refused(error @ RequestError::TooLarge { .. })) => {
                 tracing::error!(%error, "task result is too large to record");
-                let Some(Request::Complete(task, token, _) | Request::Attest(task, token, ..)) =
-                    self.unrecorded(work)
-                else {
+                let has_result = matches!(
+                    self.unrecorded(work),
+                    Some(
+                        Request::Complete(..)
+                            | Request::Attest(..)
+                            | Request::Worker(WorkerRequest::Finish { .. })
+                    )
+                );
+                let lease = self.tasks.get(work).map(|running| running.lease);
+                let Some((task, token)) = lease.filter(|_lease| has_result) else {
                     return self.drop_task(cx, work);
                 };
                 let failure = AttemptFailure { error: error.to_string(), retry: false };
@@ -230,6 +247,18 @@ impl HostedAgents {
             }
         }
     }
+}
+
+/// Turns the answer to a batch of one result into the answer to that result.
+fn unbatched(result: OpResult) -> OpResult {
+    if let Ok(Response::Api(reply)) = &result
+        && let Reply::Reported(each) = &**reply
+        && let [only] = each.as_slice()
+    {
+        only.clone().map_err(OperationError::Refused)?;
+        return Ok(Response::Api(Reply::Done.into()));
+    }
+    result
 }
 
 /// The request that defers a task, if its agent has asked for that. The log defers no task that

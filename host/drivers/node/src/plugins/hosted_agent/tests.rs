@@ -46,6 +46,8 @@ fn order() -> WorkOrder {
     WorkOrder {
         role: None,
         http: None,
+        session: None,
+        state: None,
         agent: 0,
         version: Digest::default(),
         incarnation: Incarnation(1),
