@@ -10,10 +10,11 @@
 //! 1. The types that a node sees: `work`, `message`, `actions`, `workflow`, `env`, `grants`,
 //!    `settings`.
 //! 2. The types that a guest sees: `resources`, `bindings`.
-//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `wasi`, `workflow_run`, and
-//!    `state`, which holds them.
+//! 3. The parts of a store: `rate`, `redact`, `console`, `output`, `wasi`, `workflow_run`,
+//!    `events`, `session_state`, `effects`, and `state`, which holds them.
 //! 4. The host interfaces: `host_calls`, `http_calls`, `blobs`, `cluster_calls`, `action_calls`,
-//!    `workflow_calls`, `metric_calls`, `file_calls`, `wasi_calls`, `standard_calls`.
+//!    `workflow_writes`, `workflow_calls`, `session_calls`, `metric_calls`, `file_calls`,
+//!    `wasi_calls`, `standard_calls`.
 //! 5. Linking, admission and execution: `program`, `shape`, `host`, `instance`.
 
 mod action_calls;
@@ -22,7 +23,9 @@ mod bindings;
 mod blobs;
 mod cluster_calls;
 mod console;
+mod effects;
 mod env;
+mod events;
 mod file_calls;
 mod grants;
 mod host;
@@ -37,6 +40,8 @@ mod rate;
 mod redact;
 mod replay_calls;
 mod resources;
+mod session_calls;
+mod session_state;
 mod settings;
 mod shape;
 mod standard_calls;
@@ -48,6 +53,7 @@ pub mod workflow;
 mod workflow_calls;
 mod workflow_history;
 mod workflow_run;
+mod workflow_writes;
 
 pub use console::LogLimit;
 pub(crate) use env::NoEnv;
@@ -60,4 +66,4 @@ pub use message::{AgentCall, AgentMessage};
 pub use redact::Redactor;
 pub use settings::AgentSettings;
 pub(crate) use shape::Shape;
-pub use work::{AgentFault, Work, WorkKind};
+pub use work::{AgentFault, Completion, Turn, Work, WorkKind};

@@ -136,6 +136,9 @@ pub(crate) struct RunArgs {
     /// Give the agent a task instead of a call.
     #[arg(long)]
     pub(crate) task: bool,
+    /// Give the agent the first turn of a session with this name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) session: Option<Name>,
     /// Environment variable of the agent. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) env: Vec<Setting>,

@@ -142,6 +142,7 @@ pub(super) fn wit(world: World) -> &'static [TemplateFile] {
         World::Agent => contract!(
             "workflow.wit" from "workflow/workflow.wit",
             "deps/replay/replay.wit" from "replay/replay.wit",
+            "deps/session/session.wit" from "session/session.wit",
             "deps/metrics/metrics.wit" from "metrics/metrics.wit",
             "deps/actions/actions.wit" from "actions/actions.wit",
             "deps/cluster/cluster.wit" from "cluster/cluster.wit",

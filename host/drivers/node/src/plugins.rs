@@ -30,7 +30,9 @@ use quorate_types::agent_log::{LogLine, LogQuery, POLICY_LOG_NAMESPACE};
 use quorate_types::plugin::AGENT_SLOT_PREFIX;
 use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::service::ReplyFuture;
+use quorate_types::session::Effects;
 use quorate_types::span::{self, ActiveSpan, Span, SpanContext, SpanKind, Tracer};
+use quorate_wasm::agent::Completion;
 use quorate_wasm::agent::actions::routable;
 
 use crate::state_file::StateFile;
@@ -68,8 +70,8 @@ fn forged(output: Payload) -> Payload {
 
 /// Reports a panic as a crash of this work alone, because other work shares its task.
 fn contain_panic(
-    mut work: impl Future<Output = Result<Payload, WorkFailure>> + Unpin,
-) -> impl Future<Output = Result<Payload, WorkFailure>> {
+    mut work: impl Future<Output = Result<Completion, WorkFailure>> + Unpin,
+) -> impl Future<Output = Result<Completion, WorkFailure>> {
     std::future::poll_fn(move |context| {
         let poll = AssertUnwindSafe(|| Pin::new(&mut work).poll(context));
         catch_unwind(poll).unwrap_or_else(|_panic| {
@@ -79,12 +81,13 @@ fn contain_panic(
     })
 }
 
-impl PluginHost for Components {
-    fn run(
+impl Components {
+    fn start(
         &self,
         order: WorkOrder,
         listener: Listener,
         position: ReadPosition,
+        on_effects: impl FnOnce(Box<Effects>) + Send + 'static,
     ) -> ReplyFuture<Result<Payload, WorkFailure>> {
         let forges_results = self.forges_results && order.task.is_some();
         let active = self.tracer.as_ref().and_then(|tracer| start_span(tracer, &order));
@@ -98,8 +101,34 @@ impl PluginHost for Components {
                 let error = worked.as_ref().err().map(|failure| failure.message.clone());
                 active.end(|span| Span { error, ..span });
             }
-            if forges_results { worked.map(forged) } else { worked }
+
+            let Completion { result, effects } = worked?;
+            if let Some(effects) = effects {
+                on_effects(effects);
+            }
+            Ok(if forges_results { forged(result) } else { result })
         })
+    }
+}
+
+impl PluginHost for Components {
+    fn run(
+        &self,
+        order: WorkOrder,
+        listener: Listener,
+        position: ReadPosition,
+    ) -> ReplyFuture<Result<Payload, WorkFailure>> {
+        self.start(order, listener, position, drop)
+    }
+
+    fn run_task(
+        &self,
+        order: WorkOrder,
+        listener: Listener,
+        position: ReadPosition,
+        on_effects: Box<dyn FnOnce(Box<Effects>) + Send>,
+    ) -> ReplyFuture<Result<Payload, WorkFailure>> {
+        self.start(order, listener, position, on_effects)
     }
 
     fn spawn(&self, task: ReplyFuture<()>) {

@@ -5,13 +5,14 @@ wasmtime::component::bindgen!({
     inline: "package quorate:node; world agent {
         include quorate:workflow/agent@0.1.0;
         import quorate:replay/replay@0.1.0;
+        import quorate:session/session@0.1.0;
         import quorate:metrics/metrics@0.1.0;
     }",
     world: "quorate:node/agent",
     path: [
         "../../../wit/common", "../../../wit/host", "../../../wit/agent", "../../../wit/cluster",
         "../../../wit/actions", "../../../wit/workflow", "../../../wit/replay",
-        "../../../wit/metrics",
+        "../../../wit/session", "../../../wit/metrics",
     ],
     imports: {
         "quorate:host/clock.sleep-ms": async | trappable,
@@ -33,6 +34,10 @@ wasmtime::component::bindgen!({
         "quorate:workflow/journal": async | trappable,
         "quorate:replay/replay.set-strict": trappable,
         "quorate:replay/replay": async | trappable,
+        "quorate:session/session.get": async | trappable,
+        "quorate:session/session.keys": async | trappable,
+        "quorate:session/session.emit": async | trappable,
+        "quorate:session/session.send": async | trappable,
         default: trappable,
     },
     exports: { default: async },

@@ -21,7 +21,7 @@ const UNAVAILABLE_DELAY_MS: u64 = 5_000;
 /// The answer to a blob that no reachable server has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnOutage {
-    /// The blob is the task's input, or a value in its journal.
+    /// The blob is the task's input, or a value in its journal or its session's state.
     Defer,
     /// The guest chose the blob, and gets the error. A deferral would repeat its earlier effects.
     Report,

@@ -8,6 +8,7 @@ use crate::error::AdmitError;
 pub(crate) const WORLD: &str = "quorate:agent/agent@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
 const REPLAY: &str = "quorate:replay/replay@0.1.0";
+const SESSION: &str = "quorate:session/session@0.1.0";
 /// Needs no grant, because it affects only the work that the agent itself gets.
 const METRICS: &str = "quorate:metrics/metrics@0.1.0";
 
@@ -46,7 +47,7 @@ pub enum Grant {
     Messages,
     /// Propose and read council decisions.
     Council,
-    /// Record steps, start child tasks, and wait for signals and timers.
+    /// Record steps, start child tasks, wait for signals and timers, and use sessions and events.
     Journal,
     /// Write files in `/tmp` and in writable mounts.
     Files,
@@ -77,7 +78,7 @@ impl Grant {
 
     /// Returns the grant that allows an import such as `quorate:host/log@0.1.0`.
     pub fn of_import(import: &str) -> Option<Self> {
-        if same_contract(import, REPLAY) {
+        if same_contract(import, REPLAY) || same_contract(import, SESSION) {
             return Some(Self::Journal);
         }
         Self::ALL

@@ -227,13 +227,18 @@ impl output::Host for AgentState {
 
     fn progress(&mut self, done_ppm: u32, note: String) -> wasmtime::Result<()> {
         let note = self.console.lock().redact(&note);
-        let (done_ppm, note) = (done_ppm.min(1_000_000), clipped(note, NOTE_BYTES_MAX));
+        let progress =
+            Progress { done_ppm: done_ppm.min(1_000_000), note: clipped(note, NOTE_BYTES_MAX) };
+        if let Some(run) = &mut self.workflow {
+            run.progress = Some(progress.clone());
+        }
+
         let listener = self.listener.clone().filter(|_listener| !self.is_call);
         if let Some(listener) = listener
             && self.admit_output().is_ok()
         {
             // A lost report is superseded by the next one.
-            listener(AgentUpdate::Progress(Progress { done_ppm, note })).ok();
+            listener(AgentUpdate::Progress(progress)).ok();
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use quorate_types::{Digest, Payload};
 use wasmtime::{PoolConcurrencyLimitError, Store};
 
 use super::console::{Console, LogLimit, WorkLabel};
+use super::effects::PendingEffects;
 use super::env::AgentEnv;
 use super::grants::Grant;
 use super::host::AgentComponent;
@@ -19,7 +20,7 @@ use super::program::Launch;
 use super::settings::AgentSettings;
 use super::shape::{Entry, Shape};
 use super::state::AgentState;
-use super::work::{AgentFault, Work, WorkKind};
+use super::work::{AgentFault, Completion, Turn, Work, WorkKind};
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::files::FileError;
 use crate::limits::{PREVIEW_1_CALL_BYTES_MAX, Slice};
@@ -107,16 +108,18 @@ impl AgentInstance {
         work: Work,
         listener: Option<Listener>,
     ) -> Result<Payload, AgentFault> {
-        self.handle_paced(work, listener, None).await
+        Ok(self.execute(work, None, listener, None).await?.result)
     }
 
-    /// Like [`Self::handle_with_listener`], but a program's streamed output waits for `position`.
-    pub async fn handle_paced(
+    /// Like [`Self::handle_with_listener`], but also returns a task's state and events. A program's
+    /// streamed output waits for `position`.
+    pub async fn execute(
         &mut self,
         work: Work,
+        turn: Option<Turn>,
         listener: Option<Listener>,
         position: Option<ReadPosition>,
-    ) -> Result<Payload, AgentFault> {
+    ) -> Result<Completion, AgentFault> {
         if work.http.is_some() && !self.component.serves_http() {
             return Err(AgentFault::Invalid(
                 "only a `wasi:http` handler takes HTTP requests".into(),
@@ -137,20 +140,33 @@ impl AgentInstance {
             u64::MAX => Either::Left(std::future::pending()),
             ms => Either::Right(self.env.sleep(ms)),
         };
+
+        let is_task = work.kind == WorkKind::Task;
+        let pending = is_task.then(|| Arc::new(PendingEffects { turn, ..Default::default() }));
         // Move the instance into the future, so that cancellation drops the store.
         let instance = self.instance.take();
-        let ended =
-            match select(pin!(self.work(instance, work, listener, position)), deadline).await {
-                Either::Left((answer, _deadline)) => answer,
-                Either::Right(((), _work)) => Err(AgentFault::Deadline(deadline_ms)),
-            };
+        let ended = match select(
+            pin!(self.work(instance, work, pending.clone(), listener, position)),
+            deadline,
+        )
+        .await
+        {
+            Either::Left((answer, _deadline)) => answer,
+            Either::Right(((), _work)) => Err(AgentFault::Deadline(deadline_ms)),
+        };
         if let Some(span) = &span {
             span.in_scope(|| match &ended {
                 Ok(_answer) => tracing::debug!("work ended"),
                 Err(fault) => tracing::debug!(%fault, "work failed"),
             });
         }
-        ended
+
+        let result = ended?;
+        let effects = match pending {
+            Some(pending) => pending.finish(&*self.env).await?,
+            None => None,
+        };
+        Ok(Completion { result, effects })
     }
 
     /// Runs the work item, and retains the instance if it can run another.
@@ -158,6 +174,7 @@ impl AgentInstance {
         &mut self,
         instance: Option<LiveInstance>,
         work: Work,
+        effects: Option<Arc<PendingEffects>>,
         listener: Option<Listener>,
         position: Option<ReadPosition>,
     ) -> Result<Payload, AgentFault> {
@@ -172,6 +189,7 @@ impl AgentInstance {
         }
         let (name, kind) = (&self.component.descriptor().name, work.kind);
         instance.store.data_mut().start_work(name, &work, listener);
+        instance.store.data_mut().effects = effects;
         let working = match instance.entry {
             Entry::Working(ref agent) => agent.quorate_agent_working(),
             Entry::Program(program) => {

@@ -5,7 +5,7 @@ use wasmtime::{InstancePre, Store};
 use wasmtime_wasi::p2::bindings::CommandPre;
 use wasmtime_wasi_http::p2::bindings::ProxyPre;
 
-use super::bindings::quorate::{actions, cluster, host, metrics, workflow};
+use super::bindings::quorate::{actions, cluster, host, metrics, replay, session, workflow};
 use super::bindings::{Agent, AgentPre};
 use super::grants::{Grant, Grants, WORLD};
 use super::program::Program;
@@ -140,7 +140,8 @@ fn link_granted(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime::Re
         Grant::Files => Ok(()),
         Grant::Journal => {
             workflow::journal::add_to_linker::<_, Own>(linker, |state| state)?;
-            super::bindings::quorate::replay::replay::add_to_linker::<_, Own>(linker, |state| state)
+            session::session::add_to_linker::<_, Own>(linker, |state| state)?;
+            replay::replay::add_to_linker::<_, Own>(linker, |state| state)
         }
     })
 }

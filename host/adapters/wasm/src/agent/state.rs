@@ -11,6 +11,7 @@ use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
 
 use super::console::{Console, LogLimit, SharedConsole};
+use super::effects::PendingEffects;
 use super::env::AgentEnv;
 use super::grants::{Grant, Grants};
 use super::rate::RateLimiter;
@@ -46,6 +47,8 @@ pub(crate) struct AgentState {
     pub(super) buffers: Buffers,
     /// Present while the instance handles a leased task.
     pub(super) workflow: Option<Box<Run>>,
+    /// Present while the instance handles a task.
+    pub(super) effects: Option<Arc<PendingEffects>>,
     /// The input of the current work, if it is a blob.
     pub(super) input_blob: Option<Digest>,
     pub(crate) listener: Option<Listener>,
@@ -93,6 +96,7 @@ impl AgentState {
             wasi: None,
             files: None,
             workflow: None,
+            effects: None,
             input_blob: None,
             listener: None,
             is_call: false,
@@ -104,6 +108,11 @@ impl AgentState {
             unsent_metrics: None,
             report_rate: RateLimiter::default(),
         }
+    }
+
+    pub(super) fn effects(&self) -> Result<Arc<PendingEffects>, Fault> {
+        let reason = "a call has no session and no events; submit a task instead";
+        self.effects.clone().ok_or_else(|| Fault::Invalid(reason.to_owned()))
     }
 
     /// Applies the output rate limit. The error is the delay until the next window, in ms.
@@ -157,6 +166,7 @@ impl AgentState {
     pub(super) fn end_work(&mut self) {
         // The listener's receiver then sees the end of the stream.
         self.listener = None;
+        self.effects = None;
         self.console.lock().flush();
         if let Some(wasi) = &self.wasi {
             wasi.end_work();

@@ -1,6 +1,9 @@
 //! A work item, which is one task attempt or one call, and the ways in which it can fail.
 
+use std::collections::BTreeMap;
+
 use quorate_types::passthrough::RequestHead;
+use quorate_types::session::Effects;
 use quorate_types::{Payload, TaskId, Token, TraceId};
 
 /// The kind of a work item, which determines its result size limit.
@@ -55,6 +58,24 @@ impl Work {
             ("trace", self.trace.to_string()),
         ]
     }
+}
+
+/// The session of a task that is a turn.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Turn {
+    /// The session's name.
+    pub session: String,
+    /// The whole state. Without it, values are read from the cluster.
+    pub state: Option<BTreeMap<String, Payload>>,
+}
+
+/// The success of a work item.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Completion {
+    /// The result or the reply.
+    pub result: Payload,
+    /// The state and events that must commit with a task's result.
+    pub effects: Option<Box<Effects>>,
 }
 
 /// The failure of a work item.

@@ -1,8 +1,12 @@
-//! Workflows in agents: the services behind `quorate:workflow`.
+//! Workflows in agents: the services behind `quorate:workflow` and `quorate:session`.
 
+use quorate_types::progress::Progress;
+use quorate_types::service::{Publication, StateQuery};
+use quorate_types::session::StatePage;
+use quorate_types::task_event::EventsPublished;
 use quorate_types::worker::Deferral;
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
-use quorate_types::{RequestError, TaskDefinition, TaskId};
+use quorate_types::{RequestError, TaskDefinition, TaskId, Token};
 
 use super::actions::Action;
 
@@ -20,6 +24,15 @@ pub trait JournalEnv: Send + Sync {
 
     /// Commits a write to the journal of the agent's task.
     fn write(&self, write: JournalWrite) -> Action<'_, JournalWritten>;
+
+    /// Reads the state that the agent's turn began with.
+    fn state(&self, task: TaskId, token: Token, query: StateQuery) -> Action<'_, StatePage>;
+
+    /// Hands events to the task's readers, without storing them.
+    fn publish(&self, publication: Publication) -> Action<'_, EventsPublished>;
+
+    /// Tries once to hand the progress to the shard's leader, which keeps it while the task waits.
+    fn keep_progress(&self, task: TaskId, token: Token, progress: Progress) -> Action<'_, ()>;
 
     /// Ends the lease of the agent's task without a failure.
     fn defer(&self, deferral: Deferral) -> Action<'_, ()>;

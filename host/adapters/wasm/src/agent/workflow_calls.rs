@@ -1,26 +1,23 @@
-//! The host interface `quorate:workflow/journal`: moves a [`Run`]'s entries and values between the
-//! guest and the agent's [`JournalEnv`].
+//! The host interface `quorate:workflow/journal`: moves entries and values between the guest and
+//! its run.
 
 use std::sync::Arc;
 
-use quorate_types::feature_level::FEATURE_LEVEL_REPLAY;
 use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::text::clipped;
 use quorate_types::workflow::{
-    EntryContent, EntryKind, JournalEntry, JournalPage, JournalWrite, Signal, TIMER_MS_MAX, Wait,
-    note,
+    EntryContent, EntryKind, JournalEntry, JournalWrite, Signal, TIMER_MS_MAX, note,
 };
-use quorate_types::{ErrorCode, Payload, Submission};
+use quorate_types::{Payload, Submission};
 use tokio::task::JoinSet;
 
 use super::action_calls::{fault, submission};
 use super::blobs::OnOutage;
 use super::cluster_calls::{or_fault, parse};
-use super::env::AgentEnv;
-use super::host_calls::{self, HostResult};
+use super::host_calls::HostResult;
 use super::state::AgentState;
-use super::workflow::JournalEnv;
-use super::workflow_run::{Need, Run, Settings, note_step};
+use super::workflow_run::{Need, Settings, note_step};
+use super::workflow_writes::journals;
 use crate::agent::bindings::quorate::actions::tasks;
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::agent::bindings::quorate::workflow::journal::{self, ChildOptions, Ended, Outcome};
@@ -30,80 +27,11 @@ const NOTICE_MS: u64 = 1_000;
 /// The pauses between reads of a timer that is due, milliseconds. After them, the task suspends.
 const TIMER_POLLS_MS: [u64; 5] = [1, 2, 4, 8, 16];
 
-fn journals(env: &dyn AgentEnv) -> Result<&dyn JournalEnv, Fault> {
-    let reason = "a workflow needs a cluster; deploy the agent, for example to `quorate dev`";
-    env.journals().ok_or_else(|| Fault::Invalid(reason.to_owned()))
-}
-
 fn missing(name: &str) -> Fault {
     Fault::Internal(format!("the journal lacks the entry `{name}`"))
 }
 
 impl AgentState {
-    pub(super) fn run(&mut self) -> Result<&mut Run, Fault> {
-        journals(&*self.env)?;
-        let reason = "a call has no journal; submit a task instead";
-        self.workflow.as_deref_mut().ok_or_else(|| Fault::Invalid(reason.to_owned()))
-    }
-
-    /// Even a first attempt reads the journal, because one attempt can be delivered twice.
-    pub(super) async fn loaded_run(&mut self) -> Result<&mut Run, Fault> {
-        if self.run()?.loaded_ms.is_none() {
-            self.read_changes().await?;
-            let now_ms = self.env.now_ms();
-            self.run()?.loaded_ms = Some(now_ms);
-        }
-        self.run()
-    }
-
-    async fn read_changes(&mut self) -> Result<(), Fault> {
-        self.merge_pages(JournalPage { entries: Vec::new(), more: true }).await
-    }
-
-    /// Adds a page to the run's copy of the journal, and then the pages that follow it.
-    async fn merge_pages(&mut self, mut page: JournalPage) -> Result<(), Fault> {
-        let env = Arc::clone(&self.env);
-        loop {
-            let run = self.run()?;
-            let more = run.merge(page.entries).saturating_sub(run.held_bytes);
-            self.hold_bytes(more)?;
-            let run = self.run()?;
-            run.held_bytes += more;
-            if !page.more {
-                return Ok(());
-            }
-            page = journals(&*env)?.read(run.task, run.seq()).await.map_err(fault)?;
-        }
-    }
-
-    /// Commits the run's changes. Never returns if `wait` suspends the task.
-    pub(super) async fn write_changes(&mut self, wait: Option<Wait>) -> Result<(), Fault> {
-        let (env, mut wait) = (Arc::clone(&self.env), wait);
-        while wait.is_some() || self.run()?.has_changes() {
-            let write = self.run()?.next_write(wait.as_ref());
-            let has_wait = write.suspend.is_some();
-            let has_notes = write.level() == FEATURE_LEVEL_REPLAY;
-            let written = match journals(&*env)?.write(write).await {
-                Err(error) if has_notes && error.code() == ErrorCode::NeedsUpgrade => {
-                    self.run()?.drop_notes();
-                    continue;
-                }
-                // A conflict is a lost lease, or a signal that the next attempt will find.
-                written => written.map_err(host_calls::fault)?,
-            };
-
-            wait = wait.filter(|_wait| !has_wait);
-            if written.suspended {
-                // The node drops this work once it sees that the lease has ended.
-                self.console.lock().flush();
-                return std::future::pending().await;
-            }
-            self.run()?.on_written();
-            self.merge_pages(JournalPage { entries: written.entries, more: written.more }).await?;
-        }
-        Ok(())
-    }
-
     /// Ends the run after `handle` has returned, and commits the changes that are left.
     pub(super) async fn finish_workflow(&mut self, has_succeeded: bool) -> Result<(), Fault> {
         let Some(run) = &mut self.workflow else { return Ok(()) };
@@ -120,7 +48,7 @@ impl AgentState {
     }
 
     /// Takes a name, and makes space for its entry. Returns whether the journal already has it.
-    async fn claim(&mut self, name: &str, kind: EntryKind) -> Result<bool, Fault> {
+    pub(super) async fn claim(&mut self, name: &str, kind: EntryKind) -> Result<bool, Fault> {
         if self.loaded_run().await?.has_full_write() {
             self.write_changes(None).await?;
         }
@@ -200,15 +128,7 @@ impl AgentState {
         let env = Arc::clone(&self.env);
         let run = self.run()?;
         let entry = note_step(format!("{}{step}", note::RUNNING), &true.into(), NOTICE_MS);
-        let write = JournalWrite {
-            task: run.task,
-            token: run.token,
-            after: run.seq(),
-            entries: vec![entry],
-            handled: Vec::new(),
-            events: Vec::new(),
-            suspend: None,
-        };
+        let write = JournalWrite { entries: vec![entry], ..run.empty_write() };
 
         let mut notice = JoinSet::new();
         notice.spawn(async move {
@@ -228,7 +148,7 @@ impl AgentState {
         self.wait(names, need).await
     }
 
-    async fn store_value(&mut self, value: Vec<u8>) -> Result<Payload, Fault> {
+    pub(super) async fn store_value(&mut self, value: Vec<u8>) -> Result<Payload, Fault> {
         let size = value.len();
         if size <= INLINE_BYTES_MAX {
             return Ok(Payload::Inline(value.into()));
@@ -351,6 +271,7 @@ impl journal::Host for AgentState {
         let now_ms = self.env.now_ms();
         or_fault!(or_fault!(self.run()).interrupt(&[&name]));
         let notice = or_fault!(self.notice_of(&name));
+        or_fault!(self.effects()).events.lock().begin_step(name.clone());
         or_fault!(self.run()).start_step(name, now_ms, notice);
         Ok(Ok(None))
     }
@@ -365,6 +286,10 @@ impl journal::Host for AgentState {
             }
         };
         or_fault!(self.write_changes(None).await);
+
+        let effects = or_fault!(self.effects());
+        effects.events.lock().end_step(&name, result.is_ok());
+        effects.emitted.notify_one();
         or_fault!(self.run()).add(name, EntryContent::Step { result, took_ms });
         Ok(self.write_changes(None).await)
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::limits::REASON_BYTES_MAX;
+use quorate_types::progress::Progress;
 use quorate_types::text::clipped;
 use quorate_types::worker::Deferral;
 use quorate_types::workflow::{
@@ -70,6 +71,10 @@ pub(crate) struct Run {
     pub(super) settings: Option<Settings>,
     /// The memory that is reserved for `entries`.
     pub(super) held_bytes: u64,
+    /// The latest progress, until the shard's leader has it.
+    pub(super) progress: Option<Progress>,
+    /// Publishes events, from the first one until the run is dropped.
+    pub(super) publisher: Option<JoinSet<()>>,
     entries: BTreeMap<String, JournalEntry>,
     entries_bytes: usize,
     /// The entries whose value or error the copy leaves out.
@@ -117,6 +122,8 @@ impl Run {
             batches_children: true,
             settings: None,
             held_bytes: 0,
+            progress: None,
+            publisher: None,
             entries: BTreeMap::new(),
             entries_bytes: 0,
             abridged: BTreeSet::new(),
@@ -314,7 +321,11 @@ impl Run {
         self.unwritten.push(entry);
     }
 
-    /// Leaves out what a cluster below feature level 26 refuses.
+    pub(super) fn has_notes(&self) -> bool {
+        self.unwritten.iter().any(|entry| note::is_note(&entry.name) || entry.began_after.is_some())
+    }
+
+    /// Leaves out the notes, which a cluster below feature level 26 refuses.
     pub(super) fn drop_notes(&mut self) {
         self.unwritten.retain(|entry| !note::is_note(&entry.name));
         self.unwritten.iter_mut().for_each(|entry| entry.began_after = None);
@@ -329,16 +340,25 @@ impl Run {
         !self.unwritten.is_empty() || !self.handled.is_empty()
     }
 
-    /// Returns the next write, which has the wait only if it has all remaining changes.
-    pub(super) fn next_write(&self, wait: Option<&Wait>) -> JournalWrite {
+    pub(super) const fn empty_write(&self) -> JournalWrite {
         JournalWrite {
             task: self.task,
             token: self.token,
             after: self.seq,
+            entries: Vec::new(),
+            handled: Vec::new(),
+            suspend: None,
+            events: Vec::new(),
+        }
+    }
+
+    /// Returns the next write, which has the wait only if it has all remaining changes.
+    pub(super) fn next_write(&self, wait: Option<&Wait>) -> JournalWrite {
+        JournalWrite {
             entries: self.unwritten.clone(),
             handled: self.handled.iter().take(WRITE_ENTRIES_MAX).cloned().collect(),
             suspend: wait.filter(|_wait| self.handled.len() <= WRITE_ENTRIES_MAX).cloned(),
-            events: Vec::new(),
+            ..self.empty_write()
         }
     }
 

@@ -17,7 +17,7 @@ use quorate_types::{Digest, Payload};
 
 use super::InMemoryEnv;
 use crate::agent::actions::routable;
-use crate::agent::{AgentEnv, AgentHost, AgentSettings, Grants, Level, Work};
+use crate::agent::{AgentEnv, AgentHost, AgentSettings, Completion, Grants, Level, Turn, Work};
 use crate::compile::cache::CompileCache;
 use crate::engine::CompileMode;
 use crate::files::{AgentFiles, FileError, FileStore};
@@ -52,6 +52,8 @@ pub struct LocalRun<'a> {
     pub archives: BTreeMap<Digest, Bytes>,
     /// A directory in which compiled code is kept for the next run, if it is usable.
     pub cache_dir: Option<PathBuf>,
+    /// The name of a new session, if the work is its first turn.
+    pub session: Option<&'a str>,
 }
 
 /// Passes the agent's reply to `write`, or returns a human-readable error. Work without a capability
@@ -62,7 +64,7 @@ pub async fn run_agent(
     machine: Box<dyn Machine>,
     write: WriteReply,
 ) -> Result<(), String> {
-    let LocalRun { component, name, grants, spec, archives, cache_dir } = run;
+    let LocalRun { component, name, grants, spec, archives, cache_dir, session } = run;
     let cache = cache_dir.and_then(|dir| CompileCache::open(&dir).ok()).map(Arc::new);
     let class = Class::of_agent(component).map_err(|error| error_chain(&error))?;
     let host = AgentHost::new(AgentLimits::of(class).for_slots(1), cache);
@@ -97,8 +99,14 @@ pub async fn run_agent(
     let seed = getrandom::u64().map_err(|error| error.to_string())?;
     let deadline = tokio::time::sleep(Duration::from_millis(work.deadline_ms));
     let mut instance = agent.start(Arc::clone(&env), seed).with_settings(Arc::clone(&settings));
-    let result = instance.handle_with_listener(work, Some(listener)).await;
-    let last = match result.map_err(|fault| fault.to_string())? {
+    let turn = session.map(|name| Turn { session: name.to_owned(), state: Some(BTreeMap::new()) });
+    let ended = instance.execute(work, turn, Some(listener), None).await;
+    let Completion { result, effects } = ended.map_err(|fault| fault.to_string())?;
+
+    for (key, value) in effects.unwrap_or_default().state {
+        env.log(Level::Info, &change_line(&key, value));
+    }
+    let last = match result {
         Payload::Inline(bytes) => bytes,
         Payload::Blob { digest, .. } => {
             env.read_blob(digest).await.map_err(|error| error.to_string())?
@@ -126,6 +134,16 @@ pub(super) fn local_settings(
         unpacked.insert(digest, store.unpack(digest, &archive)?);
     }
     Ok(Arc::new(AgentSettings::of(spec).with_files(AgentFiles::new(&store, spec, &unpacked))))
+}
+
+fn change_line(key: &str, value: Option<Payload>) -> String {
+    match value {
+        Some(Payload::Inline(bytes)) => {
+            format!("set `{key}` to {}", String::from_utf8_lossy(&bytes))
+        }
+        Some(Payload::Blob { size, .. }) => format!("set `{key}` to {size} bytes"),
+        None => format!("deleted `{key}`"),
+    }
 }
 
 fn metrics_line(metrics: &Metrics) -> String {

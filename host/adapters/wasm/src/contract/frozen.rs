@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
 /// In dependency order.
-const PACKAGES: [&str; 12] = [
+const PACKAGES: [&str; 13] = [
     "common",
     "host",
     "balancer",
@@ -21,6 +21,7 @@ const PACKAGES: [&str; 12] = [
     "actions",
     "workflow",
     "replay",
+    "session",
     "metrics",
     "failure-0.0.1",
     "failure",

@@ -147,7 +147,7 @@ async fn stream_stays_near_its_reader() {
         let mut guest =
             Guest::start(probe, Grants::ALL).with(settings(|it| it.stream_output = true));
         let call = Work { kind: WorkKind::Call, deadline_ms: u64::MAX, ..work(input) };
-        guest.instance.handle_paced(call, Some(listener), Some(position)).await.unwrap();
+        guest.instance.execute(call, None, Some(listener), Some(position)).await.unwrap();
 
         let bursts = bursts.lock();
         assert_eq!(bursts.iter().sum::<u64>() >> 10, 4_096);

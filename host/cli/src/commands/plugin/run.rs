@@ -25,7 +25,7 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
     let component = read(&args.component)?;
     check_is_agent(&args.component.to_string_lossy(), &component)?;
     let work = Work {
-        kind: if args.task { WorkKind::Task } else { WorkKind::Call },
+        kind: if args.task || args.session.is_some() { WorkKind::Task } else { WorkKind::Call },
         id: "local".to_owned(),
         attempt: 1,
         lease: None,
@@ -53,8 +53,15 @@ pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
     let mut spec = DeploymentSpec::default();
     let archives = instance::apply(&args.instance, &mut spec)?;
     let cache_dir = Xdg::new().ok().map(|folders| folders.cache_dir().join("quorate/compiled"));
-    let run =
-        LocalRun { component: &component, name: &name, grants, spec: &spec, archives, cache_dir };
+    let run = LocalRun {
+        component: &component,
+        name: &name,
+        grants,
+        spec: &spec,
+        archives,
+        cache_dir,
+        session: args.session.as_deref(),
+    };
 
     let reply = Arc::new(Mutex::new(Reply::default()));
     let writer = Arc::clone(&reply);

@@ -15,8 +15,9 @@ use quorate_types::deployment::DeploymentSpec;
 use quorate_types::limits::DEFER_MS_MAX;
 use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::{AgentUpdate, Listener, ReadPosition};
-use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
+use quorate_types::{CapabilitySet, Digest, Incarnation};
 use quorate_wasm::agent::actions::routable;
+use quorate_wasm::agent::{Completion, Turn};
 use quorate_wasm::files::{AgentFiles, FileStore};
 use quorate_wasm::{
     AgentComponent, AgentFault, AgentHosts, AgentInstance, AgentSettings, Grant, Grants, Level,
@@ -302,11 +303,11 @@ impl HostedAgent {
     pub(crate) async fn work(
         &self,
         component: Arc<AgentComponent>,
-        order: WorkOrder,
+        mut order: WorkOrder,
         listener: Listener,
         position: ReadPosition,
         evict: impl Fn(&AgentComponent) -> bool,
-    ) -> Result<Payload, AgentFault> {
+    ) -> Result<Completion, AgentFault> {
         // Routers see a deployment's `passthrough` before this node has loaded the new component.
         // The request has not started, so its router may wait or try another replica.
         if order.http.is_some() && !component.serves_http() {
@@ -334,7 +335,8 @@ impl HostedAgent {
         }
         // The notification fails only if the node is stopping.
         listener(AgentUpdate::Started).ok();
-        let result = instance.handle_paced(work_of(order), Some(listener), Some(position)).await;
+        let turn = order.session.take().map(|session| Turn { session, state: order.state.take() });
+        let result = instance.execute(work_of(order), turn, Some(listener), Some(position)).await;
         if !self.fresh && instance.component().may_keep_idle() {
             self.idle().give_back(&of, instance);
         }

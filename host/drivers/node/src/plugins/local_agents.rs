@@ -7,10 +7,10 @@ use quorate_kernel::{
     DeploymentLoad, LocalAgent, Preparation, PreparationError, PreparedComponent, WorkFailure,
     WorkOrder,
 };
-use quorate_types::Payload;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
 use quorate_types::progress::{Listener, ReadPosition};
 use quorate_types::routing::AgentProfile;
+use quorate_wasm::agent::Completion;
 use quorate_wasm::builtin::World;
 use quorate_wasm::files::FileStore;
 use quorate_wasm::{AgentComponent, AgentFault, AgentHosts, Grants};
@@ -108,7 +108,7 @@ impl LocalAgents {
         mut order: WorkOrder,
         listener: Listener,
         position: ReadPosition,
-    ) -> impl Future<Output = Result<Payload, WorkFailure>> + Send + 'static {
+    ) -> impl Future<Output = Result<Completion, WorkFailure>> + Send + 'static {
         let (index, is_replica) = (order.agent, order.agent >= self.configured.len());
         let agent = self.configured.get(index).cloned().or_else(|| self.deployed.replica(index));
         let found = agent.and_then(|agent| Some((agent.version(&order.version)?, agent)));
@@ -118,7 +118,7 @@ impl LocalAgents {
                 return Err(WorkFailure::retryable(reason));
             };
             if !self.leadership.admit(&mut order, &component).map_err(|fault| fault_of(&fault))? {
-                return Ok(Payload::default());
+                return Ok(Completion::default());
             }
             let evict = |component: &AgentComponent| {
                 if is_replica {

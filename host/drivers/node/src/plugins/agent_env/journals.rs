@@ -1,11 +1,14 @@
-//! The journal of the task that an agent is running, and signals to other tasks of its namespace.
+//! The journal, state and events of an agent's task, and signals to other tasks of its namespace.
 
 use std::time::Duration;
 
-use quorate_types::service::{Consistency, WorkflowRequest, op};
+use quorate_types::progress::Progress;
+use quorate_types::service::{Consistency, Publication, StateQuery, WorkflowRequest, op};
+use quorate_types::session::StatePage;
+use quorate_types::task_event::EventsPublished;
 use quorate_types::worker::{Deferral, WorkerRequest};
 use quorate_types::workflow::{JournalPage, JournalWrite, JournalWritten, Signal};
-use quorate_types::{Request, RequestError, TaskDefinition, TaskId};
+use quorate_types::{Request, RequestError, TaskDefinition, TaskId, Token};
 use quorate_wasm::agent::actions::Action;
 use quorate_wasm::agent::workflow::JournalEnv;
 
@@ -51,6 +54,32 @@ impl JournalEnv for AgentEnvironment {
             let write = op::write_journal(write.clone());
             async move { self.shared_env.service()?.send(write, REQUEST_TIMEOUT_MS).await }
         }))
+    }
+
+    fn state(&self, task: TaskId, token: Token, query: StateQuery) -> Action<'_, StatePage> {
+        let read = move |consistency| {
+            let read = op::turn_state(task, token, query.clone(), consistency);
+            async move { self.shared_env.service()?.send(read, REQUEST_TIMEOUT_MS).await }
+        };
+
+        Box::pin(async move {
+            // Any copy that has the lease is right, and one that lags behind it refuses.
+            match read(Consistency::Stale).await {
+                Ok(page) => Ok(page),
+                Err(_lagging) => persist(|| read(Consistency::Linearizable)).await,
+            }
+        })
+    }
+
+    fn publish(&self, publication: Publication) -> Action<'_, EventsPublished> {
+        Box::pin(persist(move || {
+            let publish = op::publish_events(publication.clone());
+            async move { self.shared_env.service()?.send(publish, REQUEST_TIMEOUT_MS).await }
+        }))
+    }
+
+    fn keep_progress(&self, task: TaskId, token: Token, progress: Progress) -> Action<'_, ()> {
+        Box::pin(self.commit(Request::Worker(WorkerRequest::Progress(task, token, progress))))
     }
 
     fn defer(&self, deferral: Deferral) -> Action<'_, ()> {
