@@ -20,7 +20,7 @@ use std::process::{Command, ExitCode};
 const GUEST_TARGET: &str = "wasm32-unknown-unknown";
 
 /// Folders in `plugins/`, each named after its package. Each becomes `OUT_DIR/<package>.wasm`.
-const PLUGINS: [&str; 24] = [
+const PLUGINS: [&str; 25] = [
     "round-robin",
     "least-used",
     "load-aware",
@@ -44,6 +44,7 @@ const PLUGINS: [&str; 24] = [
     "testing/always-fails",
     "testing/cluster-probe",
     "testing/misbehaving",
+    "testing/session-probe",
     "testing/workflow-probe",
 ];
 

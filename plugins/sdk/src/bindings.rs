@@ -53,6 +53,17 @@ pub mod replay {
     });
 }
 
+pub mod session {
+    wit_bindgen::generate!({
+        path: ["../../wit/common", "../../wit/session"],
+        inline: "package quorate:sdk; world sessions { import quorate:session/session@0.1.0; }",
+        world: "quorate:sdk/sessions",
+        generate_all,
+        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+        additional_derives: [Default],
+    });
+}
+
 pub mod metrics {
     wit_bindgen::generate!({
         path: ["../../wit/common", "../../wit/metrics"],

@@ -23,6 +23,7 @@ pub mod leadership;
 pub mod metrics;
 pub mod reward;
 pub mod routing;
+pub mod session;
 pub mod splitmix;
 pub mod tournament;
 pub mod workflow;

@@ -12,6 +12,7 @@ mod passthrough;
 pub(crate) mod programs;
 mod registry;
 pub(crate) mod secrets;
+mod sessions;
 mod streams;
 mod swarms;
 mod workflows;

@@ -77,6 +77,9 @@ pub mod testing {
     /// The agent `workflow-probe`, which runs the workflow that its input describes.
     pub const WORKFLOW_PROBE: &[u8] =
         include_bytes!(concat!(env!("OUT_DIR"), "/workflow-probe.wasm"));
+    /// The agent `session-probe`, which uses its session and emits events as its input describes.
+    pub const SESSION_PROBE: &[u8] =
+        include_bytes!(concat!(env!("OUT_DIR"), "/session-probe.wasm"));
     /// The agent `cluster-probe`, which calls the function of `quorate:cluster` that its input names.
     pub const CLUSTER_PROBE: &[u8] =
         include_bytes!(concat!(env!("OUT_DIR"), "/cluster-probe.wasm"));
