@@ -1,6 +1,8 @@
 //! External workers: the protocol, the Rust worker loop, moves between nodes, output and workflows.
 
 mod changed_code;
+mod chat;
+mod emitted_events;
 mod flow;
 mod moves;
 mod output;
@@ -8,5 +10,6 @@ mod protocol;
 mod replay;
 mod routing_inputs;
 mod steps;
+mod turns;
 mod worker_loop;
 mod workflows;
