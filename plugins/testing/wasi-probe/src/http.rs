@@ -49,6 +49,20 @@ pub fn upload_and_trap(host: &str) -> Result<String, Box<dyn Error>> {
     panic!("got {}", wait(&response)?.status());
 }
 
+/// Writes `first`, waits for a [`post`], writes that response's body, and returns the status.
+pub fn upload_slowly(host: &str) -> Result<String, Box<dyn Error>> {
+    let (body, response) = start(host, &[("x-probe", "slow")])?;
+    let stream = body.write().map_err(|()| "no stream")?;
+    stream.blocking_write_and_flush(b"first")?;
+
+    let rest = read(&post(host)?.consume().map_err(|()| "no body")?)?;
+    rest.as_bytes().chunks(4096).try_for_each(|chunk| stream.blocking_write_and_flush(chunk))?;
+    drop(stream);
+    OutgoingBody::finish(body, None)?;
+
+    Ok(wait(&response)?.status().to_string())
+}
+
 fn start(
     host: &str,
     headers: &[(&str, &str)],

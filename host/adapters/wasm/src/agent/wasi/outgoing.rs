@@ -3,6 +3,8 @@
 //! Both bodies stream, and a side that does not read slows the other. An exchange has no time limit
 //! of its own while its work runs.
 
+mod resend;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -172,6 +174,10 @@ impl Client {
         // An upload must not wait for others, which may in turn wait for the guest that writes it.
         let _permit = if is_whole { Some(self.in_flight.acquire().await) } else { None };
         connection.reserve(CONNECTION_BYTES).map_err(no_memory)?;
+        if !is_whole && request.length.is_none() {
+            let copy = self.buffers.create(EGRESS_BYTES_MAX);
+            return resend::send_chunked(&*self.env, request, copy).await;
+        }
         self.env.send_http(request).await
     }
 
