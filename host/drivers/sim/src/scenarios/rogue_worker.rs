@@ -18,13 +18,19 @@ use quorate_types::problem::PERMISSION_DENIED;
 use quorate_types::restriction::Restriction;
 use quorate_types::rng::Rng;
 use quorate_types::service::{Consistency, GossipKeys, TypedRequest, op};
+use quorate_types::session::Effects;
 use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::view::LeaseView;
+use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::{
-    Faults, Lane, Network as _, NodeId, NodeService, Reply, Request, ShardLayout, Submission,
-    TaskDefinition, TaskId, TaskState,
+    AgentId, Faults, Incarnation, Lane, Network as _, NodeId, NodeService, Payload, Reply, Request,
+    ShardLayout, Submission, TaskDefinition, TaskId, TaskState,
 };
 
-use self::requests::{FOREIGN, SECRET, Victim, kv, pick, put, request_frame, submission};
+use self::requests::{
+    FOREIGN, SECRET, Victim, first_event, kv, pick, put, request_frame, session, session_events,
+    submission, turn,
+};
 use crate::cluster::node::{SimHandle, SimNode, address_of, capability_of, peer_of};
 use crate::config::{Knobs, Plan};
 use crate::invariant::Invariant;
@@ -122,6 +128,31 @@ async fn add_workers(fixture: &Fixture, rng: &mut Rng) -> Result<(), String> {
     }
 }
 
+async fn lease_turn(
+    fixture: &Fixture,
+    agent: AgentId,
+    incarnation: Incarnation,
+    nth: u64,
+) -> Result<LeaseView, String> {
+    submit(fixture, TRUSTED, turn((TRUSTED.0, 1, nth))).await?;
+
+    let take = Request::Take { agent, incarnation, max: 1, wait_ms: 2_000, holding: None };
+    let Reply::Leases(mut grants) = send(fixture, TRUSTED, op::untyped(take)).await? else {
+        return Err("the poll got no leases".to_owned());
+    };
+    Ok(grants.pop().ok_or("the foreign worker got no task")?.lease)
+}
+
+/// Completes a turn with a state and an event that the rogue must not see.
+async fn fill_session(fixture: &Fixture, lease: &LeaseView) -> Result<(), String> {
+    let state = [("key".to_owned(), Some(Payload::Inline(SECRET.into())))].into();
+    let mut end = AttemptEnd::new(lease.task, lease.token, Ok(Payload::default()));
+    end.effects = Some(Box::new(Effects { state, events: first_event(SECRET) }));
+
+    let finish = Request::Worker(WorkerRequest::Finish { namespace: None, attempts: vec![end] });
+    send(fixture, TRUSTED, op::untyped(finish)).await.map(drop)
+}
+
 /// Fills the foreign namespace through the trusted worker, whose frames the rogue then copies.
 async fn populate(fixture: &Fixture) -> Result<Victim, String> {
     let trusted = handle(fixture, TRUSTED)?;
@@ -143,12 +174,9 @@ async fn populate(fixture: &Fixture) -> Result<Victim, String> {
     let mut spec = external_spec("victim", TRUSTED, &["private"], 2);
     FOREIGN.clone_into(&mut spec.namespace);
     let (agent, incarnation) = send(fixture, TRUSTED, op::register(spec)).await?;
-    let leased = submit(fixture, TRUSTED, submission(FOREIGN, (TRUSTED.0, 0, 1))).await?;
-    let take = Request::Take { agent, incarnation, max: 1, wait_ms: 2_000, holding: None };
-    let Reply::Leases(grants) = send(fixture, TRUSTED, op::untyped(take)).await? else {
-        return Err("the poll got no leases".to_owned());
-    };
-    let token = grants.first().ok_or("the foreign worker got no task")?.lease.token;
+    let first = lease_turn(fixture, agent, incarnation, 0).await?;
+    fill_session(fixture, &first).await?;
+    let LeaseView { task: leased, token, .. } = lease_turn(fixture, agent, incarnation, 1).await?;
     // The poll's offer is withdrawn before a second task can take it.
     SimRuntime::sleep(SETTLE / 4).await;
     let queued = submit(fixture, TRUSTED, submission(FOREIGN, (TRUSTED.0, 0, 2))).await?;
@@ -165,8 +193,13 @@ async fn populate(fixture: &Fixture) -> Result<Victim, String> {
 }
 
 /// The servers' state that the rogue must not change, part by part.
-fn observe(fixture: &Fixture, victim: &Victim) -> Result<Vec<(&'static str, String)>, String> {
-    let mut parts = Vec::new();
+async fn observe(
+    fixture: &Fixture,
+    victim: &Victim,
+) -> Result<Vec<(&'static str, String)>, String> {
+    // Published events are in no replica.
+    let events = send(fixture, SERVERS[0], op::task_events(session_events())).await?;
+    let mut parts = vec![("events", format!("{events:?}"))];
     for server in SERVERS {
         let handle = handle(fixture, server)?;
         let (views, namespace) = (handle.views(), FOREIGN.to_owned());
@@ -189,6 +222,7 @@ fn observe(fixture: &Fixture, victim: &Victim) -> Result<Vec<(&'static str, Stri
                 "tasks",
                 format!("{:?}", (victim.tasks.map(|task| views.task(task)), views.counts(FOREIGN))),
             ),
+            ("sessions", format!("{:?}", views.shards().find_map(|it| it.session(&session())))),
             ("keys and leases", format!("{:?}", (keys, has_lease))),
             ("agents", format!("{agents:?}")),
             ("gossip keys", format!("{gossip:?}")),
@@ -217,7 +251,7 @@ async fn attack(
     network.start_recording();
     add_workers(fixture, rng).await?;
     let victim = populate(fixture).await?;
-    let before = observe(fixture, &victim)?;
+    let before = observe(fixture, &victim).await?;
     // Another node's claim would make the servers take the rogue for a copy, and stop it.
     let recorded = network.recorded().into_iter().filter(|it| !it.frame.starts_with(b"dir"));
     let (trusted, others): (Vec<_>, Vec<_>) =
@@ -241,7 +275,7 @@ async fn attack(
     }
     SimRuntime::sleep(SETTLE).await;
 
-    let after = observe(fixture, &victim)?;
+    let after = observe(fixture, &victim).await?;
     let changed = before.iter().zip(&after).filter(|(before, after)| before != after);
     let mut breaches: Vec<_> = changed
         .map(|((part, old), (_part, new))| format!("{ROGUE} changed {part} from {old} to {new}"))

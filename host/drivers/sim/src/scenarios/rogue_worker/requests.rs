@@ -8,8 +8,13 @@ use quorate_types::kv::{KvOperation, KvRead, KvRequest, LeaseId, Op, Value};
 use quorate_types::member::{MemberRequest, NewLeader, NodeRequest};
 use quorate_types::restriction::Restriction;
 use quorate_types::rng::Rng;
-use quorate_types::service::{Consistency, TaskFilter};
+use quorate_types::service::{
+    Consistency, Delivery, EventQuery, Publication, SessionRequest, StateQuery, StreamId,
+    TaskFilter,
+};
+use quorate_types::session::{SessionId, SessionSettings};
 use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::task_event::NewEvent;
 use quorate_types::worker::{AttemptEnd, WorkPoll, WorkerRequest};
 use quorate_types::{
     AgentId, Digest, GroupId, Incarnation, NodeId, Payload, Request, ShardLayout, Submission,
@@ -25,7 +30,7 @@ pub(super) const SECRET: &str = "foreign-payload";
 
 /// The records of the foreign namespace. Their ids are easy to guess, so the rogue knows them.
 pub(super) struct Victim {
-    /// A leased task, and a queued one.
+    /// A leased turn of [`session`], and a queued task.
     pub(super) tasks: [TaskId; 2],
     pub(super) token: Token,
     pub(super) agent: (AgentId, Incarnation),
@@ -46,6 +51,23 @@ pub(super) fn submission(namespace: &str, nonce: (u64, u64, u64)) -> Submission 
         ..TaskDefinition::default()
     };
     Submission::new(spec, nonce)
+}
+
+pub(super) fn session() -> SessionId {
+    SessionId::new(FOREIGN, "private", "victim")
+}
+
+pub(super) fn turn(nonce: (u64, u64, u64)) -> Submission {
+    Submission::new(submission(FOREIGN, nonce).spec.in_session(session().name()), nonce)
+}
+
+pub(super) fn first_event(data: &'static str) -> Vec<NewEvent> {
+    vec![NewEvent { seq: 1, data: data.into(), in_step: false }]
+}
+
+pub(super) fn session_events() -> EventQuery {
+    let stream = StreamId::Session(session());
+    EventQuery { stream, turn: None, after: 0, waits: false, consistency: Consistency::Stale }
 }
 
 pub(super) fn kv(namespace: &str, operation: KvOperation) -> KvRequest {
@@ -85,6 +107,7 @@ fn requests(rng: &mut Rng, rogue: NodeId, victim: &Victim) -> Vec<Request> {
         TaskFilter { namespace: foreign(), state: None, queue: None, cursor: None, limit: 10 };
     vec![
         Request::Submit(vec![submission(FOREIGN, (rogue.0, rng.next_u64(), 0))]),
+        Request::Submit(vec![turn((rogue.0, rng.next_u64(), 0))]),
         Request::Task(task, read),
         Request::Tasks(filter, read),
         Request::Explain(task, read),
@@ -125,6 +148,24 @@ fn requests(rng: &mut Rng, rogue: NodeId, victim: &Victim) -> Vec<Request> {
     ]
 }
 
+fn session_requests(rng: &mut Rng, layout: ShardLayout, victim: &Victim) -> [SessionRequest; 7] {
+    let &Victim { tasks: [task, _queued], token, .. } = victim;
+    let all_keys = || StateQuery::After(String::new());
+    let events = first_event("forged");
+    let group = session().group(layout);
+    let messages = vec![(rng.next_u64(), turn((0, 0, 0)))];
+
+    [
+        SessionRequest::State(session(), all_keys(), Consistency::Stale),
+        SessionRequest::TurnState(task, token, all_keys(), Consistency::Stale),
+        SessionRequest::Configure(session(), SessionSettings::new(Some(60_000), None)),
+        SessionRequest::Remove { session: session(), force: true },
+        SessionRequest::Publish(Publication { task, token, events, drops: Vec::new() }),
+        SessionRequest::Events(session_events()),
+        SessionRequest::Deliver(group, Delivery { from: group, messages }),
+    ]
+}
+
 /// A random request, as the kernel's private frame type would encode it.
 pub(super) fn request_frame(
     rng: &mut Rng,
@@ -133,7 +174,8 @@ pub(super) fn request_frame(
     rogue: NodeId,
     victim: &Victim,
 ) -> Bytes {
-    let all = requests(rng, rogue, victim);
+    let mut all = requests(rng, rogue, victim);
+    all.extend(session_requests(rng, layout, victim).map(Request::Session));
     let mut request = pick(rng, &all).unwrap_or(Request::Members);
     if rng.bernoulli(300_000) {
         let key = Idempotency::new(NAMESPACE_DEFAULT, &id.to_string(), Digest::default());
