@@ -144,6 +144,9 @@ pub(crate) struct SimPlanArgs {
     /// Also run random workflows, with steps, children, signals and timers.
     #[arg(long)]
     pub(crate) workflows: bool,
+    /// Also run sessions, with state, sends and readers of their events.
+    #[arg(long)]
+    pub(crate) sessions: bool,
     /// Also run tasks with fairness keys, under quotas.
     #[arg(long)]
     pub(crate) quotas: bool,

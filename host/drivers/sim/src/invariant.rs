@@ -80,6 +80,14 @@ pub enum Invariant {
     Timer,
     /// A workflow has the result that a sequential interpreter computes for its program.
     WorkflowResult,
+    /// A session's turns run one at a time, in the order in which they become due.
+    TurnOrder,
+    /// A session's state is that of a sequential run of its completed turns.
+    SessionState,
+    /// Each message makes exactly one turn, and one task's messages to a session arrive in order.
+    Delivery,
+    /// After its drops, every reader has exactly the stored events, once each and in order.
+    Events,
     /// No lease exceeds a quota's limit on running tasks or its rate, or breaks an ordered key's order.
     Quota,
     /// A fairness key without a slot gets one, whatever the backlog of another.
@@ -150,6 +158,10 @@ impl fmt::Display for Invariant {
             Self::Wakeup => "wakeup",
             Self::Timer => "timer",
             Self::WorkflowResult => "workflow result",
+            Self::TurnOrder => "turn order",
+            Self::SessionState => "session state",
+            Self::Delivery => "delivery",
+            Self::Events => "events",
             Self::Quota => "quota",
             Self::Fairness => "fairness",
             Self::Archive => "archive",

@@ -3,8 +3,8 @@
 //!
 //! A seed determines the configuration, the faults and the task scheduling, so it always gives the
 //! same run and trace hash. Workloads exercise tasks, calls, keys, locks, watches, policy swaps,
-//! idempotency keys, standbys, worker nodes, deployments, swarms, workflows, quotas, membership changes and
-//! upgrades. Checkers inspect every disk change, frame and applied entry.
+//! idempotency keys, standbys, worker nodes, deployments, swarms, workflows, sessions, quotas,
+//! membership changes and upgrades. Checkers inspect every disk change, frame and applied entry.
 //! Finally all faults are healed: every acknowledged task must finish, and every acknowledged blob
 //! must be readable.
 //!
@@ -53,5 +53,6 @@ pub use scenarios::partition::{
 pub use scenarios::rogue_worker::run_rogue_worker;
 pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};
 pub use stats::{
-    ARCHIVE_COUNTER, QUOTA_COUNTER, RARE_COUNTERS, Stats, WORKER_COUNTERS, WORKFLOW_COUNTERS,
+    ARCHIVE_COUNTER, QUOTA_COUNTER, RARE_COUNTERS, SESSION_COUNTERS, Stats, WORKER_COUNTERS,
+    WORKFLOW_COUNTERS,
 };

@@ -30,6 +30,17 @@ pub const WORKFLOW_COUNTERS: [&str; 6] = [
     "stale writes refused",
 ];
 
+/// The names of the counters that only seeds with sessions raise.
+pub const SESSION_COUNTERS: [&str; 7] = [
+    "turns completed",
+    "turns retried",
+    "sends delivered",
+    "sends across shards",
+    "events read",
+    "events dropped",
+    "stale effects refused",
+];
+
 /// The name of the counter that only seeds with quotas raise.
 pub const QUOTA_COUNTER: &str = "leases under quotas";
 
@@ -149,6 +160,20 @@ counters! {
         children_cancelled: WORKFLOW_COUNTERS[4],
         /// Journal writes that deliberately had an earlier token, and were refused.
         stale_writes: WORKFLOW_COUNTERS[5],
+        /// Turns that completed.
+        turns: SESSION_COUNTERS[0],
+        /// Cancelled or dead turns that an operator retried.
+        turns_retried: SESSION_COUNTERS[1],
+        /// Recorded sends that became turns.
+        sends: SESSION_COUNTERS[2],
+        /// Those of them that went through an outbox.
+        sends_across: SESSION_COUNTERS[3],
+        /// Events that readers kept, and that were compared with the journals.
+        events_read: SESSION_COUNTERS[4],
+        /// Events that readers got live, and were then told to drop.
+        events_dropped: SESSION_COUNTERS[5],
+        /// State and events that were deliberately sent under an ended lease, and refused.
+        zombies: SESSION_COUNTERS[6],
         /// Leases that were checked against a quota or another key's turn.
         quota_leases: QUOTA_COUNTER,
         /// Archived tasks that were read and compared with their records at completion.

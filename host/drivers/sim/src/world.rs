@@ -286,8 +286,11 @@ impl World {
             checkers.archive.observe(event, view);
             let verdict = checkers.workflows.observe(event, view, &mut journal.stats);
             journal.record(verdict);
+            let verdict = checkers.sessions.observe(event, view, &mut journal.stats);
+            journal.record(verdict);
         }
         if view.index() <= index {
+            checkers.sessions.follow(view);
             let verdict = checkers.workflows.follow(view, &mut journal.stats);
             journal.record_in(group, verdict);
         }
@@ -296,7 +299,11 @@ impl World {
     }
 
     pub(crate) fn is_settled(&self) -> bool {
-        self.inspect(|checkers| checkers.tasks.is_settled() && checkers.workflows.is_settled())
+        self.inspect(|checkers| {
+            checkers.tasks.is_settled()
+                && checkers.workflows.is_settled()
+                && checkers.sessions.is_settled()
+        })
     }
 
     /// Runs the final checks on a node's state.
@@ -323,6 +330,7 @@ impl World {
         let mut state = self.0.lock();
         let WorldState { journal, checkers, .. } = &mut *state;
         checkers.workers.count(&checkers.tasks, &mut journal.stats);
+        checkers.sessions.count(&mut journal.stats);
         let logs: Vec<_> = state.groups.values_mut().map(GroupChecker::take_logs).collect();
         let journal = &mut state.journal;
         let closed = RunResults {

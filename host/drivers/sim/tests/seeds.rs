@@ -16,10 +16,11 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     ARCHIVE_COUNTER, BUGS, Budget, Bug, Failover, Invariant, LEADERLESS_MAX, LeaderExit, Partition,
-    PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER, RARE_COUNTERS, Summary,
-    Violation, WORKER_COUNTERS, WORKFLOW_COUNTERS, idle_elections, run_backlog, run_batch,
-    run_blob_churn, run_failover, run_full_disk, run_growth, run_hung_disk, run_partition,
-    run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
+    PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER, RARE_COUNTERS,
+    SESSION_COUNTERS, Summary, Violation, WORKER_COUNTERS, WORKFLOW_COUNTERS, idle_elections,
+    run_backlog, run_batch, run_blob_churn, run_failover, run_full_disk, run_growth, run_hung_disk,
+    run_partition, run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers,
+    run_wrong_clocks, shrink,
 };
 use quorate_types::{Faults, Lane};
 
@@ -72,6 +73,7 @@ sweeps! {
     five_nodes_break_no_invariant,
     workers_and_deployments_break_no_invariant,
     workflows_break_no_invariant,
+    sessions_break_no_invariant,
     quotas_break_no_invariant,
     archive_breaks_no_invariant,
     all_workloads_together_break_no_invariant,
@@ -118,7 +120,10 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     // Every range holds a multiple of 20, a seed that runs twice to check determinism.
     let mixed = run(tier.pick(17..21, 1..221), &Plan::default());
     for (name, count) in mixed.stats.counts() {
-        if WORKFLOW_COUNTERS.contains(&name) || [QUOTA_COUNTER, ARCHIVE_COUNTER].contains(&name) {
+        if WORKFLOW_COUNTERS.contains(&name)
+            || SESSION_COUNTERS.contains(&name)
+            || [QUOTA_COUNTER, ARCHIVE_COUNTER].contains(&name)
+        {
             assert_eq!(count, 0, "{name} without its workload");
             continue;
         }
@@ -378,6 +383,20 @@ fn workflows_break_no_invariant(tier: Tier) {
     }
 }
 
+fn sessions_break_no_invariant(tier: Tier) {
+    let _serial = serialize();
+    let full = Plan { sessions: true, ..Plan::default() };
+    let sample = Plan { rate: Some(1), seconds: 15, workers: Some(0), ..full.clone() };
+    let plan = tier.pick(sample, full);
+    run(tier.pick(20..21, 1..81), &Plan { shards: Some(1), ..plan.clone() });
+
+    let summary = run(tier.pick(1..2, 81..141), &Plan { shards: Some(3), ..plan });
+    for (name, count) in summary.stats.counts() {
+        let is_enough = count >= summary.seeds || !SESSION_COUNTERS.contains(&name);
+        assert!(is_enough, "too few {name} to mean anything: {summary}");
+    }
+}
+
 fn archive_breaks_no_invariant(tier: Tier) {
     let _serial = serialize();
     let full = Plan { archive: true, ..Plan::default() };
@@ -398,7 +417,8 @@ fn quotas_break_no_invariant(tier: Tier) {
 
 fn all_workloads_together_break_no_invariant(tier: Tier) {
     let _serial = serialize();
-    let full = Plan { workflows: true, quotas: true, archive: true, ..Plan::default() };
+    let full =
+        Plan { workflows: true, sessions: true, quotas: true, archive: true, ..Plan::default() };
     let sample = Plan { seconds: 20, rate: Some(1), workers: Some(0), ..full.clone() };
     run(tier.pick(22..24, 1..21), &tier.pick(sample, full));
 }
@@ -516,7 +536,9 @@ fn skipped_check_of_a_restriction_is_detected() {
     let (_serial, mut faults) = (serialize(), Faults::none());
     faults.inject().restriction_ignored = true;
     let violations = run_rogue_worker(1, 1, &faults, &[]).violations;
-    for breach in ["a foreign payload", "changed tasks", "changed keys", "changed tokens"] {
+    for breach in
+        ["a foreign payload", "changed tasks", "changed sessions", "changed keys", "changed tokens"]
+    {
         let mut found = violations.iter().filter(|it| it.invariant == Invariant::Restriction);
         assert!(found.any(|it| it.message.contains(breach)), "not {breach}: {violations:#?}");
     }

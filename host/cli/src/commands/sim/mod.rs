@@ -131,6 +131,7 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
         profile: args.profile,
         store_only: args.store_only,
         workflows: args.workflows,
+        sessions: args.sessions,
         quotas: args.quotas,
         archive: args.archive,
         only: args.only.as_ref().map(|numbers| numbers.0.clone()),

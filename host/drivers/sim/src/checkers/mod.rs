@@ -5,7 +5,7 @@
 //! |---|---|
 //! | a file is written, truncated, synced, renamed or removed, or a directory is synced | `entries`, on the node's log |
 //! | a frame is sent or delivered, or a peer connects or disconnects | `entries`, on the sender's or receiver's log |
-//! | entries are applied | `archive`, `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks`, `primaries`, `priority`, `quotas`, `schedules`, `workflows` |
+//! | entries are applied | `archive`, `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks`, `primaries`, `priority`, `quotas`, `schedules`, `sessions`, `workflows` |
 //! | a snapshot is installed | `states`, `committed` |
 //! | the leader or term changes | `leaders`, `terms`; `committed`, on a new leader's log |
 //! | a node restarts | `committed`, on all logs before any message arrives; `terms` and `committed` once the node is up |
@@ -17,8 +17,9 @@
 //! | a KV client gets a reply or gives up | `keys`, which checks the history at the end |
 //! | a contender gets a lease or a lock, or writes a guarded key | `locks` |
 //! | a worker writes or reads a journal, or a signal is accepted | `workflows` |
+//! | a client or a worker reads a session's state, or a reader gets events | `sessions` |
 //! | a watch receives changes or a compaction error | `watches` |
-//! | the run ends with all faults healed | `states` (recomputed digest), `tasks`, `keys`, `watches`, `blobs`, `workers`, `deployments`, `swarms`, `workflows` |
+//! | the run ends with all faults healed | `states` (recomputed digest), `tasks`, `keys`, `watches`, `blobs`, `workers`, `deployments`, `swarms`, `sessions`, `workflows` |
 //!
 //! An acknowledgement sent before its fsync is detected at the next power loss, when the recovered
 //! log lacks a committed entry.
@@ -41,6 +42,7 @@ mod primaries;
 mod priority;
 pub(crate) mod quotas;
 mod schedules;
+pub(crate) mod sessions;
 mod states;
 mod swarms;
 mod tasks;
@@ -73,6 +75,7 @@ pub(crate) struct Checkers {
     pub(crate) primaries: primaries::Primaries,
     pub(crate) priority: priority::Priority,
     pub(crate) schedules: schedules::Schedules,
+    pub(crate) sessions: sessions::Sessions,
     pub(crate) swarms: swarms::Swarms,
     pub(crate) tasks: tasks::Tasks,
     pub(crate) watches: watches::Watches,

@@ -11,6 +11,7 @@ use quorate_types::task_info::TaskInfo;
 use quorate_types::{EventKind, Index, Payload, TaskId, TaskState, Token};
 
 use super::program::Program;
+use super::sessions::script::Script;
 use super::workflows::SUSPENDED;
 use crate::invariant::{Invariant, Verdict};
 use crate::stats::Stats;
@@ -78,6 +79,12 @@ impl Tasks {
         };
         // A suspended task is queued, and so is one that has woken. `workflows` tells them apart.
         if [before.state, state] == [TaskState::Queued; 2] && Program::of(labels).is_some() {
+            return Ok(());
+        }
+        // Scripts also wait in lines, and operators retry them. `sessions` checks when they may run.
+        let is_idle = !matches!(before.state, TaskState::Leased | TaskState::Completed);
+        if is_idle && state == TaskState::Queued && Script::of(labels).is_some() {
+            self.entries.insert(task, TaskEntry { state, ..before });
             return Ok(());
         }
         if !is_valid_transition(before.state, state) {

@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 59] = [
+pub(crate) const FLAGS: [(&str, Flag); 64] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -66,6 +66,11 @@ pub(crate) const FLAGS: [(&str, Flag); 59] = [
     ("early-timer", |faults| &mut faults.inject().timer_early),
     ("ignored-timeout", |faults| &mut faults.inject().timeout_ignored),
     ("orphaned-children", |faults| &mut faults.inject().children_orphaned),
+    ("overlapping-turns", |faults| &mut faults.inject().turns_overlap),
+    ("unfenced-state", |faults| &mut faults.inject().state_unfenced),
+    ("doubled-send", |faults| &mut faults.inject().send_doubled),
+    ("omitted-drop", |faults| &mut faults.inject().drop_omitted),
+    ("uncounted-events", |faults| &mut faults.inject().events_uncounted),
     ("unlimited-running", |faults| &mut faults.inject().running_unlimited),
     ("uncharged-rate", |faults| &mut faults.inject().rate_uncharged),
     ("ignored-order", |faults| &mut faults.inject().order_ignored),

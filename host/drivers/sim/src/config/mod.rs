@@ -39,6 +39,8 @@ pub struct Plan {
     pub store_only: bool,
     /// Whether to run random workflows as well.
     pub workflows: bool,
+    /// Whether to run sessions, and readers of their events, as well.
+    pub sessions: bool,
     /// Whether to run tasks with fairness keys and quotas as well.
     pub quotas: bool,
     /// Whether completed tasks move to disk within seconds, and clients read them back.
@@ -75,6 +77,7 @@ impl Default for Plan {
             profile: None,
             store_only: false,
             workflows: false,
+            sessions: false,
             quotas: false,
             archive: false,
             only: None,
@@ -95,6 +98,7 @@ impl Plan {
             profile,
             store_only,
             workflows,
+            sessions,
             quotas,
             archive,
             only,
@@ -131,6 +135,9 @@ impl Plan {
         }
         if *workflows {
             command.push_str(" --workflows");
+        }
+        if *sessions {
+            command.push_str(" --sessions");
         }
         if *quotas {
             command.push_str(" --quotas");
@@ -324,13 +331,14 @@ mod tests {
             profile,
             store_only,
             workflows,
+            sessions: true,
             quotas: true,
             archive: true,
             only,
         };
         let command = "quorate sim replay 7 --rate 100 --seconds 9 --nodes 5 --workers 2 --shards 3 \
                        --profile lan --only 3,12 --fault early-vote --store-only --workflows \
-                       --quotas --archive";
+                       --sessions --quotas --archive";
         assert_eq!(plan.command(7), command);
     }
 }

@@ -32,10 +32,14 @@ pub struct Bug {
     pub seconds: u64,
     /// The number of voters, if the bug needs more than most seeds draw.
     pub nodes: Option<u64>,
+    /// The number of shards, if the bug needs several.
+    pub shards: Option<u16>,
     /// The number of worker nodes. Seeds are cheaper without them.
     pub workers: u64,
     /// Whether the bug needs the workflow workload.
     pub workflows: bool,
+    /// Whether the bug needs the session workload.
+    pub sessions: bool,
     /// Whether the bug needs the quota workload.
     pub quotas: bool,
     /// Whether the bug needs completed tasks to be archived.
@@ -57,14 +61,16 @@ impl Bug {
         let known = inject_bug(&mut faults, self.name);
         assert!(known.is_ok(), "{known:?}");
         let (rate, seconds, workers) = (self.rate, self.seconds, Some(self.workers));
-        let Self { nodes, workflows, quotas, archive, .. } = *self;
+        let Self { nodes, shards, workflows, sessions, quotas, archive, .. } = *self;
         Plan {
             faults,
             rate,
             seconds,
             nodes,
+            shards,
             workers,
             workflows,
+            sessions,
             quotas,
             archive,
             ..Plan::default()
@@ -130,8 +136,10 @@ const fn bug(name: &'static str, invariants: &'static [Invariant]) -> Bug {
         rate: None,
         seconds: 72,
         nodes: None,
+        shards: None,
         workers: 0,
         workflows: false,
+        sessions: false,
         quotas: false,
         archive: false,
     }
@@ -145,6 +153,10 @@ const fn in_workflows(name: &'static str, invariants: &'static [Invariant]) -> B
     Bug { rate: Some(1), seconds: 30, workflows: true, ..bug(name, invariants) }
 }
 
+const fn in_sessions(name: &'static str, invariants: &'static [Invariant]) -> Bug {
+    Bug { rate: Some(1), seconds: 6, sessions: true, ..bug(name, invariants) }
+}
+
 const fn in_quotas(name: &'static str, invariants: &'static [Invariant]) -> Bug {
     Bug { rate: Some(1), seconds: 15, quotas: true, ..bug(name, invariants) }
 }
@@ -154,7 +166,7 @@ const fn in_archive(name: &'static str, invariants: &'static [Invariant]) -> Bug
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 61] = [
+pub const BUGS: [Bug; 66] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -208,6 +220,11 @@ pub const BUGS: [Bug; 61] = [
     in_workflows("early-timer", &[Timer]),
     in_workflows("ignored-timeout", &[Journal]),
     in_workflows("orphaned-children", &[Child]),
+    in_sessions("overlapping-turns", &[Invariant::TurnOrder]),
+    in_sessions("unfenced-state", &[Invariant::SessionState]),
+    Bug { shards: Some(2), ..in_sessions("doubled-send", &[Invariant::Delivery]) },
+    in_sessions("omitted-drop", &[Invariant::Events]),
+    in_sessions("uncounted-events", &[Invariant::Events]),
     in_quotas("unlimited-running", &[Invariant::Quota]),
     in_quotas("uncharged-rate", &[Invariant::Quota]),
     in_quotas("ignored-order", &[Invariant::Quota]),

@@ -222,6 +222,7 @@ async fn run(seed: u64, plan: Plan, world: World) {
     if plan.archive {
         workload::archive::start(&api, &mut rng);
     }
+    let readers = plan.sessions.then(|| workload::sessions::start(&api, &mut rng));
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());
     let upgrade = knobs.older.map(|_| {
@@ -242,6 +243,9 @@ async fn run(seed: u64, plan: Plan, world: World) {
             drop(SimRuntime::timeout(SETTLE_TIMEOUT, schedules).await);
         }
         settle(&world, &cluster, &api, &mut rng).await;
+        if let Some(readers) = readers {
+            readers.check_final(&api, &mut rng).await;
+        }
         if let Some(gossip) = gossip
             && let Ok(history) = gossip.await
         {

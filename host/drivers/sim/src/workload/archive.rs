@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_QUOTAS;
+use quorate_ledger::{FEATURE_LEVEL_QUOTAS, FEATURE_LEVEL_SESSIONS};
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::service::TaskFilter;
@@ -13,6 +13,7 @@ use quorate_types::{NodeId, Request, Submission, TaskId};
 use super::lease_loop::pause;
 use super::{Api, TIMEOUT_MS};
 use crate::checkers::archive::Completed;
+use crate::checkers::sessions::script::Script;
 use crate::cluster::node::SimHandle;
 use crate::invariant::Invariant;
 use crate::runtime::{SimRuntime, spawn_at};
@@ -31,7 +32,13 @@ pub(crate) fn start(api: &Api, rng: &mut Rng) {
 fn request_for(Completed { task, graph, .. }: &Completed, rng: &mut Rng) -> Request {
     match rng.below(4) {
         0 if task.spec.idempotency_key.is_some() => graph.clone().unwrap_or_else(|| {
-            Request::Submit(vec![Submission::new(task.spec.clone(), (0, 0, 0))])
+            let mut again = Submission::new(task.spec.clone(), (0, 0, 0));
+            // A record shows a delay as a time, which a step of the clock moves.
+            if let Some(script) = Script::of(&task.spec.labels) {
+                again.spec.not_before = None;
+                again.delay_ms = script.delay_ms();
+            }
+            Request::Submit(vec![again])
         }),
         1 => {
             let cursor = task.id.0.checked_sub(1).map(|id| TaskId(id).to_string());
@@ -53,11 +60,12 @@ async fn read(api: Api, mut rng: Rng) {
         let (Some(completed), Some(endpoint)) = (completed, api.any(&mut rng)) else { continue };
         let is_archived = endpoint.handle.views().is_archived(completed.task.id);
         let request = request_for(&completed, &mut rng);
-        // A lagging node refuses fairness keys until it learns that the feature level was raised.
-        if matches!(request, Request::Submit(_))
-            && completed.task.spec.fairness_key.is_some()
-            && endpoint.handle.views().system().feature_level() < FEATURE_LEVEL_QUOTAS
-        {
+        // A lagging node refuses newer fields until it learns that the feature level was raised.
+        let spec = &completed.task.spec;
+        let level = endpoint.handle.views().system().feature_level();
+        let is_too_new = (spec.fairness_key.is_some() && level < FEATURE_LEVEL_QUOTAS)
+            || (spec.session.is_some() && level < FEATURE_LEVEL_SESSIONS);
+        if matches!(request, Request::Submit(_)) && is_too_new {
             continue;
         }
         if let Some(answer) = api.request(&endpoint, "read archive", request, TIMEOUT_MS).await {

@@ -20,6 +20,7 @@ pub(crate) mod quotas;
 mod repeats;
 pub(crate) mod rolling_upgrade;
 pub(crate) mod schedules;
+pub(crate) mod sessions;
 mod swarms;
 mod tasks;
 pub(crate) mod watchers;

@@ -1,0 +1,177 @@
+//! The readers of events and state. Each request goes to a random node, so every page is a resumption.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openraft_rt::AsyncRuntime;
+use quorate_ledger::FEATURE_LEVEL_SESSIONS;
+use quorate_types::rng::Rng;
+use quorate_types::service::Consistency::{Linearizable, Stale};
+use quorate_types::service::{EventQuery, StateQuery, StreamId, op};
+use quorate_types::session::{SessionId, StatePage};
+use quorate_types::{Reply, RequestError, TaskId, TaskState};
+
+use super::{pause, send};
+use crate::checkers::sessions::Transcript;
+use crate::checkers::sessions::script::{SESSIONS, Script, session_id};
+use crate::invariant::Invariant;
+use crate::runtime::SimRuntime;
+use crate::workload::Api;
+
+/// The leader holds a read for three seconds.
+const READ_TIMEOUT_MS: u64 = 5_000;
+/// The longest pauses between pages: of a live reader, and of one that misses whole attempts.
+const PAUSES_MS_MAX: [u64; 2] = [10, 2_000];
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The readers that follow whole sessions until the run ends.
+pub(crate) struct Readers {
+    is_drained: Arc<AtomicBool>,
+    running: Vec<<SimRuntime as AsyncRuntime>::JoinHandle<()>>,
+}
+
+impl Readers {
+    pub(super) fn start(api: &Api, rng: &mut Rng) -> Self {
+        drop(SimRuntime::spawn(sample_states(api.clone(), rng.fork())));
+
+        let mut readers = Self { is_drained: Arc::default(), running: Vec::new() };
+        for pause_ms_max in PAUSES_MS_MAX {
+            readers.add_to_each_session(api, rng, pause_ms_max);
+        }
+        readers
+    }
+
+    fn add_to_each_session(&mut self, api: &Api, rng: &mut Rng, pause_ms_max: u64) {
+        for session in (0..SESSIONS).map(session_id) {
+            let is_drained = Arc::clone(&self.is_drained);
+            let reader = follow_session(api.clone(), rng.fork(), session, pause_ms_max, is_drained);
+            self.running.push(SimRuntime::spawn(reader));
+        }
+    }
+
+    /// Checks a settled cluster. Adds readers that start only now, and lets all of them catch up.
+    pub(crate) async fn check_final(mut self, api: &Api, rng: &mut Rng) {
+        api.world().check(|checkers| checkers.sessions.end());
+        // A fault can leave the cluster at an older feature level, which refuses every read.
+        if api.world().has_violations() || !api.has_level(rng, FEATURE_LEVEL_SESSIONS) {
+            return;
+        }
+
+        self.is_drained.store(true, Ordering::Relaxed);
+        self.add_to_each_session(api, rng, 1);
+        for reader in self.running {
+            if SimRuntime::timeout(CATCH_UP_TIMEOUT, reader).await.is_err() {
+                return api
+                    .world()
+                    .report(Invariant::Liveness, "a session's reader did not catch up");
+            }
+        }
+    }
+}
+
+const fn query(stream: StreamId, after: u64) -> EventQuery {
+    EventQuery { stream, turn: None, after, waits: false, consistency: Linearizable }
+}
+
+/// Adds the next page to a transcript, and returns its length. Like the HTTP server, a follower
+/// reads stale pages, except at first and after a failure.
+async fn read_page(
+    api: &Api,
+    rng: &mut Rng,
+    query: &mut EventQuery,
+    transcript: &mut Transcript,
+) -> Option<usize> {
+    let request = op::task_events(query.clone()).request;
+    match api.request_with_timeout(rng, "read events", request, READ_TIMEOUT_MS).await {
+        Some(Ok(Reply::TaskEvents(page))) => {
+            for event in &page {
+                api.world().annotate(|| format!("{query:?} gives {event:?}"));
+                api.world().check(|checkers| checkers.sessions.read(transcript, event));
+            }
+            query.after = transcript.offset();
+            query.consistency = if query.waits { Stale } else { Linearizable };
+            return Some(page.len());
+        }
+        // Nothing expires within a run.
+        Some(Err(error @ (RequestError::Compacted(_) | RequestError::NotFound(_))))
+            if query.consistency == Linearizable =>
+        {
+            api.world().report(Invariant::Events, format!("{query:?} was refused: {error}"));
+        }
+        Some(Ok(_) | Err(_)) | None => {}
+    }
+
+    query.consistency = Linearizable;
+    pause(rng, 400).await;
+    None
+}
+
+/// Follows one turn or plain task from its first event to its end.
+pub(super) async fn follow_task(
+    api: &Api,
+    rng: &mut Rng,
+    script: Script,
+    task: TaskId,
+) -> TaskState {
+    let stream = script.session().map_or(StreamId::Task(task), StreamId::Session);
+    let turn = script.session().map(|_session| task);
+    let mut query = EventQuery { turn, waits: true, ..query(stream, 0) };
+    let mut transcript = Transcript::default();
+
+    loop {
+        read_page(api, rng, &mut query, &mut transcript).await;
+        if let Some(state) = transcript.end_of(task) {
+            api.world().count(|stats| transcript.count(stats));
+            return state;
+        }
+        pause(rng, 50).await;
+    }
+}
+
+async fn follow_session(
+    api: Api,
+    mut rng: Rng,
+    session: SessionId,
+    pause_ms_max: u64,
+    is_drained: Arc<AtomicBool>,
+) {
+    let mut transcript = Transcript::default();
+    let mut live = EventQuery { waits: true, ..query(StreamId::Session(session.clone()), 0) };
+    while !is_drained.load(Ordering::Relaxed) {
+        read_page(&api, &mut rng, &mut live, &mut transcript).await;
+        pause(&mut rng, pause_ms_max).await;
+    }
+
+    let mut rest = query(live.stream, live.after);
+    while read_page(&api, &mut rng, &mut rest, &mut transcript).await != Some(0) {}
+    api.world().check(|checkers| checkers.sessions.check_transcript(&session, &transcript));
+    api.world().count(|stats| transcript.count(stats));
+
+    while read_state(&api, &mut rng, &session).await.is_none() {}
+}
+
+async fn sample_states(api: Api, mut rng: Rng) {
+    while !api.is_over() {
+        let session = session_id(rng.below(SESSIONS));
+        read_state(&api, &mut rng, &session).await;
+    }
+}
+
+/// Reads the state, and a little later the events after its offset, as a reloaded page does.
+async fn read_state(api: &Api, rng: &mut Rng, session: &SessionId) -> Option<()> {
+    let mut since = 0;
+    api.world().update(|checkers| since = checkers.sessions.history(session).version());
+    let read = op::session_state(session.clone(), StateQuery::After(String::new()), Linearizable);
+    // A session that does not exist yet has no state.
+    let StatePage { values, offset, .. } = send(api, rng, read).await?.unwrap_or_default();
+
+    pause(rng, 1_000).await;
+    let read = op::task_events(query(StreamId::Session(session.clone()), offset));
+    let later = send(api, rng, read).await?;
+    api.world().check(|checkers| match later {
+        Ok(later) => checkers.sessions.history(session).check_read(since, &values, &later),
+        Err(error) => Invariant::Events.violated(format!("{session} refused its offset: {error}")),
+    });
+    Some(())
+}
