@@ -10,6 +10,7 @@ import test from "node:test";
 import { WAIT_MS, startCluster, until } from "./cluster.mjs";
 import { resources } from "./resources.mjs";
 import { routing } from "./routing.mjs";
+import { sessions } from "./sessions.mjs";
 import { workflows } from "./workflows.mjs";
 
 // tests/browser/run installs Playwright under target/.
@@ -309,6 +310,7 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
 
   await resources(t, { cluster, page, base, open, see, button });
   await routing(t, { cluster, page, base, open, see, confirm });
+  await sessions(t, { cluster, page, base, open, see, button, confirm });
 }
 
 /** Four nodes are the fewest that form a council. */
@@ -344,6 +346,7 @@ async function fourNodes(t, { cluster, page, open, see, button }) {
         "Council",
         "Schedules",
         "Deployments",
+        "Sessions",
         "Quotas",
         "Keys",
       ]) {

@@ -63,7 +63,7 @@ function parse(text) {
 }
 
 export async function getText(path, params) {
-  const headers = { "quorate-deadline-ms": READ_DEADLINE_MS };
+  const headers = { "quorate-deadline-ms": READ_DEADLINE_MS, "quorate-api-version": 2 };
   return (
     await send(path, params, { headers, signal: AbortSignal.timeout(READ_TIMEOUT_MS) })
   ).text();
@@ -73,16 +73,18 @@ export async function get(path, params) {
   return parse(await getText(path, params));
 }
 
+const json = (body) =>
+  body && { headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
+
 /** Sends a write, and resolves once the cluster has committed it. */
-export async function post(path, params) {
-  const text = await (await send(path, params, { method: "POST" })).text();
+export async function post(path, params, body) {
+  const text = await (await send(path, params, { method: "POST", ...json(body) })).text();
   return text ? parse(text) : null;
 }
 
 /** Like `post`, for a write with a JSON body and no answer. */
 export async function put(path, body) {
-  const headers = { "content-type": "application/json" };
-  await send(path, {}, { method: "PUT", headers, body: JSON.stringify(body) });
+  await send(path, {}, { method: "PUT", ...json(body) });
 }
 
 /** Like `post`, for a `DELETE` with no answer. */
@@ -90,15 +92,27 @@ export async function remove(path, params) {
   await send(path, params, { method: "DELETE" });
 }
 
-/** Yields the data of each server-sent event. `EventSource` cannot send a bearer token. */
-export async function* events(path, signal) {
-  const response = await send(path, {}, { signal });
+/**
+ * Yields the data of each server-sent event, and throws a `problem`. `EventSource` cannot send a
+ * bearer token.
+ */
+export async function* events(path, signal, params) {
+  const response = await send(path, params, { signal });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+
   let rest = "";
+  let isProblem = false;
   for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
     const lines = (rest + chunk.value).split("\n");
     rest = lines.pop();
-    for (const line of lines) if (line.startsWith("data:")) yield parse(line.slice("data:".length));
+    for (const line of lines) {
+      isProblem ||= /^event: ?problem$/.test(line);
+      if (!line.startsWith("data:")) continue;
+
+      const data = parse(line.slice("data:".length));
+      if (isProblem) throw new ApiError(data.status, data);
+      yield data;
+    }
   }
 }
 

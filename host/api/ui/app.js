@@ -14,6 +14,8 @@ import { overview } from "./pages/overview.js";
 import { policies } from "./pages/policies.js";
 import { quotas } from "./pages/quotas.js";
 import { schedules } from "./pages/schedules.js";
+import { sessionPage } from "./pages/session.js";
+import { sessions } from "./pages/sessions.js";
 import { swarms } from "./pages/swarms.js";
 import { task } from "./pages/task.js";
 import { tasks } from "./pages/tasks.js";
@@ -73,6 +75,12 @@ const PAGES = [
     title: "Deployments",
     render: deployments,
     icon: "m10 2 7 4v8l-7 4-7-4V6zM3 6l7 4 7-4M10 10v8",
+  },
+  {
+    name: "sessions",
+    title: "Sessions",
+    render: (route) => (route.path[2] ? sessionPage(route) : sessions(route)),
+    icon: "M3 3.5h14v10H9l-4 3.5v-3.5H3zM6.5 7h7M6.5 10h4",
   },
   {
     name: "quotas",

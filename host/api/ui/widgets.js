@@ -227,6 +227,10 @@ function toast(kind, text) {
   toastTimer = setTimeout(() => update(region), kind === "bad" ? 3 * TOAST_MS : TOAST_MS);
 }
 
+/** An input of an action's dialog. */
+export const field = (label, attributes) =>
+  h("label", null, label, h("input", { autocomplete: "off", ...attributes }));
+
 /** Resolves to the values of `fields` by name, or to null if the user goes back. */
 function ask(label, question, fields) {
   const form = h(

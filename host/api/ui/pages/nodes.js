@@ -32,7 +32,6 @@ async function follow({ state, signal }) {
   let timer;
   try {
     for await (const event of events("/v1/cluster/events", signal)) {
-      if (!event.event) break;
       if (received.unshift(event) > EVENTS_SHOWN) received.pop();
       state.events = received;
       if (event.event.startsWith("partition-"))

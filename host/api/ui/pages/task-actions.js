@@ -1,11 +1,7 @@
 // The buttons that signal, cancel and retry a task.
 
 import { post, put, segment } from "../api.js";
-import { h } from "../dom.js";
-import { action } from "../widgets.js";
-
-const field = (label, attributes) =>
-  h("label", null, label, h("input", { autocomplete: "off", ...attributes }));
+import { action, field } from "../widgets.js";
 
 export function retryButton({ id }, style) {
   return action("Retry", {

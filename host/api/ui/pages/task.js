@@ -1,4 +1,4 @@
-// One task: its journal, its timeline, the reasons for each step, and its input and result.
+// One task: its journal, its timeline, the reasons for each step, its events, input and result.
 
 import { get } from "../api.js";
 import { h } from "../dom.js";
@@ -16,10 +16,13 @@ import {
   taskBadge,
   tone,
 } from "../widgets.js";
+import { taskEvents } from "./events.js";
 import { divergence, journalCard, journalRows, readJournal } from "./journal.js";
+import { isUnderway, taskOutput } from "./output.js";
 import { cancelButton, retryButton, signalButton } from "./task-actions.js";
 
 const LABEL_FAIRNESS_KEY = "quorate.fairness-key";
+const LABEL_SESSION = "quorate.session";
 const SUBMITTED = "Submitted";
 /** The outcome of an attempt that ended in a wait. */
 const SUSPENDED = "suspended";
@@ -184,6 +187,10 @@ function timeline(task, why, names, params) {
   );
 }
 
+function sessionLink({ namespace, capabilities: [capability], session }) {
+  return link(["sessions", capability, session], { namespace }, session);
+}
+
 export async function task(route) {
   const path = `/v1/tasks/${encodeURIComponent(route.path[1])}`;
   const [task, why] = await Promise.all([get(path), get(`${path}/why`)]);
@@ -191,7 +198,7 @@ export async function task(route) {
   const [journal, names, { progress }] = await Promise.all([
     readJournal(task),
     agentNames(route, why.decisions),
-    state === "leased" ? get(`${path}/progress`).catch(() => ({})) : {},
+    isUnderway(task) ? get(`${path}/progress`).catch(() => ({})) : {},
   ]);
 
   const entries = journalRows(task, journal, why.decisions.at(-1)?.at);
@@ -199,6 +206,7 @@ export async function task(route) {
   const waitsLabel = state === "leased" ? "In progress: " : "Why it waits: ";
   const { namespace } = route.params;
   const { [LABEL_FAIRNESS_KEY]: fairnessKey, ...otherLabels } = spec.labels ?? {};
+  if (spec.session) delete otherLabels[LABEL_SESSION];
   const text = (value) => h("pre", { tabindex: 0 }, payload(value));
   return [
     heading(
@@ -233,6 +241,8 @@ export async function task(route) {
       h(
         "div.stack",
         null,
+        taskEvents(route, path, task),
+        taskOutput(route, path, task),
         card(
           "Timeline",
           h("small.muted", null, "what happened, and why"),
@@ -246,6 +256,7 @@ export async function task(route) {
         null,
         facts([
           ["Namespace", spec.namespace],
+          ["Session", spec.session && sessionLink(spec)],
           ["Queue", spec.queue],
           ["Capabilities", tags(spec.capabilities)],
           ["Labels", Object.keys(otherLabels).length > 0 && labels(otherLabels)],

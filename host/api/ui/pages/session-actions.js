@@ -1,0 +1,44 @@
+// The buttons that send to, signal and delete the session at `path`.
+
+import { post, remove } from "../api.js";
+import { plural } from "../format.js";
+import { action, field, href } from "../widgets.js";
+
+export function sendButton(path, { namespace, name }) {
+  return action("Send message", {
+    question: `Send a message to the session ${name}. Its turn runs after the earlier ones.`,
+    fields: () => field("Message, as text or JSON", { name: "input" }),
+    run: ({ input }) => post(`${path}/turns`, { namespace }, { input }),
+    done: ({ id }) => `The message is turn ${id}.`,
+    role: "worker",
+  });
+}
+
+/** The signal names the turn that the user saw, so a dialog left open cannot approve the next. */
+export function signalButton(path, { namespace, current: turn, awaits }) {
+  return action("Send signal", {
+    question: `Send a signal to turn ${turn}. Its value cannot be changed afterwards.`,
+    fields: () => [
+      field("Name", { name: "name", value: awaits[0], required: true }),
+      field("Value, as text or JSON", { name: "value", autofocus: true }),
+    ],
+    run: ({ name, value }) => post(`${path}/signal`, { namespace }, { name, value, turn }),
+    done: `Turn ${turn} has the signal.`,
+    role: "worker",
+    style: "primary",
+  });
+}
+
+export function deleteButton(path, { namespace, name, open_turns }) {
+  const force = open_turns > 0;
+  const warning = force ? ` This cancels ${plural(open_turns, "unfinished turn")}.` : "";
+  return action("Delete session", {
+    question: `Delete the session ${name}, with its state and events?${warning}`,
+    run: async () => {
+      await remove(path, { namespace, force });
+      location.hash = href(["sessions"], { namespace });
+    },
+    done: `The session ${name} is deleted.`,
+    style: "danger",
+  });
+}

@@ -1,0 +1,154 @@
+// One session: its live events, its turns, its state and the signals that it awaits.
+
+import { get, getText, segment } from "../api.js";
+import { h } from "../dom.js";
+import { count, date, duration, firstLine, payload } from "../format.js";
+import {
+  PAGE_SIZE,
+  badge,
+  card,
+  empty,
+  facts,
+  heading,
+  link,
+  mono,
+  notice,
+  pager,
+  table,
+  tags,
+  time,
+} from "../widgets.js";
+import { sessionEvents } from "./events.js";
+import { deleteButton, sendButton, signalButton } from "./session-actions.js";
+import { sessionBadge, stateSize } from "./sessions.js";
+
+/** More characters than fit in a row. */
+const PREVIEW_LENGTH = 200;
+/** A larger value is shown as a reference to its blob. */
+const BLOB_BYTES_MAX = 1 << 20;
+
+/** One page of the state, and the whole text of the key that the route selects. */
+async function readState({ namespace, params }, path) {
+  const page = await get(`${path}/state`, { namespace, cursor: params.cursor });
+
+  // An object puts keys that are numbers first, but the cursor follows the order of the bytes.
+  const bytes = ([key]) => String.fromCharCode(...new TextEncoder().encode(key));
+  const sorted = Object.entries(page.values).sort((a, b) => (bytes(a) < bytes(b) ? -1 : 1));
+  const rows = sorted.slice(0, PAGE_SIZE);
+  const cursor = rows.length < sorted.length ? rows.at(-1)[0] : page.cursor;
+
+  const value = rows.find(([key]) => key === params.key)?.[1];
+  let selected = value && payload(value);
+  if (value?.blob && value.size <= BLOB_BYTES_MAX) {
+    selected = await getText(`/v1/blobs/${value.blob}`).catch(() => selected);
+  }
+  return { rows, cursor, selected };
+}
+
+/** The state changes only when a turn ends, so most refreshes do not read it. */
+async function cachedState(route, path, { created, ended_turns }) {
+  const version = `${created} ${ended_turns}`;
+  if (route.state.values?.version !== version) {
+    route.state.values = { version, ...(await readState(route, path)) };
+  }
+  return route.state.values;
+}
+
+function stateCard(route, session, { rows, cursor, selected }) {
+  const { path, params } = route;
+  const toggle = ([key]) => {
+    const isSelected = key === params.key;
+    const element = link(path, { ...params, key: isSelected ? null : key }, mono(key));
+    element.setAttribute("aria-expanded", isSelected);
+    return element;
+  };
+  const content = ([key, value]) =>
+    key === params.key
+      ? h("pre.selected", { tabindex: 0 }, selected)
+      : mono(payload(value).slice(0, PREVIEW_LENGTH));
+
+  return card(
+    "State",
+    h("small.muted", null, stateSize(session)),
+    table(
+      rows,
+      ([key]) => key,
+      [
+        ["Key", toggle],
+        ["Value", content, "excerpt wide"],
+      ],
+      empty(params.cursor ? "This page has no keys." : "The state is empty."),
+    ),
+    pager(route, cursor),
+  );
+}
+
+function turnsCard({ params: { namespace } }, { turns = [], current, awaits }) {
+  const status = ({ task, state, error }) => [
+    badge(task === current && state === "queued" && awaits ? "waiting" : state),
+    error && h("small.muted.clamp", null, firstLine(error)),
+  ];
+
+  return card(
+    "Turns",
+    h("small.muted", null, "newest first"),
+    table(
+      turns.toReversed(),
+      // A turn that was retried is listed for each of its ends.
+      ({ task, at }) => `${task} ${at}`,
+      [
+        ["Turn", ({ task }) => link(["tasks", task], { namespace }, mono(task)), "tight"],
+        ["State", status],
+        ["Ended or due", ({ at }) => time(at), "number"],
+      ],
+      empty("The session has no recent turns."),
+    ),
+  );
+}
+
+function detailsCard(session) {
+  return card(
+    "Details",
+    null,
+    facts([
+      ["Namespace", session.namespace],
+      ["Turns", `${count(session.ended_turns)} ended, ${count(session.open_turns)} unfinished`],
+      ["Created", date(session.created)],
+      ["Last active", date(session.active)],
+      ["Idle expiry", session.idle_ms ? duration(session.idle_ms * 1000) : "Never"],
+      ["Event retention", duration(session.events_ms * 1000)],
+    ]),
+  );
+}
+
+export async function sessionPage(route) {
+  const [, capability, ...parts] = route.path;
+  // An address that was typed by hand may have unescaped slashes.
+  const name = parts.join("/");
+  const path = `/v1/sessions/${segment(capability)}/${segment(name)}`;
+  const session = await get(path, { namespace: route.namespace });
+  const state = await cachedState(route, path, session);
+
+  const { namespace } = route.params;
+  return [
+    heading(
+      [name, " ", sessionBadge(session)],
+      [
+        link(["sessions"], { namespace }, "Sessions"),
+        " / ",
+        link(["sessions"], { namespace, capability }, capability),
+      ],
+      session.awaits && signalButton(path, session),
+      sendButton(path, session),
+      deleteButton(path, session),
+    ),
+    session.awaits &&
+      notice("info", h("strong", null, "The current turn awaits a signal: "), tags(session.awaits)),
+    h(
+      "div.columns",
+      null,
+      h("div.stack", null, sessionEvents(route, path), stateCard(route, session, state)),
+      h("div.stack", null, detailsCard(session), turnsCard(route, session)),
+    ),
+  ];
+}
