@@ -8,13 +8,28 @@ import tempfile
 import time
 import unittest
 from contextlib import asynccontextmanager
+from functools import partial
 
 import httpx2
 from mcp import Client, MCPError, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
 QUORATE = os.environ["QUORATE"]
-READ_ONLY = {"find_agents", "get_task", "watch_task", "list_tasks", "why", "task_tree", "read_more"}
+READ_ONLY = {
+    "find_agents",
+    "get_task",
+    "watch_task",
+    "list_tasks",
+    "why",
+    "task_tree",
+    "read_more",
+    "read_task_events",
+    "list_sessions",
+    "get_session",
+    "get_session_state",
+    "read_session_events",
+}
+FOR_WORKERS = {"call", "submit_task", "signal_task", "send_to_session", "signal_session"}
 
 
 class OfficialClient(unittest.IsolatedAsyncioTestCase):
@@ -55,8 +70,8 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
     async def data(self, client, tool, **arguments):
         result = await client.call_tool(tool, arguments)
         self.assertFalse(result.is_error, result)
-        if "bytes_max" not in arguments:
-            self.assertLessEqual(len(result.content[0].text.encode()), 24_000)
+        bytes_max = arguments.get("bytes_max", 24_000)
+        self.assertLessEqual(len(result.content[0].text.encode()), bytes_max)
         return result.structured_content
 
     async def whole_text(self, client, answer, field):
@@ -73,6 +88,11 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
         result = await client.call_tool(tool, arguments)
         self.assertTrue(result.is_error, result)
         return result.content[0].text
+
+    async def status(self, client, tool, **arguments):
+        result = await client.call_tool(tool, arguments)
+        self.assertTrue(result.is_error, result)
+        return result.structured_content["status"]
 
     async def names(self, client):
         return {tool.name for tool in (await client.list_tools()).tools}
@@ -136,6 +156,104 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([found["id"] for found in listed["tasks"]], [task])
         self.assertEqual((await self.data(client, "cancel_task", id=task))["state"], "cancelled")
 
+    def post(self, path, **body):
+        headers = {"Authorization": f"Bearer {self.token}"}
+        response = httpx2.post(
+            self.url + path, json=body, headers=headers, timeout=120, trust_env=False
+        )
+        self.assertTrue(response.is_success, response.text)
+        return response.content and response.json()
+
+    def lease(self, capability):
+        """Takes a task as a new worker. Returns a function that posts to one of its routes."""
+        agent = self.post("/v1/agents", name=capability, capabilities=[capability], slots=1)
+        poll = partial(self.post, f"/v1/agents/{agent['id']}/leases", wait_ms=1000)
+
+        deadline = time.monotonic() + 120
+        while not (leases := poll(incarnation=agent["incarnation"])["leases"]):
+            self.assertLess(time.monotonic(), deadline, "no task was leased")
+
+        lease = leases[0]["lease"]
+        path = f"/v1/tasks/{lease['task']}"
+        return lambda verb, **body: self.post(f"{path}/{verb}", token=lease["token"], **body)
+
+    async def test_session_is_sent_to_followed_signalled_and_removed(self):
+        async with self.connect("stdio", self.token) as client:
+            session = {"capability": "chat", "session": "a/b c"}
+            chat = partial(self.data, client, **session)
+            self.assertEqual((await chat("read_session_events", timeout_ms=50))["events"], [])
+
+            waiting = asyncio.create_task(chat("read_session_events", timeout_ms=100_000))
+            turn = (await chat("send_to_session", input="hi", idle_ms=3_600_000))["id"]
+            report = self.lease("chat")
+            report("events", events=[{"seq": 1, "data": "lost", "in_step": True}])
+            [lost] = (await waiting)["events"]
+
+            # Only a reader that has the event gets its drop.
+            report("events", drops=[{"seq": 2, "ranges": [[1, 1]]}])
+            [drop] = (await chat("read_session_events", after=lost["offset"]))["events"]
+            self.assertEqual(drop["dropped"], [[lost["offset"], lost["offset"]]])
+            self.assertEqual((await chat("read_session_events"))["events"], [])
+
+            report("progress", done_ppm=1, note="asking")
+            report("journal", entries=[{"name": "go", "signal": True}], suspend={"on": ["go"]})
+            task = await self.data(client, "get_task", id=turn)
+            self.assertEqual(task["progress"]["note"], "asking")
+            self.assertEqual((await chat("get_session"))["awaits"], ["go"])
+            self.assertEqual(await chat("signal_session", name="go", turn=turn), {"turn": turn})
+
+            [listed] = (await self.data(client, "list_sessions", capability="chat"))["sessions"]
+            self.assertEqual((listed["name"], listed["idle_ms"]), ("a/b c", 3_600_000))
+            self.assertEqual(await self.status(client, "remove_session", **session), 409)
+            await chat("remove_session", force=True)
+            self.assertEqual(await self.status(client, "get_session", **session), 404)
+            expired = await self.status(
+                client, "read_session_events", after=lost["offset"], **session
+            )
+            self.assertEqual(expired, 410)
+
+    async def test_long_state_and_events_come_in_bounded_parts(self):
+        texts = [f"{number} grüß " * 100 for number in range(30)]
+        texts[7] = 'é"' * 20_000
+        state = {f"{number:0256}": text for number, text in enumerate(texts)}
+        events = [{"seq": seq, "data": text} for seq, text in enumerate(texts, 1)]
+
+        async with self.connect("http", self.token) as client:
+            notes = partial(self.data, client, capability="notes", session='"' * 256)
+            turn = (await notes("send_to_session", input="x" * 100_000))["id"]
+            blob = (await self.data(client, "get_task", id=turn))["spec"]["input"]
+            self.lease("notes")("complete", state={**state, "blob": blob}, events=events)
+
+            page = await notes("get_session_state")
+            entries = page["entries"]
+            while "cursor" in page:
+                page = await notes("get_session_state", cursor=page["cursor"])
+                entries += page["entries"]
+            found = [(it["key"], await self.whole_text(client, it, "value")) for it in entries]
+            self.assertEqual(found, [*state.items(), ("blob", "x" * 100_000)])
+
+            of_task = partial(self.data, client, "read_task_events", id=turn)
+            for read in [partial(notes, "read_session_events"), of_task]:
+                page = await read()
+                found = page["events"]
+                while page["more"]:
+                    page = await read(after=page["after"])
+                    found += page["events"]
+                self.assertEqual(found.pop()["state"], "completed")
+                self.assertEqual([await self.whole_text(client, it, "data") for it in found], texts)
+
+            # The rest of a value must not come from a later one.
+            await notes("send_to_session")
+            self.lease("notes")("complete", state={entries[7]["key"]: "y" * 60_000})
+            more = entries[7]["truncated"][0]["read_more"]
+            self.assertEqual(await self.status(client, "read_more", **more), 409)
+
+            for _ in range(48):
+                await notes("send_to_session", delay_ms=3_600_000)
+            [note] = (await notes("get_session", bytes_max=4000))["truncated"]
+            part = await self.data(client, "read_more", **note["read_more"])
+            self.assertEqual(len(json.loads(part["data"]["text"])), 50)
+
     async def test_capability_with_a_dot_has_a_portable_name(self):
         self.quorate("agent deploy dev-echo --name mailer -c email.send -n mail")
         token = self.quorate("token create mail --role worker -n mail")
@@ -156,9 +274,7 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
                     self.assertEqual(await self.names(client), READ_ONLY)
                     self.assertIn("permission denied", await self.error(client, "call_echo"))
                 async with self.connect(transport, worker) as client:
-                    self.assertEqual(
-                        await self.names(client), READ_ONLY | {"call", "submit_task", "signal_task"}
-                    )
+                    self.assertEqual(await self.names(client), READ_ONLY | FOR_WORKERS)
                     self.assertEqual((await self.data(client, "find_agents"))["agents"], [])
                     denied = await self.error(client, "call_echo", namespace="default")
                     self.assertIn("limited to namespace `team`", denied)

@@ -1,13 +1,16 @@
 //! `POST /mcp`: a Model Context Protocol server on the Streamable HTTP transport.
 //!
-//! The server keeps no sessions, so any node answers any message. It speaks the revisions that
+//! The server keeps no MCP sessions, so any node answers any message. It speaks the revisions that
 //! start with `initialize`, and the one whose requests each name their revision in `_meta`.
 //! `quorate mcp` relays standard input to this route.
 
 mod arguments;
+mod events;
 mod gateway;
 mod names;
 mod operations;
+mod parts;
+mod sessions;
 mod tools;
 mod truncate;
 mod workflows;
@@ -48,7 +51,8 @@ const UNSUPPORTED_VERSION: i32 = -32022;
 const INSTRUCTIONS: &str = "Quorate routes work to agents by capability. `find_agents` shows the \
     capabilities that exist. A call returns an agent's reply at once and is not durable. A task is \
     durable and is retried: submit it with `submit_task`, wait for it with `watch_task`, and ask \
-    `why` if it waits or fails. Times are microseconds since 1970. A listing with a `cursor` has \
+    `why` if it waits or fails. A session keeps state between messages: `send_to_session` makes \
+    each a task, called a turn. Times are microseconds since 1970. A listing with a `cursor` has \
     more pages. An answer with `truncated` has shortened fields, which `read_more` continues.";
 
 /// An error's message can quote the request, which has up to 4 MiB.

@@ -82,6 +82,9 @@ async fn bad_messages_and_arguments_get_errors() {
         ("get_task", json!({ "id": 1 }), "`id`"),
         ("list_tasks", json!({ "bytes_max": 10 }), "at least 4000"),
         ("read_more", json!({ "source": "reply", "id": "x", "path": "/reply" }), "not a digest"),
+        ("read_more", json!({ "source": "state", "id": "x", "path": "/value" }), "`id`"),
+        ("get_session", json!({ "capability": "chat", "session": "" }), "`session` is empty"),
+        ("read_task_events", json!({ "id": "t1", "timeout_ms": 0 }), "`timeout_ms`"),
         ("why", json!({ "id": "../../tokens?" }), "the path is invalid"),
     ] {
         let result = tool(&server, TOKEN, name, arguments).await;
@@ -106,7 +109,20 @@ async fn tools_have_the_role_and_namespaces_of_the_token() {
     let names: Vec<_> = tools.iter().filter_map(|tool| tool["name"].as_str()).collect();
     assert_eq!(
         names,
-        ["find_agents", "get_task", "watch_task", "list_tasks", "why", "task_tree", "read_more"]
+        [
+            "find_agents",
+            "get_task",
+            "watch_task",
+            "list_tasks",
+            "why",
+            "task_tree",
+            "read_task_events",
+            "list_sessions",
+            "get_session",
+            "get_session_state",
+            "read_session_events",
+            "read_more"
+        ]
     );
 
     let worker = issue(&server, "worker", &["team"]).await;
@@ -129,6 +145,11 @@ async fn tools_have_the_role_and_namespaces_of_the_token() {
         (&worker, "find_agents", json!({ "namespace": "default" })),
         (&worker, "watch_task", other.clone()),
         (&worker, "read_more", json!({ "source": "task", "id": other["id"], "path": "/spec" })),
+        (&viewer, "send_to_session", json!({ "capability": "x", "session": "s" })),
+        (&viewer, "signal_session", json!({ "capability": "x", "session": "s", "name": "go" })),
+        (&worker, "remove_session", json!({ "capability": "x", "session": "s" })),
+        (&worker, "list_sessions", json!({ "namespace": "default" })),
+        (&worker, "read_task_events", other.clone()),
         (&worker, "why", other),
     ] {
         let result = tool(&server, token, name, arguments).await;
@@ -189,7 +210,7 @@ async fn every_capability_has_its_own_portable_tool_name() {
     let portable = regex::Regex::new("^[A-Za-z0-9_-]{1,64}$").expect("a pattern");
     assert!(names.iter().all(|name| portable.is_match(name)), "{names:?}");
     let distinct: BTreeSet<_> = names.iter().collect();
-    assert_eq!((distinct.len(), names.len()), (11 + capabilities.len(), 11 + capabilities.len()));
+    assert_eq!((distinct.len(), names.len()), (19 + capabilities.len(), 19 + capabilities.len()));
     for (name, capability) in [
         ("call-email_send-baf96db4164b", "email.send"),
         ("call_email_send-baf96db4164b", "email_send-baf96db4164b"),

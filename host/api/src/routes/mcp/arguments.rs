@@ -123,13 +123,16 @@ pub(super) enum Source {
     Why,
     Agent,
     Reply,
+    Session,
+    State,
+    Event,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ReadMore {
     pub(super) source: Source,
-    /// The id of the task, the agent or the stored reply.
+    /// The id of the record, such as a task or a stored reply.
     pub(super) id: String,
     /// The field, as a JSON Pointer such as `/result`.
     pub(super) path: String,

@@ -159,6 +159,11 @@ impl Gateway {
         read_json(self.send(Method::GET, target, None).await?).await
     }
 
+    pub(super) async fn post(&self, target: Target, body: &Value) -> ApiResult<Value> {
+        let body = Some(("application/json".to_owned(), Bytes::from(body.to_string())));
+        read_json(self.send(Method::POST, target, body).await?).await
+    }
+
     pub(super) async fn put_blob(&self, bytes: Bytes) -> ApiResult<Stored> {
         let blob = Some(("application/octet-stream".to_owned(), bytes));
         read_json(self.send(Method::PUT, Target::new("/v1/blobs"), blob).await?).await

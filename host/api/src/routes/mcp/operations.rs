@@ -12,12 +12,11 @@ use quorate_types::limits::{CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use serde_json::{Value, json};
 
 use super::arguments::{
-    BYTES_MAX, Call, FindAgents, ListTasks, OneTask, ReadMore, Source, SubmitTask, WatchTask,
-    content, timeout_ms,
+    BYTES_MAX, Call, FindAgents, ListTasks, OneTask, Source, SubmitTask, WatchTask, content,
+    timeout_ms,
 };
-use super::gateway::{Gateway, Target, read_bytes, read_json};
+use super::gateway::{Gateway, Target, read_bytes};
 use super::truncate::{self, NOTE_BYTES, fit, size};
-use crate::server::params::parsed;
 use crate::server::{ApiError, ApiResult};
 
 /// The least to which an item of a listing is shortened. Beyond that, the page gets fewer items.
@@ -61,7 +60,7 @@ fn shorten_warnings(answer: &mut Value, bytes_max: usize) {
 
 /// Reads a page whose items are under `key`. If it is too large, its items are shortened. If it
 /// is still too large, it is read again with a lower limit, so that its cursor skips nothing.
-async fn page(
+pub(super) async fn page(
     gateway: &Gateway,
     target: Target,
     key: &str,
@@ -174,7 +173,7 @@ pub(super) async fn submit_task(
 ) -> ApiResult<Value> {
     let (content_type, bytes) = content(task.input, task.input_base64, task.content_type)?;
     let input = store_if_large(gateway, bytes).await?;
-    let mut spec = json!({
+    let spec = json!({
         "namespace": gateway.namespace(task.namespace),
         "capabilities": task.capabilities,
         "content_type": content_type,
@@ -187,12 +186,21 @@ pub(super) async fn submit_task(
         "labels": task.labels,
         "idempotency_key": task.idempotency_key,
     });
+    submit(gateway, Target::new("/v1/tasks"), spec, bytes_max).await
+}
+
+/// Submits a task without the fields of `spec` that are null.
+pub(super) async fn submit(
+    gateway: &Gateway,
+    target: Target,
+    mut spec: Value,
+    bytes_max: usize,
+) -> ApiResult<Value> {
     if let Some(fields) = spec.as_object_mut() {
         fields.retain(|_name, value| !value.is_null());
     }
-    let spec = Some(("application/json".to_owned(), Bytes::from(spec.to_string())));
-    let response = gateway.send(Method::POST, Target::new("/v1/tasks"), spec).await?;
-    let mut submitted: Value = read_json(response).await?;
+
+    let mut submitted = gateway.post(target, &spec).await?;
     shorten_warnings(&mut submitted, bytes_max);
     Ok(submitted)
 }
@@ -201,10 +209,12 @@ pub(super) fn of_task(id: &str, suffix: &str) -> Result<Target, ApiError> {
     Target::named("/v1/tasks", "id", id, suffix)
 }
 
-async fn read_task(gateway: &Gateway, id: &str) -> ApiResult<Value> {
+pub(super) async fn read_task(gateway: &Gateway, id: &str) -> ApiResult<Value> {
     let mut task = gateway.get(of_task(id, "")?).await?;
+    let is_between_steps = task["state"] == "queued" && task["attempts"] != 0;
+
     // Progress is advisory, so the task is returned without it if it cannot be read.
-    if task["state"] == "leased"
+    if (task["state"] == "leased" || is_between_steps)
         && let Ok(mut report) = gateway.get(of_task(id, "/progress")?).await
     {
         task["progress"] = report["progress"].take();
@@ -291,41 +301,4 @@ pub(super) async fn cancel_task(
 ) -> ApiResult<Outcome> {
     gateway.send(Method::POST, of_task(&task.id, "/cancel")?, None).await?;
     get_task(gateway, task, bytes_max).await
-}
-
-pub(super) async fn read_more(
-    gateway: &Gateway,
-    read: ReadMore,
-    bytes_max: usize,
-) -> ApiResult<Value> {
-    let ReadMore { source, id, path, offset } = read;
-    let record = match source {
-        Source::Task => read_task(gateway, &id).await?,
-        Source::Why => gateway.get(of_task(&id, "/why")?).await?,
-        Source::Agent => gateway.get(Target::named("/v1/agents", "id", &id, "")?).await?,
-        // The blob's own length is used, so the size here does not matter.
-        Source::Reply => {
-            let digest = parsed("`id`", &id)?;
-            json!({ "reply": Payload::Blob { digest, size: 0 } })
-        }
-    };
-    let next = "pass the `read_more` of the previous answer unchanged";
-    let absent = || ApiError::invalid(format!("`path` names no field: `{path}`"), next);
-    let whole = match truncate::content(&path, record.pointer(&path).ok_or_else(absent)?) {
-        Payload::Inline(bytes) => bytes,
-        Payload::Blob { digest, .. } => gateway.get_blob(&digest.to_string()).await?,
-    };
-    let length = whole.len();
-    if offset > length {
-        return Err(ApiError::invalid(format!("`offset` exceeds the size, {length}"), next));
-    }
-    let more = |offset| truncate::read_more(source, &id, &path, offset);
-    let mut answer = json!({ "offset": offset, "size": length });
-    let budget = bytes_max.saturating_sub(size(&more(length)) + NOTE_BYTES).max(NOTE_BYTES);
-    let part = truncate::prefix(&whole.slice(offset..), budget);
-    if offset + part.len() < length {
-        answer["read_more"] = more(offset + part.len());
-    }
-    answer["data"] = json!(Payload::Inline(part));
-    Ok(answer)
 }

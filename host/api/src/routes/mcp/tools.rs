@@ -11,14 +11,18 @@ use serde_json::{Map, Value, json};
 use super::arguments::{
     self, BYTES_MAX, Call, FindAgents, ListTasks, OneTask, ReadMore, SubmitTask, WatchTask, schema,
 };
+use super::events::{self, SessionEvents, TaskEvents};
 use super::gateway::{Gateway, Target};
 use super::names::{HASHED_PREFIX, LITERAL_PREFIX, tool_name};
 use super::operations::{self, Outcome};
+use super::sessions::{
+    self, GetState, ListSessions, OneSession, RemoveSession, SendMessage, SignalTurn,
+};
 use super::truncate::{self, BYTES_DEFAULT, size};
 use super::workflows::{self, SignalTask};
-use super::{INVALID_PARAMS, RpcError};
+use super::{INVALID_PARAMS, RpcError, parts};
 use crate::server::params::unknown;
-use crate::server::route::Method::{Get, Post, Put};
+use crate::server::route::Method::{Delete, Get, Post, Put};
 use crate::server::{ApiError, ApiResult, body, route};
 
 const CALL_ROUTE: (route::Method, &str) = (Post, "/v1/call/{capability}");
@@ -57,7 +61,7 @@ macro_rules! tool {
 }
 
 #[rustfmt::skip]
-static TOOLS: [Tool; 11] = [
+static TOOLS: [Tool; 19] = [
     tool!(operations::find_agents(FindAgents), (Get, "/v1/agents"),
         "List agents with their capabilities, status and load."),
     tool!(operations::call(Call), CALL_ROUTE,
@@ -80,7 +84,26 @@ static TOOLS: [Tool; 11] = [
         "Send a named value, such as an approval, to a task that waits for it or will."),
     tool!(workflows::task_tree(OneTask), (Get, "/v1/tasks/{id}/tree"),
         "List a task and its child tasks, depth first, with their states and what they wait for."),
-    tool!(operations::read_more(ReadMore), (Get, "/v1/tasks/{id}"),
+    tool!(events::read_task_events(TaskEvents), (Get, "/v1/tasks/{id}/events"),
+        "Read the events that a task has emitted, such as a model's tokens, and then its `end`. \
+         A `drop` withdraws earlier events, whose offsets are in its ranges."),
+    tool!(sessions::list_sessions(ListSessions), (Get, "/v1/sessions"),
+        "List sessions. Each has a capability, a name, some state and an ordered line of turns."),
+    tool!(sessions::get_session(OneSession), (Get, "/v1/sessions/{capability}/{name}"),
+        "Get a session with its recent turns, the `current` one, and the signals that it `awaits`."),
+    tool!(sessions::send_to_session(SendMessage), (Post, "/v1/sessions/{capability}/{name}/turns"),
+        "Send a message to a session, which exists from its first message. The message is a task \
+         that runs after the earlier ones. Returns its id, for which `watch_task` gives the reply."),
+    tool!(sessions::signal_session(SignalTurn), (Post, "/v1/sessions/{capability}/{name}/signal"),
+        "Send a named value, such as an approval, to a session's current turn, which must await it."),
+    tool!(sessions::get_session_state(GetState), (Get, "/v1/sessions/{capability}/{name}/state"),
+        "Read the keys and values that a session's completed turns have stored."),
+    tool!(events::read_session_events(SessionEvents), (Get, "/v1/sessions/{capability}/{name}/events"),
+        "Read the events that a session's turns have emitted, and the `end` of each turn. \
+         A `drop` withdraws earlier events, whose offsets are in its ranges."),
+    tool!(sessions::remove_session(RemoveSession), (Delete, "/v1/sessions/{capability}/{name}"),
+        "Delete a session with its state and events."),
+    tool!(parts::read_more(ReadMore), (Get, "/v1/tasks/{id}"),
         "Continue a field that another answer lists under `truncated`: pass its `read_more` as the \
          arguments. Returns the next part, with a new `read_more` unless the part is the last."),
 ];

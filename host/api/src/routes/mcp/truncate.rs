@@ -19,7 +19,7 @@ pub(super) const NOTE_BYTES: usize = 200;
 /// The least that is left of a shortened field.
 const SHARE_MIN: usize = 64;
 /// The fields that hold a [`Payload`]. Labels can have the same keys, so the shape does not tell.
-const PAYLOADS: [&str; 3] = ["/result", "/spec/input", "/reply"];
+const PAYLOADS: [&str; 5] = ["/result", "/spec/input", "/reply", "/value", "/data"];
 
 pub(super) fn size(value: &impl Serialize) -> usize {
     serde_json::to_vec(value).map_or(0, |json| json.len())
@@ -96,6 +96,12 @@ pub(super) fn shorten(path: &str, value: &mut Value, budget: usize) -> usize {
 /// The arguments of a `read_more` call.
 pub(super) fn read_more(source: Source, id: &str, path: &str, offset: usize) -> Value {
     json!({ "source": source, "id": id, "path": path, "offset": offset })
+}
+
+/// Like [`fit`], for an id that has names in it, and so does not fit into [`NOTE_BYTES`]. It leaves
+/// space for two entries of `truncated`, because no such record has more long fields.
+pub(super) fn fit_named(answer: &mut Value, source: Source, id: &str, bytes_max: usize) {
+    fit(answer, source, id, bytes_max.saturating_sub(2 * size(&id)));
 }
 
 /// Shortens the fields of `answer`, and of its `spec`, until it fits `bytes_max`. `read_more` finds
