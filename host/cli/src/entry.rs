@@ -117,6 +117,7 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
         | Command::Queue(_)
         | Command::Quota(_)
         | Command::Schedule(_)
+        | Command::Session(_)
         | Command::Blob(_)
         | Command::Call(_)
         | Command::Kv(_)

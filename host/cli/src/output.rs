@@ -244,6 +244,7 @@ mod tests {
                 &[" raw(", "::raw("],
                 &[
                     "commands/blob.rs",
+                    "commands/session.rs",
                     "kv/mod.rs",
                     "manual.rs",
                     "call.rs",

@@ -9,6 +9,7 @@ mod mcp;
 mod misread;
 mod plugins;
 mod recovery;
+mod sessions;
 mod shared;
 mod sim;
 mod sim_policy;

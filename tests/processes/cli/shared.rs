@@ -114,6 +114,21 @@ impl Shell {
         harness::client(self.node.cluster.urls(), self.node.cluster.token())
     }
 
+    /// Sends a request that must succeed, and returns its JSON if it has any.
+    pub(super) fn post(&self, path: &str, body: &Value) -> Value {
+        let cluster = &self.node.cluster;
+        let request = harness::http().post(format!("{}{path}", cluster.urls()[0]));
+
+        self.runtime.block_on(async {
+            let response = request.bearer_auth(cluster.token()).json(body).send().await;
+            let response = response.expect("the node answers");
+            let status = response.status();
+            let answer: Value = response.json().await.unwrap_or_default();
+            assert!(status.is_success(), "{path}: {answer}");
+            answer
+        })
+    }
+
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }

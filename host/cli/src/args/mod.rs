@@ -22,6 +22,7 @@ pub(crate) mod run;
 pub(crate) mod schedule;
 mod scope;
 pub(crate) mod secret;
+pub(crate) mod session;
 pub(crate) mod sim;
 pub(crate) mod strings;
 pub(crate) mod swarm;
@@ -190,6 +191,9 @@ pub(crate) enum Command {
     /// Submit, inspect, cancel, retry and remove durable tasks.
     #[command(subcommand)]
     Task(TaskCommand),
+    /// Send messages to sessions, and read their turns, state and events.
+    #[command(subcommand)]
+    Session(session::SessionCommand),
     /// List queues with their backlog, and pause or resume them.
     #[command(subcommand)]
     Queue(queue::QueueCommand),

@@ -9,6 +9,7 @@ use super::gossip::GossipCommand;
 use super::kv::{ElectCommand, KvCommand, LeaseCommand, LockCommand};
 use super::plugin::PluginCommand;
 use super::run::NodeCommand;
+use super::session::SessionCommand;
 use super::swarm::SwarmCommand;
 use super::{AgentCommand, CallArgs, Cli, Command};
 
@@ -46,6 +47,10 @@ impl Command {
         let stream_if = |is_stream| if is_stream { Stream } else { Request };
         match self {
             Self::Task(_) => namespaced(Request, "`quorate task ls`"),
+            Self::Session(cmd) => namespaced(
+                stream_if(matches!(cmd, SessionCommand::Watch { range, .. } if !range.no_follow)),
+                "`quorate session ls`, `quorate session get`",
+            ),
             Self::Blob(_) => global(Request, "`quorate task ls`"),
             Self::Queue(_) => namespaced(Request, "`quorate queue ls`"),
             Self::Quota(_) => namespaced(Request, "`quorate quota ls`"),

@@ -58,6 +58,17 @@ Examples:
         /// Task id.
         id: TaskId,
     },
+    /// Print the events that a task emits, one per line, until it ends.
+    #[command(after_help = "\
+Examples:
+  quorate task events t0000000000000001
+  quorate task events t0000000000000001 --no-follow -o jsonl")]
+    Events {
+        /// Task id.
+        id: TaskId,
+        #[command(flatten)]
+        range: EventRange,
+    },
     /// Explain each attempt: the agent that the balancer chose, and what the failure policy decided.
     ///
     /// For a workflow, the command also names running steps, unread signals and a divergence.
@@ -159,6 +170,17 @@ Examples:
     Rm(TaskSelection),
 }
 
+// The flags that `task events` and `session watch` share.
+#[derive(Debug, Args)]
+pub(crate) struct EventRange {
+    /// Resume after the event with this offset. 0 starts at the oldest event that is kept.
+    #[arg(long, value_name = "OFFSET", default_value_t = 0)]
+    pub(crate) after: u64,
+    /// Exit after the latest event, instead of waiting for more.
+    #[arg(long)]
+    pub(crate) no_follow: bool,
+}
+
 const FILTERS: [&str; 4] = ["state", "queue", "labels", "capabilities"];
 
 /// Tasks named by their ids, or by a filter on the namespace.
@@ -223,6 +245,13 @@ pub(crate) struct SubmitArgs {
         conflicts_with_all = ["spec", "delay", "at", "finish_by"]
     )]
     pub(crate) graph: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) once: OneOffArgs,
+}
+
+// The flags that `task submit` and `session send` share, and that a schedule cannot have.
+#[derive(Debug, Args)]
+pub(crate) struct OneOffArgs {
     /// Idempotency key. Resubmitting the same task with the same key returns the existing task.
     #[arg(short, long, conflicts_with = "spec")]
     pub(crate) key: Option<Key>,
@@ -246,7 +275,7 @@ pub(crate) struct SubmitArgs {
     pub(crate) wait: bool,
 }
 
-// The flags that `task submit` and `schedule add` share.
+// The flags that `task submit`, `session send` and `schedule add` share.
 #[derive(Debug, Args)]
 pub(crate) struct TaskArgs {
     /// Capability that the agent must have. Repeat to require several.

@@ -23,6 +23,7 @@ mod queue;
 mod quota;
 mod schedule;
 mod secret;
+mod session;
 pub(crate) mod sim;
 pub(crate) mod storage;
 mod swarm;
@@ -104,6 +105,7 @@ impl Session<'_> {
     async fn run(&self, command: &Command) -> anyhow::Result<()> {
         match command {
             Command::Task(cmd) => self.task(cmd).await,
+            Command::Session(cmd) => self.session(cmd).await,
             Command::Queue(cmd) => self.queue(cmd).await,
             Command::Quota(cmd) => self.quota(cmd).await,
             Command::Schedule(cmd) => self.schedule(cmd).await,

@@ -1,6 +1,7 @@
 //! `quorate task watch` and `quorate task output`: follow a task until it ends.
 
 use std::convert::Infallible;
+use std::future::pending;
 use std::time::Duration;
 
 use quorate_client::OutputEvent;
@@ -23,11 +24,11 @@ impl Session<'_> {
     pub(super) async fn watch(&self, id: TaskId) -> anyhow::Result<()> {
         let mut states = self.client.watch(id).await?;
         let mut last: Option<TaskView> = None;
+        let mut shown: Option<Progress> = None;
         loop {
-            let is_leased = last.as_ref().is_some_and(|task| task.state == TaskState::Leased);
             let next = tokio::select! {
                 next = with_hint(states.next(), self.hint_queued(last.as_ref())) => next,
-                never = self.show_progress(id), if is_leased => match never {},
+                never = self.show_progress(last.as_ref(), &mut shown) => match never {},
             };
             let Some(task) = next.transpose()? else { break };
             self.output.emit(&task, line)?;
@@ -38,16 +39,26 @@ impl Session<'_> {
     }
 
     /// Prints each new report on standard error, because standard output has only states.
-    async fn show_progress(&self, id: TaskId) -> Infallible {
-        let mut shown: Option<Progress> = None;
+    async fn show_progress(
+        &self,
+        task: Option<&TaskView>,
+        shown: &mut Option<Progress>,
+    ) -> Infallible {
+        let Some(&TaskView { id, state, attempts: 1.., .. }) = task else { return pending().await };
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
             // Progress is advisory, and the watch reports a cluster that is unavailable.
-            if let Ok(Some(progress)) = self.client.progress(id).await
+            let Ok(progress) = self.client.progress(id).await else { continue };
+            if let Some(progress) = progress
                 && shown.as_ref() != Some(&progress)
             {
                 notice(format!("{id} {}", progress_text(&progress)).trim_end());
-                shown = Some(progress);
+                *shown = Some(progress);
+            }
+
+            // A task that waits between its steps keeps its last report, and makes no new one.
+            if state != TaskState::Leased {
+                return pending().await;
             }
         }
     }

@@ -1,6 +1,7 @@
 //! `quorate task`: submits, lists, inspects, watches, signals, cancels, retries and removes tasks.
 
 mod change;
+mod events;
 mod follow;
 mod submit;
 mod why;
@@ -13,7 +14,7 @@ use quorate_types::http::TaskResponse;
 use quorate_types::progress::Progress;
 use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::service::{Consistency, TaskFilter};
-use quorate_types::task::Payload;
+use quorate_types::task::{LABEL_SESSION, Payload};
 use quorate_types::view::TaskView;
 use quorate_types::{TaskId, TaskState};
 
@@ -21,7 +22,7 @@ use self::change::Change;
 use super::{Session, consistency, now, or_dash, time_text};
 use crate::args::strings::to_strings;
 use crate::args::task::{TaskCommand, TaskLsArgs};
-use crate::output::{Table, notice, warn};
+use crate::output::{Table, notice, quote, warn};
 
 impl Session<'_> {
     pub(super) async fn task(&self, cmd: &TaskCommand) -> anyhow::Result<()> {
@@ -38,7 +39,7 @@ impl Session<'_> {
             }
             TaskCommand::Why { id, stale } => self.why(*id, consistency(*stale)).await,
             TaskCommand::Progress { id } => {
-                // A task that is not leased has no progress, so its state is shown instead.
+                // Only a task that runs, or waits between steps, has progress. Others show their state.
                 let task = self.client.task(*id, Consistency::Stale).await?.task;
                 self.check_namespace(id, &task.spec.namespace)?;
                 let progress = self.client.progress(*id).await?;
@@ -55,6 +56,11 @@ impl Session<'_> {
             TaskCommand::Output { id } => {
                 self.check_task_namespace(*id, false).await?;
                 self.follow_output(*id).await
+            }
+            TaskCommand::Events { id, range } => {
+                self.check_task_namespace(*id, false).await?;
+                let events = self.client.task_events(*id, range.after, !range.no_follow).await?;
+                self.print_events(events).await
             }
             TaskCommand::Retry { selection, from } => {
                 self.change_tasks(Change::Retry { from: from.as_deref() }, selection).await
@@ -142,6 +148,11 @@ fn fields(response: &WithWorkflow<TaskResponse>) -> Table {
     table.field("state", task.state);
     workflow::add_fields(&mut table, response.workflow.as_ref(), response.waiting.as_ref());
     table.field("namespace", &task.spec.namespace);
+    if let Some((capability, name)) =
+        task.spec.capabilities.first().zip(task.spec.labels.get(LABEL_SESSION))
+    {
+        table.field("session", format!("{} {}", quote(capability), quote(name)));
+    }
     table.field("queue", &task.spec.queue);
     table.field("capabilities", task.spec.capabilities.join(", "));
     table.field("input", payload_text(&task.spec.input));
@@ -163,7 +174,7 @@ fn fields(response: &WithWorkflow<TaskResponse>) -> Table {
         table.field("leased to", format!("{} ({})", lease.agent, lease.incarnation));
         table.field("policy epoch", lease.policy_epoch);
     }
-    for (name, value) in &task.spec.labels {
+    for (name, value) in task.spec.labels.iter().filter(|(name, _value)| *name != LABEL_SESSION) {
         table.field(&format!("label {name}"), value);
     }
     if let Some(result) = &task.result {

@@ -1,4 +1,4 @@
-//! `quorate task submit`, and the task or graph that its flags or a file describe.
+//! `quorate task submit` and `session send`, and the task or graph that flags or a file describe.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,11 +10,14 @@ use quorate_client::GraphTask;
 use quorate_types::http::{GraphInput, GraphTaskInput, TaskInput};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::routing::{LABEL_COST, LABEL_ROUTING_KEY};
+use quorate_types::session::SessionSettings;
 use quorate_types::task::LABEL_FAIRNESS_KEY;
+use quorate_types::view::Submitted;
 use quorate_types::{Payload, Retry, TaskSpec, Timeouts};
 
+use crate::args::session::{SendArgs, SessionName};
 use crate::args::strings::{label_map, to_strings};
-use crate::args::task::{SubmitArgs, TaskArgs};
+use crate::args::task::{OneOffArgs, SubmitArgs, TaskArgs};
 use crate::args::value::millis;
 use crate::commands::{Session, content, now, time_text, upload, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
@@ -29,22 +32,63 @@ pub(in crate::commands) struct DescribedTask {
     pub(in crate::commands) delay: Duration,
 }
 
-impl Session<'_> {
-    pub(super) async fn submit(&self, args: &SubmitArgs) -> anyhow::Result<()> {
-        if let Some(path) = &args.graph {
-            return self.submit_graph(path, args).await;
-        }
-        let DescribedTask { mut spec, counts_lost, delay } = self.describe_task(&args.task).await?;
-        let delay = args.delay.unwrap_or(delay);
-        spec.idempotency_key = args.key.as_ref().map(String::from).or(spec.idempotency_key);
-        spec.not_before = args.at.or(spec.not_before);
-        spec.deadline = args.finish_by.or(spec.deadline);
+impl DescribedTask {
+    /// Adds the idempotency key and the times of the flags.
+    fn with_flags(mut self, args: &OneOffArgs) -> Self {
         if let Some(at) = args.at.filter(|at| *at < now()) {
             warn(format!("the start time {} has passed, so the task may start now", time_text(at)));
         }
-        warn_if_late(&spec, delay);
+
+        let spec = &mut self.spec;
+        spec.idempotency_key = args.key.as_ref().map(String::from).or(spec.idempotency_key.take());
+        spec.not_before = args.at.or(spec.not_before);
+        spec.deadline = args.finish_by.or(spec.deadline);
+        self.delay = args.delay.unwrap_or(self.delay);
+        self
+    }
+}
+
+impl Session<'_> {
+    pub(super) async fn submit(&self, args: &SubmitArgs) -> anyhow::Result<()> {
+        if let Some(path) = &args.graph {
+            return self.submit_graph(path, &args.once).await;
+        }
+
+        let task = self.describe_task(&args.task).await?;
+        let DescribedTask { spec, counts_lost, delay } = task.with_flags(&args.once);
+        warn_if_late(&spec, delay, spec.timeouts.queue_ms);
+
         let has_key = spec.idempotency_key.is_some();
         let submitted = self.client.submit_after(spec, counts_lost, delay).await?;
+        self.report_submitted(submitted, has_key, &args.once).await
+    }
+
+    pub(in crate::commands) async fn submit_turn(&self, args: &SendArgs) -> anyhow::Result<()> {
+        let (task, settings) = match &args.task.spec {
+            Some(path) => self.written_turn(path, &args.session)?,
+            None => (self.describe_task(&args.task).await?, SessionSettings::default()),
+        };
+        let DescribedTask { spec, counts_lost, delay } = task.with_flags(&args.once);
+        // A turn's queue timeout starts only when the turn becomes current.
+        warn_if_late(&spec, delay, None);
+
+        let session = self
+            .client
+            .session(&args.session.capability, &args.session.name)
+            .in_namespace(&spec.namespace)
+            .with_settings(args.settings.over(settings));
+        let has_key = spec.idempotency_key.is_some();
+        let submitted = session.submit_after(spec, counts_lost, delay).await?;
+        self.report_submitted(submitted, has_key, &args.once).await
+    }
+
+    /// Prints the task's id, or with `--wait` follows the task.
+    async fn report_submitted(
+        &self,
+        submitted: Submitted,
+        has_key: bool,
+        args: &OneOffArgs,
+    ) -> anyhow::Result<()> {
         // Without a key of the user's, the task can only exist because the client retried.
         if has_key && submitted.existed {
             notice(&format!(
@@ -60,7 +104,7 @@ impl Session<'_> {
         self.watch(submitted.id).await
     }
 
-    async fn submit_graph(&self, path: &Path, args: &SubmitArgs) -> anyhow::Result<()> {
+    async fn submit_graph(&self, path: &Path, args: &OneOffArgs) -> anyhow::Result<()> {
         let graph: GraphInput = input::json(path, "task graph")?.map_err(invalid)?;
         let mut tasks = Vec::new();
         for GraphTaskInput { name, after, task } in graph.tasks {
@@ -109,7 +153,8 @@ impl Session<'_> {
         }
     }
 
-    fn written_task(&self, path: &Path, written: TaskInput) -> anyhow::Result<DescribedTask> {
+    /// The namespace of the flag or the variable, unless the task in the file overrides it.
+    fn namespace_for(&self, path: &Path, written: &TaskInput) -> anyhow::Result<Option<&str>> {
         let mut namespace = self.global.given_namespace();
         if let Some((given, own)) = namespace.zip(written.namespace()).filter(|(a, b)| a != b) {
             let file = format!("{} names namespace `{own}`", path.display());
@@ -120,7 +165,34 @@ impl Session<'_> {
             warn(format!("{file}, which overrides QUORATE_NAMESPACE=`{given}`"));
             namespace = None;
         }
-        let (counts_lost, delay_ms) = (written.sets_attempts_max(), written.delay_ms());
+        Ok(namespace)
+    }
+
+    fn written_turn(
+        &self,
+        path: &Path,
+        session: &SessionName,
+    ) -> anyhow::Result<(DescribedTask, SessionSettings)> {
+        let invalid = |message: String| fatal(Exit::Usage, message, "quorate session send --help");
+        let written: TaskInput = input::json(path, "task spec")?.map_err(invalid)?;
+        let namespace = self.namespace_for(path, &written)?;
+        let counts_lost = written.sets_attempts_max();
+        let delay = Duration::from_millis(written.delay_ms());
+
+        let mut task = written
+            .into_turn(&session.capability, &session.name)
+            .and_then(|turn| turn.into_definition(namespace))
+            .map_err(|error| invalid(error.to_string()))?;
+        let settings = task.session.take().unwrap_or_default().settings;
+        warn_of_capabilities(&task.capabilities);
+        Ok((DescribedTask { spec: task.into(), counts_lost, delay }, settings))
+    }
+
+    fn written_task(&self, path: &Path, written: TaskInput) -> anyhow::Result<DescribedTask> {
+        let namespace = self.namespace_for(path, &written)?;
+        let counts_lost = written.sets_attempts_max();
+        let delay_ms = written.delay_ms();
+
         let spec = written.into_spec(namespace).map_err(|error| invalid(error.to_string()))?;
         warn_of_capabilities(&spec.capabilities);
         Ok(DescribedTask { spec, counts_lost, delay: Duration::from_millis(delay_ms) })
@@ -186,10 +258,10 @@ fn retry(args: &TaskArgs) -> anyhow::Result<Retry> {
     Ok(Retry { attempts_max, backoff_ms, backoff_max_ms, ..default })
 }
 
-fn warn_if_late(spec: &TaskSpec, delay: Duration) {
+fn warn_if_late(spec: &TaskSpec, delay: Duration, queue_ms: Option<u64>) {
     let now = now();
     let start = spec.not_before.unwrap_or(now + delay);
-    let queue_end = spec.timeouts.queue_ms.map(|ms| now + Duration::from_millis(ms));
+    let queue_end = queue_ms.map(|ms| now + Duration::from_millis(ms));
     let limits =
         [("deadline", spec.deadline), ("queue timeout, which counts from submission,", queue_end)];
     for (limit, end) in limits {
