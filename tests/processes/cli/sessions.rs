@@ -11,7 +11,7 @@ struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    /// Registers a worker for `chat` anew, and takes its first task.
+    /// Registers a new incarnation of the `chat` worker, and takes its first task.
     fn begin(shell: &'a Shell) -> Self {
         let worker = json!({ "name": "w", "capabilities": ["chat"], "slots": 1 });
         let agent = shell.post(&format!("/v1/agents?namespace={}", shell.namespace), &worker);
