@@ -1,7 +1,7 @@
 //! One attempt of a script: replays it from the top, as a client library does.
 //!
 //! While faults are injected, attempts also fail steps, fail, crash, stall past their lease, repeat
-//! requests, and write on after they have learnt that their lease has ended.
+//! requests, and write on after they have learned that their lease has ended.
 
 use std::time::Duration;
 
