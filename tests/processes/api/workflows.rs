@@ -5,19 +5,19 @@ use serde_json::{Value, json};
 use crate::harness::{TestCluster, http, start_all, until_async, worker};
 
 /// Requests to one node with one token.
-struct Api {
+pub(super) struct Api {
     http: reqwest::Client,
     url: String,
     token: String,
 }
 
 impl Api {
-    fn at(cluster: &TestCluster, node: usize) -> Self {
+    pub(super) fn at(cluster: &TestCluster, node: usize) -> Self {
         Self { http: http(), url: cluster.urls().remove(node), token: cluster.token().to_owned() }
     }
 
     /// Repeats the request during an election.
-    async fn send(&self, line: &str, body: &Value) -> (u16, Value) {
+    pub(super) async fn send(&self, line: &str, body: &Value) -> (u16, Value) {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         until_async(line, async || {
             let url = format!("{}{path}", self.url);
@@ -33,17 +33,17 @@ impl Api {
         .await
     }
 
-    async fn ok(&self, line: &str, body: Value) -> Value {
+    pub(super) async fn ok(&self, line: &str, body: Value) -> Value {
         let (status, answer) = self.send(line, &body).await;
         assert!(status < 300, "{line}: {answer}");
         answer
     }
 
-    async fn get(&self, path: &str) -> Value {
+    pub(super) async fn get(&self, path: &str) -> Value {
         self.ok(&format!("GET {path}"), Value::Null).await
     }
 
-    async fn register(&self, capability: &str, slots: u32) -> Value {
+    pub(super) async fn register(&self, capability: &str, slots: u32) -> Value {
         let name = format!("{capability}-worker");
         let body = json!({ "name": name, "capabilities": [capability], "slots": slots });
         self.ok("POST /v1/agents", body).await
@@ -60,7 +60,7 @@ impl Api {
     }
 
     /// Returns the path of a leased task, its token and its spec.
-    async fn lease(&self, agent: &Value) -> (String, Value, Value) {
+    pub(super) async fn lease(&self, agent: &Value) -> (String, Value, Value) {
         let mut grant = self.leases(agent, 1).await.remove(0);
         (path_of(&grant["lease"]["task"]), grant["lease"]["token"].take(), grant["spec"].take())
     }
@@ -76,7 +76,7 @@ fn path_of(id: &Value) -> String {
     format!("/v1/tasks/{}", id.as_str().expect("an id"))
 }
 
-async fn at_newest_level(cluster: TestCluster) -> TestCluster {
+pub(super) async fn at_newest_level(cluster: TestCluster) -> TestCluster {
     Api::at(&cluster, 0).ok("POST /v1/cluster/feature-level", json!({})).await;
     cluster
 }

@@ -4,3 +4,4 @@ pub(crate) mod clocks;
 mod cut_links;
 mod disks;
 mod kills;
+mod sessions;

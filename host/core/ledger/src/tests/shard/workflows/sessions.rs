@@ -311,7 +311,8 @@ fn turn_cannot_await_a_later_turn_as_its_child() {
 fn turn_that_a_clock_step_moves_into_the_future_gives_way() {
     let mut run = Run::new();
     run.sweep_after(7_200_000);
-    let dated = run.submit(TaskDefinition { not_before: Some(run.now), ..turn("a") });
+    let not_before = Some(run.now);
+    let dated = run.submit(TaskDefinition { not_before, ..turn("a") });
     let next = run.submit(turn("a"));
 
     let earlier = run.now - Duration::from_secs(3600);
