@@ -26,7 +26,10 @@ PAGES = (
     "guides/replay",
     "guides/changing-workflows",
     "guides/typed-values",
+    "guides/sessions",
+    "guides/events",
     "guides/typescript-workflows",
+    "guides/typescript-sessions",
 )
 
 
