@@ -29,6 +29,9 @@ export class Emitter {
   // The events that wait for that number, and the request for it.
   readonly #held = new Set<Emitted>();
   #counting?: Promise<void>;
+  // The number of events from outside steps since a step last began a try.
+  #sinceLastTry = 0;
+  #isSealed = false;
   #isClosed = false;
 
   constructor(
@@ -52,13 +55,15 @@ export class Emitter {
   }
 
   emit(value: unknown, step?: StepEvents): void {
-    if (this.#isClosed || step?.isOver) return;
+    if (this.#isClosed || (step ? step.isOver : this.#isSealed)) return;
     const event = this.#checked(value, step);
     if (this.lease.isCheck) return;
 
     if (step) {
       step.list.push(event);
       step.bytes += event.bytes;
+    } else {
+      this.#sinceLastTry++;
     }
 
     // A step's event is never a repeat, but it must not overtake one that may be.
@@ -68,6 +73,28 @@ export class Emitter {
     this.#counting = this.#countRepeats();
     // `numbered` reports the error.
     this.#counting.catch(() => undefined);
+  }
+
+  beginTry(): StepEvents {
+    this.#sinceLastTry = 0;
+    return new StepEvents();
+  }
+
+  /**
+   * Takes no further event from outside a step. Only the first call counts.
+   *
+   * The last events before a failure may report it. If the write of a step that still runs stored
+   * them, the next attempt would skip as many of its own.
+   */
+  seal({ hasFailed }: { hasFailed: boolean }): void {
+    if (this.#isSealed || this.#isClosed) return;
+    this.#isSealed = true;
+    if (!hasFailed || this.#sinceLastTry === 0) return;
+
+    // The events from outside steps are either all held or all numbered.
+    const held = [...this.#held].filter(({ isInStep }) => !isInStep);
+    for (const event of held.slice(-this.#sinceLastTry)) this.#held.delete(event);
+    this.#outsideBytes -= sizeOf(this.#outside.splice(-this.#sinceLastTry));
   }
 
   /** Withdraws the events of a try that has failed. */

@@ -104,10 +104,11 @@ export class Publisher {
     return published.stored_outside_steps;
   }
 
-  #post(batch: object): Promise<Published> {
+  #post(batch: { events?: object[]; drops?: Drop[] }): Promise<Published> {
     const { task, token } = this.lease;
     const request = { shape: PUBLISHED, signal: this.signal, toLeader: true, untraced: true };
-    return this.link.ask(`/v1/tasks/${task}/events`, { token, ...batch }, request);
+    const time = this.link.timeForEvents(batch.events?.length ?? 0);
+    return this.link.ask(`/v1/tasks/${task}/events`, { token, ...batch }, { ...request, ...time });
   }
 
   #schedule(state: "idle" | "busy", ms: number): void {

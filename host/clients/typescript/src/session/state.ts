@@ -32,7 +32,9 @@ export function turnOf({ spec, state }: Pick<Grant, "spec" | "state">): Turn | u
   return session === undefined ? undefined : { capability, session, state };
 }
 
-/** A read sees the changes that were made before its call, however long it takes. */
+/** Gives the result of a read, with the changes that the turn has made by then. */
+export type Loaded<T> = () => T;
+
 export class TurnState {
   // The committed state cannot change during a turn, so each part is read once.
   #all?: Promise<Map<string, Stored>>;
@@ -49,30 +51,29 @@ export class TurnState {
     if (turn.state) this.#all = Promise.resolve(new Map(Object.entries(turn.state)));
   }
 
-  async get(key: string, fallback: unknown, schema?: Schema): Promise<unknown> {
+  async get(key: string, fallback: unknown, schema?: Schema): Promise<Loaded<unknown>> {
     checkKey(key);
     const isChanged = this.#changes.has(key);
     if (!isChanged && !this.#fetched.has(key)) this.#fetched.set(key, this.#fetch(key));
-    const data = isChanged ? this.#changes.get(key) : await this.#fetched.get(key);
-    if (!data) return fallback;
+    const committed = isChanged ? undefined : await this.#fetched.get(key);
 
-    let value;
-    try {
-      value = parse(data);
-    } catch (cause) {
-      throw new PermanentError(`the state's "${key}" is not JSON`, { cause });
-    }
-    return schema ? validated(schema, value, `the state's "${key}"`) : value;
+    return () => {
+      const data = this.#changes.has(key) ? this.#changes.get(key) : committed;
+      return data ? decode(key, data, schema) : fallback;
+    };
   }
 
-  async keys(): Promise<string[]> {
-    const changes = [...this.#changes];
-    const keys = new Set((await (this.#all ??= this.#read())).keys());
-    for (const [key, data] of changes) {
-      if (data) keys.add(key);
-      else keys.delete(key);
-    }
-    return [...keys].sort();
+  async keys(): Promise<Loaded<string[]>> {
+    const committed = await (this.#all ??= this.#read());
+
+    return () => {
+      const keys = new Set(committed.keys());
+      for (const [key, data] of this.#changes) {
+        if (data) keys.add(key);
+        else keys.delete(key);
+      }
+      return [...keys].sort();
+    };
   }
 
   set(key: string, value: unknown): void {
@@ -141,6 +142,16 @@ export class TurnState {
   #persist<T>(verb: string, request: () => Promise<T>): Promise<T> {
     return this.link.persist(`${verb} the state of task ${this.lease.task}`, this.signal, request);
   }
+}
+
+function decode(key: string, data: Uint8Array, schema?: Schema): unknown {
+  let value;
+  try {
+    value = parse(data);
+  } catch (cause) {
+    throw new PermanentError(`the state's "${key}" is not JSON`, { cause });
+  }
+  return schema ? validated(schema, value, `the state's "${key}"`) : value;
 }
 
 function checkKey(key: unknown): void {

@@ -11,6 +11,8 @@ import type { Stalls } from "./stalls.js";
 const RETRY_PAUSE_MS = 250;
 // Answers that a blob is unavailable before its task is deferred. The first node may be cut off.
 const OUTAGE_TRIES = 2;
+// The rate at which even a busy node takes events.
+const EVENTS_PER_SECOND = 2_000;
 // The delay of such a task: about the time that a server takes to restart.
 const OUTAGE_DELAY_MS = 5_000;
 // The time for which no notes are sent to a cluster that has refused them.
@@ -42,6 +44,12 @@ export class Link {
   /** Posts a request whose response is JSON. */
   ask<T>(path: string, body: object, more: Partial<Request>): Promise<T> {
     return this.client.http.json<T>({ method: "POST", path, ...more }, body);
+  }
+
+  /** The time limits of a request with this many events. */
+  timeForEvents(count: number): Partial<Request> {
+    const graceMs = Math.floor(count / EVENTS_PER_SECOND) * 1_000;
+    return { graceMs, timeoutMs: this.client.http.timeoutMs + graceMs };
   }
 
   /** Posts a request whose response is empty. */

@@ -297,7 +297,8 @@ export class Journal {
     const events = write.events.length > 0 ? write.events.map(encodeEvent) : undefined;
     const post = (entries: object[]) => {
       const body = { ...write, entries, events, token: this.lease.token };
-      const request = { shape: JOURNAL_PAGE, signal: this.signal };
+      const time = link.timeForEvents(write.events.length);
+      const request = { shape: JOURNAL_PAGE, signal: this.signal, ...time };
       return this.#persist("write the journal", () => {
         const written = link.ask<Written>(`${this.#path}/journal`, body, request);
         // A step's events cannot be split to fit a proxy's limit.

@@ -67,7 +67,7 @@ export class Scheduler {
   constructor(
     private readonly journal: Journal,
     private readonly lease: HeldLease,
-    emitter: Emitter,
+    private readonly emitter: Emitter,
     private readonly reads: StateReads,
     private readonly ends: Ends,
   ) {
@@ -171,6 +171,7 @@ export class Scheduler {
   stop(error: unknown): void {
     if (this.#isStopped) return;
     this.#isStopped = true;
+    this.emitter.seal({ hasFailed: true });
     this.#freeze();
 
     // The next attempt repeats whatever cannot be written now.
@@ -192,6 +193,7 @@ export class Scheduler {
   /** Records the steps that still run, and what is buffered, after the handler has ended. */
   async finish(failure?: { error: unknown }): Promise<void> {
     if (this.cancellation.hasInterrupted) await this.#letBranchesCompensate(!failure);
+    if (failure) this.emitter.seal({ hasFailed: true });
 
     if (!this.hasEnded) {
       this.#freeze();

@@ -8,7 +8,7 @@ import { encodeEvent, sizeOf } from "../events/publisher.js";
 import type { RunningJob } from "../job.js";
 import { checkSchema, type Schema, validated } from "../schema.js";
 import type { EmittingJob } from "../session/api.js";
-import { TurnState } from "../session/state.js";
+import { type Loaded, TurnState } from "../session/state.js";
 import { BlobUnavailable, type Link } from "../worker/link.js";
 import type { Effects } from "../worker/reports.js";
 import type { HeldLease } from "./journal.js";
@@ -140,12 +140,12 @@ export class Scope {
     };
   }
 
-  async #read<T>(read: Promise<T>): Promise<T> {
+  async #read<T>(read: Promise<Loaded<T>>): Promise<T> {
     // A replay skips a step, so its reads have no place in the order of delivery.
-    if (this.#step()) return read;
+    if (this.#step()) return (await read)();
 
     try {
-      return await this.#reads.inOrder(read);
+      return (await this.#reads.inOrder(read))();
     } catch (error) {
       if (!this.#isClosed) {
         if (!(error instanceof BlobUnavailable)) throw error;
@@ -188,7 +188,11 @@ export class Scope {
       warn: (message) => this.link.warn(message),
     });
     // A callback that outlives the handler must start nothing.
-    if (this.#hasEnded) this.#run.finish({ error: undefined }).catch(() => undefined);
+    if (this.#hasEnded) {
+      // The handler may have succeeded, and then its result needs the events.
+      this.#events().seal({ hasFailed: false });
+      this.#run.finish({ error: undefined }).catch(() => undefined);
+    }
     return this.#run;
   }
 }

@@ -1,7 +1,7 @@
 /** Runs the functions of steps, with their timeouts and retries, and records their results. */
 
 import { PermanentError, TimedOutError } from "../errors.js";
-import { type Emitter, StepEvents } from "../events/emitter.js";
+import type { Emitter, StepEvents } from "../events/emitter.js";
 import { RetryLater } from "../job.js";
 import { sleep, TIMER_MS_MAX } from "../time.js";
 import { summaryOf } from "../worker/failure.js";
@@ -94,7 +94,7 @@ export class Steps {
   async #tryUntilDone(operation: Operation, step: Running): Promise<void> {
     const plan = operation.plan as StepPlan;
     for (;;) {
-      const events = new StepEvents();
+      const events = this.emitter.beginTry();
       let value;
       try {
         value = await call(plan, events);

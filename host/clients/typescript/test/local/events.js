@@ -1,9 +1,9 @@
 // Events are live, are stored once, and are dropped with their step or attempt.
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { setImmediate } from "node:timers/promises";
+import { setImmediate, setTimeout } from "node:timers/promises";
 
-import { PermanentError } from "quorate";
+import { PermanentError, RetryLater } from "quorate";
 
 import { all, gate, next, problem, range, scenario, turns, waiting, wake } from "./support.js";
 
@@ -86,6 +86,51 @@ scenario("a failed attempt drops its unstored events", async ({ client, serve })
   seen.open();
   assert.deepEqual(transcript(live), ["kept", 1]);
   assert.deepEqual(transcript([...live, ...(await all(reader))]), ["kept", 2]);
+});
+
+for (const end of ["failure", "deferral"]) {
+  scenario(`a parallel step stores no report of a ${end}`, async ({ client, serve }) => {
+    let runs = 0;
+    async function talk(job) {
+      const reported = gate();
+      const isFirst = ++runs === 1;
+      job.emit("start");
+      const slow = job.step("slow", () => reported.opened.then(() => setImmediate()));
+      const defer = job.step("defer", async () => {
+        if (!isFirst || end !== "deferral") return;
+        await reported.opened;
+        throw new RetryLater(1);
+      });
+      try {
+        await Promise.all([slow, defer, job.step("flaky", () => assert.ok(!isFirst))]);
+      } catch (error) {
+        job.emit("error");
+        reported.open();
+        if (end === "deferral") await defer;
+        throw error;
+      }
+      job.emit("answer");
+    }
+    serve({ talk });
+
+    const id = await client.submit("talk", "", { backoffMs: 1 });
+    assert.deepEqual(await stored(client, id), ["start", "answer"]);
+  });
+}
+
+scenario("a write of many events may take longer", async ({ client, serve, proxy }) => {
+  let writes = 0;
+  const { url } = await proxy(async (request, response, body) => {
+    if (!body.includes('"in_step"')) return false;
+    // An ordinary request is repeated after two seconds of silence.
+    if (request.url.includes("/journal") && ++writes === 1) await setTimeout(2_500);
+    return response.writeHead(400).end(JSON.stringify(problem("invalid", 400)));
+  });
+  const talk = (job) => job.step("model", () => range(10_000).forEach(() => job.emit(0)));
+  serve({ talk }, { url });
+
+  await client.wait(await client.submit("talk"));
+  assert.equal(writes, 1);
 });
 
 scenario("a replay on another worker emits nothing twice", async ({ client, serve, proxy }) => {

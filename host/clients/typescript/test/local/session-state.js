@@ -37,10 +37,10 @@ scenario("a turn sees its own changes, and a failed one makes none", async ({ cl
   }
   async function read({ state }) {
     const schema = schemaOf({ at: (text) => new Date(text) });
-    const before = state.get("last", undefined, { schema });
+    const before = await state.get("last", undefined, { schema });
     state.delete("last");
 
-    assert.deepEqual(await before, { at: new Date(5) });
+    assert.deepEqual(before, { at: new Date(5) });
     assert.equal(await state.get("last", 7), 7);
     assert.equal(await state.get("__proto__", 7), null);
     assert.equal(await state.get("toString"), undefined);
@@ -53,6 +53,19 @@ scenario("a turn sees its own changes, and a failed one makes none", async ({ cl
   await assert.rejects(run(client, session, 1), { kind: "dead-letter" });
   await run(client, session, 2);
   assert.deepEqual(await session.state(), { ["__proto__"]: null, list: [1] });
+});
+
+scenario("a read sees the changes of parallel branches", async ({ client, serve }) => {
+  async function count({ state }) {
+    const add = async () => state.set("n", (await state.get("n", 0)) + 1);
+    const results = await Promise.all([add(), add(), add(), state.keys()]);
+    return results.at(-1);
+  }
+  serve({ a: script(count) });
+  const session = client.session("a", "a");
+
+  const keys = (await run(client, session, 0)).json();
+  assert.deepEqual([await session.state("n"), keys], [3, ["n"]]);
 });
 
 scenario("a session holds 16 MiB in one value, and many smaller ones", async (context) => {
