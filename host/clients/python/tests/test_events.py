@@ -3,13 +3,15 @@
 import asyncio
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from itertools import islice
 from unittest import mock
 
 from test_sessions import Case, cluster, transcript
 from waiting import WAIT, until
 
-from quorate import Progress, StepFailed, _sse
+from quorate import PermanentError, Progress, StepFailed, _sse
 from quorate._workflow.link import Link
 
 
@@ -92,11 +94,26 @@ class Events(Case):
         self.assertEqual(sorted(seen, key=lambda it: it[0]), ["a0", "a1", "a2", "c0", "c1", "c2"])
         self.assertEqual(self.stored(id), seen)
 
+    def test_thread_emits_only_with_a_context(self):
+        pool = self.enterContext(ThreadPoolExecutor(1))
+
+        def speak(job, word):
+            self.note(type(pool.submit(job.emit, "refused").exception()))
+            pool.submit(copy_context().run, job.emit, word).result()
+
+        def chat(job):
+            job.step("first", speak, job, "first")
+            pool.submit(job.step, "own", job.emit, "own").result()
+            job.step("second", speak, job, "second")
+            speak(job, "outside")
+
+        self.assertEqual(self.stored(self.start(chat)), ["first", "own", "second", "outside"])
+        self.assertEqual(self.ran, [PermanentError] * 3)
+
     def test_replay_at_another_worker_emits_nothing_twice(self):
         async def chat(job):
             async def model(number):
-                # Unlike `to_thread`, this passes no context on.
-                await asyncio.get_running_loop().run_in_executor(None, job.emit, f"in {number}")
+                await asyncio.to_thread(job.emit, f"in {number}")
 
             try:
                 for number in range(2):

@@ -128,10 +128,11 @@ class Job(Payload):
             self._report(round(number(done) * 1_000_000), clip(note, _NOTE_BYTES_MAX))
 
     def emit(self, value: object) -> None:
-        """Adds a JSON value of up to 64 KiB to the task's events. Returns at once, on any thread.
+        """Adds a JSON value of up to 64 KiB to the task's events. Returns at once.
 
         A step's events, up to 1 MiB, are stored with its result, and dropped if its try fails.
         Outside steps, every attempt must emit the same events, and readers get each of them once.
+        Start a thread that emits with `asyncio.to_thread` or `contextvars.copy_context().run`.
         """
         run = self._workflow("emit")
         try:

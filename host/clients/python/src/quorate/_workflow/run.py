@@ -81,21 +81,17 @@ class Run:
         self._journal.close()
 
     def calling_step(self) -> StepTry | None:
-        """The try of a step that the caller is part of."""
+        """The try of a step that the caller is part of. Raises if the caller has no context."""
         if (step := steps.current.get()) and step[0] is self._journal:
             return step[1]
-        if quiet.owner.get() is self._journal or (self._scheduler and self._scheduler.has_threads):
+        if quiet.owner.get() is self._journal:
             return None
 
-        # A plain thread inherits no context, so it is taken for a helper of the running step.
-        with self._lock:
-            tries = list(self._journal.events.open_tries)
-        if len(tries) > 1:
-            raise PermanentError(
-                "cannot tell which of the running steps this thread belongs to;"
-                " start it with `asyncio.to_thread` or `contextvars.copy_context().run`"
-            )
-        return tries[0] if tries else None
+        # A plain thread may work for the handler, for a running step, or for a try that has ended.
+        raise PermanentError(
+            "cannot tell which step, if any, this thread belongs to;"
+            " start it with `asyncio.to_thread` or `contextvars.copy_context().run`"
+        )
 
     def emit(self, data: bytes) -> None:
         if not (self.settings.is_check or self._journal.stopped.done()):
