@@ -17,6 +17,7 @@ async fn readers_get_each_event_once() {
     let client = &cluster.connect();
 
     failed_try_drops_its_events(client).await;
+    report_of_a_failure_hides_no_event_of_the_retry(client).await;
     concurrent_steps_keep_their_events_apart(client).await;
     cold_replay_emits_nothing_twice(client).await;
     large_amounts_are_split_into_writes(client).await;
@@ -62,6 +63,21 @@ async fn failed_try_drops_its_events(client: &Client) {
     }
     assert_eq!(reader.rest().await, ["before", "try 2", "after"]);
     assert_eq!(chat.transcript().await, ["before", "try 2", "after"]);
+}
+
+async fn report_of_a_failure_hides_no_event_of_the_retry(client: &Client) {
+    let chat = Chat::start(client, "apology", |job, _message, _effects| async move {
+        // The child is written after the function has returned.
+        job.spawn("child", "unserved", "")?;
+        if job.attempt == 1 {
+            job.emit("error")?;
+            return Err(JobError::retryable("broken"));
+        }
+        job.emit("answer")
+    });
+
+    let reader = Reader::of(client, chat.send("").await).await;
+    assert_eq!(reader.rest().await, ["answer"]);
 }
 
 async fn concurrent_steps_keep_their_events_apart(client: &Client) {

@@ -133,6 +133,12 @@ impl Events {
         })
     }
 
+    /// The last events before a failure may report it. If a last write stored them, the next attempt
+    /// would leave out as many of its own.
+    pub(super) fn on_failed(&self) {
+        self.change(|state| state.buffer.discard_trailing());
+    }
+
     /// Refuses further events.
     pub(super) fn end(&self) {
         self.state().has_ended = true;

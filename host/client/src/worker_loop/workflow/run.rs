@@ -157,6 +157,9 @@ impl Run {
         &self,
         outcome: Result<T, JobError>,
     ) -> Result<T, JobError> {
+        if outcome.is_err() {
+            self.events.on_failed();
+        }
         self.state().scheduler.on_returned();
         self.sync(0).await?;
 

@@ -64,6 +64,8 @@ pub(super) struct Buffer {
     outside_weight: usize,
     tries: BTreeMap<TryId, Try>,
     last_try: TryId,
+    /// The number of events outside steps since that try began.
+    trailing: usize,
 }
 
 impl Buffer {
@@ -87,6 +89,7 @@ impl Buffer {
             let backlog = self.outside_weight + weight(&data);
             check_size("the encoded backlog of events", backlog, BACKLOG_WEIGHT_MAX)?;
             self.outside_weight = backlog;
+            self.trailing += 1;
         }
 
         if self.has_held() || (step.is_none() && self.skip.is_none()) {
@@ -114,6 +117,19 @@ impl Buffer {
         self.items.insert(seq, Item::Data { data, in_step: step.is_some() });
     }
 
+    /// Forgets the events outside steps that follow the start of the last try, unless a write has them.
+    pub(super) fn discard_trailing(&mut self) {
+        for _event in 0..std::mem::take(&mut self.trailing) {
+            if let Some(at) = self.held.iter().rposition(|(step, _data)| step.is_none()) {
+                self.outside_weight -= weight(&self.held.remove(at).1);
+            } else if let Some(seq) = self.outside.pop_back()
+                && let Some(Item::Data { data, .. }) = self.items.remove(&seq)
+            {
+                self.outside_weight -= weight(&data);
+            }
+        }
+    }
+
     /// Only the first number counts, because later ones include this attempt's own events.
     pub(super) fn on_stored_outside_steps(&mut self, count: u64) {
         self.skip.get_or_insert(count);
@@ -135,6 +151,7 @@ impl Buffer {
     }
 
     pub(super) fn begin_try(&mut self) -> TryId {
+        self.trailing = 0;
         self.last_try += 1;
         self.tries.insert(self.last_try, Try::default());
         self.last_try
