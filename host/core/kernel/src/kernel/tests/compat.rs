@@ -239,7 +239,7 @@ fn session_requests() -> Samples<SessionRequest> {
         "publish" => Publish(Publication { task: task(), token: TOKEN, events: new_events(), drops }),
         "events" => Events(query(StreamId::Session(session_id()))),
         "task-events" => Events(query(StreamId::Task(task()))),
-        "deliver" => Deliver(GroupId(1), delivery()),
+        "deliver" => Deliver(quorate_types::GroupId(1), delivery()),
     )
 }
 

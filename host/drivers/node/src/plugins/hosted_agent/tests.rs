@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use quorate_kernel::WorkOrder;
-use quorate_types::TraceId;
 use quorate_types::plugin::{Publisher, PublisherKey};
+use quorate_types::{Payload, TraceId};
 
 use super::*;
 
