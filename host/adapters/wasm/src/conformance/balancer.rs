@@ -66,6 +66,14 @@ pub fn smoke_test(
     config: &[u8],
     prior: Option<&Snapshot>,
 ) -> Result<(), SmokeTestError> {
+    component.try_out(|| smoke_test_once(component, config, prior))
+}
+
+fn smoke_test_once(
+    component: &PolicyComponent,
+    config: &[u8],
+    prior: Option<&Snapshot>,
+) -> Result<(), SmokeTestError> {
     let mut policy = open_as_node(component, config, prior)?;
     let usual = slots_of(SLOTS);
     let others: Vec<Slot> = usual.iter().map(|slot| slot + 1).collect();

@@ -58,6 +58,14 @@ pub fn smoke_test_failure(
     config: &[u8],
     prior: Option<&Snapshot>,
 ) -> Result<(), SmokeTestError> {
+    component.try_out(|| smoke_test_once(component, config, prior))
+}
+
+fn smoke_test_once(
+    component: &FailureComponent,
+    config: &[u8],
+    prior: Option<&Snapshot>,
+) -> Result<(), SmokeTestError> {
     let mut policy = open_as_node(component, config, prior)?;
     let mut run = || {
         policy.assess(&[silent(Peer::Node, 1_000), silent(Peer::Agent, 1_000)])?;

@@ -19,6 +19,9 @@ const WINDOW_TICKS: u64 = 10;
 const SAMPLES_MAX: u64 = 7;
 /// Cap on the ticks charged to one call. A longer call was descheduled or hits its own timeout.
 const CALL_TICKS_MAX: u64 = 2;
+/// A longer timeout outlasts any stall of a working machine.
+const STALL_MAX: Duration = Duration::from_secs(1);
+const TRIAL_REPEATS: u32 = 2;
 
 /// Recent CPU use of all instances of one component.
 #[derive(Debug, Default)]
@@ -66,6 +69,18 @@ pub(crate) fn cpu_deadline(timeout: Duration) -> Option<u64> {
     thread_cpu_ns()?.checked_add(u64::try_from(timeout.as_nanos()).ok()?)
 }
 
+/// Runs a trial of a policy, and repeats a failed one if its calls have a short `timeout`. CPU time
+/// includes page faults, of which one can outlast that timeout on a virtual machine. A trial is
+/// otherwise deterministic, so a policy's own fault recurs.
+pub(crate) fn repeat_trial<T, E>(
+    timeout: Option<Duration>,
+    mut trial: impl FnMut() -> Result<T, E>,
+) -> Result<T, E> {
+    let is_short = timeout.is_some_and(|timeout| timeout < STALL_MAX);
+    let repeats = if is_short { TRIAL_REPEATS } else { 0 };
+    (0..repeats).fold(trial(), |outcome, _repeat| outcome.or_else(|_error| trial()))
+}
+
 #[cfg(target_os = "linux")]
 fn thread_cpu_ns() -> Option<u64> {
     let counted = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
@@ -93,6 +108,21 @@ mod tests {
         let half: Vec<_> = (200..300).step_by(2).map(|tick| (tick, tick + 1)).collect();
         assert_eq!(times(&half), 0, "half of the thread is left");
         assert_eq!(times(&[(400, 490), (500, 590), (600, 690)]), 0, "descheduled, not busy");
+    }
+
+    #[test]
+    fn trial_with_a_short_timeout_survives_two_stalls() {
+        let run = |timeout_ms, stalls| {
+            let mut runs = 0;
+            repeat_trial(Some(Duration::from_millis(timeout_ms)), || {
+                runs += 1;
+                if runs > stalls { Ok(runs) } else { Err(runs) }
+            })
+        };
+        assert_eq!(
+            [run(20, 0), run(20, 2), run(20, 3), run(2_000, 1)],
+            [Ok(1), Ok(3), Err(3), Err(1)]
+        );
     }
 
     #[test]

@@ -104,7 +104,9 @@ impl PolicyHost {
             .into();
         let failed =
             |(step, abort): (_, Abort)| AdmitError::TrialFailed { step, reason: abort.to_string() };
-        let (_instance, raw) = self.shared.instantiate(factory.as_ref(), 0).map_err(failed)?;
+        let trial = || self.shared.instantiate(factory.as_ref(), 0);
+        let (_instance, raw) =
+            cpu_share::repeat_trial(self.shared.limits.net, trial).map_err(failed)?;
         let descriptor = Arc::new(descriptor(raw)?);
         let shared = Arc::clone(&self.shared);
         let share = shared.limits.shares_thread.then(Arc::default);
@@ -146,6 +148,11 @@ impl<W: World> PolicyComponent<W> {
     /// Returns the component's SHA-256 digest.
     pub fn digest(&self) -> Digest {
         self.digest
+    }
+
+    /// Runs a trial of this component, which a stall of the machine does not fail.
+    pub(crate) fn try_out<E>(&self, trial: impl FnMut() -> Result<(), E>) -> Result<(), E> {
+        cpu_share::repeat_trial(self.shared.limits.net, trial)
     }
 
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
