@@ -46,8 +46,8 @@ def main(language: str, command: list[str], stack: ExitStack) -> None:
             continue
         worker = stack.enter_context(subprocess.Popen([*command, program], env=env))
         stack.callback(worker.kill)
-        if re.search(r"job\.(step|result)\(", program):
-            continue  # a workflow serves only tasks, and those wait for the worker
+        if re.search(r"job\.(step|result)\(|worker\.session\(", program):
+            continue  # a workflow or session serves only tasks, and those wait for the worker
         [capability] = re.findall(r'worker\.task\("(\w+)"', program)
         call = ["quorate", "call", capability, "--input", "3", "--timeout", "120"]
         subprocess.run(call, env=env, stdout=subprocess.DEVNULL, check=True)
