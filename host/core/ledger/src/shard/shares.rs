@@ -94,15 +94,19 @@ impl<K: Ord + Clone> Shares<K> {
         present: bool,
     ) {
         let share = slot(&mut self.parts, namespace);
-        let (first, ranks) = (share.records.get_min().cloned(), share.ranks());
+        let first = share.records.get_min().cloned();
+        let ranks = share.ranks();
         if present {
             self.len += usize::from(record.is_some_and(|it| share.records.insert(it).is_none()));
-            (share.weight, self.weight) = (share.weight + weight, self.weight + weight);
+            share.weight += weight;
+            self.weight += weight;
         } else {
             self.len -= usize::from(record.is_some_and(|it| share.records.remove(&it).is_some()));
-            (share.weight, self.weight) = (share.weight - weight, self.weight - weight);
+            share.weight -= weight;
+            self.weight -= weight;
         }
-        let (new_first, new_ranks) = (share.records.get_min().cloned(), share.ranks());
+        let new_first = share.records.get_min().cloned();
+        let new_ranks = share.ranks();
         if new_first != first {
             first.iter().for_each(|first| _ = self.firsts.remove(first));
             self.firsts.extend(new_first);
