@@ -4,7 +4,7 @@
 
 pub mod policy {
     wit_bindgen::generate!({
-        path: ["../../wit/common", "../../wit/balancer"],
+        path: ["wit/common", "wit/balancer"],
         world: "quorate:balancer/policy",
         generate_all,
         additional_derives: [PartialEq, Eq],
@@ -16,7 +16,7 @@ pub mod policy {
 
 pub mod routing {
     wit_bindgen::generate!({
-        path: ["../../wit/common", "../../wit/balancer-0.2.0"],
+        path: ["wit/common", "wit/balancer-0.2.0"],
         // The generated macros are named after the world, and both versions share its name.
         inline: "package quorate:sdk; world router { export quorate:balancer/balancing@0.2.0; }",
         world: "quorate:sdk/router",
@@ -30,10 +30,7 @@ pub mod routing {
 
 pub mod agent {
     wit_bindgen::generate!({
-        path: [
-            "../../wit/common", "../../wit/host", "../../wit/agent", "../../wit/cluster",
-            "../../wit/actions", "../../wit/workflow",
-        ],
+        path: ["wit/common", "wit/host", "wit/agent", "wit/cluster", "wit/actions", "wit/workflow"],
         world: "quorate:workflow/agent",
         generate_all,
         with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
@@ -45,7 +42,7 @@ pub mod agent {
 
 pub mod replay {
     wit_bindgen::generate!({
-        path: ["../../wit/common", "../../wit/replay"],
+        path: ["wit/common", "wit/replay"],
         inline: "package quorate:sdk; world replaying { import quorate:replay/replay@0.1.0; }",
         world: "quorate:sdk/replaying",
         generate_all,
@@ -55,7 +52,7 @@ pub mod replay {
 
 pub mod session {
     wit_bindgen::generate!({
-        path: ["../../wit/common", "../../wit/session"],
+        path: ["wit/common", "wit/session"],
         inline: "package quorate:sdk; world sessions { import quorate:session/session@0.1.0; }",
         world: "quorate:sdk/sessions",
         generate_all,
@@ -66,7 +63,7 @@ pub mod session {
 
 pub mod metrics {
     wit_bindgen::generate!({
-        path: ["../../wit/common", "../../wit/metrics"],
+        path: ["wit/common", "wit/metrics"],
         inline: "package quorate:sdk; world reporting { import quorate:metrics/metrics@0.1.0; }",
         world: "quorate:sdk/reporting",
         generate_all,
@@ -76,7 +73,7 @@ pub mod metrics {
 
 pub mod failure {
     wit_bindgen::generate!({
-        path: ["../../wit/common", "../../wit/failure-0.0.1"],
+        path: ["wit/common", "wit/failure-0.0.1"],
         world: "quorate:failure/failure-policy",
         generate_all,
         with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
@@ -89,7 +86,7 @@ pub mod failure {
 
 pub mod handling {
     wit_bindgen::generate!({
-        path: ["../../wit/common", "../../wit/failure"],
+        path: ["wit/common", "wit/failure"],
         // The generated macros are named after the world, and both versions share its name.
         inline: "package quorate:sdk; world handler { export quorate:failure/handling@0.1.0; }",
         world: "quorate:sdk/handler",
