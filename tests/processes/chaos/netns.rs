@@ -2,10 +2,7 @@
 //! that must run inside gets its own thread.
 
 use std::fs::File;
-use std::os::fd::AsFd as _;
 use std::path::PathBuf;
-
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::mounts::run;
 
@@ -57,9 +54,7 @@ impl Netns {
     ) -> std::thread::JoinHandle<T> {
         let file = File::open(format!("/run/netns/{}", self.name)).expect("the namespace exists");
         std::thread::spawn(move || {
-            let kind = Some(LinkNameSpaceType::Network);
-            move_into_link_name_space(file.as_fd(), kind)
-                .expect("permission to enter the namespace");
+            enter(&file).expect("permission to enter the namespace");
             drop(file);
             act()
         })
@@ -70,4 +65,18 @@ impl Drop for Netns {
     fn drop(&mut self) {
         run("ip", &["netns", "del", &self.name]).ok();
     }
+}
+
+#[cfg(target_os = "linux")]
+fn enter(namespace: &File) -> std::io::Result<()> {
+    use std::os::fd::AsFd as _;
+
+    use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn enter(_namespace: &File) -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use quorate_node::NodeConfig;
 use quorate_types::rng::Rng;
-use rustix::ioctl::{Setter, ioctl};
+use rustix::ioctl::{Opcode, Setter, ioctl};
 
 use super::netns::Netns;
 
@@ -24,7 +24,7 @@ const FRAME_BYTES_MAX: usize = MTU + 64;
 /// The prefix of every MAC address; the last byte is the node's number.
 const MAC: [u8; 5] = [0x02, 0x51, 0, 0, 0];
 /// As `TUNSETIFF` in `linux/if_tun.h`.
-const TUNSETIFF: u32 = 0x4004_54ca;
+const TUNSETIFF: Opcode = 0x4004_54ca;
 /// `IFF_TAP | IFF_NO_PI`: raw frames without a packet header.
 const TAP_PLAIN: u16 = 0x1002;
 

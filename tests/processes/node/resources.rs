@@ -7,7 +7,7 @@ use std::path::Path;
 
 use quorate_cli::local::LocalCluster;
 use quorate_types::stream_protocol::PROTOCOL;
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::harness::{
     Program, QUORATE, TIMEOUT, agent, cluster_spec, create_cluster, create_cluster_with_own_caches,
@@ -112,8 +112,11 @@ fn storage_and_health_checks_survive_more_clients_than_files() {
     node.stop();
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn write_waits_while_no_descriptor_is_free() {
+    use rustix::process::{Pid, prlimit};
+
     let dir = tempfile::tempdir().expect("a folder");
     let node = Node::start(&create_cluster(dir.path(), 1, Vec::new()), "ulimit -n 1024");
     let socket = node.connect();
