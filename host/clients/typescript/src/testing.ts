@@ -2,6 +2,7 @@
 
 import { spawn } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
+import { createRequire } from "node:module";
 import type { Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -25,7 +26,7 @@ const LOG_CHARS_MAX = 4_096;
 const SKIP_TIMEOUT_MS = 60_000;
 
 export interface LocalClusterOptions {
-  /** The `quorate` program. The default is `QUORATE_BIN`, and then `quorate` on the PATH. */
+  /** The `quorate` program. The default is `QUORATE_BIN`, the `quorate-cli` package or the PATH. */
   binary?: string;
   /** The time that the cluster gets to start. The default is a minute. */
   timeoutMs?: number;
@@ -59,7 +60,7 @@ export class LocalCluster {
 
   /** Starts a cluster, and returns once it serves requests. */
   static async start(options: LocalClusterOptions = {}): Promise<LocalCluster> {
-    const { binary = process.env.QUORATE_BIN || "quorate", timeoutMs, ...others } = options;
+    const { binary = process.env.QUORATE_BIN || defaultBinary(), timeoutMs, ...others } = options;
     noOtherOptions("LocalCluster.start", others);
     const limitMs = timeLimit("timeoutMs", timeoutMs) ?? 60_000;
     const dev = new GuardedProcess(binary, await mkdtemp(join(tmpdir(), "quorate-")));
@@ -76,7 +77,7 @@ export class LocalCluster {
       const message = `${binary} has not started a cluster after ${limitMs} ms\n${dev.log}`;
       throw new TimedOutError(message.trim(), "timeout");
     }
-    const advice = "pass the `quorate` program as `binary`, set QUORATE_BIN or add it to the PATH";
+    const advice = "install its npm packages, pass `binary`, set QUORATE_BIN or add it to the PATH";
     const message = `${binary} did not start a cluster; ${advice}\n${dev.log}`;
     throw new QuorateError(message.trim(), "config");
   }
@@ -131,6 +132,16 @@ export class LocalCluster {
   #settings(): ClientOptions {
     if (this.#stopped) throw new QuorateError("the cluster was stopped", "invalid");
     return { url: this.url, token: this.token, namespace: "default" };
+  }
+}
+
+/** A package's programs are on the PATH only in npm's scripts. */
+function defaultBinary(): string {
+  try {
+    const launcher = createRequire(import.meta.url)("quorate-cli") as { binaryPath(): string };
+    return launcher.binaryPath();
+  } catch {
+    return "quorate";
   }
 }
 

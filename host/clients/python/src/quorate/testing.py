@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 import time
 from contextlib import ExitStack, suppress
+from importlib import metadata
 from pathlib import Path
 from typing import Any, Self
 
@@ -45,9 +46,9 @@ class LocalCluster:
             client = cluster.client()
             assert client.call("echo", "hello").text == "hello"
 
-    `binary` defaults to `QUORATE_BIN`, and then to `quorate` on the PATH. `timeout` limits the
-    start. The cluster keeps its data in a temporary directory, and neither reads nor changes the
-    user's contexts. It stops with the block, or when the process dies.
+    `binary` defaults to `QUORATE_BIN`, then to the `quorate-cli` wheel, and then to `quorate` on
+    the PATH. `timeout` limits the start. The cluster keeps its data in a temporary directory, and
+    neither reads nor changes the user's contexts. It stops with the block, or when the process dies.
     """
 
     def __init__(
@@ -144,9 +145,9 @@ class LocalCluster:
         return {"url": self.url, "token": self.token, "namespace": "default"}
 
     def _start(self, stack: ExitStack) -> None:
-        wanted = os.fspath(self._binary or os.environ.get("QUORATE_BIN") or "quorate")
+        wanted = os.fspath(self._binary or os.environ.get("QUORATE_BIN") or _default_binary())
         if not (binary := shutil.which(wanted)):
-            advice = "pass the path of the `quorate` binary, set QUORATE_BIN or add it to the PATH"
+            advice = "install its wheel, pass its path, set QUORATE_BIN or add it to the PATH"
             raise QuorateError(f"cannot find the program {wanted!r}; {advice}", "config")
         home = stack.enter_context(
             tempfile.TemporaryDirectory(prefix="quorate-", ignore_cleanup_errors=True)
@@ -175,6 +176,16 @@ class LocalCluster:
             self.url, self.token = started["urls"][0], started["token"]
         except MALFORMED:
             raise QuorateError(f"{binary} did not start a cluster{_tail(log)}", "config") from None
+
+
+def _default_binary() -> str:
+    """A virtual environment's programs are on the PATH only while it is activated."""
+    with suppress(metadata.PackageNotFoundError):
+        for file in metadata.files("quorate-cli") or []:
+            if file.name == "quorate" and (binary := shutil.which(str(file.locate()))):
+                return binary
+
+    return "quorate"
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:

@@ -1,0 +1,104 @@
+# Builds and installs the packages on each platform. A tag also drafts a release with their files.
+# Nothing is uploaded to a package registry. `.ci/soak actionlint` checks this file.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  package:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The binary needs the glibc that it was built with, and the runners' is newer than Debian 12's.
+        include:
+          - runner: ubuntu-24.04
+            image: rust:1.95.0-bookworm
+          - runner: ubuntu-24.04-arm
+            image: rust:1.95.0-bookworm
+          - runner: macos-15-intel
+          - runner: macos-15
+    name: Package on ${{ matrix.runner }}
+    runs-on: ${{ matrix.runner }}
+    container:
+      # Without an image, the job runs on the runner itself.
+      image: ${{ matrix.image }}
+      options: --init
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The changelog lists the commits since the previous tag.
+          fetch-depth: 0
+          persist-credentials: false
+
+      - name: Check that the tag names the version
+        if: github.ref_type == 'tag'
+        run: |
+          if ! grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml; then
+            echo "::error::the tag $GITHUB_REF_NAME differs from the version in Cargo.toml"
+            exit 1
+          fi
+
+      - name: Install the tools for Linux
+        if: runner.os == 'Linux'
+        run: |
+          apt-get update -qq
+          apt-get install -y -qq --no-install-recommends npm python3-pip python3-venv
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+
+      - name: Install the tools for macOS
+        if: runner.os == 'macOS'
+        run: brew install bash coreutils gnu-sed gnu-tar
+
+      - name: Install the toolchain of rust-toolchain.toml
+        run: rustup toolchain install --no-self-update
+
+      - name: Check that the tests compile
+        run: cargo check --locked --workspace --all-targets
+
+      - name: Build the packages
+        run: .ci/package
+
+      - name: Install the packages, and run the tour and the demo
+        run: python3 tests/package/install.py target/dist
+
+      - uses: actions/upload-artifact@v6
+        with:
+          name: ${{ matrix.runner }}
+          path: target/dist/quorate*
+          if-no-files-found: error
+
+  draft:
+    name: Draft the release
+    if: github.ref_type == 'tag'
+    needs: package
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          path: platforms
+
+      - name: Upload the files
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          mkdir dist
+          cd dist
+          # Every platform builds the clients' packages, and one copy is kept. GitHub would rename
+          # a file with the `~` of a Debian pre-release, which its checksum would then not name.
+          for file in ../platforms/*/*; do cp "$file" "$(basename "$file" | tr '~' .)"; done
+          sha256sum quorate* >SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes ./*
