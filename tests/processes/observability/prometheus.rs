@@ -104,6 +104,7 @@ async fn every_server_reports_the_cluster_in_a_bounded_number_of_series() {
 
     let gauges = [
         ("quorate_task_queue_depth", "", 99),
+        ("quorate_task_queue_demand", "", 99),
         ("quorate_tasks", "queued", 99),
         ("quorate_tasks", "completed", 4),
         ("quorate_agents", "\"up\"", 1),

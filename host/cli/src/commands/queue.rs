@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_types::TaskState;
-use quorate_types::queue::{Listing, QueueView, ScopedName};
+use quorate_types::queue::{Listing, QueueInfo, ScopedName};
 use quorate_types::service::Consistency;
 
 use super::task::duration_text;
@@ -15,7 +15,8 @@ impl Session<'_> {
     pub(super) async fn queue(&self, cmd: &QueueCommand) -> anyhow::Result<()> {
         let id = match cmd {
             QueueCommand::Ls(args) => {
-                let page = self.client.queues(&self.listing(args), consistency(args.stale)).await?;
+                let page =
+                    self.client.queue_infos(&self.listing(args), consistency(args.stale)).await?;
                 self.output.list(&page, &page.queues, rows)?;
                 self.output.more(page.cursor.as_deref());
                 return Ok(());
@@ -27,7 +28,7 @@ impl Session<'_> {
         } else {
             self.client.resume_queue(&id).await?;
         }
-        let queue = self.client.queue(&id, Consistency::Linearizable).await?;
+        let queue = self.client.queue_info(&id, Consistency::Linearizable).await?;
         if queue.counts.is_empty() {
             warn(format!("queue `{}` has no tasks in namespace `{}`", id.name, id.namespace));
         }
@@ -52,13 +53,21 @@ pub(super) const fn state_text(paused: bool) -> &'static str {
     if paused { "paused" } else { "active" }
 }
 
-fn count(queue: &QueueView, state: TaskState) -> u64 {
+fn count(queue: &QueueInfo, state: TaskState) -> u64 {
     queue.counts.get(&state).copied().unwrap_or(0)
 }
 
-fn rows(queues: &[QueueView]) -> Table {
-    let mut table =
-        Table::new(&["NAME", "STATE", "DEPTH", "DELAYED", "RUNNING", "DEAD", "OLDEST AGE"]);
+fn rows(queues: &[QueueInfo]) -> Table {
+    let mut table = Table::new(&[
+        "NAME",
+        "STATE",
+        "DEPTH",
+        "DELAYED",
+        "RUNNING",
+        "DEAD",
+        "OLDEST AGE",
+        "DEMAND",
+    ]);
     for queue in queues {
         table.row([
             queue.name.clone(),
@@ -68,6 +77,7 @@ fn rows(queues: &[QueueView]) -> Table {
             count(queue, TaskState::Leased).to_string(),
             count(queue, TaskState::DeadLetter).to_string(),
             or_dash(queue.oldest_age_ms.map(Duration::from_millis).map(duration_text)),
+            or_dash(queue.demand),
         ]);
     }
     table

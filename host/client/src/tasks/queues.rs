@@ -1,7 +1,9 @@
 //! Client methods to search for tasks, and to read and pause queues.
 
 use quorate_types::query::Consistency;
-use quorate_types::queue::{Listing, QueuePage, QueueView, ScopedName, TaskQuery, TaskSearch};
+use quorate_types::queue::{
+    Listing, QueueInfo, QueueInfoPage, QueuePage, QueueView, ScopedName, TaskQuery, TaskSearch,
+};
 use quorate_types::view::{SkippedTasks, TaskPage};
 use reqwest::Method;
 
@@ -103,6 +105,25 @@ impl Client {
         id: &ScopedName,
         consistency: Consistency,
     ) -> Result<QueueView, ClientError> {
+        let request = named(Method::GET, "queues", id, None);
+        self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
+    /// Like [`Self::queues`], with each queue's demand.
+    pub async fn queue_infos(
+        &self,
+        listing: &Listing,
+        consistency: Consistency,
+    ) -> Result<QueueInfoPage, ClientError> {
+        self.send(list("queues", listing, consistency)).await
+    }
+
+    /// Like [`Self::queue`], with the queue's demand.
+    pub async fn queue_info(
+        &self,
+        id: &ScopedName,
+        consistency: Consistency,
+    ) -> Result<QueueInfo, ClientError> {
         let request = named(Method::GET, "queues", id, None);
         self.send(request.query("consistency", consistency_name(consistency))).await
     }

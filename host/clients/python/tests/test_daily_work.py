@@ -132,6 +132,7 @@ class Tasks(Case):
         client.result(free)
         queue = client.queue("a b")
         self.assertEqual((queue.paused, queue.depth, queue.delayed), (True, 2, 1))
+        self.assertEqual(queue.demand, 0)
         self.assertEqual(queue.counts, {"queued": 2})
         self.assertEqual([one.name for one in client.queues()], ["a b", "default"])
         client.resume_queue("a b")

@@ -64,7 +64,7 @@ pub use limits::{
 pub use mirror::TaskRecord;
 pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
 pub use query::PlacementInputs;
-pub use query::{AttemptInfo, AttemptTiming, LiveEvents, ReadyTask, TaskRouting};
+pub use query::{AttemptInfo, AttemptTiming, Backlog, LiveEvents, ReadyTask, TaskRouting};
 pub use quorate_types::feature_level::*;
 pub use shard::fairness::{Claims, Turn};
 pub use shard::packs::{Drafts, PackDraft, PackError};

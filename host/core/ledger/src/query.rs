@@ -34,7 +34,7 @@ pub use self::live_events::LiveEvents;
 pub use self::placement::PlacementInputs;
 pub use self::routing::TaskRouting;
 pub use self::timing::AttemptTiming;
-pub use self::work::{AttemptInfo, ReadyTask};
+pub use self::work::{AttemptInfo, Backlog, ReadyTask};
 use crate::ledger::Ledger;
 use crate::limits::TaskLimits;
 use crate::system::members::MemberList;

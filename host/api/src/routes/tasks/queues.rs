@@ -1,7 +1,7 @@
 //! `/v1/queues`: the backlog of each queue, and pausing.
 
 use quorate_types::Request;
-use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, ScopedName};
+use quorate_types::queue::{Listing, QueueInfo, QueueInfoPage, QueueRequest, ScopedName};
 use quorate_types::service::op;
 
 use crate::server::answer::{Json, NoContent};
@@ -17,12 +17,12 @@ pub(super) fn listing(input: &Input) -> Result<Listing, ApiError> {
     Ok(Listing { namespace: input.namespace(), cursor, limit })
 }
 
-pub(crate) async fn list(input: &Input) -> ApiResult<Json<QueuePage>> {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<QueueInfoPage>> {
     let request = op::queues(listing(input)?, input.params.consistency()?);
     Ok(Json(input.request(request).await?))
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult<Json<QueueView>> {
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<QueueInfo>> {
     let request = op::queue(named(input), input.params.consistency()?);
     Ok(Json(only(input.request(request).await?.queues)?))
 }

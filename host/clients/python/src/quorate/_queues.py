@@ -30,6 +30,12 @@ class Queue:
         plain = {name: record[name] for name in ("name", "paused", "depth", "delayed", "counts")}
         return cls(**plain, oldest_age=age, record=record)
 
+    @property
+    def demand(self) -> int | None:
+        """The running tasks, plus those that could start now. None from an older server."""
+        demand: int | None = self.record.get("demand")
+        return demand
+
 
 class Queues(Connection):
     async def queues(self) -> list[Queue]:

@@ -5,7 +5,7 @@
 
 use quorate_ledger::{FEATURE_LEVEL_QUEUES, Schedule, ScheduleCommand, ShardCommand};
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::queue::{Listing, QueuePage, QueueRequest};
+use quorate_types::queue::{Listing, QueueInfoPage, QueueRequest};
 use quorate_types::schedule::{
     ScheduleInfo, ScheduleInfoPage, ScheduleRequest, group_of_schedule, schedule_not_found,
 };
@@ -34,7 +34,7 @@ pub(super) fn plan_queue(cx: &Ctx<'_>, request: QueueRequest) -> Planned {
         }
         QueueRequest::Get(id, consistency) => Plan::read(consistency, shards, move |cx, stale| {
             let queues = vec![cx.view.queue(&id.namespace, &id.name, cx.cluster_time())];
-            Ok(Reply::Queues(QueuePage { queues, cursor: None, stale }))
+            Ok(Reply::Queues(QueueInfoPage::new(queues, None, stale)))
         }),
         QueueRequest::SetPaused(queue, paused) => Plan::each_of(shards, move |shard| {
             Request::Queue(QueueRequest::SetPausedIn(shard, queue.clone(), paused))
@@ -92,7 +92,7 @@ fn list_queues(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {
     let mut all = cx.view.queues(&listing.namespace, listing.cursor.as_deref(), cx.cluster_time());
     let queues: Vec<_> = all.by_ref().take(page_size(listing)).collect();
     let cursor = all.next().and(queues.last()).map(|last| last.name.clone());
-    Reply::Queues(QueuePage { queues, cursor, stale })
+    Reply::Queues(QueueInfoPage::new(queues, cursor, stale))
 }
 
 fn list_schedules(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {

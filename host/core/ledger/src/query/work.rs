@@ -16,6 +16,29 @@ use crate::shard::schedules::Schedule;
 use crate::system::agents::Kind;
 use crate::system::records::Agent;
 
+/// The gauges of a queue, or of a part of one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backlog {
+    /// The tasks that are queued or retrying.
+    pub depth: u64,
+    /// The tasks that run or could start.
+    pub demand: u64,
+    /// The longest wait of a ready task, milliseconds.
+    pub age_ms: u64,
+}
+
+impl Backlog {
+    /// Combines two parts.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            depth: self.depth + other.depth,
+            demand: self.demand + other.demand,
+            age_ms: self.age_ms.max(other.age_ms),
+        }
+    }
+}
+
 /// A task that may be leased.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadyTask {
@@ -239,13 +262,17 @@ impl Ledger {
         wake.into_iter().chain(quotas.and_then(|quotas| quotas.next_allowance(now))).min()
     }
 
-    /// The namespace, name, depth and oldest age in milliseconds of this shard's part of each queue,
-    /// at civil time `now`.
-    pub fn backlogs(&self, now: Time) -> impl Iterator<Item = (&str, &str, u64, Option<u64>)> {
+    /// The namespace and name of each queue, with this shard's part of it at civil time `now`.
+    pub fn backlogs(&self, now: Time) -> impl Iterator<Item = (&str, &str, Backlog)> {
         let now = self.clock_offset().undo(now).max(self.time);
         self.shard.queues().totals().all().iter().flat_map(move |(namespace, queues)| {
             queues.iter().map(move |(name, totals)| {
-                (&**namespace, &**name, totals.depth(), totals.oldest_age_ms(now))
+                let backlog = Backlog {
+                    depth: totals.depth(),
+                    demand: self.shard.limiter().demand(namespace, name, now),
+                    age_ms: totals.oldest_age_ms(now).unwrap_or(0),
+                };
+                (&**namespace, &**name, backlog)
             })
         })
     }

@@ -4,6 +4,7 @@
 //! the rest from the tasks. `order` merges the keys' tasks for the leader, which proposes them, and
 //! `limits` checks each proposal again when it is applied, so that a limit survives a failover.
 
+mod key_counts;
 mod keys;
 mod limits;
 mod order;

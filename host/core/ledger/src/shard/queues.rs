@@ -227,11 +227,11 @@ impl Queues {
             self.wakes.get_min().filter(|(wake, _count)| wake.0 <= now).cloned()
         {
             self.wakes.remove(&wake);
-            let (_from, wanted, name) = wake;
+            let (from, wanted, name) = wake;
             let parts = [&mut self.named, &mut self.held].into_iter();
             let parts = parts.filter_map(|by_name| by_name.get_mut(&wanted)?.get_mut(&name));
             parts.chain(self.queues.get_mut(&wanted)).for_each(|queue| queue.wake(now));
-            self.by_queue.count_woken(&wanted.namespace, &name, count);
+            self.by_queue.count_woken(&wanted.namespace, &name, from, count);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use quorate_types::Time;
-use quorate_types::queue::{QueueView, ScopedName};
+use quorate_types::queue::{QueueInfo, ScopedName};
 use quorate_types::schedule::group_of_schedule;
 
 use super::Views;
@@ -11,12 +11,9 @@ use crate::shard::schedules::Schedule;
 
 impl Views {
     /// A queue's backlog at civil time `now`. The queue is paused if any shard has paused it.
-    pub fn queue(&self, namespace: &str, name: &str, now: Time) -> QueueView {
-        let mut view = QueueView {
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-            ..QueueView::default()
-        };
+    pub fn queue(&self, namespace: &str, name: &str, now: Time) -> QueueInfo {
+        let mut view = QueueInfo::new(namespace, name);
+        let mut demand = 0;
         for shard in self.shards() {
             let Some(totals) = shard.shard.queues().totals().get(namespace, name) else { continue };
             view.paused |= totals.is_paused();
@@ -27,7 +24,10 @@ impl Views {
             view.depth += totals.depth();
             view.delayed += totals.delayed(shard.time(), now);
             view.oldest_age_ms = view.oldest_age_ms.max(totals.oldest_age_ms(now));
+            demand += shard.shard.limiter().demand(namespace, name, now);
         }
+
+        view.demand = Some(demand);
         view
     }
 
@@ -37,7 +37,7 @@ impl Views {
         namespace: &'a str,
         after: Option<&'a str>,
         now: Time,
-    ) -> impl Iterator<Item = QueueView> + use<'a> {
+    ) -> impl Iterator<Item = QueueInfo> + use<'a> {
         // No name is empty.
         let next = move |after: &str| {
             let tables = self.shards().map(|shard| shard.shard.queues().totals().all());

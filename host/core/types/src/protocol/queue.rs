@@ -39,7 +39,7 @@ pub struct Listing {
     pub limit: u32,
 }
 
-/// A queue and its backlog.
+/// A queue and its backlog. [`QueueInfo`] also has its demand.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueView {
     /// The queue's namespace.
@@ -68,6 +68,59 @@ pub struct QueuePage {
     pub cursor: Option<String>,
     /// Whether the read skipped the leader and may be stale.
     pub stale: bool,
+}
+
+/// A queue, its backlog and its demand.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "QueueView")]
+#[non_exhaustive]
+pub struct QueueInfo {
+    /// The queue's namespace.
+    pub namespace: String,
+    /// The queue's name.
+    pub name: String,
+    /// Whether the queue's tasks are withheld from agents.
+    pub paused: bool,
+    /// The number of waiting tasks, which are queued or retrying.
+    pub depth: u64,
+    /// The number of waiting tasks whose start time or next attempt is in the future.
+    pub delayed: u64,
+    /// The longest wait of a task that may start, counted from when it could, milliseconds.
+    pub oldest_age_ms: Option<u64>,
+    /// The queue's tasks by state. States without tasks are omitted.
+    pub counts: BTreeMap<TaskState, u64>,
+    /// The running tasks, plus those that could start now if there were enough agents. Absent only
+    /// if a server of an older release has answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub demand: Option<u64>,
+}
+
+/// One page of queues, ordered by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "QueuePage")]
+#[non_exhaustive]
+pub struct QueueInfoPage {
+    /// The queues.
+    pub queues: Vec<QueueInfo>,
+    /// The cursor for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// Whether the read skipped the leader and may be stale.
+    pub stale: bool,
+}
+
+impl QueueInfo {
+    /// Creates an empty queue without a demand.
+    pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
+        Self { namespace: namespace.into(), name: name.into(), ..Self::default() }
+    }
+}
+
+impl QueueInfoPage {
+    /// Creates a page.
+    pub const fn new(queues: Vec<QueueInfo>, cursor: Option<String>, stale: bool) -> Self {
+        Self { queues, cursor, stale }
+    }
 }
 
 /// A condition on a task's labels, written as `NAME=VALUE`, or as `NAME` for any value.

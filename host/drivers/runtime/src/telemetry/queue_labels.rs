@@ -1,4 +1,4 @@
-//! The depth and age of queues, in a bounded number of series.
+//! The depth, demand and age of queues, in a bounded number of series.
 //!
 //! Clients choose the names of queues, so only a few get series of their own. A queue keeps its
 //! series until it has been empty for a while, which also bounds how fast new series appear.
@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_ledger::Backlog;
 use quorate_types::Time;
 use quorate_types::metrics::Page;
 
@@ -15,22 +16,7 @@ pub(super) const NAMED_MAX: usize = 20;
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 const OTHER: &str = "(other)";
 
-/// A queue's part in one shard: namespace, name, depth, and the oldest age in milliseconds.
-type ShardBacklog<'a> = (&'a str, &'a str, u64, Option<u64>);
-
-#[derive(Clone, Copy, Default)]
-struct Backlog {
-    depth: u64,
-    age_ms: u64,
-}
-
-impl Backlog {
-    fn plus(self, other: Self) -> Self {
-        Self { depth: self.depth + other.depth, age_ms: self.age_ms.max(other.age_ms) }
-    }
-}
-
-/// The named queues, each with the time at which it last had a waiting task.
+/// The named queues, each with the time at which it last had a waiting or running task.
 #[derive(Default)]
 pub(super) struct QueueLabels(BTreeMap<(String, String), Time>);
 
@@ -38,13 +24,14 @@ impl QueueLabels {
     pub(super) fn write<'a>(
         &mut self,
         page: &mut Page,
-        backlogs: impl Iterator<Item = ShardBacklog<'a>>,
+        backlogs: impl Iterator<Item = (&'a str, &'a str, Backlog)>,
         now: Time,
     ) {
         let mut waiting = BTreeMap::<(String, String), Backlog>::new();
-        for (namespace, queue, depth, age_ms) in backlogs.filter(|(_, _, depth, _)| *depth > 0) {
+        for (namespace, queue, part) in backlogs.filter(|(_, _, part)| part.depth + part.demand > 0)
+        {
             let sum = waiting.entry((namespace.to_owned(), queue.to_owned())).or_default();
-            *sum = sum.plus(Backlog { depth, age_ms: age_ms.unwrap_or(0) });
+            *sum = sum.plus(part);
         }
         self.0.retain(|name, busy| waiting.contains_key(name) || now.since(*busy) < IDLE_MAX);
         let mut deepest: Vec<_> = waiting.iter().collect();
@@ -68,6 +55,11 @@ impl QueueLabels {
             "quorate_task_queue_depth",
             "Tasks that are queued or retrying.",
             rows.iter().map(|(labels, backlog)| (*labels, backlog.depth)),
+        );
+        page.gauges(
+            "quorate_task_queue_demand",
+            "Tasks that run, or could start now.",
+            rows.iter().map(|(labels, backlog)| (*labels, backlog.demand)),
         );
         let seconds = |backlog: &Backlog| Duration::from_millis(backlog.age_ms).as_secs_f64();
         page.gauges(

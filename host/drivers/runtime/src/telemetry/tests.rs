@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use quorate_ledger::{Command, ShardCommand};
+use quorate_ledger::{Backlog, Command, ShardCommand};
 use quorate_types::{Faults, Index, ShardLayout, Submission, TaskDefinition};
 
 use super::queue_labels::NAMED_MAX;
@@ -39,7 +39,9 @@ fn queues_beyond_the_limit_share_a_series_until_a_named_one_has_been_idle() {
     let mut labels = QueueLabels::default();
     let mut depths = |queues: &[(&str, u64)], minutes: u64| {
         let mut page = Page::default();
-        let backlogs = queues.iter().map(|(queue, depth)| ("ns", *queue, *depth, None));
+        let backlogs = queues
+            .iter()
+            .map(|(queue, depth)| ("ns", *queue, Backlog { depth: *depth, ..Backlog::default() }));
         labels.write(&mut page, backlogs, NOW + Duration::from_secs(60 * minutes));
         let text = page.into_text();
         let lines = text.lines().filter_map(|line| line.strip_prefix("quorate_task_queue_depth"));
@@ -58,4 +60,14 @@ fn queues_beyond_the_limit_share_a_series_until_a_named_one_has_been_idle() {
     let drained = depths(&[("new", 5)], 59);
     assert_eq!(drained[NAMED_MAX - 1..], [named("zzz", 0), other(5)]);
     assert_eq!(depths(&[("new", 5)], 60), [named("new", 5), other(0)]);
+}
+
+#[test]
+fn queue_with_only_running_tasks_reports_the_demand_of_all_shards() {
+    let mut page = Page::default();
+    let parts = [2, 3].map(|demand| ("ns", "q", Backlog { demand, ..Backlog::default() }));
+    QueueLabels::default().write(&mut page, parts.into_iter(), NOW);
+
+    let text = page.into_text();
+    assert!(text.contains("quorate_task_queue_demand{namespace=\"ns\",queue=\"q\"} 5\n"), "{text}");
 }

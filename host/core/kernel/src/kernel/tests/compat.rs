@@ -47,8 +47,8 @@ use crate::frame::{
 };
 use quorate_types::deployment::{DeploymentRequest, Replicas};
 use quorate_types::passthrough::{Passthrough, RequestHead, ResponseHead};
-use quorate_types::policy_slot::SlotRequest;
-use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
+use quorate_types::policy_slot::{AppliedPolicy, SlotPolicies, SlotRequest};
+use quorate_types::queue::{Listing, QueueInfo, QueueInfoPage, QueueRequest, TaskQuery};
 use quorate_types::quota::QuotaRequest;
 use quorate_types::rotation::{Phase, RotationStep, SecretId};
 use quorate_types::routing::Metrics;
@@ -312,17 +312,14 @@ fn secrets() -> Secrets {
     Secrets { secrets: vec![secret], stale: true }
 }
 
-fn queue_page() -> QueuePage {
-    let queue = QueueView {
-        namespace: "team".into(),
-        name: "nightly".into(),
-        paused: true,
-        depth: 3,
-        delayed: 2,
-        oldest_age_ms: Some(1),
-        counts: [(TaskState::Queued, 3)].into(),
-    };
-    QueuePage { queues: vec![queue], cursor: Some("nightly".into()), stale: true }
+fn queue_page() -> QueueInfoPage {
+    let mut queue = QueueInfo::new("team", "nightly");
+    queue.paused = true;
+    queue.depth = 3;
+    queue.delayed = 2;
+    queue.oldest_age_ms = Some(1);
+    queue.counts = [(TaskState::Queued, 3)].into();
+    QueueInfoPage::new(vec![queue], Some("nightly".into()), true)
 }
 
 fn schedule_page() -> ScheduleInfoPage {

@@ -204,6 +204,7 @@ fn pause_holds_a_queue_in_every_shard() {
     let page = env.ask(op::queue(named("default"), READ));
     let queue = &page.queues[0];
     assert_eq!((queue.paused, queue.depth, queue.oldest_age_ms), (true, 12, Some(1_011)));
+    assert_eq!(queue.demand, Some(0));
     env.reply(pause(false));
     env.advance(SECOND);
     assert!(tasks.contains(&env.leases(poll)[0].lease.task));

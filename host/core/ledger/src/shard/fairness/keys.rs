@@ -14,6 +14,7 @@ use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaUsage;
 use quorate_types::{Requirements, TaskId, Time};
 
+use super::key_counts::{KeyCounts, Startable, count};
 use super::order::Turn;
 use super::quotas::{QuotaTable, Rule};
 use crate::limits::SWEEP_MAX;
@@ -64,41 +65,14 @@ struct Waiting {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyState {
     pub(super) name: Arc<ScopedName>,
-    pub(super) usage: QuotaUsage,
-    /// The parts of `usage`, ordered by queue.
-    by_queue: Vec<(Arc<str>, QuotaUsage)>,
+    pub(super) counts: KeyCounts,
     /// The leased tasks among those in the key's line.
     pub(super) line_running: u64,
     /// The time at which the key last got or gave up a slot, or else its first task.
     pub(super) served: Hint<Time>,
     listed: Hint<Vec<(Part, Rank)>>,
-    /// The time until which a rate holds the key back.
+    /// The time until which a rate holds back the key, or some of its ready tasks.
     asleep: Option<Time>,
-}
-
-impl KeyState {
-    /// The key's tasks that count against one of its quotas.
-    pub(super) fn usage_under(&self, rule: &Rule) -> QuotaUsage {
-        let Some(queue) = rule.quota.queue.as_deref() else { return self.usage };
-        self.position(queue).map(|at| self.by_queue[at].1).unwrap_or_default()
-    }
-
-    fn position(&self, queue: &str) -> Result<usize, usize> {
-        self.by_queue.binary_search_by(|(name, _usage)| (**name).cmp(queue))
-    }
-
-    fn count_task(&mut self, queue: &str, is_running: bool, is_added: bool) {
-        count(&mut self.usage, is_running, is_added);
-
-        let at = self.position(queue).unwrap_or_else(|at| {
-            self.by_queue.insert(at, (queue.into(), QuotaUsage::default()));
-            at
-        });
-        count(&mut self.by_queue[at].1, is_running, is_added);
-        if self.by_queue[at].1 == QuotaUsage::default() {
-            self.by_queue.remove(at);
-        }
-    }
 }
 
 /// The tasks of a key's line that may start.
@@ -144,13 +118,9 @@ pub(crate) struct KeyIndex {
     running: OrdMap<String, u64>,
     /// The tasks of all keys that match a quota.
     totals: OrdMap<Arc<ScopedName>, QuotaUsage>,
+    pub(super) startable: Startable,
     /// The latest `served`.
     latest: Hint<Time>,
-}
-
-fn count(usage: &mut QuotaUsage, is_running: bool, is_added: bool) {
-    let count = if is_running { &mut usage.running } else { &mut usage.waiting };
-    *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
 }
 
 impl KeyIndex {
@@ -211,14 +181,21 @@ impl KeyIndex {
         for (task, is_added) in [(before, false), (after, true)] {
             let Some(task) = task else { continue };
             let is_running = task.lease().is_some();
-            state.count_task(&task.spec.queue, is_running, is_added);
+            state.counts.count_task(&task.spec.queue, is_running, is_added);
             if is_running && !task.recovery().inherits_key {
                 state.line_running =
                     if is_added { state.line_running + 1 } else { state.line_running - 1 };
             }
             self.count_totals(&state.name, &task.spec.queue, quotas, is_running, is_added);
             let waits = task.ready_from(offset);
-            if is_added { self.add(key, task, waits, now) } else { self.remove(key, task, waits) }
+            let is_ready = if is_added {
+                self.add(key, task, waits, now)
+            } else {
+                self.remove(key, task, waits)
+            };
+            if is_ready {
+                state.counts.count_ready(&task.spec.queue, !task.recovery().inherits_key, is_added);
+            }
         }
         self.relist(key, state, quotas, now);
     }
@@ -228,8 +205,7 @@ impl KeyIndex {
         self.names.insert(Arc::clone(&name), key);
         KeyState {
             name,
-            usage: QuotaUsage::default(),
-            by_queue: Vec::new(),
+            counts: KeyCounts::default(),
             line_running: 0,
             served: Hint::default(),
             listed: Hint::default(),
@@ -278,13 +254,14 @@ impl KeyIndex {
         }
     }
 
-    fn add(&mut self, key: Key, task: &Task, waits: Option<Time>, now: Time) {
+    /// Returns whether the task is ready.
+    fn add(&mut self, key: Key, task: &Task, waits: Option<Time>, now: Time) -> bool {
         let waiting = waits.map(|from| (from, self.waiting(key, task)));
         if !task.recovery().inherits_key {
             let entry = waiting.as_ref().map(|(_from, it)| (it.part.clone(), it.place.0));
             self.lines.insert((key, task.id), entry);
         }
-        let Some((from, waiting)) = waiting else { return };
+        let Some((from, waiting)) = waiting else { return false };
         let (wanted, queue) = waiting.part.clone();
         self.parts.entry(wanted).or_default().entry(queue).or_default().tasks += 1;
         if from <= now {
@@ -292,20 +269,24 @@ impl KeyIndex {
         } else {
             self.delayed.insert((from, waiting));
         }
+        from <= now
     }
 
-    fn remove(&mut self, key: Key, task: &Task, waits: Option<Time>) {
+    /// Returns whether the task was ready.
+    fn remove(&mut self, key: Key, task: &Task, waits: Option<Time>) -> bool {
         self.lines.remove(&(key, task.id));
-        let Some(from) = waits else { return };
+        let Some(from) = waits else { return false };
         let waiting = self.waiting(key, task);
         if let Some(part) = self.part_mut(&waiting.part) {
             part.tasks -= 1;
         }
         let part = waiting.part.clone();
-        if self.ready.remove(&waiting).is_none() {
+        let was_ready = self.ready.remove(&waiting).is_some();
+        if !was_ready {
             self.delayed.remove(&(from, waiting));
         }
         self.drop_if_empty(&part);
+        was_ready
     }
 
     fn part_mut(&mut self, (wanted, queue): &Part) -> Option<&mut PartKeys> {
@@ -350,6 +331,14 @@ impl KeyIndex {
         next(false).into_iter().chain(in_line).min()
     }
 
+    /// The queue of the oldest unfinished task of a key's line, if that task is ready.
+    fn ready_head(&self, key: Key) -> Option<Arc<str>> {
+        let id = self.head(key)?;
+        let (part, priority) = self.lines.get(&(key, id))?.clone()?;
+        let head = Waiting { key, part, in_line: true, place: (priority, id) };
+        self.ready.contains(&head).then_some(head.part.1)
+    }
+
     /// The parts in which a key has ready tasks.
     fn ready_parts(&self, key: Key) -> Vec<Part> {
         let from = |part, in_line, place| Waiting { key, part, in_line, place };
@@ -373,19 +362,23 @@ impl KeyIndex {
         if let Some(until) = state.asleep.take() {
             self.asleep.remove(&(until, key));
         }
-        if state.usage == QuotaUsage::default() {
+
+        let is_ordered = quotas.of_key(&state.name).any(|rule| rule.quota.ordered);
+        let head = (is_ordered && state.line_running == 0).then(|| self.ready_head(key)).flatten();
+        let grows_at =
+            state.counts.recount(&state.name, head.as_deref(), quotas, now, &mut self.startable);
+        if state.counts.usage() == QuotaUsage::default() {
             self.keys.remove(&key);
             self.names.remove(&state.name);
             return;
         }
 
         let mut is_full = false;
-        let mut is_ordered = false;
         let mut allowed_at = Time::ZERO;
         // The queues in which a quota holds the key back, each with the time that its rate allows.
         let mut held = Vec::new();
         for rule in quotas.of_key(&state.name) {
-            let running = state.usage_under(rule).running;
+            let running = state.counts.usage_under(rule).running;
             let is_reached = rule.running().is_some_and(|limit| running >= limit);
             let allows_at = quotas.allows_at(rule, &state.name.name, 0, now);
             match rule.quota.queue.as_deref() {
@@ -393,20 +386,20 @@ impl KeyIndex {
                 Some(_queue) => {}
                 None => {
                     is_full |= is_reached;
-                    is_ordered |= rule.quota.ordered;
                     allowed_at = allowed_at.max(allows_at);
                 }
             }
         }
 
-        let wakes = held.iter().map(|(_queue, at)| *at).chain([allowed_at]);
+        let wakes = held.iter().map(|(_queue, at)| *at).chain([allowed_at]).chain(grows_at);
         state.asleep = wakes.filter(|at| *at > now).min();
         if let Some(until) = state.asleep {
             self.asleep.insert((until, key));
         }
 
-        let may_start = !is_full && allowed_at <= now && state.usage.waiting > 0;
-        let turn = Turn::new(state.usage.running, quotas.weight(&state.name), state.served.0);
+        let may_start = !is_full && allowed_at <= now && state.counts.usage().waiting > 0;
+        let turn =
+            Turn::new(state.counts.usage().running, quotas.weight(&state.name), state.served.0);
         let line = Line::of(&state, is_ordered);
         for part in if may_start { self.ready_parts(key) } else { Vec::new() } {
             if held.iter().any(|(queue, _at)| **queue == *part.1) {
@@ -452,7 +445,8 @@ impl KeyIndex {
             for (_name, key) in
                 names.range(Arc::clone(&first)..).take_while(|(name, _)| matches(name))
             {
-                let usage = self.keys.get(key).map(|it| it.usage_under(rule)).unwrap_or_default();
+                let usage =
+                    self.keys.get(key).map(|it| it.counts.usage_under(rule)).unwrap_or_default();
                 total.running += usage.running;
                 total.waiting += usage.waiting;
                 self.refresh(*key, quotas, now);
@@ -483,6 +477,9 @@ impl KeyIndex {
             };
             self.delayed.remove(&due);
             woken.insert(due.1.key);
+            if let Some(state) = self.keys.get_mut(&due.1.key) {
+                Arc::make_mut(state).counts.count_ready(&due.1.part.1, due.1.in_line, true);
+            }
             self.ready.insert(due.1);
         }
         let due = self.asleep.iter().take_while(|(until, _key)| *until <= now).take(SWEEP_MAX);

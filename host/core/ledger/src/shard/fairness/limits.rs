@@ -151,7 +151,7 @@ impl<'a> Limiter<'a> {
                 self.queues.totals().get(namespace, queue).map(|it| usage_of(it.by_state()))
             }
             (_, Some(_pattern)) => {
-                self.keys.keys.get(&Key::of(namespace, key)).map(|it| it.usage_under(rule))
+                self.keys.keys.get(&Key::of(namespace, key)).map(|it| it.counts.usage_under(rule))
             }
             (None, None) => self.tasks.by_namespace().get(namespace).map(|tasks| {
                 usage_of(TaskState::ALL.into_iter().map(|state| (state, tasks.of(state).len())))
@@ -164,6 +164,27 @@ impl<'a> Limiter<'a> {
     pub(crate) fn total_usage(self, id: &ScopedName) -> QuotaUsage {
         let shared = self.quotas.rules().get(id).filter(|rule| rule.quota.key.is_none());
         shared.map_or_else(|| self.keys.total(id), |rule| self.usage(rule, ""))
+    }
+
+    /// A queue's running tasks, plus as many as could start together at `now`. Fairness keys count
+    /// as of ledger time, which a sweep advances soon after one of them is due.
+    pub(crate) fn demand(self, namespace: &'a str, queue: &'a str, now: Time) -> u64 {
+        let Some(totals) = self.queues.totals().get(namespace, queue) else { return 0 };
+        let running = usage_of(totals.by_state()).running;
+        if totals.is_paused() {
+            return running;
+        }
+
+        let mut startable = totals.unkeyed_ready(now) + self.keys.startable.get(namespace, queue);
+        for (rule, key) in self.quotas.covering(Member { namespace, queue, key: None }) {
+            if let Some(limit) = rule.running() {
+                startable = startable.min(limit.saturating_sub(self.usage(rule, key).running));
+            }
+            if let Some((starts, _grows_at)) = self.quotas.rate_allowance(rule, key, now) {
+                startable = startable.min(starts);
+            }
+        }
+        running + startable
     }
 
     /// A limit that one more start would exceed: the rate that allows it last, or else one on running

@@ -137,7 +137,7 @@ impl<'a> FairOrder<'a> {
             Source::Keys(_part, ((priority, turn), _key)) => (*priority, *turn, TaskId(0)),
             Source::Key(_part, key, (priority, id)) => {
                 let turn = self.keys.keys.get(key).map(|state| {
-                    let running = state.usage.running + claimed(&state.name.name);
+                    let running = state.counts.usage().running + claimed(&state.name.name);
                     Turn::new(running, self.limiter.quotas.weight(&state.name), state.served.0)
                 });
                 (*priority, turn.unwrap_or_default(), *id)

@@ -48,6 +48,9 @@ impl Canonical for Rule {
         if !quota.stored.is_empty() {
             quota.stored.amounts().map(|(_name, cap)| cap).write(out);
         }
+        if quota.stored.deployments.or(quota.stored.blob_bytes).is_some() {
+            [quota.stored.deployments, quota.stored.blob_bytes].write(out);
+        }
     }
 }
 
@@ -69,6 +72,7 @@ impl Rule {
         let whole = self.quota.stored;
         let mut part = whole.zip(whole, |cap, _same| Some(cap?.div_ceil(self.divisor())));
         part.swarms = whole.swarms;
+        part.deployments = whole.deployments;
         part
     }
 
@@ -215,6 +219,21 @@ impl QuotaTable {
         }
         let paid_at = debt.map_or(now, |debt| debt.paid_at.max(now));
         Time(paid_at.0.saturating_add(interval.saturating_mul(claimed)).saturating_sub(tolerance))
+    }
+
+    /// The number of starts that a quota's rate allows at `now`, and the time at which that number
+    /// next grows. `None` for a quota without a rate.
+    pub(super) fn rate_allowance(
+        &self,
+        rule: &Rule,
+        key: &str,
+        now: Time,
+    ) -> Option<(u64, Option<Time>)> {
+        let (interval, tolerance) = rule.pace()?;
+        let owed = self.debt(rule, key).map_or(0, |debt| debt.paid_at.0.saturating_sub(now.0));
+        let starts =
+            tolerance.checked_sub(owed).map_or(0, |left| (left / interval).saturating_add(1));
+        Some((starts, (owed > 0).then(|| self.allows_at(rule, key, starts, now))))
     }
 
     /// Whether the table is full, and a start of this key would add a debt to it.

@@ -24,6 +24,10 @@ pub(crate) struct QueueTotals {
     delayed: u64,
     /// The number of suspended tasks, which count as queued but wait for no agent.
     suspended: u64,
+    /// The number of tasks without a fairness key that are ready at ledger time.
+    unkeyed_ready: u64,
+    /// The number of delayed tasks without a key, by the time at which they become ready.
+    unkeyed_delayed: OrdMap<Time, u64>,
 }
 
 impl QueueTotals {
@@ -46,6 +50,12 @@ impl QueueTotals {
         let later = self.waiting.range((Bound::Excluded(ledger_time), Bound::Unbounded));
         let due = later.take_while(|(from, _count)| **from <= now).map(|(_from, count)| *count);
         self.delayed.saturating_sub(due.sum())
+    }
+
+    /// The number of tasks without a key that are ready at `now`, which may be after ledger time.
+    pub(crate) fn unkeyed_ready(&self, now: Time) -> u64 {
+        let due = self.unkeyed_delayed.range(..=now).map(|(_from, count)| *count);
+        self.unkeyed_ready + due.sum::<u64>()
     }
 
     pub(crate) fn oldest_age_ms(&self, now: Time) -> Option<u64> {
@@ -111,6 +121,12 @@ impl QueueTable {
                 *totals.waiting.entry(waits_from(task, from)).or_default() += 1;
                 totals.delayed += u64::from(from > now);
             }
+
+            match ready_from.filter(|_from| task.spec.fairness_key().is_none()) {
+                Some(from) if from > now => *totals.unkeyed_delayed.entry(from).or_default() += 1,
+                Some(_from) => totals.unkeyed_ready += 1,
+                None => {}
+            }
         });
     }
 
@@ -123,6 +139,12 @@ impl QueueTable {
             if let Some(from) = ready_from {
                 count_down(&mut totals.waiting, &waits_from(task, from));
                 totals.delayed = totals.delayed.saturating_sub(u64::from(from > now));
+            }
+
+            match ready_from.filter(|_from| task.spec.fairness_key().is_none()) {
+                Some(from) if from > now => count_down(&mut totals.unkeyed_delayed, &from),
+                Some(_from) => totals.unkeyed_ready = totals.unkeyed_ready.saturating_sub(1),
+                None => {}
             }
         });
     }
@@ -142,9 +164,10 @@ impl QueueTable {
         });
     }
 
-    pub(super) fn count_woken(&mut self, namespace: &str, name: &str, count: u64) {
+    pub(super) fn count_woken(&mut self, namespace: &str, name: &str, from: Time, count: u64) {
         self.update(namespace, name, |totals| {
-            totals.delayed = totals.delayed.saturating_sub(count)
+            totals.delayed = totals.delayed.saturating_sub(count);
+            totals.unkeyed_ready += totals.unkeyed_delayed.remove(&from).unwrap_or(0);
         });
     }
 

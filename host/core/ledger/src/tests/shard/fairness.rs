@@ -1,5 +1,7 @@
 //! Fairness keys and quotas.
 
+mod demand;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -319,7 +321,7 @@ fn confined_caller_cannot_touch_a_quota_on_its_namespace() {
 /// The order offers a task exactly when the ledger would lease one, and a restore counts the same.
 #[test]
 fn random_histories_offer_what_the_quotas_allow() {
-    for seed in 0..12 {
+    for seed in 0..u64::from(crate::tests::sample(4, 12)) {
         let (mut pool, mut rng, mut leases) = (Pool::new(), Rng::new(seed), Vec::new());
         for step in 0..300 {
             let mut pick = |names: &[&'static str]| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_types::queue::{QueueView, ScopedName};
+use quorate_types::queue::{QueueInfo, ScopedName};
 use quorate_types::quota::{QuotaChange, QuotaRule};
 use quorate_types::schedule::{Overlap, ScheduleDefinition};
 use quorate_types::view::Submitted;
@@ -30,7 +30,7 @@ fn ready(world: &World) -> Vec<TaskId> {
     world.ledger.ready_in(&wanted, None, world.now).map(|task| task.id).collect()
 }
 
-fn queue(world: &World, name: &str) -> QueueView {
+fn queue(world: &World, name: &str) -> QueueInfo {
     world.views().queue("default", name, world.now)
 }
 
@@ -43,7 +43,7 @@ fn totals_follow_each_task_and_count_age_from_when_it_may_start() {
     world.submit(TaskDefinition { not_before: Some(world.now + 10 * SECOND), ..in_queue("a") });
     world.submit(in_queue("b"));
     let backlog = |world: &World| {
-        let QueueView { depth, delayed, oldest_age_ms, .. } = queue(world, "a");
+        let QueueInfo { depth, delayed, oldest_age_ms, .. } = queue(world, "a");
         (depth, delayed, oldest_age_ms)
     };
     assert_eq!(backlog(world.wait(SECOND)), (3, 1, Some(2_000)));

@@ -26,7 +26,7 @@ use crate::plugin::PluginRegistry;
 use crate::policy_slot::SlotRequest;
 use crate::progress::Progress;
 use crate::query::{Consistency, TaskFilter};
-use crate::queue::{Listing, QueuePage, QueueRequest, ScopedName, TaskQuery, TaskSearch};
+use crate::queue::{Listing, QueueInfoPage, QueueRequest, ScopedName, TaskQuery, TaskSearch};
 use crate::quota::{QuotaList, QuotaRequest};
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use crate::replay::{DetailedDecision, FailureDecision};
@@ -147,9 +147,9 @@ table! {
     report(results: WorkerRequest) -> Each<()> = Request::Worker(results), Reply::Reported(it) => it;
     retry_tasks(selector: TaskSelector) -> TasksChanged = Request::RetryTasks(selector), Reply::TasksChanged(it) => it;
     remove_tasks(selector: TaskSelector) -> TasksChanged = Request::RemoveTasks(selector), Reply::TasksChanged(it) => it;
-    queues(listing: Listing, read: Consistency) -> QueuePage =
+    queues(listing: Listing, read: Consistency) -> QueueInfoPage =
         Request::Queue(QueueRequest::List(listing, read)), Reply::Queues(it) => it;
-    queue(name: ScopedName, read: Consistency) -> QueuePage =
+    queue(name: ScopedName, read: Consistency) -> QueueInfoPage =
         Request::Queue(QueueRequest::Get(name, read)), Reply::Queues(it) => it;
     schedules(listing: Listing, read: Consistency) -> ScheduleInfoPage =
         Request::Schedule(ScheduleRequest::List(listing, read)), Reply::Schedules(it) => it;

@@ -366,7 +366,7 @@ pub enum Reply {
     /// To a read of agents' logs, oldest first.
     AgentLogs(Vec<LogLine>),
     /// To a read of queues.
-    Queues(crate::queue::QueuePage),
+    Queues(crate::queue::QueueInfoPage),
     /// To a read of schedules.
     Schedules(crate::schedule::ScheduleInfoPage),
     /// To a read of a task's output: the attempt and its next part, unless the wait timed out.
