@@ -1,6 +1,7 @@
 //! `quorate node start` on loopback: creating, joining and restarting servers and workers, and bad
 //! join tokens.
 
+mod autoscaling;
 mod restricted;
 mod rotation;
 

@@ -58,6 +58,9 @@ pub(crate) struct NodeStartArgs {
     /// A bare number is seconds.
     #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, ..))]
     pub(crate) remove_worker_after: Option<Duration>,
+    /// Remove this worker node from the cluster when SIGTERM or SIGINT stops it.
+    #[arg(long)]
+    pub(crate) leave_on_exit: bool,
     /// An address at which members can be found. Every record of a name is tried. Repeatable.
     #[arg(long = "seed", value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub(crate) seeds: Vec<Text>,

@@ -44,6 +44,9 @@ pub(crate) struct NodeRunArgs {
     /// The node's TOML config file.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: PathBuf,
+    /// Remove this worker node from the cluster when SIGTERM or SIGINT stops it.
+    #[arg(long)]
+    pub(crate) leave_on_exit: bool,
     /// Shut down when stdin closes, which happens when the parent process exits.
     #[arg(long, hide = true)]
     pub(crate) tied: bool,

@@ -2,6 +2,7 @@
 //! shutdown request or a fatal error.
 
 mod api;
+mod leave;
 mod sd_notify;
 mod start;
 
@@ -59,6 +60,8 @@ struct Prepared {
     dir: Option<NodeDirectory>,
     /// The join token of this start, whose servers a worker asks too.
     token: Option<JoinToken>,
+    /// Whether the node leaves the cluster when it is asked to stop.
+    leaves: bool,
 }
 
 pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
@@ -79,7 +82,8 @@ pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
         let credentials = Credentials::read(&config)?;
         let in_file = || format!("cannot start the node of {}", args.file.display());
         let listener = api::bind(&mut config).await.with_context(in_file)?;
-        let prepared = Prepared { config, credentials, listener, dir: None, token: None };
+        let leaves = leave::applies(args.leave_on_exit, &config);
+        let prepared = Prepared { config, credentials, listener, dir: None, token: None, leaves };
         serve(prepared, &faults, launch, shutdown, output).await
     })
 }
@@ -236,7 +240,7 @@ fn apply_credentials(
 }
 
 async fn serve(
-    Prepared { config, credentials, listener, dir, token }: Prepared,
+    Prepared { config, credentials, listener, dir, token, leaves }: Prepared,
     faults: &Faults,
     launch: &Launch,
     mut shutdown: Shutdown,
@@ -298,7 +302,9 @@ async fn serve(
     let failure = node.failure();
     let stop = async {
         let closed = server.close().await;
-        (closed, node.stop().await)
+        let leaves = leaves && failure.is_none() && removed.is_none();
+        let left = if leaves { leave::leave(&node, &config, &startup).await } else { Ok(()) };
+        (closed.and(left), node.stop().await)
     };
     let last_failure = tokio::select! {
         (closed, failure) = stop => {

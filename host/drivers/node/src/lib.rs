@@ -49,7 +49,7 @@ pub use error::StartError;
 pub use huge_pages::defer_huge_pages;
 pub use network::{
     CheckInError, JoinCredential, JoinError, StartupState, WaitingNode, Welcome, WelcomeMember,
-    check_in, check_in_by_token, join, resolve, watch_membership,
+    check_in, check_in_by_token, join, resolve, until_removed, watch_membership,
 };
 pub use node::{Node, builtin_balancers, builtin_policies};
 pub use plugins::local_run::LocalMachine;

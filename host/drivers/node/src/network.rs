@@ -31,7 +31,7 @@ use tokio::time::timeout;
 
 use crate::config::NodeConfig;
 pub use bootstrap::WaitingNode;
-pub use check_in::{CheckInError, check_in, check_in_by_token, watch_membership};
+pub use check_in::{CheckInError, check_in, check_in_by_token, until_removed, watch_membership};
 pub(crate) use check_in::{Servers, ask_all as renew_credentials, known_servers};
 pub use join::{JoinCredential, JoinError, Welcome, WelcomeMember, join};
 pub(crate) use retirement_query::ask_retired;

@@ -126,7 +126,8 @@ pub(super) async fn prepare(
         tracing::warn!(error = format!("{error:#}"), "cannot save a CLI context");
     }
     let token = join_token(args).ok().flatten();
-    Ok(Some(Prepared { config, credentials, listener, dir: Some(dir), token }))
+    let leaves = super::leave::applies(args.leave_on_exit, &config);
+    Ok(Some(Prepared { config, credentials, listener, dir: Some(dir), token, leaves }))
 }
 
 /// Returns the config of a restarting node. A worker joins again with the token if it was removed,

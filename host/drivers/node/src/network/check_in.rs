@@ -249,6 +249,22 @@ pub fn watch_membership<'a>(
     })
 }
 
+/// Completes once a server confirms that this worker is no longer a member.
+pub fn until_removed<'a>(
+    config: &'a NodeConfig,
+    startup: &'a StartupState,
+) -> BorrowedFuture<'a, ()> {
+    Box::pin(async move {
+        loop {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            let servers = known_servers(config, startup);
+            if let Err(CheckInError::Removed(_)) = ask_all(config, &servers).await {
+                return;
+            }
+        }
+    })
+}
+
 /// Asks each server and seed once, one at a time.
 pub(crate) async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInError> {
     let (node_key, file) = (read_key(&config.node.key_file)?, &config.api.credentials_file);

@@ -9,7 +9,7 @@ use crate::deployment::DeploymentRequest;
 use crate::id::{AgentId, NodeId, TaskId};
 use crate::idempotency::{Idempotency, KeyOwner};
 use crate::kv::{KvRead, LeaseId};
-use crate::member::NodeRequest;
+use crate::member::{MemberRequest, NodeRequest};
 use crate::policy_slot::SlotRequest;
 use crate::queue::{QueueRequest, TaskSearch};
 use crate::quota::QuotaRequest;
@@ -128,6 +128,8 @@ impl Check<'_> {
             Request::Keyed(key, inner) => self.request(inner).and_then(|()| self.key(key)),
             // A node hands the role of its own crashed agent to a standby.
             Request::Promote(Promote::Replace(agent, _), _) => self.look_up([OwnAgent(*agent)]),
+            // A node may leave the cluster.
+            Request::Membership(MemberRequest::Remove(node)) if *node == self.member => Ok(()),
             _ if let Some(role) = spec.role.filter(|role| *role > Role::Worker) => Err(needs(spec.name, role)),
 
             Request::ClaimKey(key) | Request::RecordKey(key, _) => self.key(key),

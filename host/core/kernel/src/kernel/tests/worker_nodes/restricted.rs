@@ -78,6 +78,20 @@ fn restricted_worker_works_in_its_namespace_and_names_a_server_for_the_rest() {
 }
 
 #[test]
+fn restricted_worker_removes_itself_and_no_other_member() {
+    let mut nodes = newest(ShardLayout::ONE);
+    restrict(&mut nodes, PLAIN, "default");
+
+    for target in [HOST, PLAIN] {
+        let request = Request::Membership(quorate_types::member::MemberRequest::Remove(target));
+        forge(&mut nodes, PLAIN, NODE, &forged_request(Some(GroupId::SYSTEM), request));
+
+        let members = nodes.ask(NODE, op::member_details());
+        assert_eq!(members.iter().any(|it| it.member.node == target), target == HOST);
+    }
+}
+
+#[test]
 fn audit_log_has_the_node_even_if_a_worker_names_no_actor() {
     let mut nodes = newest(ShardLayout::ONE);
     let by_admin = |request| Request::As("admin".to_owned(), Box::new(request));
