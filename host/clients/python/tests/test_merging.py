@@ -20,7 +20,7 @@ from quorate import (
     _merger,
     _trace,
 )
-from quorate._config import Config
+from quorate._config import resolve
 from quorate._leader import LeaderHint
 from quorate._reports import Reports
 from quorate.testing import LocalCluster
@@ -282,14 +282,14 @@ class Leader(Case):
         self.assertEqual([hinted.node, repeat.node, await self.node_of_submission()], [1, 0, 0])
 
     def test_hints_are_ignored_for_five_seconds(self) -> None:
-        hint = LeaderHint(Config(["http://a", "http://b"], None, None, "default"))
+        hint = LeaderHint(resolve("http://a,http://b", None, None, None, None))
         hint.forget(1, 100)
         for now, node in [(104.9, None), (105, 1)]:
             hint.learn("HTTP://B:80/", now)
             self.assertEqual(hint.node, node)
 
     def test_period_doubles_until_the_node_answers(self) -> None:
-        hint = LeaderHint(Config(["http://a", "http://b"], None, None, "default"))
+        hint = LeaderHint(resolve("http://a,http://b", None, None, None, None))
         start = 0
         for period in [5, 10, 20, 40, 80, 160, 320, 320, 5]:
             if period == 5:

@@ -2,17 +2,18 @@
 
 import { existsSync, readFileSync } from "node:fs";
 import { homedir } from "node:os";
-import { join, parse } from "node:path";
+import { join, parse, resolve as absolute } from "node:path";
 
 import { timeLimit } from "./checks.js";
+import { Credential, parseCa, parseToken, parseTokenFile } from "./credentials.js";
 import { QuorateError } from "./errors.js";
 import type { ClientOptions } from "./options.js";
 import { describe } from "./problems.js";
 
 export interface Config {
   urls: string[];
-  token?: string;
-  ca?: string;
+  token: Credential;
+  ca: Credential;
   namespace: string;
   timeoutMs: number;
 }
@@ -23,14 +24,19 @@ interface Context {
   learned?: string[];
   token?: string;
   ca?: string;
+  /** The file of a named context, which a rotation updates. */
+  file?: string;
 }
 
 export function resolve(options: ClientOptions): Config {
   const env = process.env;
   const url = options.url || env.QUORATE_URL || "";
   const given = (typeof url === "string" ? url.split(",") : url).filter((one) => one.trim());
-  let token = options.token || env.QUORATE_TOKEN;
-  let ca = readCa(options.caCert || env.QUORATE_CA_CERT);
+  let token =
+    givenToken(options.token, options.tokenFile) ??
+    givenToken(env.QUORATE_TOKEN, env.QUORATE_TOKEN_FILE);
+  const caFile = options.caCert || env.QUORATE_CA_CERT;
+  let ca = caFile ? Credential.fromFile("CA certificate", caFile, parseCa) : undefined;
 
   let context: Context = {};
   try {
@@ -41,35 +47,38 @@ export function resolve(options: ClientOptions): Config {
   const known = [...(context.urls ?? []), ...(context.learned ?? [])].map((one) =>
     normalize(one, context.ca),
   );
-  const urls = given.length > 0 ? given.map((one) => normalize(one, ca)) : known;
+  const urls = given.length > 0 ? given.map((one) => normalize(one, ca?.current())) : known;
   if (urls.length === 0) {
     throw invalid("no cluster configured: pass a URL, set QUORATE_URL or start `quorate dev`");
   }
   // A context's token goes only to that context's addresses.
-  if (urls.every((one) => known.includes(one))) {
-    token ||= context.token;
-    ca ||= context.ca;
-  }
+  const own = urls.every((one) => known.includes(one)) ? context : {};
+  token ??= fromContext(own, (saved) => saved.token && parseToken(saved.token));
+  ca ??= fromContext(own, (saved) => saved.ca);
+
   const namespace = options.namespace || env.QUORATE_NAMESPACE || "default";
   const timeoutMs = timeLimit("timeoutMs", options.timeoutMs) ?? 30_000;
-  // A token is often copied along with the scheme of its header.
-  return { urls, token: token?.trim().replace(/^Bearer\s+/i, ""), ca, namespace, timeoutMs };
+  return { urls, token, ca, namespace, timeoutMs };
 }
 
 function invalid(message: string): QuorateError {
   return new QuorateError(message, "config");
 }
 
-function readCa(path: string | undefined): string | undefined {
-  if (!path) return undefined;
-  let pem;
-  try {
-    pem = readFileSync(path, "utf8");
-  } catch (error) {
-    throw invalid(`cannot read the CA certificate: ${describe(error)}`);
-  }
-  if (pem.includes("-----BEGIN CERTIFICATE-----")) return pem;
-  throw invalid("the CA certificate is not valid PEM; pass the `ca.pem` from a node's directory");
+function givenToken(token: string | undefined, file: string | undefined): Credential | undefined {
+  if (token) return new Credential(parseToken(token));
+  return file ? Credential.fromFile("token", file, parseTokenFile) : undefined;
+}
+
+function fromContext(context: Context, pick: (saved: Context) => string | undefined): Credential {
+  const { file, urls } = context;
+  if (!file) return new Credential(pick(context));
+
+  return new Credential(pick(context), () => {
+    const latest = readJson(file);
+    // The name may have been given to another cluster.
+    return urls?.every((url) => latest.urls?.includes(url)) ? pick(latest) : undefined;
+  });
 }
 
 export function normalize(given: string, ca: string | undefined): string {
@@ -87,8 +96,14 @@ function readContext(): Context {
   const state = process.env.XDG_STATE_HOME || join(homedir(), ".local/state");
   const path = process.env.QUORATE_CONTEXT || join(state, "quorate/context.json");
   if (!existsSync(path)) return {};
-  const read = (file: string) => JSON.parse(readFileSync(file, "utf8")) as Context;
-  const context = read(path);
+  const context = readJson(path);
+  if (!context.name) return context;
+
   const { dir, name } = parse(path);
-  return context.name ? read(join(dir, `${name}.d`, `${context.name}.json`)) : context;
+  const file = absolute(dir, `${name}.d`, `${context.name}.json`);
+  return { ...readJson(file), file };
+}
+
+function readJson(file: string): Context {
+  return JSON.parse(readFileSync(file, "utf8")) as Context;
 }

@@ -6,6 +6,8 @@ export class QuorateError extends Error {
   retryAfterMs = 0;
   /** @internal Whether TLS failed although no certificate was rejected. */
   declare isBrokenHandshake?: boolean;
+  /** @internal Whether the token or the CA that has failed is being replaced. */
+  declare awaitsCredentials?: boolean;
 
   constructor(
     message: string,
@@ -20,7 +22,7 @@ export class QuorateError extends Error {
 
   /** Whether the same request may succeed later or at another node. */
   get transient(): boolean {
-    return ["unavailable", "timeout", "busy"].includes(this.kind);
+    return this.awaitsCredentials || ["unavailable", "timeout", "busy"].includes(this.kind);
   }
 }
 

@@ -24,7 +24,7 @@ export class LeaderHint {
     if (typeof header !== "string") return;
     let node;
     try {
-      node = this.config.urls.indexOf(normalize(header, this.config.ca));
+      node = this.config.urls.indexOf(normalize(header, this.config.ca.current()));
     } catch {
       return;
     }

@@ -133,5 +133,6 @@ function copyOf(error: QuorateError): QuorateError {
   const Class = error.constructor as typeof QuorateError;
   const copy = new Class(error.message, error.kind, error.status, error.trace);
   copy.code = error.code;
+  if (error.awaitsCredentials) copy.awaitsCredentials = true;
   return copy;
 }

@@ -9,6 +9,8 @@ export interface ClientOptions {
   /** Node URLs, as a list or separated by commas. */
   url?: string | readonly string[];
   token?: string;
+  /** The path of a file with the token. Like `caCert`, it may be replaced while the client runs. */
+  tokenFile?: string;
   /** The path of a PEM file with the only certificates to trust, such as a node's `ca.pem`. */
   caCert?: string;
   namespace?: string;

@@ -82,6 +82,13 @@ export interface EventOptions {
   isLast?(event: ServerEvent): boolean;
 }
 
+/** The node, the token and the CA of one attempt. */
+interface Target {
+  node: number;
+  token?: string;
+  ca?: string;
+}
+
 /** Escapes a name for a path. URL parsers would remove the names `.` and `..`. */
 export function segment(name: string): string {
   if (!name) throw new QuorateError("a name or key cannot be empty", "invalid");
@@ -100,14 +107,13 @@ export class Transport {
   readonly #config: Config;
   readonly #leader: LeaderHint;
   readonly #plain = new http.Agent(AGENT);
-  readonly #secure: https.Agent;
+  readonly #secure = new https.Agent(AGENT);
   // The nodes whose `NODE_HEADER` has arrived. A gateway in front of the others may remove it.
   readonly #identified = new Set<number>();
 
   constructor(config: Config) {
     this.#config = config;
     this.#leader = new LeaderHint(config);
-    this.#secure = new https.Agent({ ...AGENT, ca: config.ca });
   }
 
   get timeoutMs(): number {
@@ -217,11 +223,16 @@ export class Transport {
       const silenceMs = waitMs + graceMs + 2_000 * 2 ** round;
       const limitMs = call ? left + CALL_GRACE_MS : Math.min(left, silenceMs);
       const query = call ? { ...request.query, deadline_ms: left } : request.query;
-      const trip = this.#start(node, { ...request, query }, headers, limitMs);
+      // A node also answers 401 to a call that outlasts its token, so a refusal does not prove that
+      // nothing ran. A request with only one chance gets the newest token instead.
+      const target = this.#target(node, !repeatable);
+      const trip = this.#start(target, { ...request, query }, headers, limitMs);
       let error: QuorateError;
       try {
         const response = await this.#success(trip, node);
         const answer = await read(trip, response);
+        // The health probes need no token.
+        if (request.path.startsWith("/v1")) this.#onAccepted();
         this.#leader.onSuccess(node);
         this.#leader.learn(response.headers["quorate-leader"]);
         const warning = response.headers["quorate-warning"];
@@ -229,7 +240,7 @@ export class Transport {
         return answer;
       } catch (cause) {
         signal?.throwIfAborted();
-        error = this.#classify(cause, trip, node, failures);
+        error = this.#classify(cause, trip, target, failures);
         if (cause instanceof TimedOutError && (call || waitMs > 0)) throw error;
       } finally {
         trip.limit();
@@ -279,12 +290,14 @@ export class Transport {
       const node = this.#preferred;
       const limitMs = Math.min(2_000 * failures, STREAM_SILENCE_MS);
       const request = { method: "GET", path, query, signal };
-      const trip = this.#start(node, request, this.#headers(), limitMs);
+      const target = this.#target(node);
+      const trip = this.#start(target, request, this.#headers(), limitMs);
       let error: QuorateError;
       let last: ServerEvent | undefined;
       try {
         await expectType(trip, await this.#success(trip, node), EVENT_STREAM);
         trip.limit();
+        this.#onAccepted();
         yield { name: "open", id: "", data: undefined };
         for await (const event of trip.events(() => (last ? STREAM_END_MS : STREAM_SILENCE_MS))) {
           if (last) break;
@@ -303,26 +316,36 @@ export class Transport {
       } catch (cause) {
         signal?.throwIfAborted();
         if (last) return void (yield last);
-        error = this.#classify(cause, trip, node, failures);
+        error = this.#classify(cause, trip, target, failures);
       } finally {
         trip.abandon();
       }
       if (failures === 1) served = performance.now();
-      if (!patient && performance.now() - served > this.timeoutMs) throw error;
+      const isPatient = patient || error.awaitsCredentials;
+      if (!isPatient && performance.now() - served > this.timeoutMs) throw error;
       await sleep(this.#failOver(node, failures, error), signal);
     }
   }
 
+  #target(node: number, reread = false): Target {
+    return { node, token: this.#config.token.current(reread), ca: this.#config.ca.current() };
+  }
+
+  #onAccepted(): void {
+    this.#config.token.onAccepted();
+    this.#config.ca.onAccepted();
+  }
+
   #headers(): Record<string, string> {
-    const [token, traceparent] = [this.#config.token, currentTraceparent()];
+    const traceparent = currentTraceparent();
     return {
       "quorate-api-version": API_VERSION,
-      ...(token && { authorization: `Bearer ${token}` }),
       ...(traceparent && { traceparent }),
     };
   }
 
-  #start(node: number, request: Request, headers: http.OutgoingHttpHeaders, limitMs: number) {
+  #start(target: Target, request: Request, others: http.OutgoingHttpHeaders, limitMs: number) {
+    const { node, token, ca } = target;
     const { method, path, query = {}, data, signal } = request;
     signal?.throwIfAborted();
     const pairs = Object.entries(query).flatMap(([name, values]) =>
@@ -331,16 +354,18 @@ export class Transport {
     const search = pairs.length > 0 ? (path.includes("?") ? "&" : "?") + pairs.join("&") : "";
     const url = `${this.#config.urls[node]}${path}${search}`;
     const agent = url.startsWith("https:") ? this.#secure : this.#plain;
-    return new RoundTrip(url, { method, headers, agent, signal }, limitMs, data);
+    const headers = token ? { authorization: `Bearer ${token}`, ...others } : others;
+    return new RoundTrip(url, { method, headers, agent, ca, signal }, limitMs, data);
   }
 
   /** Returns the error if another attempt may succeed, and otherwise throws it. */
-  #classify(cause: unknown, trip: RoundTrip, node: number, failures: number): QuorateError {
+  #classify(cause: unknown, trip: RoundTrip, target: Target, failures: number): QuorateError {
     if (cause instanceof QuorateError) {
+      if (cause.kind === "unauthorized") this.#config.token.onRefused(target.token, cause);
       if (cause.transient) return cause;
       throw cause;
     }
-    const url = this.#config.urls[node];
+    const url = this.#config.urls[target.node];
     const code = (cause as NodeJS.ErrnoException).code ?? "";
     const isTls = /CERT|SSL|TLS|UNABLE_TO_|EPROTO/.test(code);
     if (isTls && !trip.connected && failures >= this.#config.urls.length) {
@@ -350,6 +375,8 @@ export class Transport {
         "tls",
       );
       error.isBrokenHandshake = !/CERT|UNABLE_TO_/.test(code);
+      if (!error.isBrokenHandshake) this.#config.ca.onRefused(target.ca, error);
+      if (error.transient) return error;
       throw error;
     }
     if (trip.timedOut) return new TimedOutError(`${url} did not answer in time`, "timeout");

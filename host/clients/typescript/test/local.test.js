@@ -22,4 +22,5 @@ import "./local/sessions.js";
 import "./local/session-state.js";
 import "./local/events.js";
 import "./local/blob-outages.js";
+import "./local/credentials.js";
 import "./local/testing.js";

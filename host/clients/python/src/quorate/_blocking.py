@@ -139,13 +139,19 @@ class Client:
         url: str | Sequence[str] | None = None,
         *,
         token: str | None = None,
+        token_file: str | os.PathLike[str] | None = None,
         ca_cert: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
         timeout: Duration = 30,
     ) -> None:
         """Omitted settings come from the CLI's variables, and then from its context file."""
         self._client = AsyncClient(
-            url, token=token, ca_cert=ca_cert, namespace=namespace, timeout=timeout
+            url,
+            token=token,
+            token_file=token_file,
+            ca_cert=ca_cert,
+            namespace=namespace,
+            timeout=timeout,
         )
         weakref.finalize(self, _close, self._client)
 

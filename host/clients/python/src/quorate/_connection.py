@@ -27,13 +27,14 @@ class Connection:
         url: str | Sequence[str] | None = None,
         *,
         token: str | None = None,
+        token_file: str | os.PathLike[str] | None = None,
         ca_cert: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
         timeout: Duration = _TIMEOUT_DEFAULT,
     ) -> None:
         """Omitted settings come from the CLI's variables, and then from its context file."""
         timeout = seconds_or("timeout", timeout, _TIMEOUT_DEFAULT)
-        self._http = Transport(_config.resolve(url, token, ca_cert, namespace), timeout)
+        self._http = Transport(_config.resolve(url, token, token_file, ca_cert, namespace), timeout)
 
     async def __aenter__(self) -> Self:
         return self

@@ -8,6 +8,9 @@ from typing import Any, Self
 class QuorateError(Exception):
     """A failed request. `kind` is the API's problem kind, such as `invalid` or `forbidden`."""
 
+    # Whether the token or the CA that has failed is being replaced.
+    _awaits_credentials = False
+
     def __init__(
         self, detail: str, kind: str = "", status: int | None = None, trace: str | None = None
     ) -> None:
@@ -25,7 +28,7 @@ class QuorateError(Exception):
     @property
     def transient(self) -> bool:
         """Whether the same request may succeed later or at another node."""
-        return self.kind in ("unavailable", "timeout", "busy")
+        return self.kind in ("unavailable", "timeout", "busy") or self._awaits_credentials
 
 
 class NotFoundError(QuorateError):

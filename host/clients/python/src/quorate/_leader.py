@@ -16,7 +16,7 @@ class LeaderHint:
 
     def __init__(self, config: Config) -> None:
         self.node: int | None = None
-        self._has_ca = config.tls is not None
+        self._has_ca = config.tls.value is not None
         self._nodes = {_address(url): node for node, url in enumerate(config.urls)}
         self._ignored_until: dict[int, float] = {}
         self._next_period: dict[int, float] = {}

@@ -5,7 +5,7 @@ import os
 import signal
 import socket
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import fields, replace
@@ -103,7 +103,7 @@ def _crash(code: int | None) -> Failure:
 
 
 def run_child(
-    handlers: Mapping[str, Handler], connect: Callable[[], AsyncClient], connection: socket.socket
+    handlers: Mapping[str, Handler], client: AsyncClient, connection: socket.socket
 ) -> None:
     """The child's end: reads one job, and runs its handler on the main thread."""
     connection.setblocking(True)
@@ -121,7 +121,9 @@ def run_child(
     @cache
     def link() -> Link:
         # The child uses its journal directly. Only a workflow pays for the connection.
-        return Link(connect(), _blocking._loop())
+        # The job shows that the cluster has accepted the worker since the fork.
+        client._http.on_accepted()
+        return Link(client, _blocking._loop())
 
     async def flush_reports() -> None:
         """The worker answers once the cluster has the progress and output."""

@@ -4,6 +4,7 @@ import asyncio
 import json
 import logging
 import random
+import ssl
 import time
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container
@@ -72,6 +73,14 @@ class RetryErrors:
         return self.reported
 
 
+@dataclass(repr=False)
+class _Credentials:
+    """The token and the CA of one attempt."""
+
+    token: str | None
+    tls: ssl.SSLContext | None
+
+
 class Transport:
     """Each kind of request says what a node's answer looks like. Any other answer is retried."""
 
@@ -89,6 +98,11 @@ class Transport:
     async def close(self) -> None:
         if session := self._sessions.pop(asyncio.get_running_loop(), None):
             await session.close()
+
+    def on_accepted(self) -> None:
+        """Notes that the credentials work. From now on, a refusal waits for new files."""
+        self._config.token.on_accepted()
+        self._config.tls.on_accepted()
 
     async def json(
         self, method: str, path: str, parse: Callable[[Any], T], body: object = None, **options: Any
@@ -219,8 +233,11 @@ class Transport:
             limits = aiohttp.ClientTimeout(
                 total=limit, sock_connect=_CONNECT_TIMEOUT, sock_read=silence and silence * factor
             )
+            # A node also answers 401 to a call that outlasts its token, so a refusal does not prove
+            # that nothing ran. A request with only one chance gets the newest token instead.
+            used = self._credentials(reread=not repeatable)
             try:
-                response = await self._open(node, method, path, query, headers, limits, body)
+                response = await self._open(node, used, method, path, query, headers, limits, body)
                 try:
                     if not 200 <= response.status < 300:
                         raise from_response(response.status, await response.read())
@@ -228,6 +245,9 @@ class Transport:
                         self._identified.add(node)
                     for warning in response.headers.getall("quorate-warning", []) if warn else []:
                         log.warning("%s", warning)
+                    # The health probes need no token.
+                    if path.startswith("/v1"):
+                        self.on_accepted()
                     self._leader.on_success(node)
                     if leader := response.headers.get("quorate-leader"):
                         self._leader.learn(leader, time.monotonic())
@@ -236,13 +256,14 @@ class Transport:
                     response.close()
                     raise
             except QuorateError as answer:
+                self._check_token(used, answer)
                 is_final = not answer.transient or answer.status in final
                 if is_final or ((call or wait) and answer.kind == "timeout"):
                     raise
                 error = refusal = answer
                 had_no_effect = error.kind == "busy"
             except NETWORK_ERRORS as cause:
-                error = self._network_error(node, cause, failures)
+                error = self._network_error(node, used, cause, failures)
                 had_no_effect = isinstance(cause, _NOT_SENT)
                 # The last attempt may have had very little time, so an earlier answer says more.
                 if refusal and refusal.kind != "busy" and isinstance(cause, TimeoutError):
@@ -283,13 +304,17 @@ class Transport:
 
         while True:
             node = self._preferred
+            used = self._credentials()
             try:
                 async with asyncio.timeout(min(2 + 2 * failures, _STREAM_SILENCE)):
-                    response = await self._open(node, "GET", path, query, self._headers(), limits)
+                    response = await self._open(
+                        node, used, "GET", path, query, self._headers(), limits
+                    )
                     if response.status != 200 or response.content_type != _sse.CONTENT_TYPE:
                         body = await response.read()
                         is_error = response.status >= 300
                         raise (from_response if is_error else foreign)(response.status, body)
+                self.on_accepted()
                 async with response:
                     if (item := parse(CONNECTED, "", None)) is not None:
                         yield item
@@ -302,22 +327,29 @@ class Transport:
                     return
                 error: QuorateError = UnavailableError("the node ended the stream", "unavailable")
             except QuorateError as problem:
+                self._check_token(used, problem)
                 if not problem.transient:
                     raise
                 error = problem
             except NETWORK_ERRORS as cause:
-                error = self._network_error(node, cause, failures)
+                error = self._network_error(node, used, cause, failures)
             if failures == 0:
                 served = time.monotonic()
-            if not patient() and time.monotonic() - served > self.timeout:
+            is_patient = patient() or error._awaits_credentials
+            if not is_patient and time.monotonic() - served > self.timeout:
                 raise error
             failures += 1
             await asyncio.sleep(self._fail_over(node, failures, error))
 
+    def _credentials(self, *, reread: bool = False) -> _Credentials:
+        return _Credentials(self._config.token.current(reread=reread), self._config.tls.current())
+
+    def _check_token(self, used: _Credentials, error: QuorateError) -> None:
+        if error.kind == "unauthorized":
+            self._config.token.on_refused(used.token, error)
+
     def _headers(self) -> dict[str, str]:
         headers = {"quorate-api-version": _API_VERSION}
-        if self._config.token:
-            headers["Authorization"] = f"Bearer {self._config.token}"
         if traceparent := _trace.current():
             headers["traceparent"] = traceparent
         return headers
@@ -325,6 +357,7 @@ class Transport:
     def _open(
         self,
         node: int,
+        used: _Credentials,
         method: str,
         path: str,
         query: dict[str, Any] | None,
@@ -337,7 +370,7 @@ class Transport:
             for ended in [other for other in self._sessions if other.is_closed()]:
                 del self._sessions[ended]
             # No connection limit: a heartbeat must never queue behind long polls and streams.
-            connector = aiohttp.TCPConnector(limit=0, ssl=self._config.tls or True)
+            connector = aiohttp.TCPConnector(limit=0)
             self._sessions[loop] = aiohttp.ClientSession(connector=connector)
         pairs = {
             name: str(value).lower() if isinstance(value, bool) else value
@@ -348,16 +381,30 @@ class Transport:
         if pairs:
             target += ("&" if "?" in path else "?") + urlencode(pairs, True, quote_via=quote)
         url = URL(target, encoded=True)
+        if used.token:
+            headers = {"Authorization": f"Bearer {used.token}", **headers}
         return self._sessions[loop].request(
-            method, url, data=data, headers=headers, timeout=limits, allow_redirects=False
+            method,
+            url,
+            data=data,
+            headers=headers,
+            timeout=limits,
+            allow_redirects=False,
+            ssl=used.tls or True,
         )
 
-    def _network_error(self, node: int, cause: BaseException, failures: int) -> QuorateError:
+    def _network_error(
+        self, node: int, used: _Credentials, cause: BaseException, failures: int
+    ) -> QuorateError:
         url = self._config.urls[node]
         is_rejected = isinstance(cause, aiohttp.ClientConnectorCertificateError)
         if is_rejected and failures + 1 >= len(self._config.urls):
             advice = "check the URL, and pass the cluster's `ca.pem` as `ca_cert`"
-            raise QuorateError(f"TLS failed with {url}: {cause}; {advice}", "tls") from cause
+            error = QuorateError(f"TLS failed with {url}: {cause}; {advice}", "tls")
+            self._config.tls.on_refused(used.tls, error)
+            if not error.transient:
+                raise error from cause
+            return error
         if isinstance(cause, TimeoutError):
             return TimedOutError(f"{url} did not answer in time", "timeout")
         return UnavailableError(f"cannot reach {url}: {cause}", "unavailable")

@@ -49,6 +49,7 @@ class Worker:
         drain_timeout: Duration = 25,
         url: str | Sequence[str] | None = None,
         token: str | None = None,
+        token_file: str | os.PathLike[str] | None = None,
         ca_cert: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
     ) -> None:
@@ -61,7 +62,14 @@ class Worker:
         if not isinstance(concurrency, int) or concurrency < 1:
             raise invalid("concurrency", "an integer of at least 1", concurrency)
         self.name = name or f"{socket.gethostname()[:40]}-{os.getpid()}-{secrets.token_hex(2)}"
-        self._connect = partial(AsyncClient, url, token=token, ca_cert=ca_cert, namespace=namespace)
+        self._connect = partial(
+            AsyncClient,
+            url,
+            token=token,
+            token_file=token_file,
+            ca_cert=ca_cert,
+            namespace=namespace,
+        )
         self._registration = without_none(
             name=self.name,
             slots=concurrency,
@@ -217,7 +225,7 @@ class Worker:
             }
             if self._isolated:
                 # Forks before the worker has threads or connections of its own.
-                main = partial(run_child, self._handlers, self._connect)
+                main = partial(run_child, self._handlers, client)
                 server = stack.enter_context(ForkServer(main))
                 executors |= dict.fromkeys(self._isolated, partial(InChild, server))
             if handle_signals and is_main:
