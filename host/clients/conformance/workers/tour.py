@@ -60,6 +60,12 @@ async def workflows(client: AsyncClient) -> None:
     expect((await client.result(id)).json(), [1, "two", "three", "k"])
     expect([entry.name for entry in await client.journal(id)], ["step", "child", "go"])
     expect([task.depth for task in (await client.tree(id)).tasks], [0, 1])
+
+    members = (await client.tree(id)).tasks
+    await client.remove(id, tree=True)
+    for member in members:
+        expect((await refusal(client.task(member.id))).kind, "not-found")
+
     graph = await client.submit_graph(
         {"first": GraphTask("echo", "a"), "second": GraphTask("echo", after="first")}
     )

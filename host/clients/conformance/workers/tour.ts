@@ -54,6 +54,11 @@ async function workflows(client: quorate.Client): Promise<void> {
   assert.deepEqual((await client.result(id)).json(), [1, "two", "three", "k"]);
   expectField(await client.journal(id), "name", ["step", "child", "go"]);
   expectField((await client.tree(id)).tasks, "depth", [0, 1]);
+
+  const members = (await client.tree(id)).tasks;
+  await client.remove(id, { tree: true });
+  for (const member of members) await assert.rejects(client.task(member.id), quorate.NotFoundError);
+
   const graph = await client.submitGraph({
     first: { capability: "echo", input: "a" },
     second: { capability: "echo", after: "first" },

@@ -215,8 +215,11 @@ export class Client {
   }
 
   /** Deletes a task that has ended, and frees its idempotency key. */
-  async remove(id: string): Promise<void> {
-    await this.#command("DELETE", `/v1/tasks/${segment(id)}`);
+  async remove(id: string, settings: options.RemoveOptions): Promise<void>;
+  // Without this form, `ids.map(client.remove, client)` would not compile.
+  async remove(id: string): Promise<void>;
+  async remove(id: string, settings?: options.RemoveOptions): Promise<void> {
+    await search.remove(this.http, id, settings?.tree);
   }
 
   /** Returns a session's handle, without a request. The settings travel with each message. */

@@ -136,6 +136,11 @@ export interface CancelOptions {
   graceMs?: number;
 }
 
+export interface RemoveOptions {
+  /** Also removes all descendants, and throws `ConflictError` if any is unfinished. */
+  tree?: boolean;
+}
+
 export interface WaitOptions {
   timeoutMs?: number;
   signal?: AbortSignal;

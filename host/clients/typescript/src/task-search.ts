@@ -1,9 +1,9 @@
-/** Lists, retries and cancels the tasks that match filters. */
+/** Lists, retries and cancels the tasks that match filters, and removes tasks. */
 
 import { duration, invalid, noOtherOptions } from "./checks.js";
 import type { CancelOptions, TaskFilters, TaskListOptions } from "./options.js";
 import type { Retried } from "./records.js";
-import type { Query, Transport } from "./transport.js";
+import { type Query, segment, type Transport } from "./transport.js";
 import type { Task } from "./values.js";
 import { TASK } from "./waiting.js";
 
@@ -69,4 +69,14 @@ export async function retryAll(http: Transport, filters: TaskFilters): Promise<R
   // The node walks all shards before it answers.
   const request = { method: "POST", path: "/v1/tasks:retry", query, once: true, waitMs: 10_000 };
   return http.json({ ...request, shape: { count: "number", skipped: "number" } });
+}
+
+export async function remove(http: Transport, id: string, tree = false): Promise<void> {
+  if (typeof tree !== "boolean") throw invalid("tree", "a boolean", tree);
+
+  const request = { method: "DELETE", path: `/v1/tasks/${segment(id)}`, once: true };
+  if (!tree) return http.command(request);
+
+  const path = `${request.path}/tree`;
+  await http.json({ ...request, path, waitMs: 10_000, shape: { count: "number" } });
 }

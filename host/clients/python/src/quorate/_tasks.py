@@ -5,6 +5,7 @@ import codecs
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Self
 
 from ._connection import Connection
@@ -270,9 +271,20 @@ class Tasks(Connection):
             "POST", "/v1/tasks:retry", parse, query=query, once=True, wait=_BULK_WAIT
         )
 
-    async def remove(self, id: str) -> None:
-        """Removes a finished task's record, along with its idempotency key."""
-        await self._http.command("DELETE", f"/v1/tasks/{segment(id)}", once=True)
+    async def remove(self, id: str, *, tree: bool = False) -> None:
+        """Removes a finished task's record, along with its idempotency key.
+
+        `tree` also removes all of its descendants, and raises `ConflictError` if any is unfinished.
+        """
+        if not isinstance(tree, bool):
+            raise invalid("tree", "a bool", tree)
+
+        path = f"/v1/tasks/{segment(id)}"
+        if tree:
+            parse = partial(shaped, count=int)
+            await self._http.json("DELETE", f"{path}/tree", parse, once=True, wait=_BULK_WAIT)
+        else:
+            await self._http.command("DELETE", path, once=True)
 
 
 def _filters(
