@@ -1,6 +1,7 @@
 //! The [`Client`] type: its nodes and token, and the generation of idempotency keys and trace ids.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,23 +11,24 @@ use quorate_types::view::Submitted;
 use quorate_types::{TraceId, parse};
 use reqwest::Url;
 
+use crate::credentials::Setting;
 use crate::error::ClientError;
+use crate::http::connector::Connector;
 use crate::http::leader::LeaderHint;
 use crate::http::merge::Merger;
-use crate::http::tls;
 
-/// Nodes close a connection after 30 idle seconds, so the pool drops it well before that.
-const IDLE_MAX: Duration = Duration::from_secs(15);
-
-/// Connecting takes milliseconds on a LAN, and a lost SYN is resent after 1 s.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Names the file with the token of a client whose options have none.
+const TOKEN_FILE_VARIABLE: &str = "QUORATE_TOKEN_FILE";
+/// Names the PEM file that a client trusts unless it is given a CA.
+const CA_VARIABLE: &str = "QUORATE_CA_CERT";
 
 /// The settings of a [`Client`].
 #[derive(Clone)]
 pub struct ClientOptions {
     /// The nodes' API URLs, `https://HOST:PORT` or `http://HOST:PORT`; at least one.
     pub urls: Vec<String>,
-    /// The bearer token. Surrounding whitespace and a byte order mark are ignored.
+    /// The bearer token. Surrounding whitespace and a byte order mark are ignored. Without one, the
+    /// client reads the file that QUORATE_TOKEN_FILE names: see [`Client::with_files`].
     pub token: Option<String>,
     /// The total timeout of a request, across all nodes and retries.
     pub timeout: Duration,
@@ -37,6 +39,14 @@ impl ClientOptions {
     pub fn new(urls: impl IntoIterator<Item = String>, token: Option<String>) -> Self {
         Self { urls: urls.into_iter().collect(), token, timeout: Duration::from_secs(10) }
     }
+
+    fn token_setting(&self, file: Option<&Path>) -> Result<Setting, ClientError> {
+        match (self.token.clone().filter(|token| !token.trim().is_empty()), file) {
+            (Some(token), _) => Ok(Setting::fixed(token)),
+            (None, Some(file)) => Setting::from_file(file),
+            (None, None) => Setting::from_variable(TOKEN_FILE_VARIABLE),
+        }
+    }
 }
 
 /// A client of one cluster. Clones are cheap and share their connections.
@@ -44,9 +54,8 @@ impl ClientOptions {
 pub struct Client(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
-    pub(crate) http: reqwest::Client,
+    pub(crate) connector: Arc<Connector>,
     pub(crate) nodes: Vec<Url>,
-    pub(crate) token: Option<String>,
     pub(crate) timeout: Duration,
     /// The index of the node that answered last, which is tried first.
     preferred: AtomicUsize,
@@ -78,10 +87,31 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
-        let nodes = parse_node_urls(&options.urls, "http")?;
-        let has_tls = nodes.iter().any(|url| url.scheme() == "https");
-        let tls = if has_tls { tls::default_config()? } else { tls::tls_config(None)? };
-        Self::create(nodes, &options, tls)
+        Self::with_files(options, None, None)
+    }
+
+    /// Creates a client whose token and CA are in files, which may be replaced while it runs. The
+    /// defaults are QUORATE_TOKEN_FILE and QUORATE_CA_CERT, and a token in `options` takes
+    /// precedence. With a `ca_file`, a URL without a scheme is HTTPS.
+    ///
+    /// If credentials that have worked are refused, workers and streams wait two minutes for new
+    /// files, and other requests for their timeout.
+    ///
+    /// ```no_run
+    /// # fn run() -> Result<(), quorate_client::ClientError> {
+    /// use quorate_client::{Client, ClientOptions};
+    /// let options = ClientOptions::new(["node-1:7400".to_owned()], None);
+    /// let client = Client::with_files(options, Some("token".as_ref()), Some("ca.pem".as_ref()))?;
+    /// # Ok(()) }
+    /// ```
+    pub fn with_files(
+        options: ClientOptions,
+        token_file: Option<&Path>,
+        ca_file: Option<&Path>,
+    ) -> Result<Self, ClientError> {
+        let token = options.token_setting(token_file)?;
+        let ca = ca_file.map(Setting::from_file).transpose()?.unwrap_or_default();
+        Self::with_settings(&options.urls, token, ca, options.timeout)
     }
 
     /// Creates a client that trusts only the certificates in `ca_pem`, such as a node's `ca.pem`. A
@@ -95,8 +125,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn with_ca(options: ClientOptions, ca_pem: &[u8]) -> Result<Self, ClientError> {
-        let nodes = parse_node_urls(&options.urls, "https")?;
-        Self::create(nodes, &options, tls::tls_config(Some(ca_pem))?)
+        let ca = Setting::fixed(parse::text(ca_pem).unwrap_or_default().into_owned());
+        Self::with_settings(&options.urls, options.token_setting(None)?, ca, options.timeout)
     }
 
     /// Returns a client that also fails over to every other member's advertised API address.
@@ -107,8 +137,7 @@ impl Client {
                 nodes.push(url);
             }
         }
-        let Shared { http, token, timeout, .. } = &*self.0;
-        Self::assemble(http.clone(), nodes, token.clone(), *timeout)
+        Self::assemble(Arc::clone(&self.0.connector), nodes, self.0.timeout)
     }
 
     /// The API addresses that the members advertise. Addresses with another scheme than this
@@ -124,38 +153,34 @@ impl Client {
         Ok(urls.filter(|url| url.scheme() == scheme && (is_local || !is_loopback(url))).collect())
     }
 
-    fn create(
-        nodes: Vec<Url>,
-        options: &ClientOptions,
-        tls: rustls::ClientConfig,
+    /// Creates a client for the CLI, which finds its own credentials.
+    #[doc(hidden)]
+    pub fn with_settings(
+        urls: &[String],
+        token: Setting,
+        mut ca: Setting,
+        timeout: Duration,
     ) -> Result<Self, ClientError> {
-        let token = options.token.as_deref().filter(|token| !token.trim().is_empty());
-        let token = token.map(parse::token).transpose();
-        let token = token.map_err(|error| ClientError::Setup(Box::new(error)))?.map(str::to_owned);
-        let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .pool_idle_timeout(IDLE_MAX)
-            .build()
-            .map_err(|error| ClientError::Setup(Box::new(error)))?;
-        Self::assemble(http, nodes, token, options.timeout)
+        let nodes = parse_node_urls(urls, if ca.text.is_some() { "https" } else { "http" })?;
+        let has_tls = nodes.iter().any(|url| url.scheme() == "https");
+        if has_tls && ca.text.is_none() {
+            ca = Setting::from_variable(CA_VARIABLE)?;
+        }
+
+        Self::assemble(Arc::new(Connector::new(token, ca, has_tls)?), nodes, timeout)
     }
 
     fn assemble(
-        http: reqwest::Client,
+        connector: Arc<Connector>,
         nodes: Vec<Url>,
-        token: Option<String>,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
         let mut origin = [0; 16];
         getrandom::fill(&mut origin)
             .map_err(|error| ClientError::Setup(error.to_string().into()))?;
         Ok(Self(Arc::new(Shared {
-            http,
+            connector,
             nodes,
-            token,
             timeout,
             preferred: AtomicUsize::new(0),
             leader: LeaderHint::default(),
@@ -233,7 +258,10 @@ mod tests {
         let client = |token: &str| {
             Client::new(ClientOptions::new(["127.0.0.1:1".to_owned()], Some(token.to_owned())))
         };
-        assert_eq!(client("\u{feff}secret\r\n").expect("valid").0.token.as_deref(), Some("secret"));
+        assert_eq!(
+            client("\u{feff}secret\r\n").expect("valid").0.connector.sender().token.as_deref(),
+            Some("secret")
+        );
         assert!(matches!(client("two\nlines"), Err(ClientError::Setup(_))));
     }
 }

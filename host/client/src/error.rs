@@ -5,6 +5,8 @@ use std::time::Duration;
 use quorate_types::ErrorCode;
 use quorate_types::problem::{Problem, ProblemKind};
 
+use crate::http::tls::TlsFailure;
+
 /// The start of a [`ClientError::Garbled`] for a 413 that is not a node's.
 const TOO_LARGE: &str = "HTTP status 413";
 
@@ -74,8 +76,20 @@ pub enum ClientError {
 impl ClientError {
     /// Whether a node's certificate was rejected, or only one side speaks TLS. A retry cannot help.
     pub fn is_tls(&self) -> bool {
-        let Self::Broken { source, .. } = self else { return false };
-        source.get_ref().is_some_and(|cause| cause.is::<crate::http::tls::TlsFailure>())
+        self.tls_failure().is_some()
+    }
+
+    fn tls_failure(&self) -> Option<&TlsFailure> {
+        let Self::Broken { source, .. } = self else { return None };
+        source.get_ref()?.downcast_ref()
+    }
+
+    /// Whether the token or the CA that has failed is being replaced, so that a retry may succeed.
+    pub(crate) fn awaits_credentials(&self) -> bool {
+        if let Self::Refused(problem) = self {
+            return problem.kind == ProblemKind::Unauthorized && problem.retry_after_ms.is_some();
+        }
+        self.tls_failure().is_some_and(|failure| failure.awaits_ca)
     }
 
     /// Whether a proxy in front of the node refused the request for its size.

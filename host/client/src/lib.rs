@@ -13,6 +13,8 @@
 mod agents;
 mod client;
 mod cluster;
+#[doc(hidden)]
+pub mod credentials;
 mod deprecated;
 mod error;
 mod events;

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::http::connector::REFUSED_PAUSE;
 use crate::http::retry::{HttpRequest, is_outage};
 use crate::http::sse::{Frame, Frames, SseError};
 
@@ -20,13 +21,19 @@ pub(crate) struct ReconnectingReader {
 impl ReconnectingReader {
     /// Connects before returning, so that the stream sees every later event.
     pub(crate) async fn open(client: &Client, request: HttpRequest) -> Result<Self, ClientError> {
-        let mut reader = Self { client: client.clone(), frames: None, url: String::new() };
-        reader.connect(request).await?;
-        Ok(reader)
+        let opened = client.send_for_headers(request).await?;
+        let url = opened.url.to_string();
+        Ok(Self { client: client.clone(), frames: Some(Frames::of(opened.response)), url })
     }
 
-    async fn connect(&mut self, request: HttpRequest) -> Result<&mut Frames, ClientError> {
-        let opened = self.client.send_for_headers(request).await?;
+    async fn reconnect(&mut self, request: HttpRequest) -> Result<&mut Frames, ClientError> {
+        let opened = loop {
+            match self.client.send_for_headers(request.clone()).await {
+                Err(error) if error.awaits_credentials() => tokio::time::sleep(REFUSED_PAUSE).await,
+                opened => break opened?,
+            }
+        };
+
         self.url = opened.url.to_string();
         Ok(self.frames.insert(Frames::of(opened.response)))
     }
@@ -41,13 +48,18 @@ impl ReconnectingReader {
             let frames = match &mut self.frames {
                 Some(frames) => frames,
                 None => match resume() {
-                    Some(request) => self.connect(request).await?,
+                    Some(request) => self.reconnect(request).await?,
                     None => return Err(ClientError::Gap { url: self.url.clone() }),
                 },
             };
             match frames.next().await {
                 Ok(frame) if frame.event == "problem" => {
-                    return Err(self.json::<Problem>(&frame)?.into());
+                    let error = ClientError::from(self.json::<Problem>(&frame)?);
+                    if !self.client.0.connector.may_resume_after(&error) || resume().is_none() {
+                        return Err(error);
+                    }
+                    self.frames = None;
+                    self.client.fail_over().await;
                 }
                 Ok(frame) => return Ok(frame),
                 Err(SseError::Garbled(what)) => return Err(self.malformed(what)),
@@ -71,12 +83,15 @@ impl ReconnectingReader {
         loop {
             let frames = match &mut self.frames {
                 Some(frames) => frames,
-                None => self.connect(resume()).await?,
+                None => self.reconnect(resume()).await?,
             };
             match frames.next().await {
                 Ok(frame) if frame.event == "problem" => {
                     let error = ClientError::from(self.json::<Problem>(&frame)?);
-                    if !is_outage(&error) && error.kind() != Some(ProblemKind::Busy) {
+                    let may_pass = is_outage(&error)
+                        || error.kind() == Some(ProblemKind::Busy)
+                        || self.client.0.connector.may_resume_after(&error);
+                    if !may_pass {
                         return Err(error);
                     }
                 }

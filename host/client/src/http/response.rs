@@ -221,7 +221,7 @@ mod tests {
     async fn stalled_body_times_out_before_the_deadline() {
         let url = Url::parse(&format!("http://{}", server(CUT.to_owned(), true).await));
         let url = url.expect("valid");
-        let http = client(&[&url.to_string()], LONG).0.http.clone();
+        let http = client(&[&url.to_string()], LONG).0.connector.sender().pool;
         let response = http.get(url.clone()).send().await.expect("the headers");
         let timeouts = BodyTimeouts { total: LONG, idle: Duration::from_millis(10) };
         let error = OpenResponse { response, url }.read(timeouts).await.err();

@@ -1,24 +1,22 @@
 //! HTTP requests that fail over between nodes until success, a permanent error or the deadline.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+mod request;
+
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_types::http::{
-    API_VERSION, HEADER_API_VERSION, HEADER_DEADLINE_MS, HEADER_IDEMPOTENCY_KEY, path_segment,
-    traceparent,
-};
+use quorate_types::http::HEADER_IDEMPOTENCY_KEY;
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::text::error_chain;
 use quorate_types::{RequestError, TraceId};
-use reqwest::header::{CONTENT_TYPE, HeaderMap};
+use reqwest::header::HeaderMap;
 use reqwest::{Method, Response, StatusCode, Url};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::request::{HttpRequest, RetryMode};
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::http::connector::{REFUSED_PAUSE, Sender};
 use crate::http::response::{Answer, BodyTimeouts, OpenResponse};
 
 /// Extra time after a deadline for the node's own timeout error to arrive.
@@ -31,139 +29,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// The same pause after an answer that is not a node's, which may come from a rate limiter.
 const FOREIGN_PAUSE: Duration = Duration::from_millis(250);
 
-/// Minimum timeout of one attempt, so that a short deadline is not split into useless slices.
-const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-
 /// With less time, a silent leader would leave none for the node that is known to answer.
 const DETOUR_TIMEOUT_MIN: Duration = Duration::from_secs(3);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RetryMode {
-    /// Always, because the request is idempotent.
-    Always,
-    /// Only if the node definitely did not accept the request.
-    IfNotAccepted,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct HttpRequest {
-    method: Method,
-    path: Vec<String>,
-    query: Vec<(&'static str, String)>,
-    headers: Vec<(&'static str, String)>,
-    body: Option<(String, Bytes)>,
-    /// A counter of the body's bytes that have been sent.
-    pub(crate) sent: Option<Arc<AtomicU64>>,
-    retry: RetryMode,
-    trace: Option<TraceId>,
-    timeout: Option<Duration>,
-    busy_max: Duration,
-    outages_max: u32,
-    attempt_timeout_min: Duration,
-    streaming: bool,
-    prefers_leader: bool,
-}
-
-impl HttpRequest {
-    /// Creates a request. Each path segment is percent-encoded separately.
-    pub(crate) fn new(method: Method, path: &[&str]) -> Self {
-        Self {
-            method,
-            path: path.iter().map(ToString::to_string).collect(),
-            query: Vec::new(),
-            headers: Vec::new(),
-            body: None,
-            sent: None,
-            retry: RetryMode::Always,
-            trace: None,
-            timeout: None,
-            busy_max: Duration::MAX,
-            outages_max: u32::MAX,
-            attempt_timeout_min: ATTEMPT_TIMEOUT_MIN,
-            streaming: false,
-            prefers_leader: false,
-        }
-    }
-
-    pub(crate) fn get(path: &[&str]) -> Self {
-        Self::new(Method::GET, path)
-    }
-
-    pub(crate) fn post(path: &[&str]) -> Self {
-        Self::new(Method::POST, path)
-    }
-
-    pub(crate) fn query(mut self, name: &'static str, value: impl ToString) -> Self {
-        self.query.push((name, value.to_string()));
-        self
-    }
-
-    pub(crate) fn query_if(mut self, name: &'static str, value: Option<impl ToString>) -> Self {
-        self.query.extend(value.map(|value| (name, value.to_string())));
-        self
-    }
-
-    pub(crate) fn header(mut self, name: &'static str, value: impl ToString) -> Self {
-        self.headers.push((name, value.to_string()));
-        self
-    }
-
-    pub(crate) fn json<T: Serialize>(self, body: &T) -> Result<Self, ClientError> {
-        let bytes = serde_json::to_vec(body).map_err(|error| ClientError::Setup(error.into()))?;
-        Ok(self.body("application/json", bytes.into()))
-    }
-
-    pub(crate) fn body(mut self, content_type: &str, body: Bytes) -> Self {
-        self.body = Some((content_type.to_owned(), body));
-        self
-    }
-
-    pub(crate) fn retry(mut self, retry: RetryMode) -> Self {
-        self.retry = retry;
-        self
-    }
-
-    pub(crate) fn trace(mut self, trace: TraceId) -> Self {
-        self.trace = Some(trace);
-        self
-    }
-
-    pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
-        self
-    }
-
-    /// Stops retrying once nodes have answered `Busy` for this long and every node was tried. The
-    /// rest of the timeout is reserved for the transfer itself.
-    pub(crate) fn busy_max(mut self, busy_max: Duration) -> Self {
-        self.busy_max = busy_max;
-        self
-    }
-
-    /// Stops retrying once nodes have answered `Unavailable` or `Timeout` this many times.
-    pub(crate) fn outages_max(mut self, outages_max: u32) -> Self {
-        self.outages_max = outages_max;
-        self
-    }
-
-    /// Sets the minimum timeout of one attempt, e.g. for a long poll, which is silent by design.
-    pub(crate) fn attempt_timeout_min(mut self, attempt_timeout_min: Duration) -> Self {
-        self.attempt_timeout_min = attempt_timeout_min;
-        self
-    }
-
-    /// Tries the leader first, if a response has named it.
-    pub(crate) fn prefer_leader(mut self) -> Self {
-        self.prefers_leader = true;
-        self
-    }
-
-    /// Marks the response as an endless stream, so that no deadline is sent to the node.
-    pub(crate) fn streaming(mut self) -> Self {
-        self.streaming = true;
-        self
-    }
-}
 
 enum Attempt {
     Succeeded(Response),
@@ -275,8 +142,9 @@ impl Client {
                 continue;
             }
             tried += 1;
-            // Another node may have a valid certificate, but waiting does not repair one.
-            untrusted = if error.is_tls() { untrusted + 1 } else { 0 };
+            // Another node may have a valid certificate, but only a new CA repairs this one.
+            let is_untrusted = error.is_tls() && !error.awaits_credentials();
+            untrusted = if is_untrusted { untrusted + 1 } else { 0 };
             if untrusted >= nodes {
                 return Err(error);
             }
@@ -285,7 +153,7 @@ impl Client {
                 self.prefer(node + 1);
             }
             outages += u32::from(is_outage(&error));
-            if !retryable || outages >= request.outages_max {
+            if !retryable || outages >= request.outages_max || tried / nodes >= request.rounds_max {
                 return Err(error);
             }
             let is_busy = error.kind() == Some(ProblemKind::Busy);
@@ -348,12 +216,7 @@ impl Client {
     }
 
     pub(crate) fn url(&self, node: usize, request: &HttpRequest) -> Url {
-        let mut url = self.0.nodes[node].clone();
-        url.set_path(&request.path.iter().map(|name| encode_segment(name)).collect::<String>());
-        if !request.query.is_empty() {
-            url.query_pairs_mut().extend_pairs(&request.query);
-        }
-        url
+        request.url_at(&self.0.nodes[node])
     }
 
     /// If other nodes can be tried, one gets half of the remaining time.
@@ -372,8 +235,42 @@ impl Client {
         remaining: Duration,
         trace: TraceId,
     ) -> Attempt {
+        // A node also answers 401 to a call that outlasts its token, so a refusal does not prove
+        // that nothing ran. A request with only one chance gets the newest token instead.
+        let connector = &self.0.connector;
+        let is_repeatable = request.retry == RetryMode::Always;
+        let sender = if is_repeatable { connector.sender() } else { connector.newest_sender() };
+
+        match self.try_with(&sender, request, url, remaining, trace).await {
+            Attempt::Succeeded(response) => {
+                // The health probes need no token.
+                if !matches!(url.path(), "/healthz" | "/readyz") {
+                    connector.on_accepted();
+                }
+                Attempt::Succeeded(response)
+            }
+            Attempt::Retryable { mut error, after } => {
+                connector.on_error(&sender, &mut error);
+                let after = error.awaits_credentials().then_some(REFUSED_PAUSE).or(after);
+                Attempt::Retryable { error, after }
+            }
+            Attempt::Fatal(mut error) => {
+                connector.on_error(&sender, &mut error);
+                retry_if(is_repeatable && error.awaits_credentials(), error, Some(REFUSED_PAUSE))
+            }
+        }
+    }
+
+    async fn try_with(
+        &self,
+        sender: &Sender,
+        request: &HttpRequest,
+        url: &Url,
+        remaining: Duration,
+        trace: TraceId,
+    ) -> Attempt {
         let attempt_timeout = self.attempt_timeout(request, remaining);
-        let sent = self.build_request(request, url, attempt_timeout, trace).send();
+        let sent = request.build(sender, url, attempt_timeout, trace).send();
         let answered = match tokio::time::timeout(attempt_timeout + GRACE, sent).await {
             Ok(answered) => answered,
             Err(_elapsed) => {
@@ -403,51 +300,6 @@ impl Client {
             }
         }
     }
-
-    pub(crate) fn build_request(
-        &self,
-        request: &HttpRequest,
-        url: &Url,
-        attempt_timeout: Duration,
-        trace: TraceId,
-    ) -> reqwest::RequestBuilder {
-        let parent = crate::http::trace::current().filter(|parent| parent.trace == trace);
-        let parent = parent.map_or_else(
-            || traceparent(trace, crate::http::trace::no_parent(trace)),
-            |one| one.to_string(),
-        );
-        let mut builder =
-            self.0.http.request(request.method.clone(), url.clone()).header("traceparent", parent);
-        builder = builder.header(HEADER_API_VERSION, API_VERSION);
-        if !request.streaming {
-            builder =
-                builder.header(HEADER_DEADLINE_MS, attempt_timeout.as_millis().max(1).to_string());
-        }
-        if let Some(token) = &self.0.token {
-            builder = builder.bearer_auth(token);
-        }
-        for (name, value) in &request.headers {
-            builder = builder.header(*name, value);
-        }
-        if let Some((content_type, body)) = &request.body {
-            builder = builder.header(CONTENT_TYPE, content_type);
-            builder = crate::http::upload::with_body(builder, body.clone(), request.sent.clone());
-        }
-        builder
-    }
-}
-
-/// Encodes a name as `/SEGMENT`. The URL parser would drop tabs, line breaks and dot segments.
-fn encode_segment(name: &str) -> String {
-    let mut encoded = "/".to_owned();
-    for byte in path_segment(name).bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~:@".contains(&byte) {
-            encoded.push(byte.into());
-        } else {
-            encoded += &format!("%{byte:02X}");
-        }
-    }
-    encoded
 }
 
 /// Whether a node may have accepted the attempt that ended with this retryable error.

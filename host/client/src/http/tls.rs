@@ -15,13 +15,14 @@ use rustls::{
 
 use crate::error::ClientError;
 
-/// Names the PEM file that [`Client::new`](crate::Client::new) trusts.
-const CA_VARIABLE: &str = "QUORATE_CA_CERT";
-
-/// A handshake failure that no retry can fix.
+/// A handshake failure that no retry with the same CA can fix.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct TlsFailure(String);
+#[error("{text}")]
+pub(crate) struct TlsFailure {
+    pub(crate) text: String,
+    /// Whether another CA has arrived, or may arrive soon.
+    pub(crate) awaits_ca: bool,
+}
 
 /// A TLS configuration that trusts only the certificates in `ca_pem`, or none.
 #[doc(hidden)]
@@ -34,16 +35,6 @@ pub fn tls_config(ca_pem: Option<&[u8]>) -> Result<ClientConfig, ClientError> {
         Ok(roots) if !roots.is_empty() && roots.iter().all(is_valid) => trusting(roots),
         Ok(_) | Err(_) => Err(setup("the CA file is not a list of valid PEM certificates")),
     }
-}
-
-/// Trusts the file that QUORATE_CA_CERT names, or else the system's root certificates.
-pub(crate) fn default_config() -> Result<ClientConfig, ClientError> {
-    if let Some(path) = std::env::var_os(CA_VARIABLE).filter(|path| !path.is_empty()) {
-        let unreadable =
-            |error| setup(format!("{CA_VARIABLE}: cannot read {}: {error}", path.display()));
-        return tls_config(Some(&std::fs::read(&path).map_err(unreadable)?));
-    }
-    system_config()
 }
 
 /// Trusts the system's root certificates.
@@ -136,7 +127,7 @@ pub(crate) fn failure(error: &reqwest::Error) -> Option<ClientError> {
     } else {
         explain(causes.find_map(|cause| cause.downcast_ref()).filter(|_| error.is_connect())?)
     };
-    let source = io::Error::new(io::ErrorKind::InvalidData, TlsFailure(text));
+    let source = io::Error::new(io::ErrorKind::InvalidData, TlsFailure { text, awaits_ca: false });
     Some(ClientError::Broken { url: url.origin().ascii_serialization(), source })
 }
 

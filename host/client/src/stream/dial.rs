@@ -13,6 +13,7 @@ use reqwest::{RequestBuilder, Response, StatusCode, Upgraded};
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::http::connector::{REFUSED_PAUSE, Sender};
 use crate::http::response::{Answer, OpenResponse};
 use crate::http::retry::HttpRequest;
 
@@ -59,7 +60,9 @@ impl Client {
             };
             self.prefer(node + 1);
             let round = tried % nodes == 0;
-            let pause = if round { ROUND_PAUSE } else { Duration::ZERO };
+            let is_refused = error.as_ref().is_some_and(ClientError::awaits_credentials);
+            let round_pause = if is_refused { REFUSED_PAUSE } else { ROUND_PAUSE };
+            let pause = if round { round_pause } else { Duration::ZERO };
             let timed_out = started.elapsed() + pause >= timeout;
             // A rejection is more informative than an unreachable node.
             let failure = rejection
@@ -74,7 +77,8 @@ impl Client {
     }
 
     async fn dial(&self, node: usize) -> DialOutcome {
-        let upgrade = self.try_dial(node, self.upgrade(node)).await;
+        let sender = self.0.connector.newest_sender();
+        let upgrade = self.try_dial(node, &sender, self.upgrade(node, &sender)).await;
         // A node calls the request invalid if a proxy dropped the upgrade. Other proxies refuse it.
         let is_proxied = matches!(
             &upgrade,
@@ -88,10 +92,11 @@ impl Client {
     async fn try_dial(
         &self,
         node: usize,
+        sender: &Sender,
         dialling: impl Future<Output = reqwest::Result<DialOutcome>>,
     ) -> DialOutcome {
         let url = || self.0.nodes[node].to_string();
-        match tokio::time::timeout(DIAL_TIMEOUT, dialling).await {
+        let outcome = match tokio::time::timeout(DIAL_TIMEOUT, dialling).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) => match crate::http::tls::failure(&error) {
                 Some(failure) => DialOutcome::Rejected(failure),
@@ -103,11 +108,27 @@ impl Client {
             Err(_elapsed) => {
                 DialOutcome::Retryable(ClientError::Timeout { url: url(), after: DIAL_TIMEOUT })
             }
+        };
+
+        match outcome {
+            DialOutcome::Connected(_) => {
+                self.0.connector.on_accepted();
+                outcome
+            }
+            DialOutcome::Retryable(_) => outcome,
+            DialOutcome::Rejected(mut error) => {
+                self.0.connector.on_error(sender, &mut error);
+                if error.awaits_credentials() {
+                    DialOutcome::Retryable(error)
+                } else {
+                    DialOutcome::Rejected(error)
+                }
+            }
         }
     }
 
-    async fn upgrade(&self, node: usize) -> reqwest::Result<DialOutcome> {
-        let request = self.stream_request(node, HttpRequest::get);
+    async fn upgrade(&self, node: usize, sender: &Sender) -> reqwest::Result<DialOutcome> {
+        let request = self.stream_request(node, sender, HttpRequest::get);
         let response =
             request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL).send().await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -118,26 +139,38 @@ impl Client {
 
     /// Checks that a node takes frames over plain HTTP. It answers an empty body with a heartbeat.
     pub(super) async fn probe_fallback(&self, node: usize) -> DialOutcome {
+        let sender = self.0.connector.sender();
         let probe = async {
-            let answer = read(self.fallback_request(node, Bytes::new()).send().await?).await;
+            let answer =
+                read(self.fallback_request(node, &sender, Bytes::new()).send().await?).await;
             let is_served = answer.status == StatusCode::OK && answer.body == HEARTBEAT;
             Ok(if is_served { DialOutcome::Connected(None) } else { refusal(&answer) })
         };
-        self.try_dial(node, probe).await
+        self.try_dial(node, &sender, probe).await
     }
 
-    pub(super) fn fallback_request(&self, node: usize, frame: Bytes) -> RequestBuilder {
+    pub(super) fn fallback_request(
+        &self,
+        node: usize,
+        sender: &Sender,
+        frame: Bytes,
+    ) -> RequestBuilder {
         // Some proxies refuse a POST without a length, which an empty body would not get.
-        let request = self.stream_request(node, HttpRequest::post);
+        let request = self.stream_request(node, sender, HttpRequest::post);
         let request = request.header(CONTENT_TYPE, "application/octet-stream");
         request.header(CONTENT_LENGTH, frame.len()).body(frame)
     }
 
-    fn stream_request(&self, node: usize, new: fn(&[&str]) -> HttpRequest) -> RequestBuilder {
+    fn stream_request(
+        &self,
+        node: usize,
+        sender: &Sender,
+        new: fn(&[&str]) -> HttpRequest,
+    ) -> RequestBuilder {
         let path: Vec<&str> = PATH.split('/').skip(1).collect();
         let request = new(&path).streaming();
         let url = self.url(node, &request);
-        self.build_request(&request, &url, DIAL_TIMEOUT, self.new_trace_id())
+        request.build(sender, &url, DIAL_TIMEOUT, self.new_trace_id())
     }
 }
 

@@ -241,7 +241,10 @@ impl Requests {
         let mut body = BytesMut::new();
         put_frame(&mut body, frame).map_err(lost)?;
         let upload = u32::try_from(body.len() / UPLOAD_BYTES_MIN).unwrap_or(0);
-        let request = self.client.fallback_request(self.node, Bytes::from(body));
+        let connector = &self.client.0.connector;
+        let sender =
+            if is_repeatable(frame) { connector.sender() } else { connector.newest_sender() };
+        let request = self.client.fallback_request(self.node, &sender, Bytes::from(body));
         let response = unless_silent(upload, request.send()).await?;
         let status = response.status();
         if status.is_success() {

@@ -184,7 +184,7 @@ impl SessionTask {
                 }
             }
             self.out.clear();
-            if error.kind() == Some(ProblemKind::Unauthorized) {
+            if error.kind() == Some(ProblemKind::Unauthorized) && !error.awaits_credentials() {
                 self.deny_all(&RequestError::Denied(error.to_string()));
             }
             let abandoned = self.pending.extract_if(.., |_id, pending| pending.reply.is_closed());

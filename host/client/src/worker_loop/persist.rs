@@ -36,6 +36,10 @@ pub(crate) fn has_ended(error: &ClientError) -> bool {
 }
 
 pub(crate) fn is_transient(error: &ClientError) -> bool {
+    if error.awaits_credentials() {
+        return true;
+    }
+
     match error {
         ClientError::Refused(problem) => matches!(
             problem.kind,
