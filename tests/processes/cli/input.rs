@@ -97,6 +97,10 @@ fn ordinary_spellings_are_accepted() {
     shell.run(r#"quorate kv put a/k v --url "${QUORATE_URL#http://}""#).is(0);
     shell.run(r#"QUORATE_TOKEN=$'\xef\xbb\xbf'"$QUORATE_TOKEN"$'\r\n' quorate kv get a/k"#).is(0);
     shell.run(r#"quorate task ls --token "$QUORATE_TOKEN"$'\n'"#).is(0);
+    shell.run(r#"printf '\xef\xbb\xbf%s\r\n' "$QUORATE_TOKEN" > token; : > empty"#).is(0);
+    shell.run("QUORATE_TOKEN=wrong quorate task ls --token-file token").is(0);
+    shell.run("QUORATE_TOKEN_FILE=empty quorate task ls").is(0);
+    shell.run("QUORATE_TOKEN= QUORATE_TOKEN_FILE=empty quorate task ls").is(2).says("empty");
     let refused = shell.run(r"quorate task ls --token $'top\nsecret'").is(2).says("token");
     assert!(!refused.err.contains("secret"), "{refused:?}");
 

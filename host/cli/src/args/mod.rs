@@ -114,7 +114,7 @@ impl Cli {
         let mut cli = Self::from_arg_matches(&matches)?;
         cli.warnings = strings::warnings(&definition, &matches);
         let is_flag = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
-        cli.global.flags = ["url", "token", "ca_cert", "context", "namespace", "timeout"]
+        cli.global.flags = ["url", "token", "token_file", "ca_cert", "context", "namespace", "timeout"]
             .into_iter()
             .filter(is_flag)
             .collect();
@@ -143,6 +143,12 @@ pub(crate) struct Global {
     /// API token of the cluster.
     #[arg(long, global = true, env = "QUORATE_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<Sensitive>,
+    /// Read the API token from this file, which may be replaced while the command runs.
+    #[arg(
+        long, global = true, env = "QUORATE_TOKEN_FILE", value_name = "FILE",
+        value_parser = value::path_or_name
+    )]
+    pub(crate) token_file: Option<PathOrName>,
     /// Trust only the certificates in this PEM file, such as a node's `ca.pem`. With it, a URL
     /// without a scheme is HTTPS.
     #[arg(

@@ -182,6 +182,7 @@ impl Cli {
             ("namespace", self.command.rules().has_namespace, global),
             ("url", takes_cluster, offline),
             ("token", takes_cluster, offline),
+            ("token_file", takes_cluster, offline),
             ("ca_cert", takes_cluster, offline),
             ("context", self.command.uses_cluster(), offline),
         ]

@@ -1,6 +1,7 @@
 //! Finds the cluster to talk to. Flags take precedence over environment variables, which take
 //! precedence over the current context.
 
+mod origin;
 mod roots;
 pub(crate) mod store;
 
@@ -11,10 +12,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use etcetera::BaseStrategy as _;
-use quorate_client::{Client, ClientError, ClientOptions};
+use quorate_client::credentials::without_scheme;
+use quorate_client::{Client, ClientError};
 use quorate_types::parse;
 use serde::{Deserialize, Serialize};
 
+use self::origin::{Origin, read_token};
 pub(crate) use self::store::save_started;
 use crate::args::Global;
 use crate::args::value::expand_home;
@@ -42,6 +45,10 @@ pub(crate) struct Context {
     /// The context that this one replaced. `quorate dev` restores it on exit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) before: Option<Box<Self>>,
+    #[serde(skip)]
+    pub(crate) token_origin: Origin,
+    #[serde(skip)]
+    pub(crate) ca_origin: Origin,
 }
 
 /// `$QUORATE_CONTEXT`, or `quorate/context.json` in the user's state directory.
@@ -92,9 +99,13 @@ impl Context {
     fn unchecked(global: &Global) -> anyhow::Result<Self> {
         // The flag `--context` takes precedence over the variables.
         let applies = |option| global.context.is_none() || global.is_flag(option);
-        let read_ca = |file: &str| {
-            let file = expand_home(file.into()).map_err(|cause| fatal(Exit::Usage, cause, ""))?;
-            let bytes = crate::input::bytes(&file).context("cannot read the CA certificate")?;
+        let path_of = |option, file: Option<&str>| {
+            let file = file.filter(|file| !is_blank(file) && applies(option));
+            let path = file.map(|file| expand_home(file.into())).transpose();
+            path.map_err(|cause| fatal(Exit::Usage, cause, ""))
+        };
+        let read_ca = |file: &Path| {
+            let bytes = crate::input::bytes(file).context("cannot read the CA certificate")?;
             let invalid = |cause: String| {
                 let message = format!("{} is not a CA certificate in PEM: {cause}", file.display());
                 fatal(Exit::Usage, message, "pass the `ca.pem` from a node's directory")
@@ -107,7 +118,15 @@ impl Context {
             config.map_err(|_invalid| invalid("it holds no valid certificate".to_owned()))?;
             Ok(pem.into_owned())
         };
+        let ca_file = path_of("ca_cert", global.ca_cert.as_deref())?;
+
+        // A token takes precedence over a token file, unless only the file is given by a flag.
+        let prefers_file = global.is_flag("token_file") && !global.is_flag("token");
         let token = global.token.as_ref().map(|token| token.expose().to_owned());
+        let token = token.filter(|token| !is_blank(token) && applies("token"));
+        let token_file = path_of("token_file", global.token_file.as_deref())?;
+        let token_file = token_file.filter(|_file| prefers_file || token.is_none());
+
         Ok(Self {
             urls: global
                 .url
@@ -115,13 +134,10 @@ impl Context {
                 .filter(|url| !is_blank(url) && applies("url"))
                 .map(String::from)
                 .collect(),
-            token: token.filter(|token| !is_blank(token) && applies("token")),
-            ca: global
-                .ca_cert
-                .as_deref()
-                .filter(|file| !is_blank(file) && applies("ca_cert"))
-                .map(read_ca)
-                .transpose()?,
+            token: token_file.as_deref().map(read_token).transpose()?.or(token),
+            ca: ca_file.as_deref().map(read_ca).transpose()?,
+            token_origin: token_file.map_or(Origin::Fixed, Origin::File),
+            ca_origin: ca_file.map_or(Origin::Fixed, Origin::File),
             ..Self::default()
         })
     }
@@ -176,6 +192,11 @@ impl Context {
         let has_tls = saved.ca.is_some() || saved.urls.iter().any(|url| url.starts_with("https:"));
         let applies = is_named || base_urls(&given.urls, has_tls).is_ok_and(is_own);
         let saved = if applies || given.urls.is_empty() { saved } else { Self::default() };
+
+        let token_origin =
+            if given.token.is_some() { given.token_origin.clone() } else { Origin::of(&saved) };
+        let ca_origin =
+            if given.ca.is_some() { given.ca_origin.clone() } else { Origin::of(&saved) };
         let ca = given.ca.clone().or(saved.ca);
         let token = given.token.clone().or(saved.token).filter(|token| !is_blank(token));
         let token = token.as_deref().map(without_scheme).map(parse::token).transpose().map_err(
@@ -192,7 +213,13 @@ impl Context {
         } else {
             (None, base_urls(&given.urls, given.ca.is_some() || applies && has_tls)?)
         };
-        Ok(Self { name, urls, token: token.map(str::to_owned), ca, ..Self::default() })
+        let token = token.map(str::to_owned);
+        Ok(Self { name, urls, token, ca, token_origin, ca_origin, ..Self::default() })
+    }
+
+    /// Keeps clients from reading the token and the CA again, for a command that replaces them.
+    pub(crate) fn pinned(self) -> Self {
+        Self { token_origin: Origin::Fixed, ca_origin: Origin::Fixed, ..self }
     }
 
     pub(crate) fn all_urls(&self) -> Vec<String> {
@@ -210,11 +237,9 @@ impl Context {
         urls: Vec<String>,
         timeout: Duration,
     ) -> Result<Client, ClientError> {
-        let options = ClientOptions { urls, token: self.token.clone(), timeout };
-        match &self.ca {
-            Some(ca) => Client::with_ca(options, ca.as_bytes()),
-            None => Client::new(options),
-        }
+        let token = self.token_origin.setting(self, |context| context.token.clone());
+        let ca = self.ca_origin.setting(self, |context| context.ca.clone());
+        Client::with_settings(&urls, token, ca, timeout)
     }
 
     /// Saves the members' addresses in a named context, so that later commands can fail over to
@@ -234,18 +259,6 @@ impl Context {
         }
         Ok(())
     }
-}
-
-/// The token of a pasted header, such as `Bearer TOKEN` or `Authorization: Bearer TOKEN`.
-fn without_scheme(text: &str) -> &str {
-    fn after<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
-        let (start, rest) = text.split_at_checked(prefix.len())?;
-        start.eq_ignore_ascii_case(prefix).then_some(rest)
-    }
-    let text = parse::trim(text);
-    let value = after(text, "authorization:").map_or(text, parse::trim);
-    let token = after(value, "bearer").filter(|rest| rest.starts_with(char::is_whitespace));
-    token.map_or(text, parse::trim)
 }
 
 /// A variable that is set to nothing counts as unset.

@@ -40,7 +40,7 @@ impl Session<'_> {
             return Ok(());
         };
         let mut run = Run {
-            context: Context::find(self.global)?,
+            context: Context::find(self.global)?.pinned(),
             client: self.client.clone(),
             request_timeout: timeout(self.global),
             output: self.output,
