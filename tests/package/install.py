@@ -3,6 +3,7 @@
 usage: tests/package/install.py FOLDER [UNITTEST ARGUMENT]...
 """
 
+import atexit
 import json
 import os
 import re
@@ -52,6 +53,8 @@ class Installation(unittest.TestCase):
         folder = tempfile.TemporaryDirectory(prefix="new user-", ignore_cleanup_errors=True)
         self.home = Path(self.enterContext(folder)).resolve()
         self.assertFalse(self.home.is_relative_to(SOURCE), "set TMPDIR outside the checkout")
+        # unittest skips the cleanups of an interrupted test, whose cluster would keep running.
+        atexit.register(self.doCleanups)
 
         tools = self.home / "tools"
         tools.mkdir()
@@ -178,4 +181,5 @@ class NpmPackages(Installation):
 
 if __name__ == "__main__":
     Installation.dist = Path(sys.argv.pop(1)).resolve()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     unittest.main(verbosity=2)
