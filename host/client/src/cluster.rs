@@ -9,6 +9,7 @@ mod membership;
 mod plugins;
 mod policy_scopes;
 mod rotation;
+mod setup;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

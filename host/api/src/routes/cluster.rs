@@ -5,6 +5,7 @@ pub(super) mod council;
 pub(super) mod doctor;
 pub(super) mod events;
 pub(super) mod membership;
+pub(super) mod namespaces;
 pub(super) mod node;
 pub(super) mod rotation;
 pub(super) mod tokens;

@@ -13,7 +13,10 @@ use quorate_types::{Digest, NodeId};
 use super::agents::{
     self, agent_search, attempts, calls, deployments, exchange, registration, secrets, swarms,
 };
-use super::cluster::{backup, council, doctor, events, membership, node, rotation, tokens, whoami};
+use super::cluster::{
+    backup, compaction, council, doctor, events, membership, namespaces, node, rotation, tokens,
+    whoami,
+};
 use super::kv::{self, gossip, kv_watch, leases, locks};
 use super::parameters::*;
 use super::plugins::{self, policies};
@@ -326,6 +329,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/cluster/feature-level", ADMIN, Cluster, membership::level(body),
         "raise the feature level to {to}, or to the highest that all members support"),
 
+    route!(Get "/v1/namespaces", VIEWER, Cluster, namespaces::list(),
+        "list the namespaces that are in use").params(&[LIMIT, CURSOR, CONSISTENCY]).shared(),
     route!(Get "/v1/whoami", VIEWER, Cluster, whoami::whoami(),
         "get the name, role and namespaces of the request's token").shared(),
     route!(Post "/v1/tokens", ADMIN, Cluster, tokens::create(body),
@@ -337,6 +342,8 @@ pub(crate) static ROUTES: &[Route] = &[
     // A token that is limited to namespaces reaches the slots that are scoped to one of them.
     route!(Get "/v1/policies", VIEWER, Cluster, policies::list(), "list slots and their policies")
         .params(&[CONSISTENCY]).shared(),
+    route!(Get "/v1/policies/{slot}", VIEWER, Cluster, policies::one(),
+        "get a slot's policies with their configurations").params(&[CONSISTENCY]).shared(),
     route!(Post "/v1/policies/{slot}", OPERATOR, Cluster, policies::apply(),
         "apply {builtin} or {digest, name}, by {plan}; or the body as a component, by the query")
         .params(&[POLICY_NAME, FORCE, ALLOW_SLOW, PLAN, CONFIG]).parses::<ApplyPolicy>().bytes().shared(),

@@ -253,6 +253,8 @@ pub(crate) struct ScheduleBody {
     last_task: Option<TaskId>,
     /// The latest firing that was skipped because the cluster could not submit it in time.
     last_missed: Option<Time>,
+    /// Whether attempts lost with a worker count against the task's `retry.attempts_max`.
+    counts_lost: bool,
 }
 
 impl ScheduleBody {
@@ -271,6 +273,7 @@ impl ScheduleBody {
             last: schedule.last,
             last_task: schedule.last_task,
             last_missed: schedule.last_missed,
+            counts_lost: schedule.counts_lost,
         }
     }
 }

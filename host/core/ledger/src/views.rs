@@ -7,6 +7,7 @@ mod explain;
 mod queues;
 mod quotas;
 mod search;
+mod setup;
 mod stuck;
 
 use std::collections::BTreeMap;

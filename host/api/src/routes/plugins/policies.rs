@@ -8,7 +8,9 @@ use quorate_types::http::{
 };
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::plugin::AGENT_SLOT_PREFIX;
-use quorate_types::policy_slot::{PolicyKind, PolicySlotName, SlotRequest, is_scoped};
+use quorate_types::policy_slot::{
+    PolicyKind, PolicySlotName, SlotPolicies, SlotRequest, is_scoped,
+};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::replay::FailureDecision;
 use quorate_types::service::{Consistency, RolloutAction, op};
@@ -39,6 +41,12 @@ pub(crate) async fn list(input: &Input) -> ApiResult<Json<Policies>> {
         policies.iter_mut().for_each(|policy| refresh_statuses(policy, &nodes));
     }
     Ok(Json(Policies { policies, stale }))
+}
+
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<SlotPolicies>> {
+    let consistency = input.params.consistency()?;
+    kind(input)?;
+    Ok(Json(input.request(op::slot_policies(input.segment.clone(), consistency)).await?))
 }
 
 /// A token that is limited to namespaces may use only the slots that serve nothing else.

@@ -92,6 +92,18 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::Workflow(request) => workflows::plan(cx, request)?,
         Request::Session(request) => sessions::plan(cx, request)?,
         Request::Quota(request) => quotas::plan(cx, request)?,
+        Request::Namespaces(query, consistency) => {
+            Plan::read(consistency, cx.config.layout.groups(), move |cx, stale| {
+                let mut page = cx.view.namespaces(&query);
+                page.stale = stale;
+                Ok(Reply::Namespaces(page))
+            })
+        }
+        Request::SlotPolicies(slot, consistency) => {
+            Plan::read(consistency, [GroupId::SYSTEM], move |cx, _stale| {
+                Ok(Reply::SlotPolicies(Box::new(cx.view.slot_policies(&slot))))
+            })
+        }
         Request::Queue(request) => queues::plan_queue(cx, request)?,
         Request::Schedule(request) => queues::plan_schedule(cx, request),
 

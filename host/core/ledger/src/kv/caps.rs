@@ -1,5 +1,7 @@
 //! Checks a write against the caps of its namespace.
 
+use std::ops::Bound;
+
 use quorate_types::RequestError;
 use quorate_types::idempotency::KeyOwner;
 use quorate_types::quota::StoredAmounts;
@@ -12,6 +14,15 @@ use crate::maps::slot;
 const KEYS_RETRY_MS: u64 = 5_000;
 
 impl Kv {
+    /// Up to `limit` namespaces after a name from each table: keys and locks, leases, and sessions.
+    pub(crate) fn namespaces_after(&self, name: &str, limit: usize) -> Vec<&str> {
+        let later = (Bound::Excluded(name), Bound::Unbounded);
+        let keys = self.spaces.range::<_, str>(later).map(|(name, _space)| &**name);
+        let leases = self.lease_counts.range::<_, str>(later).map(|(name, _count)| &**name);
+        let sessions = self.state_usage.range::<_, str>(later).map(|(name, _usage)| &**name);
+        keys.take(limit).chain(leases.take(limit)).chain(sessions.take(limit)).collect()
+    }
+
     pub(crate) fn stored(&self, namespace: &str) -> StoredAmounts {
         let space = self.spaces.get(namespace);
         let (state_keys, state_bytes) =

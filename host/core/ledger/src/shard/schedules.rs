@@ -144,6 +144,7 @@ impl Schedule {
             paused: spec.paused,
             task: spec.task.clone(),
             overlap: spec.overlap,
+            counts_lost: spec.counts_lost,
             created: self.created,
             next: self.due,
             fired: self.fired,

@@ -147,6 +147,12 @@ pub const FEATURE_LEVEL_ROUTING: u32 = 26;
 /// The level that adds a deployment's arguments, mounts, limits and streamed output.
 pub const FEATURE_LEVEL_PROGRAMS: u32 = 26;
 
+/// The level from which a task can be removed together with its descendants.
+pub const FEATURE_LEVEL_TREE_REMOVAL: u32 = 26;
+
+/// The level from which the namespaces and the configurations of policies can be read.
+pub const FEATURE_LEVEL_SETUP: u32 = 26;
+
 /// The level that adds sessions, and the events of tasks.
 pub const FEATURE_LEVEL_SESSIONS: u32 = 26;
 

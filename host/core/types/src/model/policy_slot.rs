@@ -6,10 +6,12 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::Requirements;
 use crate::error::{RequestError, check_size};
+use crate::id::Digest;
 use crate::limits::NAMESPACE_BYTES_MAX;
 
 /// The most scoped slots in a cluster. Each failure policy among them has an instance on each node.
@@ -46,6 +48,35 @@ impl PolicyKind {
         let name = slot.split_once('/').map_or(slot, |(name, _scope)| name);
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
+}
+
+/// A policy as it was applied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AppliedPolicy {
+    /// The policy's name.
+    pub name: String,
+    /// The component's blob.
+    pub digest: Digest,
+    /// The configuration, which may be empty.
+    pub config: String,
+}
+
+impl AppliedPolicy {
+    /// Describes a policy.
+    pub const fn new(name: String, digest: Digest, config: String) -> Self {
+        Self { name, digest, config }
+    }
+}
+
+/// The policies in a slot, with their configurations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SlotPolicies {
+    /// The active policy. There is none while the slot uses the default or inherits its policy.
+    pub active: Option<AppliedPolicy>,
+    /// The policy in a shadow or canary stage.
+    pub candidate: Option<AppliedPolicy>,
 }
 
 /// Whether a slot holds a policy for only some work.

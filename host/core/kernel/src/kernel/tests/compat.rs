@@ -204,6 +204,19 @@ fn queue_requests() -> Samples<QueueRequest> {
     )
 }
 
+fn namespace_page() -> quorate_types::namespace::NamespacePage {
+    let mut page = quorate_types::namespace::NamespacePage::default();
+    page.namespaces.push(Default::default());
+    page.cursor = Some("team".into());
+    page
+}
+
+fn slot_policies() -> Box<SlotPolicies> {
+    let mut policies = SlotPolicies::default();
+    policies.active = Some(AppliedPolicy::new("zone".into(), Default::default(), "{}".into()));
+    Box::new(policies)
+}
+
 fn quota_requests() -> Samples<QuotaRequest> {
     variants!(QuotaRequest;
         "change" => Change(quota_change()),
@@ -324,6 +337,7 @@ fn queue_page() -> QueueInfoPage {
 
 fn schedule_page() -> ScheduleInfoPage {
     let schedule = ScheduleInfo {
+        counts_lost: false,
         namespace: "team".into(),
         name: "nightly".into(),
         cron: "30 2 * * *".into(),
@@ -450,6 +464,8 @@ fn requests() -> Samples<Request> {
         "schedule" => Schedule(ScheduleRequest::SetPaused(scoped_name(), false)),
         "secret" => Secret(SecretRequest::Remove(scoped_name())),
         "quota" => Quota(QuotaRequest::Change(quota_change())),
+        "namespaces" => Namespaces(Default::default(), Consistency::Stale),
+        "slot-policies" => SlotPolicies("balancer".into(), Consistency::Stale),
         "slot" => Slot(SlotRequest::Remove("failure/namespace=team".into())),
         "agent-routing" => AgentRouting(vec![AGENT]),
         "session" => Session(SessionRequest::Get(session_id(), Consistency::Stale)),
@@ -757,6 +773,8 @@ fn replies() -> Samples<Reply> {
         "member-details" => MemberDetails(Vec::new()),
         "deployments" => Deployments(vec![deployment_view()]),
         "quotas" => Quotas(quota_list()),
+        "namespaces" => Namespaces(namespace_page()),
+        "slot-policies" => SlotPolicies(slot_policies()),
         "queues" => Queues(queue_page()),
         "schedules" => Schedules(schedule_page()),
         "journal-written" => JournalWritten(journal_written()),

@@ -90,6 +90,9 @@ pub struct ScheduleInfo {
     pub last_task: Option<TaskId>,
     /// The latest firing that was skipped because the cluster could not submit it in time.
     pub last_missed: Option<Time>,
+    /// Whether attempts lost with a worker count against the task's `retry.attempts_max`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counts_lost: bool,
     /// The treatment of a firing while the previous task is unfinished.
     #[serde(skip)]
     pub overlap: Overlap,

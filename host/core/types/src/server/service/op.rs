@@ -157,6 +157,10 @@ table! {
         Request::Schedule(ScheduleRequest::Get(name, read)), Reply::Schedules(it) => it;
     quotas(namespace: String, read: Consistency) -> QuotaList =
         Request::Quota(QuotaRequest::List(namespace, read)), Reply::Quotas(it) => it;
+    namespaces(query: crate::namespace::NamespaceQuery, read: Consistency) -> crate::namespace::NamespacePage =
+        Request::Namespaces(query, read), Reply::Namespaces(it) => it;
+    slot_policies(slot: String, read: Consistency) -> crate::policy_slot::SlotPolicies =
+        Request::SlotPolicies(slot, read), Reply::SlotPolicies(it) => *it;
 
     // Sessions and events.
     sessions(listing: Listing, capability: Option<String>, read: Consistency) -> SessionPage =

@@ -228,6 +228,7 @@ impl Check<'_> {
             Request::AuditDenial { subject, .. } if subject.ends_with(&format!(" at node {}", self.member)) => Ok(()),
 
             // A viewer's reads of the whole cluster.
+            Request::Namespaces(..) | Request::SlotPolicies(..) => self.restriction.permits_cluster(spec.name),
             Request::Examine(_) | Request::Policies(_) | Request::Registry(_) | Request::Audit(..)
             | Request::AuditLog(..) | Request::Decisions(_) | Request::FailureDecisions { .. }
             | Request::Slot(SlotRequest::Decisions(..) | SlotRequest::CanaryStats(_))

@@ -270,6 +270,10 @@ pub enum Request {
     Workflow(super::WorkflowRequest),
     /// Changes or lists quotas.
     Quota(crate::quota::QuotaRequest),
+    /// Lists namespaces.
+    Namespaces(crate::namespace::NamespaceQuery, Consistency),
+    /// Reads the policies in a slot, with their configurations.
+    SlotPolicies(String, Consistency),
     /// Reads the statistics or decisions of one policy slot, or removes a scoped one.
     Slot(crate::policy_slot::SlotRequest),
     /// Reads the labels and metrics of agents, as this node knows them.
@@ -389,6 +393,10 @@ pub enum Reply {
     WorkflowFields(Vec<WorkflowFields>),
     /// To `QuotaRequest::List`.
     Quotas(crate::quota::QuotaList),
+    /// To `Namespaces`.
+    Namespaces(crate::namespace::NamespacePage),
+    /// To `SlotPolicies`.
+    SlotPolicies(Box<crate::policy_slot::SlotPolicies>),
     /// Instead of `Tasks`, if the page skipped any. Needs feature level 26.
     PartialTasks(TaskInfoPage, crate::view::SkippedTasks),
     /// Instead of `Tree`, if the tree skipped any tasks. Needs feature level 26.

@@ -11,8 +11,9 @@ use crate::feature_level::{
     FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
     FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS, FEATURE_LEVEL_ROTATION as ROTATION,
     FEATURE_LEVEL_ROUTING as ROUTING, FEATURE_LEVEL_SECRETS as SECRETS,
-    FEATURE_LEVEL_SESSIONS as SESSIONS, FEATURE_LEVEL_SWARMS as SWARMS,
-    FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_WORKERS as WORKERS,
+    FEATURE_LEVEL_SESSIONS as SESSIONS, FEATURE_LEVEL_SETUP as SETUP,
+    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH,
+    FEATURE_LEVEL_TREE_REMOVAL as TREE_REMOVAL, FEATURE_LEVEL_WORKERS as WORKERS,
     FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
@@ -181,6 +182,10 @@ impl Request {
             Self::Quota(QuotaRequest::List(..)) => op("a quota", QUOTAS, VIEWER, UNAUDITED, Read(Server)),
             Self::Quota(QuotaRequest::Change(change)) => op("a quota", change.level(), OPERATOR, UNAUDITED, Other),
             Self::Quota(QuotaRequest::ChangeIn(_, change)) => op("a quota", change.level(), NODE, UNAUDITED, Other),
+
+            // The setup.
+            Self::Namespaces(..) => op("listing namespaces", SETUP, VIEWER, UNAUDITED, Read(Server)),
+            Self::SlotPolicies(..) => op("reading a policy's configuration", SETUP, VIEWER, UNAUDITED, Read(Server)),
 
             // Agents.
             Self::Agents(..) | Self::AgentDetails(..) | Self::FindAgents(..) | Self::Agent(..) =>
