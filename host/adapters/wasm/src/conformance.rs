@@ -29,7 +29,7 @@ use crate::policy::failure::FailureWorld;
 use crate::policy::world::World as _;
 
 pub(crate) use agent::InMemoryEnv;
-pub use agent::{agent_name, check_agent};
+pub use agent::{admit_on_trial, agent_name, check_agent};
 pub(crate) use balancer::samples::{fill, slots_of};
 pub use balancer::{check_balancer, pick_fuel, smoke_test};
 pub use failure::{check_failure, smoke_test_failure};

@@ -89,6 +89,11 @@ fn invalid_cron(cron: &str, cause: &str) -> RequestError {
     ))
 }
 
+/// Validates a schedule's cron expression and time zone, as a leader does at the civil time `now`.
+pub fn check_calendar(spec: &ScheduleDefinition, now: Time) -> Result<(), RequestError> {
+    Calendar::check(spec, now, FEATURE_LEVEL_CRON_EXTENSIONS)
+}
+
 impl Calendar {
     /// Fails with the name of the invalid field.
     pub(crate) fn of(spec: &ScheduleDefinition) -> Result<Self, RequestError> {

@@ -42,6 +42,7 @@ mod routing;
 mod screen;
 mod swarms;
 
+pub use calendar::check_calendar;
 pub use cluster::{HealthGauges, Upstream};
 pub use frame::FRAME_VERSION;
 pub use hosting::{DeploymentLoad, Hosting};

@@ -59,7 +59,8 @@ pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
 pub use generation_reset::GenerationReset;
 pub use ledger::Ledger;
 pub use limits::{
-    GENERATION_GAP, TaskLimits, check_agent, check_options, check_payload, check_plan, check_task,
+    GENERATION_GAP, TaskLimits, check_agent, check_name, check_options, check_payload,
+    check_plain_name, check_plan, check_policy, check_task,
 };
 pub use mirror::TaskRecord;
 pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
@@ -67,8 +68,8 @@ pub use query::PlacementInputs;
 pub use query::{AttemptInfo, AttemptTiming, Backlog, LiveEvents, ReadyTask, TaskRouting};
 pub use quorate_types::feature_level::*;
 pub use shard::fairness::{Claims, Turn};
-pub use shard::packs::{Drafts, PackDraft, PackError};
-pub use shard::schedules::Schedule;
+pub use shard::packs::{Drafts, ListedPack, PackDraft, PackError};
+pub use shard::schedules::{Schedule, check_schedule};
 pub use shard::spec::SharedSpec;
 pub use snapshot::SnapshotParts;
 pub use system::agents::Tag;

@@ -114,12 +114,12 @@ impl Default for Limits {
 }
 
 /// Validates a text field of a member, a publisher, a plugin, a queue or a schedule.
-pub(crate) fn check_name(what: &str, value: &str) -> Result<(), RequestError> {
+pub fn check_name(what: &str, value: &str) -> Result<(), RequestError> {
     name(what, value)
 }
 
 /// Validates the name of a schedule or a quota, which appears in paths.
-pub(crate) fn check_plain_name(what: &str, name: &str) -> Result<(), RequestError> {
+pub fn check_plain_name(what: &str, name: &str) -> Result<(), RequestError> {
     check_name(what, name)?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_plain) {
@@ -258,7 +258,8 @@ pub(crate) fn check_timer(what: &str, ms: u64) -> Result<(), RequestError> {
     Ok(())
 }
 
-pub(crate) fn check_policy(
+/// Validates a policy's slot, name, world and the size of its configuration.
+pub fn check_policy(
     slot: &str,
     policy: &str,
     world: &str,

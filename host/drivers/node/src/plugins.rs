@@ -11,6 +11,7 @@ pub(crate) mod local_agents;
 pub(crate) mod local_run;
 mod mounts;
 pub(crate) mod policies;
+pub mod preflight;
 pub(crate) mod threads;
 pub(crate) mod trust;
 mod variables;

@@ -92,6 +92,20 @@ pub(crate) fn parse_with<T: DeserializeOwned>(
     text: &str,
     overrides: &[Override],
 ) -> Result<T, TomlError> {
+    check_size(file, parse::strip_bom(text).len())?;
+    deserialize(file, text, overrides)
+}
+
+/// Like [`parse()`], for a text whose size the caller has limited.
+pub fn parse_large<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T, TomlError> {
+    deserialize(file, text, &[])
+}
+
+fn deserialize<T: DeserializeOwned>(
+    file: &Path,
+    text: &str,
+    overrides: &[Override],
+) -> Result<T, TomlError> {
     let source = Source { file, text: parse::strip_bom(text), overrides };
     let mut table = source.table()?;
     // Each override gets an offset beyond the text, by which an error finds it again.
@@ -138,7 +152,6 @@ impl<'a> Source<'a> {
     }
 
     fn table(&self) -> Result<Spanned<DeTable<'a>>, TomlError> {
-        check_size(self.file, self.text.len())?;
         let too_deep = || format!("tables and arrays are nested deeper than {NESTING_MAX} levels");
         let table = DeTable::parse(self.text).map_err(|error| {
             let offset = error.span().map(|span| span.start);

@@ -83,12 +83,14 @@ pub fn agent_name(component: &[u8]) -> Result<Option<String>, String> {
     if shape.map_err(|error| error_chain(&error))? != Shape::Working {
         return Ok(None);
     }
+    Ok(Some(admit_on_trial(component, Grants::ALL)?.descriptor().name.clone()))
+}
+
+/// Compiles an agent quickly and under relaxed limits, in order to inspect it.
+pub fn admit_on_trial(component: &[u8], grants: Grants) -> Result<Arc<AgentComponent>, String> {
     let host = AgentHost::new(AgentLimits::trial(), None).map_err(|error| error_chain(&error))?;
-    let agent = host
-        .with_compile_mode(CompileMode::Unoptimized)
-        .admit(component, Grants::ALL)
-        .map_err(|error| error_chain(&error))?;
-    Ok(Some(agent.descriptor().name.clone()))
+    let host = host.with_compile_mode(CompileMode::Unoptimized);
+    host.admit(component, grants).map_err(|error| error_chain(&error))
 }
 
 fn describes(agent: &AgentComponent, component: &[u8]) -> String {

@@ -183,8 +183,13 @@ impl<'a> Tree<'a> {
         self.0.values().map(|content| content.unwrap_or_default().len() as u64)
     }
 
+    /// The path of each entry, and whether it is a directory.
+    pub fn entries(&self) -> impl Iterator<Item = (&Path, bool)> {
+        self.0.iter().map(|(path, content)| (path.as_path(), content.is_none()))
+    }
+
     /// Creates the entries in an empty directory.
-    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
+    pub fn write(&self, dir: &Path) -> io::Result<()> {
         for (path, content) in &self.0 {
             match content {
                 None => fs::create_dir(dir.join(path))?,

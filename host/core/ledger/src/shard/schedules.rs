@@ -171,7 +171,7 @@ fn labelled_task(spec: &ScheduleDefinition, time: String) -> TaskDefinition {
 }
 
 /// Validates everything but the cron expression and the time zone, which the proposer checks.
-fn check_schedule(spec: &ScheduleDefinition) -> Result<(), RequestError> {
+pub fn check_schedule(spec: &ScheduleDefinition) -> Result<(), RequestError> {
     let (name, task) = (&spec.name, &spec.task);
     check_plain_name("the field `name`", name)?;
     let per_firing = [
