@@ -220,19 +220,19 @@ pub(crate) struct ApplyArgs {
 pub(crate) struct RolloutArgs {
     /// Run in shadow mode for this long first: choices are recorded but not used.
     #[arg(long, value_parser = value::duration(SECOND, ..), value_name = "DURATION")]
-    shadow: Option<Duration>,
+    pub(crate) shadow: Option<Duration>,
     /// Canary stages: the share of calls that the new policy decides on in each.
     #[arg(long, value_delimiter = ',', value_parser = parse_share, value_name = "5%,25%,…")]
-    canary: Vec<u32>,
+    pub(crate) canary: Vec<u32>,
     /// Duration of each canary stage. Defaults to 60s.
     #[arg(long, value_parser = value::duration(SECOND, ..), value_name = "DURATION")]
-    step: Option<Duration>,
+    pub(crate) step: Option<Duration>,
     /// Monitor the activated policy for this long, and until it has made at least one choice.
     #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "60s", value_name = "DURATION")]
-    soak: Duration,
+    pub(crate) soak: Duration,
     /// Rollback thresholds, such as error>0.5%,p99>+20%,traps>2, or `none`.
     #[arg(long, default_value_t = Plan::default().limits, value_name = "LIMITS")]
-    rollback_if: Limits,
+    pub(crate) rollback_if: Limits,
 }
 
 impl RolloutArgs {
