@@ -1,0 +1,110 @@
+//! Reads the setup that a cluster has now.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_client::Client;
+use quorate_types::deployment::{DeploymentName, DeploymentState, Replicas};
+use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
+use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::plugin::PluginRegistry;
+use quorate_types::policy_slot::{AppliedPolicy, PolicySlotName};
+use quorate_types::queue::ScopedName;
+use quorate_types::service::Consistency::Linearizable;
+use quorate_types::{ErrorCode, Payload, TraceId};
+
+use super::{Definition, Definitions};
+use crate::exit::{Exit, fatal};
+
+#[derive(Default)]
+pub(super) struct Live {
+    /// `None` if the token is limited to namespaces.
+    pub(super) registry: Option<PluginRegistry>,
+    pub(super) definitions: Definitions,
+    /// The policies in a shadow or canary stage.
+    pub(super) candidates: BTreeMap<PolicySlotName, AppliedPolicy>,
+    /// The name of each deployment's plugin.
+    pub(super) plugins: BTreeMap<DeploymentName, String>,
+}
+
+impl Live {
+    /// Checks that this binary and the cluster know the same settings, and reads the registry.
+    pub(super) async fn open(client: &Client) -> anyhow::Result<Self> {
+        // A cluster that is too old refuses this read, and says how to upgrade.
+        client.namespaces(None, 1, Linearizable).await?;
+        if client.cluster().await?.iter().any(|node| node.feature_level > FEATURE_LEVEL_SUPPORTED) {
+            let message = "the cluster is newer than this binary, which could drop some settings";
+            return Err(fatal(Exit::Conflict, message, "use the binary of the cluster's release"));
+        }
+
+        let registry = match client.registry().await {
+            Err(error) if error.code() == Some(ErrorCode::PermissionDenied) => None,
+            read => Some(read?),
+        };
+        Ok(Self { registry, ..Self::default() })
+    }
+
+    /// Reads these namespaces, and everything that concerns all namespaces.
+    pub(super) async fn read(
+        &mut self,
+        client: &Client,
+        namespaces: &BTreeSet<String>,
+    ) -> anyhow::Result<()> {
+        for publisher in self.registry.clone().unwrap_or_default().publishers {
+            self.insert(Definition::Publisher(publisher));
+        }
+        for namespace in namespaces {
+            self.read_namespace(client, namespace).await?;
+        }
+
+        for view in client.policies(Linearizable).await?.policies {
+            // The version in an agent's slot is also in that agent's deployments.
+            let Some(slot) = PolicySlotName::parse(&view.slot) else { continue };
+            if slot.scope.namespace.as_ref().is_some_and(|it| !namespaces.contains(it)) {
+                continue;
+            }
+
+            let found = client.slot_policies(&view.slot, Linearizable).await?;
+            self.candidates.extend(found.candidate.map(|policy| (slot.clone(), policy)));
+            if let Some(policy) = found.active {
+                self.insert(Definition::Policy(slot, policy));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_namespace(&mut self, client: &Client, namespace: &str) -> anyhow::Result<()> {
+        for view in client.deployments(Some(namespace), Linearizable).await?.deployments {
+            let id = DeploymentName::new(namespace, &view.name);
+            self.plugins.insert(id.clone(), view.plugin);
+            let is_undeployed = view.state == DeploymentState::Stopping
+                && view.desired == 0
+                && view.spec.replicas != Replicas::Count(0);
+            if !is_undeployed {
+                self.insert(Definition::Deployment(id, view.digest, Box::new(view.spec)));
+            }
+        }
+
+        for view in client.quotas(namespace, Linearizable).await?.quotas {
+            self.insert(Definition::Quota(
+                ScopedName::new(namespace, view.name),
+                Box::new(view.quota),
+            ));
+        }
+
+        for mut spec in client.schedule_specs(namespace, Linearizable).await? {
+            // Neither the trace nor the way in which an input is stored is a setting.
+            spec.task.trace = TraceId::default();
+            if let Payload::Blob { digest, size } = spec.task.input
+                && size <= INLINE_BYTES_MAX as u64
+            {
+                spec.task.input = Payload::Inline(client.get_blob(digest).await?);
+            }
+            self.insert(Definition::Schedule(Box::new(spec)));
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, definition: Definition) {
+        self.definitions.insert(definition.id(), definition);
+    }
+}

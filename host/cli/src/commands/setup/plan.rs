@@ -1,0 +1,269 @@
+//! Compares a file with a cluster, and orders and describes the changes.
+
+use quorate_types::Digest;
+use quorate_types::plugin::Version;
+use quorate_types::policy_slot::{AppliedPolicy, PolicyScope};
+use quorate_types::quota::StoredAmounts;
+use serde::Serialize;
+
+use super::file::{Artifact, Desired, Entry, keys_of};
+use super::live::Live;
+use super::{Blobs, Definition, Id, builtin_name};
+
+pub(super) struct Change {
+    pub(super) id: Id,
+    pub(super) before: Option<Definition>,
+    pub(super) after: Option<Definition>,
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    /// In the order in which they are made.
+    pub(super) changes: Vec<Change>,
+    pub(super) unchanged: usize,
+    /// The differences that will remain.
+    pub(super) notes: Vec<String>,
+}
+
+/// The order of changes. Caps are loosened first and tightened last, so that a namespace that is
+/// above its caps can be reproduced.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Trust,
+    Quotas,
+    /// A cluster refuses a signed version once a newer one has been in use.
+    Components(Option<Version>),
+    /// A renamed schedule must not fire under both names.
+    OldSchedules,
+    Schedules,
+    /// A renamed deployment serves until its successor runs.
+    Removals,
+    Caps,
+}
+
+impl Plan {
+    pub(super) fn new(desired: &Desired, live: &Live, prune: bool) -> Self {
+        let mut plan = Self::default();
+        for (id, entry) in &desired.entries {
+            plan.compare(id, entry, live);
+        }
+        if prune {
+            plan.prune(desired, live);
+        }
+
+        plan.changes.sort_by_cached_key(|change| change.phase(&desired.blobs));
+        plan
+    }
+
+    fn compare(&mut self, id: &Id, entry: &Entry, live: &Live) {
+        let before = live.definitions.get(id);
+        let mut after = entry.definition.clone();
+
+        if let Definition::Policy(slot, wanted) = &after
+            && let Some(candidate) = live.candidates.get(slot)
+        {
+            self.notes.push(format!("{id} has `{}` on trial", candidate.name));
+            if is_same_policy(wanted, candidate) {
+                self.unchanged += 1;
+                return;
+            }
+        }
+
+        match (before, &mut after) {
+            (Some(Definition::Policy(_, old)), Definition::Policy(_, new))
+                if is_same_policy(old, new) =>
+            {
+                new.clone_from(old)
+            }
+            // An unrelated change of the file must not end an operator's pause.
+            (Some(Definition::Schedule(old)), Definition::Schedule(new))
+                if old.paused && entry.keeps_pause =>
+            {
+                new.paused = true;
+                self.notes.push(format!("{id} stays paused; to resume it, set `paused = false`"));
+            }
+            _ => {}
+        }
+
+        if before == Some(&after) {
+            self.unchanged += 1;
+        } else {
+            self.changes.push(Change {
+                id: id.clone(),
+                before: before.cloned(),
+                after: Some(after),
+            });
+        }
+    }
+
+    fn prune(&mut self, desired: &Desired, live: &Live) {
+        let is_shared_policy = |id: &Id| matches!(id, Id::Policy(_)) && id.namespace().is_none();
+        let has_shared_policy = desired.entries.keys().any(is_shared_policy);
+
+        let mut existing = live.definitions.clone();
+        for (slot, candidate) in live.candidates.clone() {
+            existing.entry(Id::Policy(slot.clone())).or_insert(Definition::Policy(slot, candidate));
+        }
+        existing.retain(|id, _definition| !desired.entries.contains_key(id));
+
+        for (id, before) in existing {
+            let reason_to_stay = match &id {
+                Id::Publisher(_) => "only `quorate plugin distrust` removes a publisher",
+                Id::Policy(slot) if slot.scope == PolicyScope::default() => {
+                    "a slot without a scope cannot be removed"
+                }
+                Id::Policy(_) if is_shared_policy(&id) && !has_shared_policy => {
+                    "the file has no policy for all namespaces"
+                }
+                Id::Policy(_) | Id::Deployment(_) | Id::Quota(_) | Id::Schedule(_) => {
+                    assert!(
+                        id.namespace().is_none_or(|it| desired.namespaces.contains(it)),
+                        "{id}"
+                    );
+                    self.changes.push(Change { id, before: Some(before), after: None });
+                    continue;
+                }
+            };
+            self.notes.push(format!("{id} is not pruned: {reason_to_stay}"));
+        }
+    }
+}
+
+/// Ignores the spacing and the order of keys in a configuration.
+fn is_same_policy(one: &AppliedPolicy, other: &AppliedPolicy) -> bool {
+    let normalized = |policy: &AppliedPolicy| {
+        let mut policy = policy.clone();
+        let text = std::mem::take(&mut policy.config);
+        (policy, serde_json::from_str::<serde_json::Value>(&text).map_err(|_not_json| text))
+    };
+    normalized(one) == normalized(other)
+}
+
+fn caps(definition: Option<&Definition>) -> StoredAmounts {
+    if let Some(Definition::Quota(_id, quota)) = definition {
+        quota.stored
+    } else {
+        StoredAmounts::default()
+    }
+}
+
+impl Change {
+    fn phase(&self, blobs: &Blobs) -> Phase {
+        let new_caps = caps(self.after.as_ref());
+        let is_raised =
+            |old: Option<u64>, new: Option<u64>| old.filter(|old| new.is_none_or(|new| new > *old));
+        if !caps(self.before.as_ref()).zip(new_caps, is_raised).is_empty() {
+            return Phase::Quotas;
+        }
+
+        match (&self.id, &self.after) {
+            (Id::Publisher(_), _) => Phase::Trust,
+            (Id::Schedule(_), None) => Phase::OldSchedules,
+            (Id::Schedule(_), Some(_)) => Phase::Schedules,
+            (_, None) => Phase::Removals,
+            (Id::Quota(_), Some(_)) if new_caps.is_empty() => Phase::Quotas,
+            (Id::Quota(_), Some(_)) => Phase::Caps,
+            (Id::Deployment(_) | Id::Policy(_), Some(after)) => {
+                let component = after.component().and_then(|digest| blobs.get(&digest));
+                let manifest = component.and_then(|it| quorate_signing::verify_plugin(it).ok()?);
+                Phase::Components(manifest.map(|manifest| manifest.version))
+            }
+        }
+    }
+
+    pub(super) fn diff(&self) -> anyhow::Result<Diff> {
+        let old = self.shown_keys(self.before.as_ref())?;
+        let new = self.shown_keys(self.after.as_ref())?;
+
+        let mut keys: Vec<KeyDiff> = old
+            .into_iter()
+            .map(|(key, value)| KeyDiff { key, before: Some(value), after: None })
+            .collect();
+        for (key, value) in new {
+            match keys.iter_mut().find(|known| known.key == key) {
+                Some(known) => known.after = Some(value),
+                None => keys.push(KeyDiff { key, before: None, after: Some(value) }),
+            }
+        }
+        keys.retain(|key| key.before != key.after);
+
+        Ok(Diff {
+            action: match (&self.before, &self.after) {
+                (None, _) => Action::Create,
+                (Some(_), Some(_)) => Action::Update,
+                (Some(_), None) => Action::Remove,
+            },
+            kind: self.id.kind(),
+            namespace: self.id.namespace().map(str::to_owned),
+            name: self.id.name(),
+            keys,
+            title: self.id.to_string(),
+        })
+    }
+
+    /// The keys of an entry, with digests for its files, and without those that identify it.
+    fn shown_keys(&self, definition: Option<&Definition>) -> anyhow::Result<Vec<(String, String)>> {
+        let Some(definition) = definition else { return Ok(Vec::new()) };
+        let mut by_digest = |_kind: Artifact, _name: &str, digest: Digest| {
+            Ok(builtin_name(digest)
+                .map_or_else(|| format!("sha256:{}", digest.short()), str::to_owned))
+        };
+        let identity: &[&str] = match self.id {
+            Id::Publisher(_) => &["key"],
+            Id::Policy(_) => &["slot", "namespace", "capability"],
+            Id::Deployment(_) | Id::Quota(_) | Id::Schedule(_) => &["name", "namespace"],
+        };
+
+        let mut keys = keys_of(definition, &Blobs::new(), &mut by_digest)?;
+        keys.retain(|(key, _value)| !identity.contains(&key.as_str()));
+        Ok(keys)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Action {
+    Create,
+    Update,
+    Remove,
+}
+
+#[derive(Serialize)]
+pub(super) struct Diff {
+    pub(super) action: Action,
+    kind: &'static str,
+    namespace: Option<String>,
+    name: String,
+    keys: Vec<KeyDiff>,
+    #[serde(skip)]
+    title: String,
+}
+
+/// The values are in TOML, and absent where the key has its default.
+#[derive(Serialize)]
+struct KeyDiff {
+    key: String,
+    before: Option<String>,
+    after: Option<String>,
+}
+
+impl Diff {
+    pub(super) fn lines(&self) -> Vec<String> {
+        let verb = match self.action {
+            Action::Create => "create",
+            Action::Update => "update",
+            Action::Remove => "remove",
+        };
+
+        let mut lines = vec![format!("{verb} {}", self.title)];
+        for KeyDiff { key, before, after } in &self.keys {
+            for (sign, value) in [('-', before), ('+', after)] {
+                let Some(value) = value else { continue };
+                lines.extend(
+                    format!("{key} = {value}").lines().map(|line| format!("{sign}   {line}")),
+                );
+            }
+        }
+        lines
+    }
+}
