@@ -23,6 +23,7 @@ pub(crate) mod schedule;
 mod scope;
 pub(crate) mod secret;
 pub(crate) mod session;
+pub(crate) mod setup;
 pub(crate) mod sim;
 pub(crate) mod strings;
 pub(crate) mod swarm;
@@ -239,6 +240,14 @@ pub(crate) enum Command {
     /// Create, build, test, sign and publish plugins.
     #[command(subcommand)]
     Plugin(PluginCommand),
+    /// Make the deployments, policies, quotas and schedules match a file, and print what changes.
+    Apply(setup::ApplyArgs),
+    /// Write the file for `quorate apply`, with its components and mounts, but no secrets. With
+    /// --namespace, export only that namespace.
+    Export(setup::ExportArgs),
+    /// List namespaces.
+    #[command(subcommand)]
+    Namespace(setup::NamespaceCommand),
     /// Check, reconfigure, back up and restore the cluster.
     #[command(subcommand)]
     Cluster(ClusterCommand),

@@ -55,6 +55,8 @@ impl Command {
             Self::Queue(_) => namespaced(Request, "`quorate queue ls`"),
             Self::Quota(_) => namespaced(Request, "`quorate quota ls`"),
             Self::Schedule(_) => namespaced(Request, "`quorate schedule ls`"),
+            Self::Apply(_) | Self::Export(_) => namespaced(Request, "`quorate namespace ls`"),
+            Self::Namespace(_) => global(Request, STATUS),
             Self::Secret(_) => namespaced(Request, "`quorate secret ls`"),
             Self::Call(CallArgs { deadline_ms, leader, .. }) => namespaced(
                 stream_if(deadline_ms.is_some()),

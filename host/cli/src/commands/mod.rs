@@ -16,6 +16,7 @@ mod gossip;
 mod kv;
 pub(crate) mod manual;
 mod mcp;
+mod namespace;
 pub(crate) mod node;
 pub(crate) mod plugin;
 mod policy;
@@ -24,6 +25,7 @@ mod quota;
 mod schedule;
 mod secret;
 mod session;
+mod setup;
 pub(crate) mod sim;
 pub(crate) mod storage;
 mod swarm;
@@ -109,6 +111,9 @@ impl Session<'_> {
             Command::Queue(cmd) => self.queue(cmd).await,
             Command::Quota(cmd) => self.quota(cmd).await,
             Command::Schedule(cmd) => self.schedule(cmd).await,
+            Command::Apply(args) => self.apply_setup(args).await,
+            Command::Export(args) => self.export_setup(args).await,
+            Command::Namespace(cmd) => self.namespace(cmd).await,
             Command::Secret(cmd) => self.secret(cmd).await,
             Command::Blob(cmd) => self.blob(cmd).await,
             Command::Call(args) if args.agent.is_some() || args.leader.is_some() => {

@@ -1,0 +1,224 @@
+//! `quorate apply`: reads a file, checks it, prints the differences and makes the changes.
+
+use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+
+use anyhow::{Context as _, anyhow};
+use quorate_client::{Client, PolicySource};
+use quorate_types::deployment::DeploymentName;
+use quorate_types::plugin::RegistryChange;
+use quorate_types::schedule::ScheduleSpec;
+use serde::Serialize;
+
+use super::check::check;
+use super::file::{Desired, SetupFile};
+use super::live::Live;
+use super::plan::{Action, Change, Diff, Plan};
+use super::{Definition, FILE_NAME, Id, builtin_name};
+use crate::args::setup::ApplyArgs;
+use crate::commands::{Session, upload};
+use crate::exit::{Exit, fatal, with_details};
+use crate::output::{notice, warn};
+
+#[derive(Serialize)]
+struct Report {
+    dry_run: bool,
+    changes: Vec<Diff>,
+    unchanged: usize,
+}
+
+impl Report {
+    fn summary(&self) -> String {
+        let count = |action| self.changes.iter().filter(|diff| diff.action == action).count();
+        let [created, updated, removed] =
+            [Action::Create, Action::Update, Action::Remove].map(count);
+        let changes = if self.changes.is_empty() {
+            "nothing to change".to_owned()
+        } else if self.dry_run {
+            format!("dry run: {created} to create, {updated} to update, {removed} to remove")
+        } else {
+            format!("{created} created, {updated} updated, {removed} removed")
+        };
+        format!("{changes}, {} unchanged", self.unchanged)
+    }
+}
+
+impl Session<'_> {
+    pub(in crate::commands) async fn apply_setup(&self, args: &ApplyArgs) -> anyhow::Result<()> {
+        let path = if args.file.is_dir() { args.file.join(FILE_NAME) } else { args.file.clone() };
+        let file = SetupFile::read(&path)?;
+        let mut live = Live::open(&self.client).await?;
+        let releases = live.registry.as_ref().map(|registry| &registry.releases[..]);
+        let mut desired = file.resolve(self.global.namespace(), releases)?;
+        self.check_within_namespace(&desired)?;
+        if desired.entries.is_empty() && desired.namespaces.is_empty() {
+            warn(
+                "the file defines nothing and names no namespace, so nothing is changed or pruned",
+            );
+        }
+
+        // Stored plugins are checked and ordered like those in files.
+        for digest in desired.entries.values().filter_map(|entry| entry.definition.component()) {
+            if let Entry::Vacant(missing) = desired.blobs.entry(digest) {
+                missing.insert(self.client.get_blob(digest).await?);
+            }
+        }
+        live.read(&self.client, &desired.namespaces).await?;
+        let plan = Plan::new(&desired, &live, args.prune);
+        check(&self.client, &desired, &live, &plan).await?;
+
+        let changes = plan.changes.iter().map(Change::diff).collect::<anyhow::Result<_>>()?;
+        let report = Report { dry_run: args.dry_run, changes, unchanged: plan.unchanged };
+        if !self.output.is_json() {
+            self.output.info_lines(report.changes.iter().flat_map(Diff::lines))?;
+        }
+        plan.notes.iter().for_each(|note| notice(&format!("note: {note}")));
+
+        if !args.dry_run {
+            self.make_changes(&desired, &plan.changes, args.no_wait).await?;
+        }
+        self.output.emit(&report, Report::summary)
+    }
+
+    /// `--namespace` confines the file. QUORATE_NAMESPACE is only a default for its entries.
+    fn check_within_namespace(&self, desired: &Desired) -> anyhow::Result<()> {
+        if !self.global.is_flag("namespace") {
+            return Ok(());
+        }
+
+        let given = self.global.namespace();
+        let outside = desired.entries.iter().filter(|(id, _entry)| id.namespace() != Some(given));
+        let problems = outside
+            .map(|(id, entry)| (entry.line, anyhow!("{id} reaches beyond --namespace `{given}`")));
+        desired.refuse(problems.collect())?;
+
+        let Some(other) = desired.namespaces.iter().find(|it| *it != given) else { return Ok(()) };
+        let message = format!("`namespaces` lists `{other}`, but --namespace is `{given}`");
+        Err(fatal(Exit::Usage, message, "remove one of them"))
+    }
+
+    async fn make_changes(
+        &self,
+        desired: &Desired,
+        changes: &[Change],
+        no_wait: bool,
+    ) -> anyhow::Result<()> {
+        let mut starting = Vec::new();
+        let mut stored = BTreeSet::new();
+
+        for (done, change) in changes.iter().enumerate() {
+            let step = async {
+                if change.after.is_none() && matches!(change.id, Id::Deployment(_)) {
+                    self.await_deployments(std::mem::take(&mut starting)).await?;
+                }
+                stored.extend(change.before.iter().flat_map(Definition::blobs));
+                for digest in change.after.iter().flat_map(Definition::blobs) {
+                    if stored.insert(digest) {
+                        upload(&self.client, desired.blobs[&digest].clone()).await?;
+                    }
+                }
+                make_change(&self.client, desired, change).await
+            };
+            step.await.with_context(|| format!("cannot change {}", change.id)).map_err(
+                |error| {
+                    let total = changes.len();
+                    with_details(
+                        error,
+                        [format!(
+                            "{done} of {total} changes were made; another apply makes the rest"
+                        )],
+                    )
+                },
+            )?;
+
+            if let Some(Definition::Deployment(id, ..)) = change.after.as_ref().filter(|_| !no_wait)
+            {
+                starting.push(id);
+            }
+        }
+        self.await_deployments(starting).await
+    }
+
+    async fn await_deployments(&self, ids: Vec<&DeploymentName>) -> anyhow::Result<()> {
+        for id in ids {
+            self.settled(id).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn make_change(client: &Client, desired: &Desired, change: &Change) -> anyhow::Result<()> {
+    let Some(after) = &change.after else { return remove(client, &change.id).await };
+    match after {
+        Definition::Publisher(publisher) => {
+            client.change_registry(&RegistryChange::Trust(publisher.clone())).await?;
+        }
+        Definition::Deployment(id, digest, spec) => {
+            let mut scaled = change.before.clone();
+            if let Some(Definition::Deployment(.., old)) = &mut scaled {
+                old.replicas = spec.replicas;
+            }
+            // Unlike a deploy, scaling does not reload the replicas that stay.
+            if scaled == change.after {
+                client.scale(id, spec.replicas).await?;
+            } else {
+                client.deploy(id, *digest, spec).await?;
+            }
+        }
+        Definition::Policy(slot, policy) => {
+            // A node trusts its own build of a built-in policy, which may differ from this binary's.
+            let source = if builtin_name(policy.digest) == Some(&policy.name) {
+                PolicySource::Builtin(policy.name.clone())
+            } else {
+                PolicySource::Blob(policy.digest, policy.name.clone())
+            };
+            let options = desired.entries[&change.id].options.clone();
+            client.apply_policy(&slot.to_string(), source, options).await?;
+        }
+        Definition::Quota(id, quota) => client.set_quota(id, quota).await?,
+        Definition::Schedule(new) => {
+            if let Some(Definition::Schedule(old)) = &change.before {
+                return update_schedule(client, old, new).await;
+            }
+            client.add_schedule(new).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn remove(client: &Client, id: &Id) -> anyhow::Result<()> {
+    match id {
+        Id::Publisher(_) => unreachable!("publishers are not pruned"),
+        Id::Deployment(id) => client.undeploy(id).await?,
+        Id::Policy(slot) => client.remove_policy(&slot.to_string()).await?,
+        Id::Quota(id) => client.remove_quota(id).await?,
+        Id::Schedule(id) => client.remove_schedule(id).await?,
+    }
+    Ok(())
+}
+
+async fn update_schedule(
+    client: &Client,
+    old: &ScheduleSpec,
+    new: &ScheduleSpec,
+) -> anyhow::Result<()> {
+    let id = new.id();
+    let mut toggled = old.clone();
+    toggled.paused = new.paused;
+    if toggled == *new {
+        let toggled = if new.paused {
+            client.pause_schedule(&id).await
+        } else {
+            client.resume_schedule(&id).await
+        };
+        return Ok(toggled?);
+    }
+
+    // The API cannot replace a schedule.
+    client.remove_schedule(&id).await?;
+    let Err(error) = client.add_schedule(new).await else { return Ok(()) };
+    if client.add_schedule(old).await.is_err() {
+        warn(format!("schedule `{}` was removed, and could not be put back", id.name));
+    }
+    Err(error.into())
+}

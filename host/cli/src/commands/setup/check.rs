@@ -1,0 +1,187 @@
+//! Finds the changes that the cluster would refuse, before any is made.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, bail, ensure};
+use quorate_client::Client;
+use quorate_node::Grant;
+use quorate_node::conformance::exported_world;
+use quorate_node::preflight::{
+    AgentTrials, check_calendar, check_name, check_schedule, try_policy,
+};
+use quorate_types::Digest;
+use quorate_types::deployment::{DeploymentName, DeploymentSpec};
+use quorate_types::plugin::{Publisher, Trust};
+use quorate_types::queue::ScopedName;
+use quorate_types::schedule::{Overlap, ScheduleDefinition, ScheduleSpec};
+use quorate_types::service::Consistency::Linearizable;
+
+use super::file::{Desired, Entry};
+use super::live::Live;
+use super::plan::{Change, Plan};
+use super::{Definition, Id};
+use crate::commands::{now, warn_of_capabilities};
+use crate::exit::{Exit, fatal};
+use crate::output::progress::Progress;
+use crate::output::{quote, warn};
+
+pub(super) async fn check(
+    client: &Client,
+    desired: &Desired,
+    live: &Live,
+    plan: &Plan,
+) -> anyhow::Result<()> {
+    if live.registry.is_none()
+        && let Some(change) = plan.changes.iter().find(|change| needs_all_namespaces(change))
+    {
+        let message =
+            format!("{} needs a token for all namespaces; nothing was changed", change.id);
+        return Err(fatal(Exit::Denied, message, ""));
+    }
+
+    let mut problems = missing_secrets(client, desired).await?;
+    let _progress = Progress::spinner("checking the components");
+    let mut checker = Checker { desired, live, agents: AgentTrials::default() };
+    for Change { id, .. } in &plan.changes {
+        if let Some(entry) = desired.entries.get(id)
+            && let Err(problem) = checker.entry(entry)
+        {
+            problems.push((entry.line, problem.context(id.to_string())));
+        }
+    }
+    desired.refuse(problems)
+}
+
+fn needs_all_namespaces(change: &Change) -> bool {
+    let limits_namespace =
+        |it: &Definition| matches!(it, Definition::Quota(_id, quota) if quota.is_for_namespace());
+    change.id.namespace().is_none()
+        || change.before.iter().chain(&change.after).any(limits_namespace)
+}
+
+async fn missing_secrets(
+    client: &Client,
+    desired: &Desired,
+) -> anyhow::Result<Vec<(usize, anyhow::Error)>> {
+    let mut listed = BTreeSet::new();
+    let mut usable = BTreeSet::new();
+    let mut problems = Vec::new();
+
+    for (id, entry) in &desired.entries {
+        let Definition::Deployment(DeploymentName { namespace, .. }, _, spec) = &entry.definition
+        else {
+            continue;
+        };
+        if !spec.secrets.is_empty() && listed.insert(namespace) {
+            let secrets = client.secrets(namespace, Linearizable).await?.secrets.into_iter();
+            usable.extend(
+                secrets.filter(|it| it.decryptable).map(|it| ScopedName::new(namespace, it.name)),
+            );
+        }
+
+        for name in
+            spec.secrets.iter().filter(|it| !usable.contains(&ScopedName::new(namespace, *it)))
+        {
+            let next = format!("quorate secret set {name} -n {}", quote(namespace));
+            let problem =
+                anyhow::anyhow!("{id}: secret `{name}` is missing or unreadable; run: {next}");
+            problems.push((entry.line, problem));
+        }
+    }
+    Ok(problems)
+}
+
+struct Checker<'a> {
+    desired: &'a Desired,
+    live: &'a Live,
+    agents: AgentTrials,
+}
+
+impl<'a> Checker<'a> {
+    fn entry(&mut self, entry: &Entry) -> anyhow::Result<()> {
+        match &entry.definition {
+            Definition::Publisher(publisher) => Self::publisher(publisher),
+            Definition::Deployment(id, digest, spec) => self.deployment(id, *digest, spec),
+            Definition::Policy(slot, policy) => {
+                if let Some(other) = self.live.candidates.get(slot) {
+                    bail!("`{}` is on trial; promote it or roll it back first", other.name);
+                }
+                let component = self.component(policy.digest, slot.kind.name())?;
+                try_policy(slot.kind, component, &policy.config, entry.options.allow_slow)
+                    .map_err(anyhow::Error::msg)
+            }
+            // A quota was checked when it was read.
+            Definition::Quota(..) => Ok(()),
+            Definition::Schedule(spec) => schedule(spec),
+        }
+    }
+
+    fn publisher(publisher: &Publisher) -> anyhow::Result<()> {
+        check_name("name", &publisher.name)?;
+        let known = Grant::ALL.map(Grant::name);
+        if let Some(grant) = publisher.grants.iter().find(|it| !known.contains(&it.as_str())) {
+            bail!("unknown grant `{grant}`; the grants are: {}", known.join(", "));
+        }
+        Ok(())
+    }
+
+    fn deployment(
+        &mut self,
+        id: &DeploymentName,
+        digest: Digest,
+        spec: &DeploymentSpec,
+    ) -> anyhow::Result<()> {
+        warn_of_capabilities(spec.capabilities.as_ref().map_or(&[], |set| set.names()));
+        let component = self.component(digest, "agent")?;
+        let declared = self.agents.check(component, spec).map_err(anyhow::Error::msg)?;
+
+        if let Some((old, new)) = self.live.plugins.get(id).zip(declared) {
+            ensure!(
+                *old == new,
+                "it runs plugin `{old}`, not `{new}`; undeploy it first, or choose another name"
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks a component's world and signature.
+    fn component(&self, digest: Digest, world: &str) -> anyhow::Result<&'a [u8]> {
+        let component = self.desired.blobs.get(&digest).context("the component was not read")?;
+        let found = exported_world(component)?.name();
+        ensure!(found == world, "the plugin is a component for `{found}`, not for `{world}`");
+
+        if let Some(manifest) = quorate_signing::verify_plugin(component)?
+            && self.live.registry.is_some()
+        {
+            let id = Id::Publisher(manifest.publisher);
+            let in_file = self.desired.entries.get(&id).map(|entry| &entry.definition);
+            let mut trust = Trust::default();
+            if let Some(Definition::Publisher(known)) = in_file.or(self.live.definitions.get(&id)) {
+                trust.publishers.push(known.clone());
+            }
+            // Only a warning, because nodes that allow unsigned plugins accept any publisher.
+            trust.check_publisher(&manifest).unwrap_or_else(warn);
+        }
+        Ok(component)
+    }
+}
+
+fn schedule(spec: &ScheduleSpec) -> anyhow::Result<()> {
+    let stored = ScheduleDefinition {
+        name: spec.name.clone(),
+        cron: spec.cron.clone(),
+        time_zone: spec.time_zone.clone(),
+        paused: spec.paused,
+        task: spec.clone().with_overlap(Overlap::Allow).task.into(),
+        counts_lost: spec.counts_lost,
+        overlap: spec.overlap(),
+    };
+    check_schedule(&stored)?;
+    check_calendar(&stored, now())?;
+
+    warn_of_capabilities(&spec.task.capabilities);
+    for warning in spec.warnings() {
+        warn(format!("schedule `{}`: {warning}", spec.name));
+    }
+    Ok(())
+}
