@@ -10,6 +10,7 @@ mod misread;
 mod plugins;
 mod recovery;
 mod sessions;
+mod setup;
 mod shared;
 mod sim;
 mod sim_policy;

@@ -1,0 +1,308 @@
+//! `quorate apply`, `export` and `namespace ls`.
+
+use std::fs;
+use std::path::Path;
+
+use quorate_cli::local::LocalClusterSpec;
+use quorate_types::deployment::DeploymentSpec;
+use reqwest::Method;
+use serde_json::{Map, Value, json};
+
+use crate::guests::wasi::Probe;
+use crate::harness::{
+    QUORATE, TestCluster, assert_mentions, cluster_spec, create_cluster_of, http, quorate,
+    write_file,
+};
+
+async fn send(env: &TestCluster, method: Method, path: &str, body: Option<Value>) -> Value {
+    let mut request =
+        http().request(method, format!("{}/v1/{path}", env.targets[0])).bearer_auth(env.token());
+    if let Some(body) = body {
+        request = request.header("content-type", "application/json").body(body.to_string());
+    }
+
+    let response = request.header("quorate-api-version", "2").send().await.expect("a response");
+    let is_success = response.status().is_success();
+    let text = response.text().await.expect("a body");
+    assert!(is_success, "{path}: {text}");
+    serde_json::from_str(&text).unwrap_or_default()
+}
+
+async fn get(env: &TestCluster, path: &str) -> Value {
+    send(env, Method::GET, path, None).await
+}
+
+/// The setup as the API shows it, without the fields that depend on time.
+async fn observed(env: &TestCluster) -> Vec<Value> {
+    let mut all = Vec::new();
+    for (path, list) in [
+        ("plugins", "publishers"),
+        ("deployments", "deployments"),
+        ("quotas?namespace=shop", "quotas"),
+        ("schedules?namespace=shop", "schedules"),
+        ("schedules?namespace=../odd", "schedules"),
+    ] {
+        all.extend(get(env, path).await[list].as_array().expect("a list").clone());
+    }
+    for item in &mut all {
+        let varies = ["created", "next", "usage"];
+        item.as_object_mut().expect("an object").retain(|name, _| !varies.contains(&name.as_str()));
+    }
+
+    for policy in get(env, "policies").await["policies"].as_array().expect("a list") {
+        let slot = policy["slot"].as_str().expect("a name").replace('/', "%2F");
+        all.push(json!({ "slot": slot, "has": get(env, &format!("policies/{slot}")).await }));
+    }
+    all
+}
+
+async fn signed_cluster(shards: u16) -> TestCluster {
+    TestCluster::launch(|dir| {
+        let spec = LocalClusterSpec { signed: true, shards, ..cluster_spec(dir, 1) };
+        let cluster = create_cluster_of(QUORATE, &spec);
+        cluster.allow_http(&["site.invalid".to_owned()]).expect("allowed");
+        cluster
+    })
+    .await
+}
+
+/// Uses every setting, without the help of `apply`.
+async fn set_up_everything(env: &TestCluster, dir: &Path) {
+    let at = dir.display();
+    fs::create_dir_all(dir.join("assets/sub")).expect("a folder");
+    fs::create_dir_all(dir.join("db/empty")).expect("a folder");
+    write_file(dir, "assets/sub/a.txt", b"a\r\n");
+    write_file(dir, "large", &[0xff; 70_000]);
+
+    // The deployment that sorts first has the newer version, and so must be applied last.
+    for version in [1, 2] {
+        let file = write_file(dir, &format!("{version}.wasm"), &Probe::Handler.bytes());
+        env.run(&format!("plugin sign {file} --name web --version {version}.0.0 --key {at}/key --grant log --grant http --grant files"));
+    }
+    let signed = fs::read(dir.join("1.wasm")).expect("readable");
+    let key = quorate_signing::verify_plugin(&signed).expect("valid").expect("signed").publisher;
+    for command in [
+        &format!("plugin trust {key} --name acme --grant log --grant http --grant files"),
+        &format!("agent deploy {at}/1.wasm -n shop --name web-old --replicas 0"),
+        &format!(
+            "agent deploy {at}/2.wasm -n shop --name web --replicas 0 --on zone=a --concurrency 3 \
+             --weight 4 --label a.b=c --passthrough -c site --grant log,http,files --env A=\"1' \
+             --http site.invalid --secret KEY --arg --x --mount {at}/assets:/data --tmp-size 1MB \
+             --mount {at}/db:/db:rw --memory 96MiB --success-status 3 --stream-output --swarm s \
+             --fresh --standby-for main"
+        ),
+        r#"policy apply peak-ewma --config {"choices":3} --for-namespace shop -c site"#,
+        "policy apply fixed-retry --slot failure",
+        "quota set api -n shop --queue q --running 2 --waiting 9 --rate 5/10s --burst 2",
+        "quota set keys -n shop --key t/* --ordered --weight 3",
+        &format!("schedule add large -n ../odd --cron @yearly --paused -c a -f {at}/large"),
+        "schedule add counted -n shop --cron @yearly --paused -c a --attempts 3",
+    ] {
+        env.run(command);
+    }
+
+    let task = json!({
+        "queue": "q", "capabilities": ["b", "a"], "content_type": "text/plain", "priority": 7,
+        "input": "one\r\n\"two\"\n", "labels": { "a": "b" }, "fairness_key": "t/1", "cost": 4,
+        "routing_key": "r", "retention_ms": 7_200_000, "deterministic": true, "liars_max": 1,
+        "timeouts": { "queue_ms": 1500, "start_ms": 2000, "heartbeat_ms": 9000, "run_ms": 60_000 },
+        "retry": { "attempts_max": 9, "backoff_ms": 7, "backoff_max_ms": 70, "jitter_ppm": 5 },
+    });
+    let schedule = json!({
+        "name": "full", "cron": "30 2 * * MON", "time_zone": "Europe/Berlin", "overlap": "skip",
+        "paused": true, "task": task,
+    });
+    send(env, Method::POST, "schedules?namespace=shop", Some(schedule)).await;
+
+    // The namespace is above these caps already.
+    let schema = &get(env, "openapi.json").await["components"]["schemas"]["StoredAmounts"];
+    let caps =
+        schema["properties"].as_object().expect("the caps").keys().map(|name| {
+            (name.to_owned(), json!(if name == "idempotency_keys" { 1000 } else { 1 }))
+        });
+    let quota = json!({ "stored": Map::from_iter(caps) });
+    send(env, Method::PUT, "quotas/caps?namespace=shop", Some(quota)).await;
+}
+
+/// Fails for a setting that the API has gained, until the round trip covers it. Those of quotas
+/// and schedules are enforced by the compiler.
+async fn assert_every_setting_is_used(env: &TestCluster) {
+    let schemas = &get(env, "openapi.json").await["components"]["schemas"];
+    let spec = &get(env, "deployments/web?namespace=shop").await["spec"];
+    let policy = &get(env, "policies/balancer%2Fnamespace=shop%2Fcapability=site").await["active"];
+
+    for (schema, used, default) in [
+        ("DeploymentSpec", spec, json!(DeploymentSpec::default())),
+        ("Mount", &spec["mounts"]["/db"], json!({ "writable": false })),
+        ("AppliedPolicy", policy, json!({ "config": "" })),
+    ] {
+        for field in schemas[schema]["properties"].as_object().expect(schema).keys() {
+            assert_ne!(used[field], default[field], "the test does not set {schema}.{field}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_and_apply_reproduce_every_setting_on_an_empty_cluster() {
+    let (source, target) = tokio::join!(signed_cluster(2), signed_cluster(1));
+    let dir = source.path("work");
+    let secret = write_file(source.dir(), "secret", b"hunter2");
+    let set_secret = format!("secret set KEY -n shop --file {secret}");
+    source.run(&set_secret);
+    set_up_everything(&source, &dir).await;
+    assert_every_setting_is_used(&source).await;
+
+    let export = format!("export {}/out", dir.display());
+    let exported = || fs::read_to_string(dir.join("out/setup.toml")).expect("a file");
+    source.run(&export);
+    let text = exported();
+    assert!(!text.contains("hunter2"));
+    assert_mentions(&text, &["memory = \"96MiB\"", "attempts = 3", "-db.tar"]);
+    assert_mentions(&text, &["max.deployments = 1", "max.blob_bytes = \"1B\""]);
+    assert!(dir.join("out/setup-files/mounts/shop-web-data/sub/a.txt").is_file());
+    assert!(dir.join("out/setup-files/inputs/---odd-large").is_file());
+
+    let apply = format!("apply -f {}/out --prune", dir.display());
+    target.exits(&apply, 2, &["quorate secret set KEY -n shop"]);
+    assert_eq!(observed(&target).await, Vec::<Value>::new());
+    target.run(&set_secret);
+    target.exits(&apply, 0, &["11 created"]);
+    assert_eq!(observed(&target).await, observed(&source).await);
+    target.exits(&apply, 0, &["nothing to change, 11 unchanged"]);
+
+    target.exits(&export, 4, &["--force"]);
+    target.run(&format!("{export} --force"));
+    assert_eq!(exported(), text);
+}
+
+const SHOP: &str = r#"
+[[deployment]]
+name = "echo"
+namespace = "shop"
+plugin = "dev-echo"
+replicas = 1
+
+[[schedule]]
+name = "report"
+namespace = "shop"
+cron = "0 0 29 2 *"
+capabilities = ["echo"]
+input = """
+two
+lines"""
+
+[[quota]]
+name = "api"
+namespace = "shop"
+queue = "api"
+running = 2
+"#;
+
+#[track_caller]
+fn apply(env: &TestCluster, text: &str, flags: &str, code: i32, fragments: &[&str]) {
+    let file = write_file(env.dir(), "setup.toml", text.as_bytes());
+    env.exits(&format!("apply -f {file} {flags}"), code, fragments);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_changes_only_what_differs_and_prunes_only_named_namespaces() {
+    let env = TestCluster::of(1).await;
+    env.run("quota set foreign -n other --running 1");
+    apply(&env, SHOP, "--dry-run", 0, &["create deployment shop/echo", "3 to create"]);
+    apply(&env, SHOP, "", 0, &["3 created"]);
+
+    let audit = env.client.audit(100).await.expect("the audit log");
+    let as_windows_saves_it = format!("\u{feff}{}", SHOP.replace('\n', "\r\n"));
+    apply(&env, &as_windows_saves_it, "--prune", 0, &["nothing to change, 3 unchanged"]);
+    for empty in ["", "\u{feff}# nothing\r\n", "deployment = []"] {
+        apply(&env, empty, "--prune", 0, &["nothing is changed or pruned"]);
+    }
+    assert_eq!(env.client.audit(100).await.expect("the audit log"), audit);
+
+    let scaled = SHOP.replace("replicas = 1", "replicas = 2");
+    apply(&env, &scaled, "", 0, &["-   replicas = 1\n+   replicas = 2\n", "1 updated"]);
+    assert_mentions(&env.client.audit(1).await.expect("the audit log")[0].act, &["scale"]);
+
+    env.run("schedule pause report -n shop");
+    let moved = scaled.replace("0 0 29", "5 0 29");
+    apply(&env, &moved, "", 0, &["stays paused", "1 updated"]);
+    let paused = get(&env, "schedules/report?namespace=shop").await;
+    assert_eq!((&paused["cron"], &paused["paused"]), (&json!("5 0 29 2 *"), &json!(true)));
+    apply(&env, &moved.replace("cron", "paused = false\ncron"), "", 0, &["-   paused = true"]);
+    let resumed = get(&env, "schedules/report?namespace=shop").await;
+    assert_eq!((&resumed["created"], &resumed["paused"]), (&paused["created"], &json!(false)));
+
+    let canary = "[[policy]]\nnamespace = 'shop'\nplugin = 'peak-ewma'\nconfig.choices = 3\n\
+                  rollout = { canary = ['5%'], step = '1h' }";
+    apply(&env, canary, "", 0, &["1 created, 0 updated, 0 removed"]);
+    let respelt = canary.replace(".choices = 3", " = '{ \"choices\": 3 }'");
+    apply(&env, &respelt, "", 0, &["on trial", "nothing to change"]);
+    apply(&env, &canary.replace('3', "4"), "", 2, &["promote it or roll it back"]);
+
+    apply(&env, "namespaces = ['shop']", "--prune -n other", 2, &["--namespace is `other`"]);
+    apply(&env, "namespaces = ['shop']", "--prune", 0, &["4 removed"]);
+    apply(&env, "namespaces = ['shop']", "--prune", 0, &["nothing to change"]);
+    env.exits("quota ls -n other", 0, &["foreign"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mistake_names_its_line_and_nothing_is_changed() {
+    let env = TestCluster::of(1).await;
+    write_file(env.dir(), "text.wasm", b"not a component");
+
+    for (entry, line, cause) in [
+        ("[[quotas]]", 5, "did you mean `quota`?"),
+        ("[[deployment]];name='a';replica=2", 7, "did you mean `deployment.replicas`?"),
+        ("[[deployment]];name='a';memory=64", 7, "has no unit"),
+        ("[[deployment]];name='a';plugin='absent.wasm'", 5, "cannot read"),
+        ("[[deployment]];name='a';plugin='text.wasm'", 5, "bad magic number"),
+        ("[[deployment]];name='a';plugin='zone'", 5, "not for `agent`"),
+        ("[[deployment]];name='a';plugin='a@1.0.0'", 5, "does not store"),
+        ("[[deployment]];name='a';plugin='dev-echo';grants=['logs']", 5, "logs"),
+        ("[[quota]];name='a';max.keys=1;max.lokcs=1", 8, "did you mean `locks`?"),
+        ("[[quota]];name='a';burst=1", 5, "needs a `rate`"),
+        ("[[quota]];name='valid';running=2", 5, "already defined at line 1"),
+        ("[[policy]];plugin='round-robbin'", 5, "did you mean `round-robin`?"),
+        ("[[policy]];plugin='peak-ewma';config.choice=3", 5, "refuses its config"),
+        ("[[schedule]];name='a';capabilities=['a'];cron='61 * * * *'", 5, "61"),
+        ("[[schedule]];name='a';capabilities=['a'];cron='@daily';priority=10", 5, "priority"),
+    ] {
+        let text = format!("[[quota]];name='valid';running=1;;{entry}").replace(';', "\n");
+        apply(&env, &text, "", 2, &[&format!("setup.toml:{line}: "), cause]);
+    }
+    assert_eq!(get(&env, "namespaces").await["namespaces"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn namespaces_are_paged_and_a_limited_token_sees_only_its_own() {
+    let env = TestCluster::sharded(1, 2).await;
+    env.run("task submit -c absent -i x -n a");
+    env.run("kv put key value -n b");
+    env.run("quota set own --queue q --running 1 -n c");
+    env.run("schedule add foreign --cron @yearly --paused -c absent -i x -n d");
+
+    let mut query = String::new();
+    for (name, count) in [("a", "tasks"), ("b", "keys"), ("c", "quotas"), ("d", "schedules")] {
+        let page = get(&env, &format!("namespaces?limit=1{query}")).await;
+        let first = &page["namespaces"][0];
+        assert_eq!((&first["name"], &first[count]), (&json!(name), &json!(1)));
+        assert_eq!(page["cursor"].as_str(), (name != "d").then_some(name));
+        query = format!("&cursor={name}");
+    }
+
+    let new = json!({ "name": "team", "role": "operator", "namespaces": ["c"] });
+    let issued = send(&env, Method::POST, "tokens", Some(new)).await;
+    let run =
+        |command: &str| quorate(command, &env.targets, issued["token"].as_str().expect("a token"));
+    let only: Value = serde_json::from_str(&run("namespace ls -o jsonl").1).expect("one row");
+    assert_eq!(only["name"], "c");
+
+    let out = env.path("out").display().to_string();
+    assert_mentions(&run(&format!("export {out}")).1, &["entries: 1"]);
+    assert_mentions(&run(&format!("apply -f {out} --prune")).1, &["nothing to change"]);
+    for beyond in ["namespaces = ['c', 'd']", "namespaces = ['c']\n[[policy]]\nplugin = 'zone'"] {
+        let file = write_file(env.dir(), "beyond.toml", beyond.as_bytes());
+        assert_eq!(run(&format!("apply -f {file} --prune")).0, Some(5));
+    }
+    env.exits("quota ls -n c", 0, &["own"]);
+}
