@@ -80,5 +80,16 @@ async fn gather(input: &Input) -> ApiResult<Facts> {
     let peers = peers.into_iter().flatten();
     let (restricted, expected) =
         (input.api.node.restrictions().into_keys().collect(), BTreeMap::new());
-    Ok(Facts { own, peers: peers.collect(), members, restricted, views: views?, expected })
+    let tokens = input.api.node.tokens();
+    let cluster_time = input.api.node.cluster_time(own.time);
+    Ok(Facts {
+        own,
+        tokens,
+        cluster_time,
+        peers: peers.collect(),
+        members,
+        restricted,
+        views: views?,
+        expected,
+    })
 }

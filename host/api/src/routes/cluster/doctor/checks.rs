@@ -3,16 +3,18 @@
 mod blobs;
 mod machines;
 mod replication;
+mod tokens;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 
+use quorate_types::access::TokenInfo;
 use quorate_types::doctor::{Diagnosis, FEATURE_LEVEL_DOCTOR, Finding, NodeFacts};
 use quorate_types::feature_level::FEATURE_LEVEL_RESTRICTIONS;
 use quorate_types::member::MemberDetail;
 use quorate_types::view::{GroupView, NodeView};
-use quorate_types::{GroupId, Index, NodeId};
+use quorate_types::{GroupId, Index, NodeId, Time};
 
 /// The findings that are listed for one check. One fault can affect hundreds of nodes.
 const LISTED_MAX: usize = 20;
@@ -25,6 +27,9 @@ pub(super) struct Facts {
     /// The members as the examining node sees them.
     pub(super) members: Vec<MemberDetail>,
     pub(super) restricted: BTreeSet<NodeId>,
+    pub(super) tokens: Vec<TokenInfo>,
+    /// The time by which tokens expire.
+    pub(super) cluster_time: Time,
     /// The status of each node that answered. Every release can give it.
     pub(super) views: Vec<NodeView>,
     /// The index of each group that every server should have applied by now.
@@ -60,6 +65,7 @@ impl Facts {
         findings.extend(replication::voters(self));
         findings.extend(replication::feature_level(self));
         findings.extend(self.trusted_workers());
+        findings.extend(tokens::check(&self.tokens, self.cluster_time));
         findings.extend(self.open_rotation().or_else(|| self.differing_secrets()));
         findings.extend(self.views.iter().flat_map(work::policies));
         if has_leader {

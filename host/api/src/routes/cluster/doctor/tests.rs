@@ -1,12 +1,13 @@
 //! The checks' rules at their edges. `tests/processes/doctor` causes the faults on real nodes.
 
+use quorate_types::access::{Role, TokenInfo};
 use quorate_types::doctor::{
     BlobFacts, DiskSpace, FEATURE_LEVEL_DOCTOR, NodeFacts, StuckQueue, StuckWork,
 };
 use quorate_types::member::{MemberDetail, NodeRole};
 use quorate_types::queue::ScopedName;
 use quorate_types::view::{GroupView, MemberView, NodeView};
-use quorate_types::{Digest, GroupId, Incarnation, Index, NodeId, TaskId, Term};
+use quorate_types::{Digest, GroupId, Incarnation, Index, NodeId, TaskId, Term, Time};
 
 use super::checks::Facts;
 
@@ -53,6 +54,8 @@ fn healthy(servers: u64) -> Facts {
         peers: ids().skip(1).map(facts).collect(),
         members: ids().map(member).collect(),
         restricted: [].into(),
+        tokens: Vec::new(),
+        cluster_time: Time::ZERO,
         views: ids().map(view).collect(),
         expected: [(GroupId::SYSTEM, Index(9))].into(),
     }
@@ -188,4 +191,25 @@ fn server_without_an_account_of_its_blobs_is_named_as_skipped() {
     facts.peers[2..].iter_mut().for_each(|peer| peer.blobs = None);
     let skipped = facts.diagnose().skipped;
     assert!(matches!(&skipped[..], [it] if it.starts_with("blobs of n4: ")), "{skipped:?}");
+}
+
+#[test]
+fn token_is_reported_from_two_weeks_before_its_expiry_until_a_day_after() {
+    let day = |number: u64| Time(number * 86_400_000_000);
+    let found = |expiry_day: Option<u64>| {
+        checks(|facts| {
+            facts.cluster_time = day(100);
+            facts.tokens.push(TokenInfo {
+                name: "ci".to_owned(),
+                role: Role::Worker,
+                namespaces: [].into(),
+                created: day(1),
+                expires: expiry_day.map(day),
+            });
+        })
+    };
+
+    assert_eq!([None, Some(115), Some(98)].map(found), [""; 3]);
+    assert_eq!([Some(114), Some(101)].map(found), ["token-expiry"; 2]);
+    assert_eq!([Some(100), Some(99)].map(found), ["token-expired"; 2]);
 }

@@ -19,7 +19,7 @@ pub(super) fn check(work: &StuckWork) -> impl Iterator<Item = Finding> {
 }
 
 /// Quotes a name for a shell. Clients choose the names, and operators paste the repairs.
-fn word(name: &str) -> String {
+pub(super) fn word(name: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._/:-".contains(&byte);
     if name.bytes().all(is_plain) {
         return name.to_owned();
