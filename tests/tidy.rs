@@ -201,6 +201,7 @@ const SYSTEM_MODULES: &[&str] = &[
     "voters",
     "audit",
     "access",
+    "backups",
     "secrets",
     "rotation",
     "council",

@@ -4,7 +4,6 @@
 //! can neither forge a line nor control the terminal. Only [`raw`] writes bytes unchanged.
 
 pub(crate) mod progress;
-mod secrets;
 mod style;
 mod table;
 mod text;
@@ -13,9 +12,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ValueEnum;
+pub(crate) use quorate_types::text::redact;
 use serde::Serialize;
 
-pub(crate) use self::secrets::redact;
 pub(crate) use self::table::Table;
 use self::text::escape_json;
 pub(crate) use self::text::{escape, quote};

@@ -89,6 +89,22 @@ groups:
         annotations:
           summary: "The API certificate of {{ $labels.instance }} expires within 14 days."
           description: "Replace the files `api.tls_cert` and `api.tls_key`. A worker node must reach a server."
+      - alert: QuorateBackupTooOld
+        expr: time() - max by (job) (quorate_last_backup_timestamp_seconds > 0) > 26 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last complete backup is more than 26 hours old."
+          description: "Check the job that runs `quorate cluster backup`."
+      - alert: QuorateNoBackup
+        expr: max by (job) (quorate_last_backup_timestamp_seconds) == 0
+        for: 26h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster has recorded no complete backup."
+          description: "Run `quorate cluster backup` daily."
       - alert: QuorateFrequentElections
         expr: max by (job) (changes(quorate_raft_term[15m])) > 3
         for: 5m

@@ -63,7 +63,7 @@ async fn scrape(urls: &[String], token: &str, query: &str) -> Vec<String> {
 fn promtool_accepts_the_rules_and_the_dashboard_queries() {
     promtool(&["check", "config", "--syntax-only", "prometheus.yml"], Stdio::null());
     promtool(&["check", "rules", "alerts.yml"], Stdio::null());
-    promtool(&["test", "rules", "alerts.test.yml"], Stdio::null());
+    promtool(&["test", "rules", "alerts.test.yml", "backup-alerts.test.yml"], Stdio::null());
     let rule = |(nth, query): (usize, String)| json!({ "record": format!("panel_{nth}"), "expr": query.replace("$__rate_interval", "1m") });
     let rules: Vec<Value> = panel_queries().into_iter().enumerate().map(rule).collect();
     assert!(!rules.is_empty());

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, StreamBody};
 use quorate_types::ErrorCode;
-use quorate_types::access::{ADMIN_ACTOR, Role, TokenInfo, hash_secret};
+use quorate_types::access::{ADMIN_ACTOR, Role, TokenInfo, hash_backup_secret, hash_secret};
 use quorate_types::problem::{PERMISSION_DENIED, Problem, ProblemKind};
 use quorate_types::{Digest, GroupId, Request, RequestError, Time, parse};
 
@@ -38,6 +38,8 @@ pub(crate) enum Access {
     Anonymous,
     /// The holder of the admin token with this SHA-256, which only a rotation ends.
     Admin(Digest),
+    /// The holder of a token for backups only, with the token's hash. The caller has no role.
+    Backup(Arc<(Digest, TokenInfo)>),
     /// The holder of an issued token, with the token's hash.
     Token(Arc<(Digest, TokenInfo)>),
 }
@@ -86,9 +88,16 @@ impl Access {
             return Ok(Some(Self::Admin(hash)));
         }
         let hash = hash_secret(token.as_bytes());
-        let Some(info) = api.node.token(&hash) else { return Ok(None) };
+        let Some(info) = api.node.token(&hash) else { return Self::look_up_backup(api, token) };
         check_unexpired(api, &info)?;
         Ok(Some(Self::Token(Arc::new((hash, info)))))
+    }
+
+    fn look_up_backup(api: &Api, token: &str) -> Result<Option<Self>, ApiError> {
+        let hash = hash_backup_secret(token.as_bytes());
+        let Some(info) = api.node.token(&hash) else { return Ok(None) };
+        check_unexpired(api, &info)?;
+        Ok(Some(Self::Backup(Arc::new((hash, info)))))
     }
 
     pub(crate) async fn authenticate(api: &Api, headers: &HeaderMap) -> Result<Self, ApiError> {
@@ -122,7 +131,10 @@ impl Access {
     }
 
     pub(crate) fn token(&self) -> Option<&TokenInfo> {
-        if let Self::Token(token) = self { Some(&token.1) } else { None }
+        match self {
+            Self::Token(token) | Self::Backup(token) | Self::Jwt(token) => Some(&token.1),
+            Self::Anonymous | Self::Admin(_) => None,
+        }
     }
 
     /// The caller's name in the audit log.
@@ -147,6 +159,9 @@ impl Access {
     pub(crate) fn check_role(&self, needed: Role, what: &str) -> Result<(), RequestError> {
         let role = match self {
             Self::Anonymous => return Err(denied(&format!("{what} needs a token"))),
+            Self::Backup(token) => {
+                return Err(denied(&format!("token `{}` may only take backups", token.1.name)));
+            }
             Self::Admin(_) => Role::Admin,
             Self::Token(token) => token.1.role,
         };
@@ -175,6 +190,10 @@ impl Access {
     /// Checks everything about a route that does not depend on the request.
     pub(crate) fn check_route(&self, route: &Route) -> Result<(), RequestError> {
         let Some(needed) = route.role else { return Ok(()) };
+        if route.for_backups && matches!(self, Self::Backup(_)) {
+            return Ok(());
+        }
+
         self.check_role(needed, "this route")?;
         if route.scope == Scope::Cluster && !route.shared && self.is_limited() {
             return Err(self.outside_namespaces("this route concerns the whole cluster"));
@@ -206,7 +225,8 @@ impl Access {
                 return Err(unauthorized(REPLACED));
             }
             Self::Anonymous | Self::Admin(_) => return Ok(()),
-            Self::Token(token) => token,
+            Self::Jwt(token) => return jwt::check_valid(api, &token.0, &token.1),
+            Self::Token(token) | Self::Backup(token) => token,
         };
         let revoked = || unauthorized(format!("token `{}` was revoked", token.1.name));
         check_unexpired(api, &api.node.token(&token.0).ok_or_else(revoked)?)

@@ -17,6 +17,7 @@ pub(crate) enum TokenCommand {
 Examples:
   quorate token create grafana --role viewer
   quorate token create ci --role worker --namespace builds --ttl 30d -o json
+  quorate token create nightly --backup-only
 
 Each role includes the ones before it:
   viewer    Read, except backups, tokens and invitations
@@ -40,8 +41,11 @@ pub(crate) struct CreateTokenArgs {
     /// Token name, which the audit log records.
     pub(crate) name: Name,
     /// Role, which decides the requests that the token may make.
-    #[arg(short, long, value_parser = role())]
-    pub(crate) role: Role,
+    #[arg(short, long, value_parser = role(), required_unless_present = "backup_only")]
+    pub(crate) role: Option<Role>,
+    /// Let the token take backups and nothing else. A backup holds the data of all namespaces.
+    #[arg(long, conflicts_with = "role")]
+    pub(crate) backup_only: bool,
     /// Limit the token to this namespace. Repeatable. By default, it can use all.
     // This replaces the global flag of the same name, which takes only one value.
     #[arg(short, long, value_delimiter = ',')]

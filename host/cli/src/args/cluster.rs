@@ -40,7 +40,7 @@ Examples:
     /// Rotate the cluster secret, and with it the CA and the admin token.
     #[command(subcommand)]
     Secret(ClusterSecretCommand),
-    /// Back up the cluster to a file.
+    /// Back up the cluster to a file or to standard output.
     ///
     /// The backup holds a point-in-time snapshot of each group and the blobs that it refers to.
     /// If a blob cannot be fetched, the command saves the rest, lists what is missing and exits 7.
@@ -48,6 +48,7 @@ Examples:
 Examples:
   quorate cluster backup tuesday.backup
   quorate cluster backup tuesday.backup --without-blobs
+  quorate cluster backup --stdout | gzip > tuesday.backup.gz
   quorate storage verify tuesday.backup")]
     Backup(BackupArgs),
     /// Create the data directory of a new cluster's node from a backup. Runs offline.
@@ -283,8 +284,11 @@ Examples:
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
     /// Output file. It appears only once the backup is complete, verified and synced.
-    #[arg(value_name = "FILE")]
-    pub(crate) file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "stdout")]
+    pub(crate) file: Option<PathBuf>,
+    /// Write the backup to standard output, and verify it on the way. Check the exit code.
+    #[arg(long, conflicts_with = "file")]
+    pub(crate) stdout: bool,
     /// Omit blob contents. Tasks and policies keep only their references to blobs.
     #[arg(long)]
     pub(crate) without_blobs: bool,

@@ -1,12 +1,13 @@
 //! `quorate token`: creates, lists and revokes API tokens.
 
-use quorate_types::access::TokenInfo;
-use quorate_types::http::Tokens;
+use quorate_types::access::{TokenDetail, TokenInfo};
+use quorate_types::http::{Issued, Tokens};
 use serde_json::json;
 
 use super::{Session, now, time_text};
 use crate::args::access::{CreateTokenArgs, TokenCommand};
 use crate::args::strings::to_strings;
+use crate::exit::{Exit, fatal};
 use crate::output::{Table, comma_list, notice, warn};
 
 impl Session<'_> {
@@ -14,9 +15,9 @@ impl Session<'_> {
         match cmd {
             TokenCommand::Create(args) => self.create_token(args).await,
             TokenCommand::Ls => {
-                let mut tokens = self.client.tokens().await?;
+                let mut tokens = self.client.token_details().await?;
                 if let Some(namespace) = self.global.given_namespace() {
-                    tokens.retain(|token| token.allows(namespace));
+                    tokens.retain(|token| token.info.allows(namespace));
                 }
                 let all = Tokens { tokens };
                 self.output.list(&all, &all.tokens, rows)
@@ -30,16 +31,31 @@ impl Session<'_> {
     }
 
     async fn create_token(&self, args: &CreateTokenArgs) -> anyhow::Result<()> {
-        let CreateTokenArgs { name, role, namespace, ttl } = args;
+        let CreateTokenArgs { name, role, backup_only, namespace, ttl } = args;
         let is_limited = self.global.is_flag("namespace");
+        if is_limited && *backup_only {
+            let message = "--backup-only excludes --namespace: a backup holds all namespaces";
+            return Err(fatal(Exit::Usage, message, "remove --namespace"));
+        }
         if !is_limited && self.global.given_namespace().is_some() {
             warn("QUORATE_NAMESPACE does not limit a new token; only --namespace does");
         }
+
         let namespaces = if is_limited { to_strings(namespace) } else { Vec::new() };
-        let issued = self.client.create_token(name, *role, &namespaces, *ttl).await?;
+        let issued = match role {
+            Some(role) => {
+                let issued = self.client.create_token(name, *role, &namespaces, *ttl).await?;
+                Issued { token: issued.token, info: TokenDetail::new(issued.info, false) }
+            }
+            None => self.client.create_backup_token(name, *ttl).await?,
+        };
+
         // Print only the secret, for use in shell substitutions.
         self.output.emit(&issued, |issued| issued.token.clone())?;
-        let (namespaces, expires) = (namespaces_text(&issued.info), expiry_text(&issued.info));
+        let detail = issued.info;
+        let role = role_text(&detail);
+        let namespaces = namespaces_text(&detail.info);
+        let expires = expiry_text(&detail.info);
         notice(&format!(
             "note: save this {role} token now, because it is not shown again (namespaces: \
              {namespaces}; expires: {expires})"
@@ -48,18 +64,23 @@ impl Session<'_> {
     }
 }
 
-fn rows(tokens: &[TokenInfo]) -> Table {
+fn rows(tokens: &[TokenDetail]) -> Table {
     let mut table = Table::new(&["NAME", "ROLE", "NAMESPACES", "CREATED", "EXPIRES"]);
-    for token in tokens {
+    for detail in tokens {
+        let token = &detail.info;
         table.row([
             token.name.clone(),
-            token.role.to_string(),
+            role_text(detail),
             namespaces_text(token),
             time_text(token.created),
             expiry_text(token),
         ]);
     }
     table
+}
+
+fn role_text(token: &TokenDetail) -> String {
+    if token.backup_only { "backup-only".to_owned() } else { token.info.role.to_string() }
 }
 
 fn namespaces_text(token: &TokenInfo) -> String {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_types::access::{InvitationInfo, Role, TokenInfo};
-use quorate_types::http::{Invitations, IssuedInvitation, IssuedToken, Tokens};
+use quorate_types::access::{InvitationInfo, Role, TokenDetail, TokenInfo};
+use quorate_types::http::{Invitations, Issued, IssuedInvitation, IssuedToken, Tokens};
 use quorate_types::restriction::{Restriction, WithRestriction};
 use reqwest::Method;
 use serde_json::json;
@@ -34,8 +34,23 @@ impl Client {
         self.send(self.once(HttpRequest::post(&["v1", "tokens"]).json(&body)?)).await
     }
 
+    /// Creates a token that may take backups and nothing else.
+    pub async fn create_backup_token(
+        &self,
+        name: &str,
+        ttl: Option<Duration>,
+    ) -> Result<Issued<TokenDetail>, ClientError> {
+        let body = json!({ "name": name, "backup_only": true, "ttl_ms": ttl.map(millis) });
+        self.send(self.once(HttpRequest::post(&["v1", "tokens"]).json(&body)?)).await
+    }
+
     /// Lists the tokens, without their secrets.
     pub async fn tokens(&self) -> Result<Vec<TokenInfo>, ClientError> {
+        Ok(self.token_details().await?.into_iter().map(|token| token.info).collect())
+    }
+
+    /// Like [`Self::tokens`], and tells which tokens are restricted to backups.
+    pub async fn token_details(&self) -> Result<Vec<TokenDetail>, ClientError> {
         Ok(self.send::<Tokens>(HttpRequest::get(&["v1", "tokens"])).await?.tokens)
     }
 

@@ -4,7 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::Response;
+use quorate_types::Time;
+use reqwest::{Method, Response};
+use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -33,6 +35,13 @@ impl Client {
         let request = HttpRequest::get(&["v1", "cluster", "backup"]).query("blobs", blobs);
         let opened = self.send_for_headers(request).await?;
         Ok(BackupStream { response: opened.response, url: opened.url.to_string() })
+    }
+
+    /// Tells the cluster that a complete backup, which was started at `taken`, is verified and
+    /// stored. Servers report that time as `quorate_last_backup_timestamp_seconds`.
+    pub async fn record_backup(&self, taken: Time) -> Result<(), ClientError> {
+        let request = HttpRequest::new(Method::PUT, &["v1", "cluster", "backup", "last"]);
+        self.send_discarding(self.once(request.json(&json!({ "taken": taken }))?)).await
     }
 }
 

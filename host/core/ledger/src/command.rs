@@ -189,6 +189,8 @@ pub enum ClusterCommand {
     SetLabels(NodeId, quorate_types::member::Labels),
     /// Restricts a worker, and retires its agents in the namespaces that it loses.
     Restrict(NodeId, quorate_types::restriction::Restriction),
+    /// Records that a complete backup of the state at this time has been stored.
+    RecordBackup(Time),
 }
 
 /// A member of the cluster.

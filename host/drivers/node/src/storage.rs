@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use crate::disk::{FileDisk, FileDiskError};
 pub(crate) use backup::read_group;
-pub use backup::{BackupReport, inspect_backup};
+pub use backup::{BackupReport, inspect_backup, inspect_backup_stream};
 pub use check::{Check, Verification, verify};
 pub use import::{ImportError, Imported, import_blobs};
 pub use missing::MissingBlob;

@@ -282,6 +282,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         system.token(hash).filter(|_token| !is_revoked)
     }
 
+    fn tokens(&self) -> Vec<TokenInfo> {
+        self.parts.groups.view(GroupId::SYSTEM).access_list().tokens
+    }
+
     fn restrictions(&self) -> Restrictions {
         self.parts.groups.view(GroupId::SYSTEM).member_list().restrictions().clone()
     }

@@ -1,4 +1,5 @@
-//! `/v1/cluster/backup`: streams a backup of the whole cluster as one file.
+//! `/v1/cluster/backup`: streams a backup of the whole cluster as one file, and records the time of
+//! the last one. Only the client knows whether a backup was stored, so a download records nothing.
 
 use std::io;
 
@@ -9,9 +10,12 @@ use bytes::Bytes;
 use futures::stream;
 use http_body::Frame;
 use http_body_util::StreamBody;
-use quorate_types::RequestError;
+use quorate_types::{Request, RequestError, Time};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
-use crate::server::answer::raw_answer;
+use crate::server::answer::{NoContent, raw_answer};
+use crate::server::audit::AuditLine;
 use crate::server::operation::OCTET_STREAM;
 use crate::server::{ApiError, ApiResult, Closing, Input};
 
@@ -35,9 +39,11 @@ pub(crate) async fn backup(input: &Input) -> ApiResult<Backup> {
             )));
         }
     };
-    let initial = Some((source, Some(first), api.closing(), permit));
+
+    let audit = input.audit_line().map(AuditLine::streamed);
+    let initial = Some((source, Some(first), api.closing(), permit, audit));
     let frames = stream::unfold(initial, |step| async move {
-        let (mut source, peeked, mut closing, permit) = step?;
+        let (mut source, peeked, mut closing, permit, audit) = step?;
         let next = match peeked {
             Some(piece) => Some(Ok(piece)),
             None => tokio::select! {
@@ -47,8 +53,16 @@ pub(crate) async fn backup(input: &Input) -> ApiResult<Backup> {
                 }
             },
         };
+        match (&audit, &next) {
+            (Some(audit), None) => audit.succeed(),
+            (Some(audit), Some(Err(error))) => audit.fail(error.clone()),
+            (None, _) | (_, Some(Ok(_))) => {}
+        }
+
         match next? {
-            Ok(piece) => Some((Ok(Frame::data(piece)), Some((source, None, closing, permit)))),
+            Ok(piece) => {
+                Some((Ok(Frame::data(piece)), Some((source, None, closing, permit, audit))))
+            }
             // Abort the response, so that the client cannot mistake it for a complete backup.
             Err(error) => {
                 tracing::warn!(%error, "backup stream aborted");
@@ -63,4 +77,17 @@ pub(crate) async fn backup(input: &Input) -> ApiResult<Backup> {
         (CONTENT_DISPOSITION, "attachment; filename=\"quorate.backup\""),
     ];
     Ok(Backup((headers, Body::new(StreamBody::new(frames))).into_response()))
+}
+
+/// A complete backup that the caller has verified and stored.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StoredBackup {
+    /// The start of the backup, in microseconds since 1970. A time in the future counts as now.
+    taken: Time,
+}
+
+pub(crate) async fn record(input: &Input, backup: StoredBackup) -> ApiResult<NoContent> {
+    input.audit("taken", backup.taken.0);
+    input.commit(Request::RecordBackup(backup.taken)).await
 }

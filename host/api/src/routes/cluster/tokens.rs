@@ -6,7 +6,9 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::http::header::CACHE_CONTROL;
 use axum::response::{IntoResponse, Response};
-use quorate_types::access::{self, AccessChange, InvitationInfo, TokenInfo, hash_secret};
+use quorate_types::access::{
+    self, AccessChange, InvitationInfo, Role, TokenDetail, hash_backup_secret, hash_secret,
+};
 use quorate_types::http::{Invitations, Issued, NewInvitation, NewToken, Tokens};
 use quorate_types::join::{JoinToken, TokenError};
 use quorate_types::member::{NodeRequest, NodeRole};
@@ -75,19 +77,52 @@ fn check_not_secret(text: &str, what: &str, next: &str) -> Result<(), ApiError> 
     Ok(())
 }
 
-pub(crate) async fn create(input: &Input, body: NewToken) -> ApiResult<NewSecret<TokenInfo>> {
+/// The role to store. A token for backups uses none, and has the least for clients that expect one.
+fn stored_role(body: &NewToken) -> Result<Role, ApiError> {
+    match (body.role, body.backup_only) {
+        (Some(role), false) => Ok(role),
+        (None, true) if body.namespaces.is_empty() => Ok(Role::Viewer),
+        (None, false) => Err(ApiError::invalid(
+            "missing field `role`",
+            "set role to viewer, worker, operator or admin, or set backup_only",
+        )),
+        (_, true) => Err(ApiError::invalid(
+            "a token for backups has no role, and a backup holds all namespaces",
+            "remove `role` and `namespaces`",
+        )),
+    }
+}
+
+pub(crate) async fn create(input: &Input, body: NewToken) -> ApiResult<NewSecret<TokenDetail>> {
+    input.audit("name", &body.name);
+    input.audit("backup_only", body.backup_only);
+    body.role.iter().for_each(|role| input.audit("role", role));
+    body.namespaces.iter().for_each(|namespace| input.audit("namespace", namespace));
+
+    let role = stored_role(&body)?;
     check_not_secret(&body.name, "a token's name", "choose a name; the cluster draws the secret")?;
     let token = format!("{TOKEN_PREFIX}{}", secret(input, &body).await?);
-    let NewToken { name, role, namespaces, ttl_ms } = body;
-    let (namespaces, hash) = (namespaces.into_iter().collect(), hash_secret(token.as_bytes()));
-    let request = op::create_token(access::NewToken { name, role, namespaces, ttl_ms, hash });
+
+    let NewToken { name, backup_only, namespaces, ttl_ms, .. } = body;
+    let namespaces = namespaces.into_iter().collect();
+    let stored = |hash| access::NewToken { name, role, namespaces, ttl_ms, hash };
+    let request = if backup_only {
+        op::create_backup_token(stored(hash_backup_secret(token.as_bytes())))
+    } else {
+        op::create_token(stored(hash_secret(token.as_bytes())))
+    };
+
     let info = input.write(request, input.deadline()).await?;
-    Ok(NewSecret(Issued { token, info }))
+    Ok(NewSecret(Issued { token, info: TokenDetail::new(info, backup_only) }))
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Tokens>> {
     let all = input.request(op::access(input.params.consistency()?)).await?;
-    Ok(Json(Tokens { tokens: all.tokens }))
+    let tokens = all.tokens.into_iter().map(|token| {
+        let backup_only = all.backup_tokens.contains(&token.name);
+        TokenDetail::new(token, backup_only)
+    });
+    Ok(Json(Tokens { tokens: tokens.collect() }))
 }
 
 pub(crate) async fn revoke(input: &Input) -> ApiResult<NoContent> {
@@ -146,6 +181,10 @@ pub(crate) async fn invite(
         uses: body.uses.unwrap_or(1),
         ttl_ms: body.ttl_ms.unwrap_or(INVITATION_MS_DEFAULT),
     };
+    input.audit("invitation", invitation.hash.short());
+    input.audit("role", body.role.unwrap_or_default());
+    input.audit("uses", invitation.uses);
+
     let request = match (body.role.unwrap_or_default(), body.restriction) {
         (_, Some(restriction)) => op::invite_restricted(invitation, restriction),
         (NodeRole::Server, None) => op::invite_servers(invitation),

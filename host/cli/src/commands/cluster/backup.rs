@@ -1,26 +1,45 @@
-//! `quorate cluster backup`: downloads a backup, verifies it and publishes the file atomically.
+//! `quorate cluster backup`: downloads a backup, verifies it, and records it in the cluster. A file
+//! is published atomically.
 
 use std::fs::{File, OpenOptions};
-use std::io::Write as _;
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use quorate_client::ClientError;
-use quorate_node::storage::{BackupReport, Check, inspect_backup};
-use quorate_node::sync_name;
+use quorate_node::storage::{BackupReport, Check, inspect_backup, inspect_backup_stream};
+use quorate_node::{BackupError, sync_name};
 use quorate_types::NodeId;
+use quorate_types::feature_level::FEATURE_LEVEL_BACKUPS;
 
 use crate::args::cluster::BackupArgs;
 use crate::commands::Session;
 use crate::commands::storage::missing_lines;
 use crate::exit::{Exit, fatal, with_details};
 use crate::output::progress::Progress;
-use crate::output::{Table, comma_list};
+use crate::output::{self, Table, comma_list, notice, warn};
 
 impl Session<'_> {
     pub(crate) async fn backup(&self, args: &BackupArgs) -> anyhow::Result<()> {
-        let file = &args.file;
+        assert_eq!(args.stdout, args.file.is_none(), "clap requires exactly one destination");
+        let blobs = !args.without_blobs;
+        let contents = match &args.file {
+            Some(file) => self.backup_to_file(file, blobs).await?,
+            None => self.backup_to_stdout(blobs).await?,
+        };
+
+        if let Some(check) = contents.checks.iter().find(|check| !check.valid) {
+            return Err(self.explain_missing_blobs(args.file.as_deref(), &contents, check).await);
+        }
+        if blobs {
+            self.record_backup(&contents).await;
+        }
+        Ok(())
+    }
+
+    async fn backup_to_file(&self, file: &Path, blobs: bool) -> anyhow::Result<BackupReport> {
         if file.exists() {
             let message = format!("{} already exists and will not be overwritten", file.display());
             let next = "choose another file name, or move the existing file";
@@ -28,7 +47,7 @@ impl Session<'_> {
         }
         let part = PartialFile::create(file)?;
         let progress = Progress::bytes("downloading the backup", None);
-        let mut stream = self.client.backup(!args.without_blobs).await?;
+        let mut stream = self.client.backup(blobs).await?;
         let interrupted = "the node stopped sending the backup, so no file was written";
         while let Some(chunk) = stream.next().await.context(interrupted)? {
             (&part.handle).write_all(&chunk).with_context(|| part.failed("write"))?;
@@ -37,32 +56,83 @@ impl Session<'_> {
         progress.describe("verifying the backup");
         part.handle.sync_all().with_context(|| part.failed("sync"))?;
         // Verify the copy on disk before giving it its final name.
-        let contents = inspect_backup(&part.path).with_context(|| {
+        let contents = self.check_restorable(inspect_backup(&part.path))?;
+        part.persist(file)?;
+        drop(progress);
+
+        self.output.item(&contents, |contents| backup_table(file, contents))?;
+        Ok(contents)
+    }
+
+    /// Needs no disk space: another thread verifies the bytes as they pass.
+    async fn backup_to_stdout(&self, blobs: bool) -> anyhow::Result<BackupReport> {
+        if output::is_terminal() {
+            let message = "a backup is binary, and standard output is a terminal";
+            return Err(fatal(Exit::Usage, message, "redirect the output, or pass a file name"));
+        }
+
+        // Unlike `output::raw`, a file reports that the reader has closed the pipe.
+        let mut stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        let (mut copy, mut to_verifier) = io::pipe()?;
+        let verifier = tokio::task::spawn_blocking(move || inspect_backup_stream(&mut copy));
+
+        let progress = Progress::bytes("downloading the backup", None);
+        let mut stream = self.client.backup(blobs).await?;
+        let interrupted = "the node stopped sending the backup, so the output is incomplete";
+        let unwritable = "cannot write the backup to standard output";
+        while let Some(chunk) = stream.next().await.context(interrupted)? {
+            if to_verifier.write_all(&chunk).is_err() {
+                // The verifier has found damage, which its result describes.
+                break;
+            }
+            stdout.write_all(&chunk).context(unwritable)?;
+            progress.advance(chunk.len() as u64);
+        }
+        drop(to_verifier);
+
+        let contents = self.check_restorable(verifier.await?)?;
+        if stdout.metadata().is_ok_and(|metadata| metadata.is_file()) {
+            stdout.sync_all().context(unwritable)?;
+        }
+        drop(progress);
+
+        notice(&format!("note: wrote backup {}; blobs: {}", contents.digest, contents.blobs));
+        Ok(contents)
+    }
+
+    fn check_restorable(
+        &self,
+        inspected: Result<BackupReport, BackupError>,
+    ) -> anyhow::Result<BackupReport> {
+        let contents = inspected.with_context(|| {
             format!("the backup received from {:?} is incomplete or corrupt", self.client)
         })?;
         if let Some(check) = contents.fatal_check() {
             let message = format!("{} in the backup is corrupt: {}", check.what, check.found);
             return Err(fatal(Exit::CheckFailed, message, "quorate cluster status"));
         }
-        part.persist(file)?;
-        drop(progress);
-        self.output.item(&contents, |contents| backup_table(file, contents))?;
+        Ok(contents)
+    }
 
-        match contents.checks.iter().find(|check| !check.valid) {
-            Some(check) => Err(self.explain_missing_blobs(file, &contents, check).await),
-            None => Ok(()),
+    /// A failure is only a warning, because the backup itself is good.
+    async fn record_backup(&self, contents: &BackupReport) {
+        if contents.head.feature_level >= FEATURE_LEVEL_BACKUPS
+            && let Err(error) = self.client.record_backup(contents.head.taken).await
+        {
+            warn(format!("the backup is complete, but the cluster has not recorded it: {error}"));
         }
     }
 
     /// The file records which blobs are absent, but not why.
     async fn explain_missing_blobs(
         &self,
-        file: &Path,
+        file: Option<&Path>,
         contents: &BackupReport,
         check: &Check,
     ) -> anyhow::Error {
         let silent = self.silent_servers().await.unwrap_or_default();
-        let mut message = format!("{}. The rest is saved in {}", check.found, file.display());
+        let place = file.map_or("the output".into(), Path::to_string_lossy);
+        let mut message = format!("{}. The rest is saved in {place}", check.found);
         let mut next = "quorate doctor".to_owned();
         if !silent.is_empty() {
             let silent = comma_list(&silent);

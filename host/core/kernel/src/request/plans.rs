@@ -249,6 +249,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::SetAddress(node, address) => cluster(ClusterCommand::SetAddress(node, address)),
         Request::Nodes(request) => worker_nodes::plan(request),
         Request::ChangeAccess(change) => cluster(ClusterCommand::ChangeAccess(change)),
+        Request::RecordBackup(taken) => cluster(ClusterCommand::RecordBackup(taken)),
         Request::Access(consistency) => {
             read_system(consistency, |system| Reply::Access(system.access_list()))
         }

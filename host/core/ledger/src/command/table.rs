@@ -433,6 +433,7 @@ fn cluster_level(command: &ClusterCommand) -> u32 {
             FEATURE_LEVEL_WORKERS
         }
         ChangeAccess(InviteRestricted(..)) | Restrict(..) => FEATURE_LEVEL_RESTRICTIONS,
+        ChangeAccess(CreateBackupToken(_)) | RecordBackup(_) => FEATURE_LEVEL_BACKUPS,
     }
 }
 

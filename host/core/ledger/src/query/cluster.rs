@@ -23,6 +23,11 @@ impl Ledger {
         self.system.tables().access.list()
     }
 
+    /// The time at which the last complete backup was taken, if a client has recorded one.
+    pub fn last_backup(&self) -> Option<Time> {
+        self.system.tables().backups.last()
+    }
+
     /// Returns the latest audit entries with their actors, newest first.
     pub fn audit_records(&self, most: usize) -> Vec<AuditRecord> {
         self.audit(most)

@@ -48,6 +48,8 @@ pub(crate) struct Access {
     restricted_invitations: Table<Digest, Arc<Restriction>>,
     /// The log index at which a token was last revoked.
     last_revocation: Table<(), Index>,
+    /// The keys of the tokens that may only take backups.
+    backup_tokens: Table<Digest, ()>,
 }
 
 impl Access {
@@ -57,11 +59,18 @@ impl Access {
             invitations: Table::new(Item::Invitation),
             restricted_invitations: Table::new(Item::RestrictedInvitation),
             last_revocation: Table::new(|(), index| Item::LastRevocation(index)),
+            backup_tokens: Table::new(|hash, ()| Item::BackupToken(hash)),
         }
     }
 
-    pub(super) fn tables(&self) -> [&dyn Stored; 4] {
-        [&self.tokens, &self.invitations, &self.restricted_invitations, &self.last_revocation]
+    pub(super) fn tables(&self) -> [&dyn Stored; 5] {
+        [
+            &self.tokens,
+            &self.invitations,
+            &self.restricted_invitations,
+            &self.last_revocation,
+            &self.backup_tokens,
+        ]
     }
 
     fn tokens(&self) -> impl Iterator<Item = (Digest, &TokenInfo)> {
@@ -100,7 +109,10 @@ impl Access {
         invitations.sort_by_key(|invitation| invitation.created);
         let restricted = self.restricted_invitations.iter();
         let restrictions = restricted.map(|(hash, it)| (hash.short(), Restriction::clone(it)));
-        AccessList { tokens, invitations, restrictions: restrictions.collect() }
+
+        let for_backups = self.backup_tokens.keys().filter_map(|hash| self.token(hash));
+        let backup_tokens = for_backups.map(|token| token.name.clone()).collect();
+        AccessList { tokens, invitations, restrictions: restrictions.collect(), backup_tokens }
     }
 
     /// The tokens that the latest revocation has left, and those created since.
@@ -113,6 +125,12 @@ impl Access {
         let now = cx.at.civil;
         match change {
             AccessChange::CreateToken(token) => return self.create_token(now, token),
+            AccessChange::CreateBackupToken(token) => {
+                let hash = token.hash;
+                let created = self.create_token(now, token)?;
+                self.backup_tokens.insert(hash, ());
+                return Ok(created);
+            }
             AccessChange::Invite(new) => return self.invite(now, new, NodeRole::Server),
             AccessChange::InviteWorkers(new) => return self.invite(now, new, NodeRole::Worker),
             AccessChange::InviteRestricted(new, restriction) => {
@@ -128,7 +146,7 @@ impl Access {
                 let found = self.tokens().find(|(_hash, token)| token.name == name);
                 let (hash, _token) =
                     found.ok_or_else(|| RequestError::NotFound(format!("token `{name}`")))?;
-                self.tokens.remove(&hash);
+                self.remove_token(&hash);
                 if cx.level >= FEATURE_LEVEL_REVOCATIONS {
                     self.last_revocation.insert((), cx.at.index);
                 }
@@ -166,12 +184,17 @@ impl Access {
             }
         };
         if let Some(replaced) = replaced {
-            self.tokens.remove(&replaced);
+            self.remove_token(&replaced);
         }
         let expires = ttl_ms.map(|ms| now + Duration::from_millis(ms));
         let token = TokenInfo { name, role, namespaces, created: now, expires };
         self.tokens.insert(hash, token.clone());
         Ok(Outcome::Token(token))
+    }
+
+    fn remove_token(&mut self, hash: &Digest) {
+        self.tokens.remove(hash);
+        self.backup_tokens.remove(hash);
     }
 
     fn invite(
@@ -260,6 +283,10 @@ impl Access {
 
     pub(super) fn restore_token(&mut self, hash: Digest, token: Arc<TokenInfo>) {
         self.tokens.insert(hash, token);
+    }
+
+    pub(super) fn restore_backup_token(&mut self, hash: Digest) {
+        self.backup_tokens.insert(hash, ());
     }
 
     pub(super) fn restore_invitation(&mut self, hash: Digest, invitation: Arc<InvitationInfo>) {

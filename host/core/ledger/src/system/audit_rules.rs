@@ -107,6 +107,9 @@ fn describe_cluster(
                 token.namespaces.iter().map(|name| format!(", namespace {name}")).collect();
             ("create token", format!("{} ({}{scope})", token.name, token.role))
         }
+        ClusterCommand::ChangeAccess(AccessChange::CreateBackupToken(token)) => {
+            ("create token", format!("{} (backups only)", token.name))
+        }
         ClusterCommand::ChangeAccess(AccessChange::RevokeToken(name)) => {
             ("revoke token", name.clone())
         }
@@ -154,6 +157,7 @@ fn describe_cluster(
         | ClusterCommand::JoinWorker(_)
         | ClusterCommand::AdmitWorker(_)
         | ClusterCommand::SetLabels(..)
+        | ClusterCommand::RecordBackup(_)
         | ClusterCommand::Drain(..)
         | ClusterCommand::ReserveChosen(_) => return None,
     })

@@ -65,10 +65,14 @@ impl System {
     ) -> StepResult {
         let now = cx.at.civil;
         let membership = &mut self.membership;
-        let Tables { access, voters, .. } = Arc::make_mut(&mut self.tables);
+        let Tables { access, backups, voters, .. } = Arc::make_mut(&mut self.tables);
 
         match command {
             ClusterCommand::ChangeAccess(change) => access.change(cx, change),
+            ClusterCommand::RecordBackup(taken) => {
+                backups.record(now, taken);
+                Ok(Outcome::Done)
+            }
             ClusterCommand::Join(invitation, member) => {
                 Join { now, invitation, role: None }.apply(member, membership, access)
             }

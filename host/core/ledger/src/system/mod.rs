@@ -11,6 +11,7 @@
 //! | `voters` | The groups whose voters an operator has chosen |
 //! | `audit` | The audit log |
 //! | `access` | Tokens and invitations |
+//! | `backups` | The time of the last complete backup |
 //! | `secrets` | The encrypted secrets of agents |
 //! | `rotation` | The rotation of the cluster secret |
 //! | `council` | The council's members, and the slots that it has pinned |
@@ -29,6 +30,7 @@ pub(crate) mod agents;
 mod apply;
 mod audit;
 mod audit_rules;
+mod backups;
 mod cluster;
 mod context;
 mod council;

@@ -14,7 +14,7 @@ use quorate_types::queue::ScopedName;
 use quorate_types::restriction::Restriction;
 use quorate_types::rotation::Rotation;
 use quorate_types::swarm::SwarmLeader;
-use quorate_types::{AgentId, Digest, GroupId, Index, NodeId, cbor};
+use quorate_types::{AgentId, Digest, GroupId, Index, NodeId, Time, cbor};
 
 use super::records::{Deployment, Secret};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
@@ -118,6 +118,8 @@ pub(crate) enum Item {
     AuditNode(Index, NodeId),
     RestrictedInvitation(Digest, Arc<Restriction>),
     LastRevocation(Index),
+    BackupToken(Digest),
+    LastBackup(Time),
     Rotation(Arc<Rotation>),
 }
 
@@ -156,6 +158,8 @@ impl Canonical for Item {
             | Self::AuditNode(..)
             | Self::RestrictedInvitation(..)
             | Self::LastRevocation(_)
+            | Self::BackupToken(_)
+            | Self::LastBackup(_)
             | Self::Rotation(_)
             | Self::Chosen(..) => {
                 (5_u8, Digest::of(&cbor::encode(self))).write(out);

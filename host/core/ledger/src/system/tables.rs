@@ -10,6 +10,7 @@ use quorate_types::Faults;
 
 use super::access::Access;
 use super::audit::AuditLog;
+use super::backups::Backups;
 use super::council::Council;
 use super::deployments::Deployments;
 use super::drains::Drains;
@@ -27,6 +28,7 @@ pub(crate) struct Tables {
     pub(crate) voters: ChosenVoters,
     pub(crate) audit: AuditLog,
     pub(crate) access: Access,
+    pub(crate) backups: Backups,
     pub(crate) secrets: Secrets,
     pub(crate) rotations: Rotations,
     pub(crate) council: Council,
@@ -42,6 +44,7 @@ impl Tables {
             voters: ChosenVoters::new(),
             audit: AuditLog::new(),
             access: Access::new(),
+            backups: Backups::new(),
             secrets: Secrets::new(),
             rotations: Rotations::new(),
             council: Council::new(),
@@ -58,6 +61,7 @@ impl Tables {
             voters,
             audit,
             access,
+            backups,
             secrets,
             rotations,
             council,
@@ -67,7 +71,8 @@ impl Tables {
         } = self;
         let [publishers, releases, newest] = registry.tables();
         let [audit_entries, actors, audit_nodes] = audit.tables();
-        let [tokens, invitations, restricted_invitations, last_revocation] = access.tables();
+        let [tokens, invitations, restricted_invitations, last_revocation, backup_tokens] =
+            access.tables();
         let [swarm_leaders, swarms_joined] = swarms.tables();
 
         let tables = [
@@ -89,6 +94,8 @@ impl Tables {
             restricted_invitations,
             last_revocation,
             rotations.table(),
+            backup_tokens,
+            backups.table(),
         ];
         tables.into_iter()
     }
@@ -128,6 +135,8 @@ impl Tables {
             Item::Invitation(hash, invitation) => self.access.restore_invitation(hash, invitation),
             Item::RestrictedInvitation(hash, it) => self.access.restore_restriction(hash, it),
             Item::LastRevocation(index) => self.access.restore_revocation(index),
+            Item::BackupToken(hash) => self.access.restore_backup_token(hash),
+            Item::LastBackup(taken) => self.backups.restore(taken),
             Item::Drained(node) => _ = self.drains.set(node, true),
             Item::Chosen(group, next) => self.voters.choose(group, next),
             Item::SwarmLeader(namespace, swarm, leader) => {

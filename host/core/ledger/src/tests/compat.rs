@@ -123,6 +123,7 @@ fn system_commands() -> Samples<SystemCommand> {
         "join" => Join(Some(DIGEST), member()),
         "set-address" => SetAddress(NODE, "node-3:7401".into()),
         "drain" => Drain(NODE, true),
+        "record-backup" => RecordBackup(TIME),
         "join-worker" => JoinWorker(member()),
         "admit-worker" => AdmitWorker(member()),
         "set-labels" => SetLabels(NODE, [("zone".into(), "a".into())].into()),

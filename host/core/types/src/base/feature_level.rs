@@ -125,6 +125,9 @@ pub const FEATURE_LEVEL_BLOBS: u32 = 26;
 /// The level from which a graph and a single task cannot share an idempotency key.
 pub const FEATURE_LEVEL_GRAPH_KEYS: u32 = 26;
 
+/// The level that adds tokens for backups only, and the time of the last backup.
+pub const FEATURE_LEVEL_BACKUPS: u32 = 26;
+
 /// The level from which a page or a tree of tasks skips those of a lost pack.
 pub const FEATURE_LEVEL_SKIPPED_TASKS: u32 = 26;
 

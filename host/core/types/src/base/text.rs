@@ -1,6 +1,10 @@
 //! Text for messages: truncating and sanitising untrusted input, and formatting error chains.
 
+mod secrets;
+
 use std::borrow::Cow;
+
+pub use self::secrets::redact;
 
 /// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
 pub fn clipped(mut text: String, bytes_max: usize) -> String {

@@ -23,6 +23,12 @@ pub fn hash_secret(secret: &[u8]) -> Digest {
     Digest::of(&[b"quorate secret\0", secret].concat())
 }
 
+/// Hashes the secret of a token that may only take backups. No secret has this [`hash_secret`], so
+/// code that does not know of such tokens rejects them, and cannot grant them their stored role.
+pub fn hash_backup_secret(secret: &[u8]) -> Digest {
+    Digest::of(&[b"quorate backup secret\0", secret].concat())
+}
+
 /// The set of operations that a token permits.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
@@ -110,6 +116,26 @@ impl TokenInfo {
     }
 }
 
+/// An API token with its restriction to backups, if it has one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TokenInfo")]
+#[non_exhaustive]
+pub struct TokenDetail {
+    /// The token.
+    #[serde(flatten)]
+    pub info: TokenInfo,
+    /// Whether the token may take backups and nothing else. Its role then has no effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backup_only: bool,
+}
+
+impl TokenDetail {
+    /// Adds the restriction to a token's record.
+    pub const fn new(info: TokenInfo, backup_only: bool) -> Self {
+        Self { info, backup_only }
+    }
+}
+
 /// An invitation to create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -157,6 +183,8 @@ pub enum AccessChange {
     InviteWorkers(NewInvitation),
     /// Creates an invitation for restricted workers. Requires feature level 23.
     InviteRestricted(NewInvitation, Restriction),
+    /// Creates a token for backups only, under its [`hash_backup_secret`]. Requires feature level 26.
+    CreateBackupToken(NewToken),
 }
 
 /// All tokens by name, and all invitations by age.
@@ -169,6 +197,9 @@ pub struct AccessList {
     /// The restrictions of invitations, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restrictions: BTreeMap<String, Restriction>,
+    /// The names of the tokens that may only take backups.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub backup_tokens: BTreeSet<String>,
 }
 
 /// A node that asks to become a member.

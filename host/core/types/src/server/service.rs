@@ -138,6 +138,11 @@ pub trait NodeService: Send + Sync + 'static {
         None
     }
 
+    /// All API tokens in this node's applied state, including expired ones.
+    fn tokens(&self) -> Vec<TokenInfo> {
+        Vec::new()
+    }
+
     /// The restrictions of the members, in this node's applied state.
     fn restrictions(&self) -> Restrictions {
         Restrictions::new()

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Read};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -49,7 +49,17 @@ impl BackupReport {
 
 /// Reads and verifies a whole backup.
 pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
-    let (mut reader, head) = BackupReader::open(BufReader::new(File::open(file)?))?;
+    inspect(&mut File::open(file)?, Some(file))
+}
+
+/// Like [`inspect_backup`], for a backup that can be read only once. The report has `missing`, but
+/// no `missing_blobs`.
+pub fn inspect_backup_stream(source: &mut dyn Read) -> Result<BackupReport, BackupError> {
+    inspect(source, None)
+}
+
+fn inspect(source: &mut dyn Read, file: Option<&Path>) -> Result<BackupReport, BackupError> {
+    let (mut reader, head) = BackupReader::open(BufReader::new(source))?;
     let layout = ShardLayout::new(head.shards).unwrap_or(ShardLayout::ONE);
     let mut groups = Vec::new();
     let mut checks = Vec::new();
@@ -96,7 +106,10 @@ pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
     checks.push(Check::of(BLOBS, found));
 
     let is_whole = wanted.is_empty() && named.is_empty();
-    let missing_blobs = if is_whole { Vec::new() } else { find_referrers(file, layout, &present)? };
+    let missing_blobs = match file {
+        Some(file) if !is_whole => find_referrers(file, layout, &present)?,
+        Some(_) | None => Vec::new(),
+    };
     let missing = wanted.into_iter().collect();
     Ok(BackupReport { head, groups, blobs: count, missing, missing_blobs, digest, checks })
 }

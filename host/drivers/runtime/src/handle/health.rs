@@ -8,7 +8,7 @@ use quorate_kernel::{HealthGauges, Input};
 use quorate_types::doctor::{BlobFacts, DiskSpace, Resources, StuckWork};
 use quorate_types::metrics::Page;
 use quorate_types::rotation::SecretReport;
-use quorate_types::{Disk, GroupId, Network, NodeService as _};
+use quorate_types::{Disk, GroupId, Network, NodeService as _, Time};
 
 use super::Handle;
 
@@ -47,6 +47,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
                 "Packs of archived tasks of which this server cannot get a valid copy, up to 100.";
             page.gauge("quorate_archive_packs_unreadable", help, health.unreadable_packs.len());
             write_blobs(page, health.blobs.as_ref());
+            write_backup(page, self.parts.groups.view(GroupId::SYSTEM).last_backup());
             write_work(page, &self.views().stuck_work(self.cluster_time((self.parts.wall)())));
         }
     }
@@ -89,6 +90,12 @@ fn write_blobs(page: &mut Page, blobs: Option<&BlobFacts>) {
     page.gauge("quorate_blobs_missing", help, blobs.map_or(0, |blobs| blobs.missing));
     let help = "Missing blobs of which no other server has a valid copy either.";
     page.gauge("quorate_blobs_lost", help, blobs.map_or(0, |blobs| blobs.lost));
+}
+
+fn write_backup(page: &mut Page, taken: Option<Time>) {
+    let help = "Start of the last complete backup, in seconds since 1970, or 0 if there is none.";
+    let seconds = taken.map_or(0, |taken| taken.as_millis() / 1000);
+    page.gauge("quorate_last_backup_timestamp_seconds", help, seconds);
 }
 
 fn write_work(page: &mut Page, work: &StuckWork) {

@@ -1,6 +1,7 @@
 //! Tests of the system state machine.
 
 mod access;
+mod backups;
 mod council;
 pub(super) mod deployments;
 mod members;

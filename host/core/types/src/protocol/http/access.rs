@@ -5,7 +5,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{InvitationInfo, Role, TokenInfo};
+use crate::access::{InvitationInfo, Role, TokenDetail, TokenInfo};
 use crate::member::NodeRole;
 use crate::restriction::{Restriction, WithRestriction};
 
@@ -16,8 +16,11 @@ pub struct NewToken {
     /// A unique name, under which the audit log records the token's actions.
     #[schemars(length(min = 1))]
     pub name: String,
-    /// The token's role.
-    pub role: Role,
+    /// The token's role. Required unless `backup_only` is set.
+    pub role: Option<Role>,
+    /// Lets the token take backups and nothing else. Excludes `role` and `namespaces`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backup_only: bool,
     /// The namespaces that the token is limited to. If empty, it is not limited.
     #[serde(default)]
     #[schemars(inner(length(min = 1)))]
@@ -73,7 +76,7 @@ pub type IssuedInvitation = Issued<InvitationInfo>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Tokens {
     /// The tokens, without their secrets.
-    pub tokens: Vec<TokenInfo>,
+    pub tokens: Vec<TokenDetail>,
 }
 
 /// The response to `GET /v1/cluster/invitations`.

@@ -268,6 +268,8 @@ table! {
     access(read: Consistency) -> AccessList = Request::Access(read), Reply::Access(it) => it;
     create_token(token: access::NewToken) -> TokenInfo =
         Request::ChangeAccess(AccessChange::CreateToken(token)), Reply::Token(it) => it;
+    create_backup_token(token: access::NewToken) -> TokenInfo =
+        Request::ChangeAccess(AccessChange::CreateBackupToken(token)), Reply::Token(it) => it;
     invite_servers(invitation: access::NewInvitation) -> InvitationInfo =
         Request::ChangeAccess(AccessChange::Invite(invitation)), Reply::Invitation(it) => it;
     invite_workers(invitation: access::NewInvitation) -> InvitationInfo =

@@ -248,6 +248,7 @@ impl Check<'_> {
             | Request::ApplyPolicy { .. } | Request::ControlRollout { .. } | Request::PreparePolicy { .. }
             | Request::Slot(SlotRequest::Stats(_) | SlotRequest::Remove(_))
             | Request::PolicyStats | Request::FailureStats | Request::ChangeRegistry(_)
+            | Request::RecordBackup(_)
             | Request::ChangeAccess(_) | Request::Access(_) | Request::Membership(_) | Request::Join(..)
             | Request::AdmitMember(..) | Request::Drain(..) | Request::GrowVoters(_) | Request::ReserveChosen(_)
             | Request::Nodes(

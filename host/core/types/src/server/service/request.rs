@@ -241,6 +241,8 @@ pub enum Request {
     AuditLog(u32, Consistency),
     /// Creates or revokes a token or an invitation.
     ChangeAccess(AccessChange),
+    /// Records that a complete backup of the state at this time has been stored.
+    RecordBackup(crate::time::Time),
     /// Lists the tokens and invitations.
     Access(Consistency),
     /// Admits a node under the next free id, by the hash of its invitation's secret. Without one,

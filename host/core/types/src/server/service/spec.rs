@@ -6,9 +6,9 @@ use crate::access::{AccessChange, Role};
 use crate::deployment::DeploymentRequest;
 use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
 use crate::feature_level::{
-    FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
-    FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
-    FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
+    FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_BACKUPS as BACKUPS,
+    FEATURE_LEVEL_FAILURE_HANDLING as FAILURES, FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY,
+    FEATURE_LEVEL_QUEUES as QUEUES, FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
     FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS, FEATURE_LEVEL_ROTATION as ROTATION,
     FEATURE_LEVEL_ROUTING as ROUTING, FEATURE_LEVEL_SECRETS as SECRETS,
     FEATURE_LEVEL_SESSIONS as SESSIONS, FEATURE_LEVEL_SETUP as SETUP,
@@ -106,6 +106,7 @@ impl Request {
             Self::ClaimKey(_) | Self::RecordKey(..) =>
                 op("an idempotency key", IDEMPOTENCY, WORKER, UNAUDITED, Other),
             Self::ReadBarrier(_) => read("a read barrier", OwnCopy),
+            Self::Erase(..) => op("a compaction", COMPACTION, NODE, UNAUDITED, Command),
 
             // Sessions and events.
             Self::Submit(batch) if batch.iter().any(|one| one.spec.session.is_some()) =>
@@ -148,6 +149,10 @@ impl Request {
                 op("an event, a send or a note in a journal", REPLAY, WORKER, UNAUDITED, Command),
             Self::Workflow(WorkflowRequest::RetryFrom(..)) =>
                 op("retrying from a step", REPLAY, OPERATOR, UNAUDITED, Command),
+            Self::Workflow(WorkflowRequest::Links(..)) =>
+                op("finding a task's descendants", TREE_REMOVAL, VIEWER, UNAUDITED, Read(Server)),
+            Self::Workflow(WorkflowRequest::RemoveSubtrees(_)) =>
+                op("removing a tree of tasks", TREE_REMOVAL, OPERATOR, UNAUDITED, Command),
             Self::Workflow(WorkflowRequest::SkipTime(..)) =>
                 op("skipping time", REPLAY, ADMIN, UNAUDITED, Command),
             Self::Workflow(WorkflowRequest::Write(_) | WorkflowRequest::Signal(_)) =>
@@ -288,6 +293,11 @@ impl Request {
             Self::ChangeRegistry(
                 RegistryChange::Add(_) | RegistryChange::Remove(..) | RegistryChange::Heed(_),
             ) => op("the plugin registry", 1, OPERATOR, AUDITED, Other),
+
+            // Backups.
+            Self::ChangeAccess(AccessChange::CreateBackupToken(_)) =>
+                op("a token for backups", BACKUPS, ADMIN, AUDITED, Command),
+            Self::RecordBackup(_) => op("recording a backup", BACKUPS, ADMIN, UNAUDITED, Command),
 
             // Tokens and invitations.
             Self::Access(_) => op("reading tokens", 1, ADMIN, UNAUDITED, Read(OwnCopy)),

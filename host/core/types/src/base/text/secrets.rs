@@ -6,7 +6,7 @@ const PREFIXES: [&str; 2] = ["qtok1-", "qjoin1-"];
 const SECRET_BYTES_MIN: usize = 16;
 
 /// Replaces the secret part of every token in `text`.
-pub(crate) fn redact(text: &str) -> String {
+pub fn redact(text: &str) -> String {
     let is_secret = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     PREFIXES.iter().fold(text.to_owned(), |text, prefix| {
         let mut parts = text.split(prefix);
