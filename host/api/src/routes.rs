@@ -49,13 +49,14 @@ pub(crate) fn router(api: Shared) -> Router {
             move |State(api): State<Shared>, request: Request| dispatch(route, api, request, None);
         router = router.route(route.path, on(route.method.filter(), handler));
     }
-    let rest = router.clone().layer(from_fn_with_state(Arc::clone(&api), middleware));
+    let rest =
+        router.clone().layer(from_fn_with_state((Arc::clone(&api), table::ROUTES), middleware));
     router = router.route(mcp::PATH, mcp::endpoint(rest.with_state(Arc::clone(&api))));
     router
         .merge(agents::passthrough::router())
         .merge(crate::ui::router())
         .fallback(no_route)
         .method_not_allowed_fallback(no_method)
-        .layer(from_fn_with_state(Arc::clone(&api), middleware))
+        .layer(from_fn_with_state((Arc::clone(&api), table::ROUTES), middleware))
         .with_state(api)
 }

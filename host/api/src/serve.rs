@@ -151,10 +151,10 @@ async fn accept(
     listener: &TcpListener,
     budget: &ConnectionBudget,
 ) -> io::Result<(TcpStream, Arc<Slot>)> {
-    let (stream, _peer) = listener.accept().await?;
+    let (stream, client) = listener.accept().await?;
     // This fails only if the client has left, which the first read reports too.
     stream.set_nodelay(true).ok();
-    Ok((stream, budget.slot().await))
+    Ok((stream, budget.slot(client).await))
 }
 
 fn http() -> http1::Builder {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::IsTerminal as _;
 
+use quorate_api::AUDIT_TARGET;
 use tracing::field::Field;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt as _;
@@ -51,14 +52,15 @@ pub(crate) fn init(cli: &Cli, output: Output) -> anyhow::Result<()> {
     let default = if is_start && is_interactive(output) { INTERACTIVE_LOG } else { default };
     let is_proxy = matches!(cli.command, Command::Agent(AgentCommand::Proxy(_)));
     let default = if is_proxy && !is_quiet { PROXY_LOG } else { default };
-    let filter = EnvFilter::try_new(format!("{default},{SILENT_LIBRARIES},{directives}")).map_err(
-        |error| {
-            let message = format!("invalid log filter {LOG_VARIABLE}=`{directives}`: {error}");
-            let next =
-                format!("unset it, or use a filter such as {LOG_VARIABLE}=quorate_raft=debug,info");
-            fatal(Exit::Usage, message, next)
-        },
-    )?;
+
+    // The most specific directive wins, so only one that names the audit trail can silence it.
+    let all = format!("{default},{SILENT_LIBRARIES},{AUDIT_TARGET}=info,{directives}");
+    let filter = EnvFilter::try_new(all).map_err(|error| {
+        let message = format!("invalid log filter {LOG_VARIABLE}=`{directives}`: {error}");
+        let next =
+            format!("unset it, or use a filter such as {LOG_VARIABLE}=quorate_raft=debug,info");
+        fatal(Exit::Usage, message, next)
+    })?;
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // The subscriber would report a failed write on standard error too, and panic. A full log disk
     // must not crash the thread that logs.

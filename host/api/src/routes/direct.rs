@@ -62,7 +62,7 @@ impl Found<'_> {
         let run = move |access, trace, request| {
             Box::pin(dispatch(route, Arc::clone(api), request, Some((access, trace, segment))))
         };
-        around(api, route.path, Some(slot), request, run).await
+        around(api, route.path, Some(route), Some(slot), request, run).await
     }
 }
 

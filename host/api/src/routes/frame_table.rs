@@ -1,29 +1,32 @@
-//! The frames of the native stream, with their roles.
+//! The frames of the native stream, with their roles and their auditing.
 
 use quorate_types::access::Role;
 use quorate_types::stream_protocol::ClientFrame;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::server::route::Audited;
+
 /// A kind of frame on the native stream, with the least role that may send it.
 #[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
 pub(crate) struct StreamRequest {
     pub(crate) frame: &'static str,
     pub(crate) role: Role,
+    pub(crate) audited: Audited,
 }
 
 pub(crate) const STREAM_REQUESTS: [StreamRequest; 11] = [
-    StreamRequest { frame: "read", role: Role::Viewer },
-    StreamRequest { frame: "watch", role: Role::Viewer },
-    StreamRequest { frame: "unwatch", role: Role::Viewer },
-    StreamRequest { frame: "kv", role: Role::Worker },
-    StreamRequest { frame: "keep-alive", role: Role::Worker },
-    StreamRequest { frame: "bind", role: Role::Worker },
-    StreamRequest { frame: "unbind", role: Role::Worker },
-    StreamRequest { frame: "submit", role: Role::Worker },
-    StreamRequest { frame: "call", role: Role::Worker },
-    StreamRequest { frame: "exchange", role: Role::Worker },
-    StreamRequest { frame: "cancel", role: Role::Worker },
+    StreamRequest { frame: "read", role: Role::Viewer, audited: Audited::Never },
+    StreamRequest { frame: "watch", role: Role::Viewer, audited: Audited::Never },
+    StreamRequest { frame: "unwatch", role: Role::Viewer, audited: Audited::Never },
+    StreamRequest { frame: "kv", role: Role::Worker, audited: Audited::KeyDeletes },
+    StreamRequest { frame: "keep-alive", role: Role::Worker, audited: Audited::Never },
+    StreamRequest { frame: "bind", role: Role::Worker, audited: Audited::Never },
+    StreamRequest { frame: "unbind", role: Role::Worker, audited: Audited::Never },
+    StreamRequest { frame: "submit", role: Role::Worker, audited: Audited::Never },
+    StreamRequest { frame: "call", role: Role::Worker, audited: Audited::Never },
+    StreamRequest { frame: "exchange", role: Role::Worker, audited: Audited::Never },
+    StreamRequest { frame: "cancel", role: Role::Worker, audited: Audited::Never },
 ];
 
 impl StreamRequest {

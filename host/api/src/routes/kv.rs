@@ -46,6 +46,10 @@ pub(crate) async fn write_all(
     namespace: String,
     operations: Vec<KvOperation>,
 ) -> Result<KvResponse, ApiError> {
+    if let Some(audit) = input.audit_line() {
+        audit.note_deletions(&operations);
+    }
+
     let identity = input.identity(&input.key_scope(), &operations);
     // A shard sees only its own operations, and reports a reused key in each of their results. That
     // saves the claim's log entry when one operation goes to the only shard.
@@ -54,7 +58,12 @@ pub(crate) async fn write_all(
         input.claim(identity).await?;
     }
     let keyed = identity.map(|identity| identity.request_id());
-    execute(&input.api, namespace, keyed, operations, input.deadline()).await
+    let response = execute(&input.api, namespace, keyed, operations, input.deadline()).await?;
+
+    if let Some(audit) = input.audit_line() {
+        audit.note_results(&response);
+    }
+    Ok(response)
 }
 
 pub(crate) async fn write(

@@ -21,6 +21,14 @@ pub(crate) async fn registry(input: &Input) -> ApiResult<Json<PluginRegistry>> {
 }
 
 pub(crate) async fn change(input: &Input, change: RegistryChange) -> ApiResult<NoContent> {
+    match &change {
+        RegistryChange::Trust(publisher) => input.audit("trust", publisher.key),
+        RegistryChange::Distrust(key) => input.audit("distrust", key),
+        RegistryChange::Add(new) => input.audit("add", format!("{}@{}", new.name, new.version)),
+        RegistryChange::Remove(name, version) => input.audit("remove", format!("{name}@{version}")),
+        RegistryChange::Heed(_) => input.audit("follow", "decision"),
+    }
+
     if matches!(change, RegistryChange::Trust(_) | RegistryChange::Distrust(_)) {
         input.access.check_role(Role::Admin, "a change to the trusted publishers")?;
     }

@@ -6,6 +6,7 @@
 //! ends, its bound leases are revoked and its watches stop.
 
 pub(super) mod stream_access;
+mod stream_audit;
 pub(super) mod stream_fallback;
 mod stream_submit;
 pub(super) mod stream_work;
@@ -34,10 +35,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
+use self::stream_audit::BatchLines;
 use self::stream_work::InFlight;
 use crate::server::access::Access;
 use crate::server::admission::NewWork;
 use crate::server::answer::raw_answer;
+use crate::server::audit::{Origin, Transport};
 use crate::server::connection::Slot;
 use crate::server::outbox::{Outbox, put};
 use crate::server::{ApiError, ApiResult, Input, Shared};
@@ -72,11 +75,12 @@ pub(crate) async fn stream(input: &Input) -> ApiResult<Switching> {
         ));
     };
     let (api, access, trace) = (Arc::clone(&input.api), input.access.clone(), input.trace);
+    let origin = Origin::new(Transport::Stream, &input.parts.extensions);
     let permit = api.session_permit()?;
     let slot = input.parts.extensions.get::<Arc<Slot>>().cloned();
     tokio::spawn(async move {
         match upgrade.await {
-            Ok(upgraded) => run(api, access, trace, TokioIo::new(upgraded)).await,
+            Ok(upgraded) => run(api, access, origin, trace, TokioIo::new(upgraded)).await,
             Err(error) => tracing::debug!(%error, "stream upgrade failed"),
         }
         drop((permit, slot));
@@ -108,6 +112,7 @@ enum StreamError {
 pub(super) async fn run(
     api: Shared,
     access: Access,
+    origin: Origin,
     trace: TraceId,
     socket: impl AsyncRead + AsyncWrite,
 ) {
@@ -122,6 +127,7 @@ pub(super) async fn run(
         outbox,
         in_flight: Arc::new(Semaphore::new(usize::try_from(IN_FLIGHT_MAX).unwrap_or(usize::MAX))),
         bound: Mutex::default(),
+        origin,
         trace,
     });
     let writing = async {
@@ -174,6 +180,7 @@ struct Session {
     work: Arc<InFlight>,
     in_flight: Arc<Semaphore>,
     bound: Mutex<BTreeSet<(LeaseId, String)>>,
+    origin: Origin,
     trace: TraceId,
 }
 
@@ -182,6 +189,7 @@ struct Session {
 struct Batch {
     ids: Vec<u64>,
     requests: Vec<KvRequest>,
+    audit: BatchLines,
     timeout_ms: u64,
     /// The size of the requests or of their replies, whichever is larger, and of the requests alone.
     bytes: usize,
@@ -208,7 +216,9 @@ impl Session {
         let mut groups = Batches::new();
         while let Some(frame) = take_frame(buffer)? {
             let mut message: ClientFrame = read_frame(&frame)?;
+            let audit = stream_audit::line(self, &message);
             if let Err(error) = stream_access::check(&self.access, &mut message) {
+                stream_audit::reject(audit, &error);
                 self.send(&stream_access::rejection(&message, error)?).await;
                 continue;
             }
@@ -227,6 +237,7 @@ impl Session {
                         let batch = groups.entry(group).or_default();
                         batch.bytes += bytes;
                         batch.request_bytes += frame.len();
+                        batch.audit.insert(batch.ids.len(), audit);
                         batch.ids.push(id);
                         batch.requests.push(request);
                         batch.timeout_ms = batch.timeout_ms.max(bounded(timeout_ms));
@@ -235,7 +246,10 @@ impl Session {
                             none @ None => *none = Some(permit),
                         }
                     }
-                    Err(err) => self.send(&ServerFrame::Kv(id, Err(err))).await,
+                    Err(err) => {
+                        stream_audit::reject(audit, &err);
+                        self.send(&ServerFrame::Kv(id, Err(err))).await;
+                    }
                 }
                 continue;
             }
@@ -273,13 +287,15 @@ impl Session {
     }
 
     async fn send_batch(self: Arc<Self>, batch: Batch, is_gated: bool) {
-        let Batch { ids, requests, timeout_ms, request_bytes, permits, .. } = batch;
+        let Batch { ids, requests, audit, timeout_ms, request_bytes, permits, .. } = batch;
         let result = if is_gated {
             let work = (NewWork::KeyWrite, request_bytes);
             self.api.request_admitted(work, op::kv(requests), timeout_ms).await
         } else {
             self.api.request_raw(op::kv(requests), timeout_ms).await
         };
+        audit.finish(&result);
+
         self.outbox
             .put(|out| match result {
                 Ok(replies) if replies.len() == ids.len() => {

@@ -29,7 +29,7 @@ use super::{blobs, openapi};
 use crate::server::admission::NewWork;
 use crate::server::answer::{describe, describe_with_body};
 use crate::server::middleware::{HEALTH_PATH, READY_PATH};
-use crate::server::route::{Effect, Method, Param, Route, Scope};
+use crate::server::route::{Audited, Effect, Method, Param, Route, Scope};
 
 /// Starts a row: `route!(METHOD PATH, ROLE, SCOPE, HANDLER(MORE_ARGUMENTS), DESCRIPTION)`. The word
 /// `body` as the first argument stands for the parsed JSON body.
@@ -159,7 +159,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/sessions/{capability}/{name}/signal", WORKER, Namespace, sessions::signal(body),
         "send a signal to the turn that awaits it: {name, value, turn}"),
     route!(Post "/v1/sessions/{capability}/{name}/settings", WORKER, Namespace, sessions::configure(body),
-        "change a session's settings: {idle_ms, events_ms}"),
+        "change a session's settings: {idle_ms, events_ms}").audited(Audited::Always),
     route!(Delete "/v1/sessions/{capability}/{name}", OPERATOR, Namespace, sessions::remove(),
         "delete a session with its state and events").params(&[CANCEL_TURNS]),
 
@@ -295,7 +295,11 @@ pub(crate) static ROUTES: &[Route] = &[
         .params(&[AFTER_CLUSTER_EVENT]),
     route!(Get "/v1/cluster/backup", ADMIN, Cluster, backup::backup(),
         "download a backup for `quorate cluster restore`; blobs=false omits blobs")
-        .params(&[BLOBS]),
+        .params(&[BLOBS]).for_backups(),
+    route!(Put "/v1/cluster/backup/last", ADMIN, Cluster, backup::record(body),
+        "record that a complete backup is stored: {taken}").for_backups(),
+    route!(Post "/v1/cluster/compact", ADMIN, Cluster, compaction::compact(),
+        "erase deleted data from every node; check `complete` in the response"),
     route!(Post "/v1/cluster/members", ADMIN, Cluster, membership::add(body),
         "add a node, or update its address: {id, name, peer, address, role}"),
     route!(Delete "/v1/cluster/members/{id}", ADMIN, Cluster, membership::remove(),
@@ -334,7 +338,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/whoami", VIEWER, Cluster, whoami::whoami(),
         "get the name, role and namespaces of the request's token").shared(),
     route!(Post "/v1/tokens", ADMIN, Cluster, tokens::create(body),
-        "issue an API token: {name, role, namespaces, ttl_ms}"),
+        "issue an API token: {name, role, namespaces, ttl_ms} or {name, backup_only, ttl_ms}"),
     route!(Get "/v1/tokens", ADMIN, Cluster, tokens::list(), "list API tokens").params(&[CONSISTENCY]),
     route!(Delete "/v1/tokens/{name}", ADMIN, Cluster, tokens::revoke(),
         "revoke an API token, and end its streams"),
@@ -346,7 +350,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "get a slot's policies with their configurations").params(&[CONSISTENCY]).shared(),
     route!(Post "/v1/policies/{slot}", OPERATOR, Cluster, policies::apply(),
         "apply {builtin} or {digest, name}, by {plan}; or the body as a component, by the query")
-        .params(&[POLICY_NAME, FORCE, ALLOW_SLOW, PLAN, CONFIG]).parses::<ApplyPolicy>().bytes().shared(),
+        .params(&[POLICY_NAME, FORCE, ALLOW_SLOW, PLAN, CONFIG.payload()])
+        .parses::<ApplyPolicy>().bytes().shared(),
     route!(Delete "/v1/policies/{slot}", OPERATOR, Cluster, policies::remove(),
         "remove a scoped slot, so that the next wider one serves its work").shared(),
     route!(Post "/v1/policies/{slot}/promote", OPERATOR, Cluster, policies::control(RolloutAction::Promote),
@@ -398,17 +403,19 @@ pub(crate) static ROUTES: &[Route] = &[
         .gate(NewWork::KeyWrite),
     route!(Delete "/v1/kv/{*key}", WORKER, Namespace, kv::delete(),
         "delete a key, optionally on a condition")
-        .params(&[ABSENT, PRESENT, VERSION, MODIFIED]).preconditions(),
+        .params(&[ABSENT, PRESENT, VERSION, MODIFIED]).preconditions().audited(Audited::KeyDeletes),
     route!(Get "/v1/kv", VIEWER, Namespace, kv::range(),
         "list keys; a page is one snapshot if the prefix has a whole first segment, as in `app/`")
         .params(&[PREFIX, LIMIT, CURSOR, CONSISTENCY]),
     route!(Delete "/v1/kv", WORKER, Namespace, kv::delete_range(),
         "delete the keys under a prefix that has a whole first segment")
-        .params(&[DELETED_PREFIX]),
+        .params(&[DELETED_PREFIX]).audited(Audited::KeyDeletes),
     route!(Post "/v1/kv:txn", WORKER, Namespace, kv::txn(body),
-        "{compare, then, else}: atomic, within one first segment").gate(NewWork::KeyWrite),
+        "{compare, then, else}: atomic, within one first segment").gate(NewWork::KeyWrite)
+        .audited(Audited::KeyDeletes),
     route!(Post "/v1/kv:batch", WORKER, Namespace, kv::batch(body),
-        "{ops}: independent operations, each with its own result").gate(NewWork::KeyWrite),
+        "{ops}: independent operations, each with its own result").gate(NewWork::KeyWrite)
+        .audited(Audited::KeyDeletes),
     route!(Get "/v1/kv:watch", VIEWER, Namespace, kv_watch::watch(),
         "SSE: changes to a key or prefix").params(&[KEY, SEGMENT_PREFIX, AFTER_REVISION]),
 
@@ -418,11 +425,13 @@ pub(crate) static ROUTES: &[Route] = &[
         "store the body as a sibling, or in place of the values read with clock; needs no quorum")
         .params(&[CLOCK, LWW, TTL_MS]).bytes(),
     route!(Delete "/v1/gossip/{*key}", WORKER, Namespace, gossip::delete(),
-        "delete the values read with clock, by default all that this node holds").params(&[CLOCK]),
+        "delete the values read with clock, by default all that this node holds").params(&[CLOCK])
+        .audited(Audited::KeyDeletes),
     route!(Get "/v1/gossip", VIEWER, Namespace, gossip::list(), "list this node's gossip keys")
         .params(&[PREFIX, LIMIT, CURSOR]),
     route!(Post "/v1/gossip:batch", WORKER, Namespace, gossip::batch(body),
-        "{writes: [{key, value or delete, clock, lww, ttl_ms}]}, each with its own result"),
+        "{writes: [{key, value or delete, clock, lww, ttl_ms}]}, each with its own result")
+        .audited(Audited::KeyDeletes),
     route!(Get "/v1/gossip:watch", VIEWER, Namespace, gossip::watch(),
         "SSE: changes to the gossip keys under a prefix").params(&[PREFIX, INITIAL]),
 
@@ -434,7 +443,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/leases/{id}/keep", WORKER, Lease, leases::keep_alive(),
         "send a keepalive; returns the renewed term").effect(Effect::Liveness),
     route!(Delete "/v1/leases/{id}", WORKER, Lease, leases::revoke(),
-        "revoke a lease, with its keys and locks"),
+        "revoke a lease, with its keys and locks").audited(Audited::Never),
 
     route!(Get "/v1/locks", VIEWER, Namespace, locks::list(Lock), "list locks").params(PAGE),
     route!(Post "/v1/locks/{*name}", WORKER, Namespace, locks::acquire(body, Lock),
@@ -442,7 +451,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/locks/{*name}", VIEWER, Namespace, locks::show(Lock),
         "get the holder and waiters; SSE with watch=true").params(&[WATCH, AFTER_REVISION]),
     route!(Delete "/v1/locks/{*name}", WORKER, Namespace, locks::release(Lock),
-        "release the lock or leave its queue").params(&[HOLDER]),
+        "release the lock or leave its queue").params(&[HOLDER]).audited(Audited::Never),
 
     route!(Get "/v1/elections", VIEWER, Namespace, locks::list(Election),
         "list elections").params(PAGE),
@@ -453,7 +462,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/elections/{*name}", VIEWER, Namespace, locks::show(Election),
         "get the leader and waiters; SSE with watch=true").params(&[WATCH, AFTER_REVISION]),
     route!(Delete "/v1/elections/{*name}", WORKER, Namespace, locks::release(Election), "resign")
-        .params(&[HOLDER]),
+        .params(&[HOLDER]).audited(Audited::Never),
 
     route!(Get "/v1/stream", VIEWER, Cluster, stream::stream(),
         "Upgrade: quorate/1, the native stream of CBOR frames; each frame names its namespace")

@@ -5,6 +5,7 @@
 //! budget, a few surplus connections are accepted for one request each: a health check is
 //! answered, and anything else gets 503.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -50,7 +51,7 @@ impl ConnectionBudget {
     }
 
     /// Returns a slot for a new connection, waiting only if the surplus slots are taken too.
-    pub(crate) async fn slot(&self) -> Arc<Slot> {
+    pub(crate) async fn slot(&self, client: SocketAddr) -> Arc<Slot> {
         let is_full = self.connections.available_permits() + self.surplus.available_permits() == 0;
         if is_full {
             self.crowded.send_replace(true);
@@ -64,6 +65,7 @@ impl ConnectionBudget {
             self.crowded.send_replace(false);
         }
         Arc::new(Slot {
+            client,
             _connection: permit,
             streams: Arc::clone(&self.streams),
             stream: Mutex::new(None),
@@ -79,6 +81,7 @@ impl ConnectionBudget {
 /// One connection's share of the budget. A request to the router carries it as an extension, and a
 /// route that takes over the socket must keep it.
 pub(crate) struct Slot {
+    pub(crate) client: SocketAddr,
     _connection: Option<OwnedSemaphorePermit>,
     streams: Arc<Semaphore>,
     /// Held from a streaming response until the next request.

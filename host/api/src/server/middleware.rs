@@ -1,5 +1,5 @@
 //! Middleware for all routes. Assigns a trace id and checks the host name and token; then renders
-//! errors, adds the trace and buffering headers, and records the latency.
+//! errors, adds the trace and buffering headers, and records the latency and the audit line.
 
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use axum::http::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Uri};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use http_body::Body as _;
 use quorate_types::TraceId;
 use quorate_types::http::{HEADER_TRACE, TraceParent};
@@ -18,8 +18,10 @@ use quorate_types::problem::{Problem, ProblemKind};
 use tracing::Instrument as _;
 
 use crate::server::access::{Access, bearer};
+use crate::server::audit::AuditLine;
 use crate::server::connection::{Slot, run_within_budget};
 use crate::server::error::{ApiError, render};
+use crate::server::route::Route;
 use crate::server::spans::{run_in_span, warn_of_tracestate};
 use crate::server::state::{Api, Shared};
 
@@ -34,26 +36,28 @@ pub(crate) const READY_PATH: &str = "/readyz";
 
 /// Wraps a route of the router, which finds the caller and the trace id in the extensions.
 pub(crate) async fn middleware(
-    State(api): State<Shared>,
+    State((api, table)): State<(Shared, &'static [Route])>,
     request: Request,
     next: Next,
 ) -> Response {
     let (matched, slot) = (request.extensions().get::<MatchedPath>().cloned(), Slot::of(&request));
     let route = matched.as_ref().map_or("none", MatchedPath::as_str);
+    let row = table.iter().find(|row| row.path == route && row.method.serves(request.method()));
     let run = |access, trace, mut request: Request| {
         request.extensions_mut().insert::<Access>(access);
         request.extensions_mut().insert::<TraceId>(trace);
         next.run(request)
     };
-    around(&api, route, slot.as_deref(), request, run).await
+    around(&api, route, row, slot.as_deref(), request, run).await
 }
 
 /// Checks a request for the pattern `route`, lets `run` answer it, and completes the response.
 pub(crate) async fn around<F: Future<Output = Response> + Send>(
-    api: &Api,
+    api: &Shared,
     route: &str,
+    row: Option<&Route>,
     slot: Option<&Slot>,
-    request: Request,
+    mut request: Request,
     run: impl FnOnce(Access, TraceId, Request) -> F + Send,
 ) -> Response {
     let started = Instant::now();
@@ -63,9 +67,14 @@ pub(crate) async fn around<F: Future<Output = Response> + Send>(
     let span = tracing::debug_span!("request", method = %request.method(), route, %trace);
     async move {
         let method = request.method().clone();
+        let audit = row.and_then(|row| AuditLine::attach(api, row, trace, &mut request));
+
         let admitted = admit(api, request.headers(), request.uri()).await;
         let response = match admitted {
             Ok(access) => {
+                if let Some(audit) = &audit {
+                    audit.set_caller(&access);
+                }
                 let tracer = api.node.tracer();
                 if tracer.is_some() {
                     warn_of_tracestate(request.headers());
@@ -80,8 +89,12 @@ pub(crate) async fn around<F: Future<Output = Response> + Send>(
                     None => answer.await,
                 }
             }
-            Err(error) => render(error, trace),
+            Err(error) => error.into_response(),
         };
+        if let Some(audit) = audit {
+            audit.answer(&response);
+        }
+
         let response = finish_response(response, parent);
         let (status, took) = (response.status().as_u16(), started.elapsed());
         api.metrics.record(method.as_str(), route, status, took);

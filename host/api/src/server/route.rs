@@ -37,6 +37,11 @@ impl Method {
         }
     }
 
+    pub(crate) fn serves(self, method: &axum::http::Method) -> bool {
+        self.name().eq_ignore_ascii_case(method.as_str())
+            || (self == Self::Get && method == axum::http::Method::HEAD)
+    }
+
     pub(crate) const fn filter(self) -> MethodFilter {
         match self {
             Self::Get => MethodFilter::GET,
@@ -89,6 +94,18 @@ pub(crate) enum Effect {
     Reply,
 }
 
+/// The requests for which a node writes a line to its audit trail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Audited {
+    /// None, because the requests are ordinary work.
+    Never,
+    /// Those that delete keys, and those whose caller is refused.
+    KeyDeletes,
+    /// All.
+    Always,
+}
+
 /// The request body that a route reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -111,6 +128,8 @@ pub(crate) struct Param {
     pub(crate) choices: &'static [&'static str],
     /// A regular expression that a text must match.
     pub(crate) pattern: Option<&'static str>,
+    /// Whether the value is the caller's data, which the audit trail omits.
+    pub(crate) is_payload: bool,
 }
 
 impl Param {
@@ -118,11 +137,24 @@ impl Param {
     pub(crate) const fn new<T: JsonSchema>(name: &'static str, description: &'static str) -> Self {
         let schema: SchemaFn = SchemaGenerator::subschema_for::<T>;
         let (range, pattern) = (None, None);
-        Self { name, description, schema, required: false, range, choices: &[], pattern }
+        Self {
+            name,
+            description,
+            schema,
+            required: false,
+            range,
+            choices: &[],
+            pattern,
+            is_payload: false,
+        }
     }
 
     pub(crate) const fn required(self) -> Self {
         Self { required: true, ..self }
+    }
+
+    pub(crate) const fn payload(self) -> Self {
+        Self { is_payload: true, ..self }
     }
 
     pub(crate) const fn one_of(self, choices: &'static [&'static str]) -> Self {
@@ -163,6 +195,9 @@ pub(crate) struct Route {
     /// Whether a token that is limited to namespaces may use this cluster-wide route.
     pub(crate) shared: bool,
     pub(crate) effect: Effect,
+    pub(crate) audited: Audited,
+    /// Whether a token that is restricted to backups may use the route.
+    pub(crate) for_backups: bool,
     pub(crate) body: BodyKind,
     /// Whether the handler evaluates `If-Match` and `If-None-Match`.
     pub(crate) preconditions: bool,
@@ -192,6 +227,7 @@ fn documented_path<S: Serializer>(path: &str, serializer: S) -> Result<S::Ok, S:
 
 impl Route {
     /// A route without parameters, body or preconditions. It writes unless its method is `GET`.
+    /// It is audited if it needs an operator or its method is `DELETE`, so no row can forget that.
     pub(crate) const fn new(
         method: Method,
         path: &'static str,
@@ -202,6 +238,14 @@ impl Route {
         what: &'static str,
     ) -> Self {
         let effect = if matches!(method, Method::Get) { Effect::Read } else { Effect::Write };
+        let audited = match (role, method) {
+            (Some(Role::Operator | Role::Admin), _) | (_, Method::Delete) => Audited::Always,
+            (
+                None | Some(Role::Viewer | Role::Worker),
+                Method::Get | Method::Post | Method::Put,
+            ) => Audited::Never,
+        };
+
         Self {
             method,
             path,
@@ -212,6 +256,8 @@ impl Route {
             scope,
             shared: false,
             effect,
+            audited,
+            for_backups: false,
             body: BodyKind::None,
             preconditions: false,
             lenient: false,
@@ -234,6 +280,16 @@ impl Route {
 
     pub(crate) const fn effect(self, effect: Effect) -> Self {
         Self { effect, ..self }
+    }
+
+    pub(crate) const fn audited(self, audited: Audited) -> Self {
+        let is_administrative = matches!(self.role, Some(Role::Operator | Role::Admin));
+        assert!(!is_administrative, "an administrative route is always audited");
+        Self { audited, ..self }
+    }
+
+    pub(crate) const fn for_backups(self) -> Self {
+        Self { for_backups: true, ..self }
     }
 
     pub(crate) const fn gate(self, work: NewWork) -> Self {

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_types::service::{TypedRequest, op};
 use quorate_types::{NodeService, Request, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::server::admission::{Admission, NewWork};
+use crate::server::audit::AnonymousLines;
 use crate::server::error::ApiError;
 use crate::server::id_generator::IdGenerator;
 use crate::server::metrics::RequestMetrics;
@@ -30,6 +32,7 @@ pub(crate) struct Api {
     pub(crate) ids: IdGenerator,
     pub(crate) request_ids: RequestIds,
     pub(crate) admission: Admission,
+    pub(crate) anonymous_lines: Mutex<AnonymousLines>,
     streams: Arc<Semaphore>,
     sessions: Arc<Semaphore>,
     blob_units: Arc<Semaphore>,
@@ -55,6 +58,7 @@ impl Api {
             request_ids: RequestIds::new(&ids),
             ids,
             admission: Admission::new(),
+            anonymous_lines: Mutex::default(),
             streams: Arc::new(Semaphore::new(options.streams_max)),
             sessions: Arc::new(Semaphore::new(options.sessions_max)),
             blob_units: Arc::new(Semaphore::new(units)),

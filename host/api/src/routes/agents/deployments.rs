@@ -109,6 +109,8 @@ pub(crate) async fn deploy(input: &Input) -> ApiResult<Json<DeploymentView>> {
             ));
         }
     };
+    input.audit("digest", digest.short());
+
     let request = DeploymentRequest::Deploy(name_of(input), digest, Box::new(spec));
     change(input, request, input.deadline_or(DEPLOY_MS_DEFAULT)).await
 }
@@ -142,6 +144,7 @@ pub(crate) async fn scale(
     input: &Input,
     Scale { replicas }: Scale,
 ) -> ApiResult<Json<DeploymentView>> {
+    input.audit("replicas", replicas);
     change(input, DeploymentRequest::Scale(name_of(input), replicas), input.deadline()).await
 }
 

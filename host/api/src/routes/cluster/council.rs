@@ -50,6 +50,8 @@ macro_rules! decided {
 
 pub(crate) async fn decide(input: &Input, body: ProposalBody) -> ApiResult<Json<Decided>> {
     let ProposalBody { topic, value, key } = body;
+    input.audit("topic", &topic);
+
     // The Rust client's field is not optional, so an empty one means that there is no key.
     let key = agreed_key(input.key.as_deref(), "key", key.filter(|key| !key.is_empty()))?;
     let proposal = Proposal { topic, value, key: key.unwrap_or_else(|| input.api.ids.key()) };

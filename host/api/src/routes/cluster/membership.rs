@@ -57,6 +57,9 @@ async fn change(input: &Input, request: MemberRequest) -> ApiResult<NoContent> {
 }
 
 pub(crate) async fn add(input: &Input, member: MemberBody) -> ApiResult<NoContent> {
+    input.audit("node", member.id);
+    input.audit("address", &member.address);
+
     check_peer_id(&member.peer).map_err(|reason| {
         ApiError::invalid(
             format!("invalid peer id `{}`: {reason}", member.peer),
@@ -84,6 +87,8 @@ pub(crate) async fn drain(input: &Input, drained: bool) -> ApiResult<NoContent> 
 }
 
 pub(crate) async fn restrict(input: &Input, restriction: Restriction) -> ApiResult<NoContent> {
+    input.audit("restriction", &restriction);
+
     let response =
         input.commit(Request::Nodes(NodeRequest::Restrict(input.id()?, restriction))).await?;
     if !has_spread(input).await {
@@ -101,13 +106,21 @@ pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
 }
 
 pub(crate) async fn voters(input: &Input, voters: NewVoters) -> ApiResult<NoContent> {
+    input.audit("group", voters.group);
+    voters.voters.iter().for_each(|voter| input.audit("voter", voter));
+
     change(input, MemberRequest::Voters(voters)).await
 }
 
 pub(crate) async fn level(input: &Input, level: NewLevel) -> ApiResult<NoContent> {
+    level.to.iter().for_each(|level| input.audit("to", level));
+
     change(input, MemberRequest::Level(level)).await
 }
 
 pub(crate) async fn leader(input: &Input, leader: NewLeader) -> ApiResult<NoContent> {
+    input.audit("group", leader.group);
+    leader.to.iter().for_each(|node| input.audit("to", node));
+
     change(input, MemberRequest::Lead(leader)).await
 }

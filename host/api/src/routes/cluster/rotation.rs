@@ -134,6 +134,8 @@ pub(crate) async fn start(input: &Input, body: NewClusterSecret) -> ApiResult<Js
 
 pub(crate) async fn enter(input: &Input, body: NewPhase) -> ApiResult<Json<PhaseEntered>> {
     let NewPhase { new, phase } = body;
+    input.audit("phase", phase);
+
     let run = async {
         keyring(input)?;
         let open = current_rotation(input).await?.filter(|it| it.new == new && it.is_open());

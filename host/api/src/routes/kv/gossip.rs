@@ -47,7 +47,18 @@ fn write_all(input: &Input, writes: Vec<GossipWrite>) -> Result<GossipResults, A
     let puts = writes.iter().filter(|write| !write.delete);
     puts.filter_map(|write| key_warning(&write.key)).for_each(|warning| input.warn(warning));
     let identity = input.identity(&input.key_scope(), &writes);
-    Ok(input.api.node.gossip()?.write(&input.namespace(), writes, identity)?)
+
+    if let Some(audit) = input.audit_line() {
+        let deletes = writes.iter().filter(|write| write.delete);
+        deletes.for_each(|write| audit.note_deletion("key", &write.key));
+    }
+    let results = input.api.node.gossip()?.write(&input.namespace(), writes, identity)?;
+    if let Some(audit) = input.audit_line()
+        && let Some(error) = results.iter().find_map(|result| result.as_ref().err())
+    {
+        audit.fail(error.clone());
+    }
+    Ok(results)
 }
 
 pub(crate) async fn batch(

@@ -22,6 +22,7 @@ use serde_json::Value;
 
 use crate::routes::table::ROUTES;
 use crate::server::access::Access;
+use crate::server::audit::{Origin, Transport};
 use crate::server::params::unknown;
 use crate::server::{ApiError, ApiResult, route};
 
@@ -73,6 +74,7 @@ pub(super) struct Gateway {
     rest: Router,
     headers: HeaderMap,
     access: Access,
+    origin: Origin,
     /// The trace context of the HTTP request.
     transport_parent: Option<TraceParent>,
     /// The `?namespace=` of the MCP endpoint.
@@ -110,7 +112,8 @@ impl Gateway {
         }
         let transport_parent =
             super::header(&parts.headers, TRACEPARENT).and_then(TraceParent::parse);
-        Ok(Self { rest, headers, access, transport_parent, named_namespace })
+        let origin = Origin::new(Transport::Mcp, &parts.extensions);
+        Ok(Self { rest, headers, access, origin, transport_parent, named_namespace })
     }
 
     /// Prefers a valid trace context in a message's `_meta` to that of the HTTP request. If both
@@ -180,7 +183,8 @@ impl Gateway {
         target: &Target,
         content: Option<(String, Bytes)>,
     ) -> ApiResult<Request<Body>> {
-        let mut request = Request::builder().method(method).uri(target.0.as_str());
+        let mut request =
+            Request::builder().method(method).uri(target.0.as_str()).extension(self.origin);
         for (name, value) in &self.headers {
             request = request.header(name, value);
         }

@@ -89,6 +89,9 @@ pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
         (false, _) => upload(input).await?,
     };
     let ((name, digest), ApplyPolicy { force, allow_slow, plan, config, .. }) = chosen;
+    input.audit("name", &name);
+    input.audit("digest", digest.short());
+
     if (allow_slow || force) && input.access.is_limited() {
         let reason = "a slow or unchecked policy can hold up the routing of all namespaces";
         return Err(input.access.outside_namespaces(reason).into());

@@ -17,6 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use crate::routes::stream;
 use crate::server::answer::raw_answer;
+use crate::server::audit::{Origin, Transport};
 use crate::server::connection::{Slot, over_budget};
 use crate::server::operation::OCTET_STREAM;
 use crate::server::{ApiError, ApiResult, Input};
@@ -42,11 +43,12 @@ pub(crate) async fn frame(input: &Input) -> ApiResult<Frames> {
         return Err(over_budget());
     }
     let (api, access, trace) = (Arc::clone(&input.api), input.access.clone(), input.trace);
+    let origin = Origin::new(Transport::Stream, &input.parts.extensions);
     let permit = api.session_permit()?;
     let (mut pipe, session_end) = tokio::io::duplex(PIPE_BYTES);
     // Spawned, because the session revokes its lease after the response is dropped.
     tokio::spawn(async move {
-        stream::run(api, access, trace, session_end).await;
+        stream::run(api, access, origin, trace, session_end).await;
         drop(permit);
     });
     // If the session has ended, so does the response, without an answer.

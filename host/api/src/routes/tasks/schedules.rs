@@ -23,6 +23,11 @@ async fn change(input: &Input, request: ScheduleRequest) -> ApiResult<NoContent>
 
 pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<ScheduleBody>> {
     let spec = body.into_definition(input.named_namespace())?;
+    if let Some(audit) = input.audit_line() {
+        audit.set_namespace(&spec.task.namespace);
+        audit.note("name", spec.id().name);
+    }
+
     input.access.check_namespace(&spec.task.namespace)?;
     input.warn_of_capabilities(&spec.task.capabilities);
     check_payload(input, "the input", &spec.task.input).await?;

@@ -107,6 +107,8 @@ async fn by_filter(input: &Input, change: impl Change) -> ApiResult<Json<TaskCou
             break;
         }
     }
+
+    input.audit("count", counts.count);
     Ok(Json(counts))
 }
 
