@@ -408,6 +408,9 @@ async fn administration(walk: &mut Walk, silent: &TcpListener) {
     let amend = r#"POST /v1/council/members {"amendment": "x"}"#;
     assert_eq!(walk.attempt("POST /v1/council/members", amend, ["x", "y"]).await.0, 400);
 
+    let stored = r#"PUT /v1/cluster/backup/last {"taken": 5}"#;
+    walk.write("PUT /v1/cluster/backup/last", stored, ["5", "6"]).await;
+
     let issue = r#"POST /v1/tokens {"name": "x", "role": "viewer"}"#;
     walk.write("POST /v1/tokens", issue, ["x", "y"]).await;
     walk.write("DELETE /v1/tokens/{name}", "DELETE /v1/tokens/x", ["x", "y"]).await;

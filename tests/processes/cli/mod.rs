@@ -1,6 +1,7 @@
 //! The command line as a user runs it: output, exit codes and plugin toolchains.
 
 mod access;
+mod backups;
 mod bench;
 mod commands;
 mod input;

@@ -2,6 +2,7 @@
 
 #![expect(clippy::expect_used, reason = "a failed step fails the test")]
 
+mod audit;
 mod backups;
 mod calls;
 mod client;

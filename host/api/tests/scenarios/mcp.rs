@@ -20,7 +20,7 @@ async fn rpc(server: &Server, token: &str, method: &str, params: &Value) -> Valu
     response
 }
 
-async fn tool(server: &Server, token: &str, name: &str, arguments: Value) -> Value {
+pub(crate) async fn tool(server: &Server, token: &str, name: &str, arguments: Value) -> Value {
     let params = json!({ "name": name, "arguments": arguments });
     rpc(server, token, "tools/call", &params).await["result"].take()
 }

@@ -20,7 +20,7 @@ use crate::server::{Server, SseReader, TOKEN, json as body_of, problem};
 use crate::toy::FakeNode;
 use crate::walks::{LEASE, populate, routes, seen};
 
-async fn issue(server: &Server, name: &str, role: Role, namespaces: &[&str]) -> String {
+pub(crate) async fn issue(server: &Server, name: &str, role: Role, namespaces: &[&str]) -> String {
     let body = json!({ "name": name, "role": role, "namespaces": namespaces });
     let issued = body_of(server.post("/v1/tokens", &body).await, 201).await;
     seen(server);
@@ -139,19 +139,20 @@ async fn table_gives_no_role_too_much() {
         let has = |parts: &[&str]| parts.iter().any(|part| route.path.contains(part));
         // Each frame has its own role and namespace, however it arrives.
         let checks_frames = route.path == "/v1/stream";
-        let least = if has(&["tokens", "invitations", "backup", "voters", "feature-level"]) {
-            Some(Role::Admin)
-        } else if has(&["/healthz", "/readyz"]) {
-            None
-        } else if route.method == "GET" || checks_frames {
-            Some(Role::Viewer)
-        } else if has(&["/members"]) && !has(&["drain"]) {
-            Some(Role::Admin)
-        } else if route.scope == "cluster" && !has(&["blobs"]) || has(&["secrets"]) {
-            Some(Role::Operator)
-        } else {
-            Some(Role::Worker)
-        };
+        let least =
+            if has(&["tokens", "invitations", "backup", "compact", "voters", "feature-level"]) {
+                Some(Role::Admin)
+            } else if has(&["/healthz", "/readyz"]) {
+                None
+            } else if route.method == "GET" || checks_frames {
+                Some(Role::Viewer)
+            } else if has(&["/members"]) && !has(&["drain"]) {
+                Some(Role::Admin)
+            } else if route.scope == "cluster" && !has(&["blobs"]) || has(&["secrets"]) {
+                Some(Role::Operator)
+            } else {
+                Some(Role::Worker)
+            };
         assert!(route.role >= least, "{route:?}");
         let may_be_shared = route.method == "GET" || checks_frames || has(&["blobs", "policies"]);
         assert!(!route.shared || may_be_shared, "{route:?}");
@@ -281,7 +282,11 @@ async fn upgrade(server: &Server, token: &str) -> reqwest::Upgraded {
 }
 
 /// Sends frames on a new stream. Returns the first reply, or `None` if the stream ends.
-async fn exchange(server: &Server, token: &str, frames: &[&ClientFrame]) -> Option<ServerFrame> {
+pub(crate) async fn exchange(
+    server: &Server,
+    token: &str,
+    frames: &[&ClientFrame],
+) -> Option<ServerFrame> {
     let (mut stream, mut buffer) = (upgrade(server, token).await, bytes::BytesMut::new());
     frames.iter().for_each(|frame| put_frame(&mut buffer, frame).expect("small"));
     stream.write_all(&buffer.split()).await.expect("sent");

@@ -197,7 +197,9 @@ impl FakeState {
             }
             Request::As(_actor, request) => self.answer(*request),
             Request::ReadBarrier(_) => Ok(Reply::Done),
-            Request::ChangeAccess(AccessChange::CreateToken(token)) => {
+            Request::ChangeAccess(
+                AccessChange::CreateToken(token) | AccessChange::CreateBackupToken(token),
+            ) => {
                 let NewToken { name, role, namespaces, hash, .. } = token;
                 let info = TokenInfo { name, role, namespaces, created: Time::ZERO, expires: None };
                 self.api_tokens.insert(hash, info.clone());
