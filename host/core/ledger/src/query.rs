@@ -7,6 +7,7 @@ mod cluster;
 mod deployments;
 mod events;
 mod kv;
+mod links;
 mod live_events;
 mod placement;
 mod referrers;

@@ -4,7 +4,7 @@ use quorate_ledger::{Ledger, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
 use quorate_types::feature_level::FEATURE_LEVEL_REPLAY;
 use quorate_types::queue::TaskSearch;
-use quorate_types::service::{Consistency, WorkflowRequest};
+use quorate_types::service::{Consistency, LINKS_MAX, LinkQuery, WorkflowRequest};
 use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, WRITE_BYTES_MAX};
 use quorate_types::{GroupId, Reply, RequestError, TaskId, cbor};
 
@@ -56,6 +56,10 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
             check_size("the step's name", entry.len(), ENTRY_NAME_BYTES_MAX)?;
             Plan::propose(shard_of(cx, task)?, ShardCommand::RetryFrom(task, entry))
         }
+        WorkflowRequest::Links(query, consistency) => links(cx, query, consistency)?,
+        WorkflowRequest::RemoveSubtrees(tasks) => {
+            Plan::propose(shard_of_all(cx, &tasks)?, ShardCommand::RemoveSubtrees(tasks))
+        }
         WorkflowRequest::SkipTime(namespace, ms) => skip_time(cx, namespace, ms)?,
         WorkflowRequest::Cancel { selector, grace_ms } => {
             Plan::propose(selected(cx, &selector)?, ShardCommand::CancelTasks(selector, grace_ms))
@@ -92,6 +96,30 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
         }
         WorkflowRequest::Search(search, consistency) => list(cx, search, consistency),
     })
+}
+
+fn shard_of_all(cx: &Ctx<'_>, tasks: &[TaskId]) -> Result<GroupId, RequestError> {
+    let is_shared = |first: &&TaskId| tasks.iter().all(|task| task.shard() == first.shard());
+    match tasks.first().filter(is_shared) {
+        Some(first) if tasks.len() <= LINKS_MAX => shard_of(cx, *first),
+        Some(_) | None => {
+            Err(RequestError::Invalid(format!("list 1 to {LINKS_MAX} tasks of one shard")))
+        }
+    }
+}
+
+fn links(cx: &Ctx<'_>, query: LinkQuery, consistency: Consistency) -> Planned {
+    let group = match &query {
+        LinkQuery::Tasks(tasks) => shard_of_all(cx, tasks)?,
+        LinkQuery::Removable(selector) | LinkQuery::Selected(selector) => selected(cx, selector)?,
+    };
+
+    let records = TaskRead::Links(group, Box::new(query.clone()));
+    let plan = Plan::read(consistency, [group], move |cx, _stale| {
+        let absent = || RequestError::NotFound(format!("shard {group}"));
+        cx.view.group(group).ok_or_else(absent)?.links(&query).map(Reply::Links)
+    });
+    Ok(plan.with_records(records))
 }
 
 /// Time is skipped only while nothing else can happen, or a timer would overtake running work.

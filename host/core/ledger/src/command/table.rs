@@ -339,6 +339,8 @@ commands! {
             /// The start of the next page.
             next: Option<TaskId>,
         } = 132 in Alone, FEATURE_LEVEL_ARCHIVE;
+        /// Removes all these tasks, or none if one is unfinished or has a child that is not listed.
+        RemoveSubtrees(tasks: Vec<TaskId>) = 139 in Alone, FEATURE_LEVEL_TREE_REMOVAL;
         /// Like `Submit`, for tasks that are grouped by their template.
         SubmitBatches(batches: Vec<TaskBatch>) = 133 in Shared, FEATURE_LEVEL_TEMPLATES;
         /// Records that these digests in values are blobs, skipping those that no value mentions.

@@ -119,6 +119,10 @@ impl Shard {
                 let (tasks, next) = select::select_removed(cx.listing(), &selector)?;
                 Ok(self.remove_listed(at, tasks, None, next, events))
             }
+            ShardOperation::RemoveSubtrees(tasks) => {
+                select::check_subtrees(cx.listing(), journals, &tasks)?;
+                Ok(self.remove_listed(at, tasks, None, None, events))
+            }
             ShardOperation::RemoveListed { tasks, state, next } => {
                 Ok(self.remove_listed(at, tasks, state, next, events))
             }
@@ -135,15 +139,15 @@ impl Shard {
                 Ok(Outcome::Done)
             }
 
-            ShardOperation::Kv(requests) => Ok(self.kv.apply(at, requests)),
+            ShardOperation::Kv(requests) => Ok(self.kv.apply(at, requests, self.blobs.bytes())),
             ShardOperation::AgentKv { agent, incarnation, request } => {
                 self.epochs.check_primary(agent, incarnation)?;
-                Ok(self.kv.apply(at, vec![request]))
+                Ok(self.kv.apply(at, vec![request], self.blobs.bytes()))
             }
             ShardOperation::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
             ShardOperation::RecordBlobs(blobs) => {
-                for blob in blobs {
-                    self.kv.blob_refs.record(blob);
+                for (blob, size) in blobs {
+                    self.kv.blob_refs.record(blob, size);
                 }
                 Ok(Outcome::Done)
             }

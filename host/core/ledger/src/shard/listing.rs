@@ -64,7 +64,7 @@ impl<'a> Listing<'a> {
         self.tasks.get(id).is_some() || self.archive.contains(id)
     }
 
-    pub(super) fn namespace_of(self, id: TaskId) -> Option<&'a str> {
+    pub(crate) fn namespace_of(self, id: TaskId) -> Option<&'a str> {
         let in_memory = self.tasks.get(id).map(|task| task.spec.namespace.as_str());
         in_memory.or_else(|| self.archive.pack_of(id).map(|pack| pack.namespace.as_str()))
     }

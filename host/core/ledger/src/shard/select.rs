@@ -1,6 +1,8 @@
 //! An operator's retry, cancellation and removal of tasks, by id or by filter. A filter is applied in
 //! pages, one entry each, so that it does not hold up other entries.
 
+use std::collections::BTreeSet;
+
 use quorate_types::recovery::{TaskSelector, TasksChanged};
 use quorate_types::{RequestError, TaskDefinition, TaskId, TaskState};
 
@@ -144,6 +146,34 @@ pub(crate) fn select_removed(
     selector: &TaskSelector,
 ) -> Result<Page, RequestError> {
     select(listing, selector, &REMOVE)
+}
+
+/// Like [`select_removed`], but a filter without a state selects unfinished tasks too.
+pub(crate) fn select_with_unfinished(
+    listing: Listing<'_>,
+    selector: &TaskSelector,
+) -> Result<Page, RequestError> {
+    select(listing, selector, &Accepted { default: &TaskState::ALL, ..REMOVE })
+}
+
+/// Checks that removing these tasks leaves no child behind. The proposer has read their trees, but
+/// a task may have been retried since.
+pub(super) fn check_subtrees(
+    listing: Listing<'_>,
+    journals: &Journals,
+    tasks: &[TaskId],
+) -> Result<(), RequestError> {
+    let listed = BTreeSet::from_iter(tasks);
+    for &id in tasks {
+        let is_unfinished = listing.state_of(id).is_ok_and(|state| !state.is_final());
+        let mut children = journals.stored_children(id, listing.archive);
+        if is_unfinished || children.any(|child| !listed.contains(&child)) {
+            return Err(RequestError::Conflict(format!(
+                "task {id} was retried while its tree was being removed; repeat the removal"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Selects one page. It ends before an archived task whose labels or capabilities would decide.

@@ -232,6 +232,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "remove-session" => RemoveSession(session_id(), true),
         "deliver" => Deliver(delivery()),
         "delivered" => Delivered(quorate_types::GroupId(1), 5),
+        "remove-subtrees" => RemoveSubtrees(vec![task()]),
         "retry-from" => RetryFrom(task(), "upload".into()),
         "skip-time" => SkipTime("team".into(), 86_400_000),
         "assign" => Assign(vec![assignment(Some(WITNESS)), assignment(None)]),

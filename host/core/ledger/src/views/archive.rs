@@ -7,7 +7,8 @@ use std::sync::Arc;
 use quorate_types::feature_level::FEATURE_LEVEL_SKIPPED_TASKS;
 use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::recovery::TaskSelector;
-use quorate_types::{Digest, TaskId, TaskState};
+use quorate_types::service::LinkQuery;
+use quorate_types::{Digest, GroupId, TaskId, TaskState};
 
 use super::Views;
 use super::search::{namespace_of, page_size};
@@ -39,6 +40,8 @@ pub enum TaskRead {
     Page(Box<TaskSearch>),
     /// One page of a removal.
     Removal(Box<TaskSelector>),
+    /// One page of the links between the tasks of a shard.
+    Links(GroupId, Box<LinkQuery>),
 }
 
 /// A pack, and the tasks to load from it.
@@ -111,6 +114,9 @@ impl Views {
                 let query = &search.query;
                 may_be_completed(query.filter.state) && in_namespace(namespace_of(query))
             }
+            TaskRead::Links(group, query) => {
+                self.group(*group).is_some_and(|shard| !shard.unread_links(query).is_empty())
+            }
             TaskRead::Removal(selector) => match &**selector {
                 TaskSelector::Matching { namespace, state, .. } => {
                     may_be_completed(*state) && in_namespace(namespace)
@@ -180,6 +186,9 @@ impl ArchiveRead {
                 };
                 unread.unwrap_or_default().into_iter().filter_map(following).flatten().collect()
             }
+            TaskRead::Links(group, query) => {
+                views.group(*group).map(|shard| shard.unread_links(query)).unwrap_or_default()
+            }
             TaskRead::Removal(selector) => {
                 let TaskSelector::Matching { namespace, state, from, .. } = &**selector else {
                     return Vec::new();
@@ -216,7 +225,7 @@ impl ArchiveRead {
             TaskRead::Task(_) | TaskRead::Fields(_) => false,
             TaskRead::Tree(root, _limit) => can_report && wanted.first != *root,
             TaskRead::Page(_) => can_report,
-            TaskRead::Reported(_) | TaskRead::Removal(_) => true,
+            TaskRead::Reported(_) | TaskRead::Removal(_) | TaskRead::Links(..) => true,
         };
         if !may_skip {
             return false;

@@ -141,6 +141,9 @@ pub const FEATURE_LEVEL_TASK_SEARCH: u32 = 26;
 /// The level that adds notes to journals, retrying from a step, and skipping time.
 pub const FEATURE_LEVEL_REPLAY: u32 = 26;
 
+/// The level that adds caps on a namespace's deployments and blobs.
+pub const FEATURE_LEVEL_BLOB_CAPS: u32 = 26;
+
 /// The level from which a quota can cover a key within one queue.
 pub const FEATURE_LEVEL_QUEUE_KEYS: u32 = 26;
 

@@ -31,7 +31,8 @@ pub use self::names::{
     capability_warning, key_warning, label_warning, name_of_segment, path_segment, signal_warning,
 };
 pub use self::recovery::{
-    AgentDetails, AgentResponse, ExplanationResponse, Registration, TaskCounts,
+    AgentDetails, AgentResponse, ExplanationResponse, Registration, TaskCounts, TasksLeft,
+    TasksRemoved,
 };
 pub use self::routing::{
     AgentInfo, AgentInfoPage, DetailedDecisions, HandedCall, ReportMetrics, ResponsePart,

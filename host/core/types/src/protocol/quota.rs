@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 pub use self::rule::QuotaRule;
 use crate::base::tolerant::tolerant_in_responses;
 use crate::error::RequestError;
-use crate::feature_level::{FEATURE_LEVEL_CAPS, FEATURE_LEVEL_QUEUE_KEYS, FEATURE_LEVEL_QUOTAS};
+use crate::feature_level::{
+    FEATURE_LEVEL_BLOB_CAPS, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_QUEUE_KEYS, FEATURE_LEVEL_QUOTAS,
+};
 use crate::id::GroupId;
 use crate::parse;
 use crate::query::Consistency;
@@ -156,6 +158,13 @@ pub struct StoredAmounts {
     /// Swarms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swarms: Option<u64>,
+    /// Deployments. Requires feature level 26, and in a response `quorate-api-version: 2`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deployments: Option<u64>,
+    /// The bytes of the blobs that the namespace refers to. Requires feature level 26, and in a
+    /// response `quorate-api-version: 2`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub blob_bytes: Option<u64>,
 }
 
 tolerant_in_responses!(StoredAmounts);
@@ -167,8 +176,15 @@ impl StoredAmounts {
     }
 
     /// Every field, with its name.
+    pub fn named(&self) -> impl Iterator<Item = (&'static str, Option<u64>)> + use<> {
+        let added = [("deployments", self.deployments), ("blob_bytes", self.blob_bytes)];
+        self.amounts().into_iter().chain(added)
+    }
+
+    /// The fields of feature level 22, with their names. [`Self::named`] has all fields.
     pub const fn amounts(&self) -> [(&'static str, Option<u64>); 7] {
-        let Self { keys, key_bytes, leases, locks, idempotency_keys, schedules, swarms } = *self;
+        let Self { keys, key_bytes, leases, locks, idempotency_keys, schedules, swarms, .. } =
+            *self;
         [
             ("keys", keys),
             ("key_bytes", key_bytes),
@@ -191,6 +207,8 @@ impl StoredAmounts {
             idempotency_keys: with(self.idempotency_keys, other.idempotency_keys),
             schedules: with(self.schedules, other.schedules),
             swarms: with(self.swarms, other.swarms),
+            deployments: with(self.deployments, other.deployments),
+            blob_bytes: with(self.blob_bytes, other.blob_bytes),
         }
     }
 }
@@ -327,6 +345,9 @@ impl QuotaChange {
     pub fn level(&self) -> u32 {
         match &self.quota {
             Some(quota) if quota.queue.is_some() && quota.key.is_some() => FEATURE_LEVEL_QUEUE_KEYS,
+            Some(quota) if quota.stored.deployments.or(quota.stored.blob_bytes).is_some() => {
+                FEATURE_LEVEL_BLOB_CAPS
+            }
             Some(quota) if !quota.stored.is_empty() => FEATURE_LEVEL_CAPS,
             Some(_) | None => FEATURE_LEVEL_QUOTAS,
         }

@@ -27,7 +27,7 @@ pub use self::permits::Resource;
 pub use self::request::{Reply, Request};
 pub use self::session::{Delivery, EventQuery, Publication, SessionRequest, StateQuery, StreamId};
 pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
-pub use self::workflow::WorkflowRequest;
+pub use self::workflow::{LINKS_MAX, LinkPage, LinkQuery, LinkState, TaskLinks, WorkflowRequest};
 use crate::access::TokenInfo;
 use crate::council::{CouncilReply, CouncilRequest};
 pub use crate::error::RequestError;

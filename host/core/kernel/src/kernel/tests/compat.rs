@@ -24,7 +24,8 @@ use quorate_types::replay::{
 };
 use quorate_types::rollout::{LatencyHistogram, RolloutEvent, RolloutView, Step, VersionStats};
 use quorate_types::service::{
-    AgentFilter, Consistency, RolloutAction, TaskFilter, WorkflowRequest,
+    AgentFilter, Consistency, LinkPage, LinkQuery, LinkState, RolloutAction, TaskFilter, TaskLinks,
+    WorkflowRequest,
 };
 use quorate_types::service::{EventQuery, Publication, SessionRequest, StateQuery, StreamId};
 use quorate_types::task_event::{EventDrop, EventsPublished, TaskEvent};
@@ -277,6 +278,8 @@ fn workflow_requests() -> Samples<WorkflowRequest> {
         "roots" => Roots(TaskQuery::default(), consistency),
         "search" => Search(TaskQuery::default().into(), consistency),
         "write-with-notes" => Write(noted_write()),
+        "links" => Links(LinkQuery::Selected(task_filter_page()), Consistency::Stale),
+        "remove-subtrees" => RemoveSubtrees(vec![task()]),
         "retry-from" => RetryFrom(task(), "upload".into()),
         "skip-time" => SkipTime("team".into(), 86_400_000),
     )
@@ -534,6 +537,18 @@ fn task_view() -> TaskInfo {
     }
 }
 
+fn link_page() -> LinkPage {
+    let links = TaskLinks {
+        id: task(),
+        state: LinkState::Finished,
+        parent: Some(task()),
+        children: vec![task()],
+        purged_children: vec![task()],
+        is_partial: true,
+    };
+    LinkPage { tasks: vec![links], namespace: Some("team".into()), next: Some(task()) }
+}
+
 fn skipped_tasks() -> SkippedTasks {
     let mut skipped = SkippedTasks::default();
     skipped.push(task());
@@ -784,6 +799,7 @@ fn replies() -> Samples<Reply> {
         "tree" => Tree(task_tree()),
         "partial-tasks" => PartialTasks(task_page(), skipped_tasks()),
         "time-skipped" => TimeSkipped(86_400_000),
+        "links" => Links(link_page()),
         "partial-tree" => PartialTree(task_tree(), skipped_tasks()),
         "workflow-fields" => WorkflowFields(vec![workflow_fields()]),
         "encrypted-secret" => EncryptedSecret(encrypted_secret()),

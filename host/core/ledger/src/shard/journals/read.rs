@@ -56,13 +56,21 @@ impl Journals {
         self.parent(task).is_none_or(|parent| !listing.is_stored(parent.task))
     }
 
+    /// The children that a task's journal names, whether or not they are still stored.
+    pub(crate) fn spawned(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
+        let entries = self.entries(task, 0).map(|entry| &entry.content);
+        entries.filter(|it| it.kind == EntryKind::Child).filter_map(|it| it.task)
+    }
+
     /// A task's stored children, in the order of their creation.
-    fn stored_children(&self, task: TaskId, archive: &Archive) -> std::vec::IntoIter<TaskId> {
+    pub(crate) fn stored_children(
+        &self,
+        task: TaskId,
+        archive: &Archive,
+    ) -> std::vec::IntoIter<TaskId> {
         let mut children: Vec<_> = self.children(task).collect();
         if !archive.is_empty() {
-            let entries = self.entries(task, 0).map(|entry| &entry.content);
-            let spawned = entries.filter(|it| it.kind == EntryKind::Child).filter_map(|it| it.task);
-            children.extend(spawned.filter(|child| archive.contains(*child)));
+            children.extend(self.spawned(task).filter(|child| archive.contains(*child)));
             children.sort_unstable();
         }
         children.into_iter()

@@ -6,6 +6,7 @@ mod events;
 mod graphs;
 mod journal;
 mod notes;
+mod removal;
 mod rewind;
 mod sessions;
 

@@ -103,7 +103,50 @@ pub struct ExplanationResponse {
     pub stale: bool,
 }
 
-/// The response to `POST /v1/tasks:retry`, `POST /v1/tasks:cancel` and `POST /v1/tasks:remove`.
+/// Tasks that a removal has left in place.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct TasksLeft {
+    /// Their number.
+    pub count: u64,
+    /// The first 100 of them.
+    pub ids: Vec<crate::TaskId>,
+}
+
+impl TasksLeft {
+    const IDS_MAX: usize = 100;
+
+    /// Whether no task was left.
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+}
+
+impl FromIterator<crate::TaskId> for TasksLeft {
+    fn from_iter<I: IntoIterator<Item = crate::TaskId>>(tasks: I) -> Self {
+        let mut tasks = tasks.into_iter().fuse();
+        let ids: Vec<_> = tasks.by_ref().take(Self::IDS_MAX).collect();
+        Self { count: (ids.len() + tasks.count()) as u64, ids }
+    }
+}
+
+/// The response to `POST /v1/tasks:remove` and `DELETE /v1/tasks/{id}/tree`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct TasksRemoved {
+    /// Tasks that were removed, including descendants.
+    pub count: u64,
+    /// Tasks that could not be examined, because their pack is lost. Their trees stay.
+    pub skipped: u64,
+    /// With `tree`: the unfinished tasks, whose trees stay.
+    #[serde(default, skip_serializing_if = "TasksLeft::is_empty")]
+    pub unfinished: TasksLeft,
+    /// Without `tree`: the remaining children of the removed tasks.
+    #[serde(default, skip_serializing_if = "TasksLeft::is_empty")]
+    pub orphaned: TasksLeft,
+}
+
+/// The response to `POST /v1/tasks:retry` and `POST /v1/tasks:cancel`, and the counts of a removal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskCounts {
     /// Tasks that were retried, cancelled or removed.

@@ -76,7 +76,7 @@ impl QuotaRule {
                 return invalid(format!("`{field}` is {value}; it must be from 1 to {max}{hint}"));
             }
         }
-        if let Some((field, _cap)) = stored.amounts().into_iter().find(|(_, cap)| *cap == Some(0)) {
+        if let Some((field, _cap)) = stored.named().find(|(_, cap)| *cap == Some(0)) {
             return invalid(format!("`stored.{field}` is 0; it must be at least 1"));
         }
         if let Some(pattern) = key {

@@ -179,6 +179,10 @@ table! {
     // Workflows.
     retry_from(task: TaskId, entry: String) -> TasksChanged =
         Request::Workflow(WorkflowRequest::RetryFrom(task, entry)), Reply::TasksChanged(it) => it;
+    task_links(query: super::LinkQuery, consistency: Consistency) -> super::LinkPage =
+        Request::Workflow(WorkflowRequest::Links(query, consistency)), Reply::Links(it) => it;
+    remove_subtrees(tasks: Vec<TaskId>) -> TasksChanged =
+        Request::Workflow(WorkflowRequest::RemoveSubtrees(tasks)), Reply::TasksChanged(it) => it;
     skip_time(namespace: String, ms: u64) -> u64 =
         Request::Workflow(WorkflowRequest::SkipTime(namespace, ms)), Reply::TimeSkipped(it) => it;
     write_journal(write: JournalWrite) -> JournalWritten =

@@ -236,6 +236,7 @@ impl Check<'_> {
 
             // The work of servers, and requests whose role was refused above.
             Request::Cancel(_) | Request::RetryTasks(_) | Request::RemoveTasks(_)
+            | Request::Workflow(WorkflowRequest::Links(..) | WorkflowRequest::RemoveSubtrees(_))
             | Request::Workflow(WorkflowRequest::Cancel { .. } | WorkflowRequest::RetryFrom(..) | WorkflowRequest::SkipTime(..))
             | Request::Session(SessionRequest::Remove { .. } | SessionRequest::Deliver(..))
             | Request::Queue(QueueRequest::SetPaused(..) | QueueRequest::SetPausedIn(..))

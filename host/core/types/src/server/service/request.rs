@@ -403,6 +403,8 @@ pub enum Reply {
     PartialTasks(TaskInfoPage, crate::view::SkippedTasks),
     /// Instead of `Tree`, if the tree skipped any tasks. Needs feature level 26.
     PartialTree(TaskTree, crate::view::SkippedTasks),
+    /// To `WorkflowRequest::Links`.
+    Links(super::LinkPage),
     /// The time that was skipped, milliseconds.
     TimeSkipped(u64),
     /// To `SlotRequest::Decisions` for a balancer.

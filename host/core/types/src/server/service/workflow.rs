@@ -52,4 +52,63 @@ pub enum WorkflowRequest {
     RetryFrom(TaskId, String),
     /// Moves an idle namespace's timers forward by up to this many milliseconds.
     SkipTime(String, u64),
+    /// Reads the parents and children of one page of tasks.
+    Links(LinkQuery, Consistency),
+    /// Removes up to [`LINKS_MAX`] tasks of one shard, unless that would leave a child behind.
+    RemoveSubtrees(Vec<TaskId>),
+}
+
+/// The most tasks in a [`LinkPage`] or a removal, which is the size of a filter's page.
+pub const LINKS_MAX: usize = 1000;
+
+/// The tasks whose links are read. They are all in one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkQuery {
+    /// These tasks, whether or not they are stored. The page has at least the first.
+    Tasks(Vec<TaskId>),
+    /// The tasks that `RemoveTasks` would remove.
+    Removable(TaskSelector),
+    /// Like `Removable`, but a filter without a state also selects unfinished tasks.
+    Selected(TaskSelector),
+}
+
+/// Whether a task can be removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkState {
+    /// The task has ended.
+    Finished,
+    /// The task has not ended.
+    Unfinished,
+    /// The task has expired or was removed.
+    Purged,
+    /// The task's pack is lost, so its labels and its children are unknown.
+    Lost,
+}
+
+/// A task's place in its tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskLinks {
+    /// The task.
+    pub id: TaskId,
+    /// Whether the task can be removed.
+    pub state: LinkState,
+    /// The task that spawned it.
+    pub parent: Option<TaskId>,
+    /// The children that are stored.
+    pub children: Vec<TaskId>,
+    /// The children that only the journal still names. Their own children may be stored.
+    pub purged_children: Vec<TaskId>,
+    /// Whether the archive may have further children, because the journal is gone or was rewound.
+    pub is_partial: bool,
+}
+
+/// The answer to a [`LinkQuery`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkPage {
+    /// The tasks, in the order of the query.
+    pub tasks: Vec<TaskLinks>,
+    /// The namespace of the first task, if that is stored.
+    pub namespace: Option<String>,
+    /// The start of the next page.
+    pub next: Option<TaskId>,
 }
