@@ -14,7 +14,8 @@ pub(crate) mod workflows;
 use std::time::{Duration, Instant};
 
 use quorate_types::http::{
-    ExplanationResponse, SubmitOutcome, SubmittedMany, TaskCounts, TaskResponse, WhyResponse,
+    ExplanationResponse, SubmitOutcome, SubmittedMany, TaskCounts, TaskResponse, TasksRemoved,
+    WhyResponse,
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::progress::Progress;
@@ -248,6 +249,30 @@ impl Client {
     /// Like [`Self::remove_tasks`], for the tasks that match a query. Its page and order are ignored.
     pub async fn remove_matching(&self, query: &TaskQuery) -> Result<TaskCounts, ClientError> {
         self.send(self.bulk_change("tasks:remove", query)).await
+    }
+
+    /// Like [`Self::remove_matching`], and also reports the children that remain.
+    pub async fn remove_matching_with_report(
+        &self,
+        query: &TaskQuery,
+    ) -> Result<TasksRemoved, ClientError> {
+        self.send(self.bulk_change("tasks:remove", query)).await
+    }
+
+    /// Deletes a task and all its descendants, or fails with a conflict if any is unfinished. An
+    /// interrupted removal can be repeated. Requires feature level 26.
+    pub async fn remove_tree(&self, id: TaskId) -> Result<TasksRemoved, ClientError> {
+        let request = HttpRequest::new(Method::DELETE, &["v1", "tasks", &id.to_string(), "tree"]);
+        self.send(self.once(request.timeout(self.0.timeout.max(BULK_TIMEOUT)))).await
+    }
+
+    /// Like [`Self::remove_tree`], for each task that matches a query. A tree with an unfinished
+    /// task stays without an error, so check [`TasksRemoved::unfinished`] and `skipped`.
+    pub async fn remove_matching_trees(
+        &self,
+        query: &TaskQuery,
+    ) -> Result<TasksRemoved, ClientError> {
+        self.send(self.bulk_change("tasks:remove", query).query_if("tree", Some(true))).await
     }
 
     fn bulk_change(&self, route: &str, query: &TaskQuery) -> HttpRequest {

@@ -189,6 +189,10 @@ async fn tasks_and_agents(walk: &mut Walk) {
     let retry = format!("POST /v1/tasks/{second}/retry");
     walk.write("POST /v1/tasks/{id}/retry", &retry, [&second, &first]).await;
     walk.plain(&cancel(&second)).await;
+    let root = walk.submit("tree").await;
+    walk.plain(&cancel(&root)).await;
+    let remove = format!("DELETE /v1/tasks/{root}/tree");
+    walk.write("DELETE /v1/tasks/{id}/tree", &remove, [&root, &second]).await;
     for (route, queue) in [("POST /v1/tasks:remove", "old"), ("POST /v1/tasks:retry", "new")] {
         walk.plain(&cancel(&walk.submit(queue).await)).await;
         let request = format!("{route}?state=cancelled&queue={queue}");

@@ -22,7 +22,12 @@ use crate::harness::{
 const TASKS: usize = 60;
 
 /// A cluster whose shards keep about five completed tasks in memory.
-async fn cluster(servers: u8, shards: u16, workers: usize, more_settings: &str) -> TestCluster {
+pub(super) async fn cluster(
+    servers: u8,
+    shards: u16,
+    workers: usize,
+    more_settings: &str,
+) -> TestCluster {
     TestCluster::launch(|dir| {
         let mut cluster = create_sharded_cluster(dir, servers, shards, Vec::new());
         cluster.add_workers(&vec![worker(&[], Vec::new()); workers]).expect("configs");

@@ -6,3 +6,4 @@ mod delivery;
 mod fairness;
 mod queues;
 mod submissions;
+mod trees;

@@ -43,6 +43,7 @@ parameters! {
     ORDER: String = "order", "`id`, the default, or `newest` for the latest submission first.",
         one_of(&["id", "newest"]);
     ALL: bool = "all", "Selects every task that the route accepts.";
+    TREE: bool = "tree", "Also removes all descendants. A tree with an unfinished task stays.";
     ROOTS: bool = "roots", "Leaves out the children of other tasks.";
     WAITING: bool = "waiting",
         "Selects the tasks that wait for a signal, child, sleep or dependency, or all others.";

@@ -22,8 +22,8 @@ use super::parameters::*;
 use super::plugins::{self, policies};
 use super::stream::{self, stream_fallback};
 use super::tasks::{
-    self, journal, listing, queues, quotas, schedules, select, sessions, submit, task_events,
-    task_output, task_watch,
+    self, journal, listing, queues, quotas, remove, schedules, select, sessions, submit,
+    task_events, task_output, task_watch,
 };
 use super::{blobs, openapi};
 use crate::server::admission::NewWork;
@@ -112,12 +112,15 @@ pub(crate) static ROUTES: &[Route] = &[
         "queue a dead-lettered, cancelled or retrying task again").params(&[FROM_STEP]),
     route!(Delete "/v1/tasks/{id}", OPERATOR, Task, select::remove(),
         "remove a finished task"),
+    route!(Delete "/v1/tasks/{id}/tree", OPERATOR, Task, remove::tree(),
+        "remove a finished task and all its descendants"),
     route!(Post "/v1/tasks:retry", OPERATOR, Namespace, select::retry_matching(),
         "retry the matching tasks, by default all dead letters")
         .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY]).repeatable(&["label", "capability"]),
-    route!(Post "/v1/tasks:remove", OPERATOR, Namespace, select::remove_matching(),
+    route!(Post "/v1/tasks:remove", OPERATOR, Namespace, remove::matching(),
         "remove the matching finished tasks")
-        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ALL]).repeatable(&["label", "capability"]),
+        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ALL, TREE])
+        .repeatable(&["label", "capability"]),
     route!(Post "/v1/tasks:cancel", OPERATOR, Namespace, select::cancel_matching(),
         "cancel the matching unfinished tasks")
         .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ALL, GRACE_MS])

@@ -1,10 +1,12 @@
 //! `/v1/tasks`: inspect tasks, and report on leased ones.
 
 pub(super) mod effects;
+mod forest;
 pub(super) mod journal;
 pub(super) mod listing;
 pub(super) mod queues;
 pub(super) mod quotas;
+pub(super) mod remove;
 pub(super) mod schedules;
 pub(super) mod select;
 pub(super) mod sessions;

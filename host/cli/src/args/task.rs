@@ -165,9 +165,16 @@ Examples:
 Examples:
   quorate task rm t0000000000000001
   quorate task rm --state dead-letter --queue mail
-  quorate task rm --label schedule=nightly"
+  quorate task rm --label schedule=nightly
+  quorate task rm --tree --label customer=42"
     )]
-    Rm(TaskSelection),
+    Rm {
+        #[command(flatten)]
+        selection: TaskSelection,
+        /// Also delete all descendants. A tree with an unfinished task stays, and the exit code is 4.
+        #[arg(long)]
+        tree: bool,
+    },
 }
 
 // The flags that `task events` and `session watch` share.

@@ -1,11 +1,11 @@
 //! Retries, cancels and removes tasks, by id or by filter, and skips their waiting time.
 
-use quorate_types::Request;
 use quorate_types::http::{TaskCounts, TimeSkipped};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::problem::Problem;
 use quorate_types::recovery::{TaskSelector, TasksChanged};
 use quorate_types::service::{TypedRequest, op};
+use quorate_types::{Request, TaskId};
 
 use crate::routes::tasks;
 use crate::server::answer::{Json, NoContent};
@@ -56,12 +56,7 @@ pub(crate) async fn retry_matching(input: &Input) -> ApiResult<Json<TaskCounts>>
     by_filter(input, op::retry_tasks).await
 }
 
-pub(crate) async fn remove_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
-    check_filtered(input, "remove every finished task")?;
-    by_filter(input, op::remove_tasks).await
-}
-
-fn check_filtered(input: &Input, effect_of_all: &str) -> ApiResult<()> {
+pub(super) fn check_filtered(input: &Input, effect_of_all: &str) -> ApiResult<()> {
     let filters = ["state", "queue", "label", "capability"];
     let is_filtered = filters.iter().any(|name| input.params.text(name).is_some());
     if input.params.flag("all")? != Some(true) && !is_filtered {
@@ -74,7 +69,7 @@ fn check_filtered(input: &Input, effect_of_all: &str) -> ApiResult<()> {
 
 /// No change is idempotent, and a node proposes it again after a failover. So a request
 /// without a key gets a random one.
-fn identity<T>(input: &Input, request: &TypedRequest<T>) -> Idempotency {
+pub(super) fn identity<T>(input: &Input, request: &TypedRequest<T>) -> Idempotency {
     let key = input.key.clone().unwrap_or_else(|| input.api.ids.key());
     idempotency::identity(&input.key_scope(), &key, &request.request)
 }
@@ -85,15 +80,26 @@ async fn by_id(input: &Input, change: impl Change) -> ApiResult<NoContent> {
     Ok(NoContent)
 }
 
+/// Parses the request's filter, and returns the selector of the page that starts at a task.
+pub(super) fn filter(input: &Input) -> ApiResult<impl Fn(Option<TaskId>) -> TaskSelector> {
+    let state = tasks::state(input)?;
+    let queue = input.params.one::<String>("queue")?;
+    let labels = tasks::labels(input)?;
+    let capabilities = input.params.all("capability");
+    Ok(move |from| TaskSelector::Matching {
+        namespace: input.namespace(),
+        state,
+        queue: queue.clone(),
+        from,
+        labels: labels.clone(),
+        capabilities: capabilities.clone(),
+    })
+}
+
 /// Walks the shards, one bounded log entry at a time.
 async fn by_filter(input: &Input, change: impl Change) -> ApiResult<Json<TaskCounts>> {
-    let (state, queue) = (tasks::state(input)?, input.params.one::<String>("queue")?);
-    let (labels, capabilities) = (tasks::labels(input)?, input.params.all("capability"));
-    let request = |from| {
-        let (namespace, queue) = (input.namespace(), queue.clone());
-        let (labels, capabilities) = (labels.clone(), capabilities.clone());
-        change(TaskSelector::Matching { namespace, state, queue, from, labels, capabilities })
-    };
+    let page_at = filter(input)?;
+    let request = |from| change(page_at(from));
     let first = identity(input, &request(None));
     let (mut counts, mut from) = (TaskCounts::default(), None);
     for step in 0.. {
@@ -112,7 +118,7 @@ async fn by_filter(input: &Input, change: impl Change) -> ApiResult<Json<TaskCou
     Ok(Json(counts))
 }
 
-fn interrupted(error: ApiError, count: u64) -> ApiError {
+pub(super) fn interrupted(error: ApiError, count: u64) -> ApiError {
     if count == 0 {
         return error;
     }

@@ -18,7 +18,7 @@ use crate::output::{notice, warn};
 pub(super) enum Change<'a> {
     Cancel { grace: Duration },
     Retry { from: Option<&'a str> },
-    Remove,
+    Remove { tree: bool },
 }
 
 impl Change<'_> {
@@ -26,7 +26,7 @@ impl Change<'_> {
         match self {
             Self::Cancel { .. } => "cancelled",
             Self::Retry { .. } => "retried",
-            Self::Remove => "removed",
+            Self::Remove { .. } => "removed",
         }
     }
 }
@@ -68,18 +68,12 @@ impl Session<'_> {
         let counts = match change {
             Change::Cancel { grace } => self.client.cancel_matching(&query, grace).await?,
             Change::Retry { .. } => self.client.retry_matching(&query).await?,
-            Change::Remove => self.client.remove_matching(&query).await?,
+            Change::Remove { tree } => return self.remove_matching_tasks(&query, tree).await,
         };
         let tasks = if counts.count == 1 { "task" } else { "tasks" };
         self.output
             .emit(&counts, |counts| format!("{} {tasks} {}", counts.count, change.done()))?;
-        if counts.skipped > 0 && change == Change::Remove {
-            warn(format!(
-                "the filter skipped {} of the completed tasks: no reachable server has a valid copy \
-                 of the pack; run `quorate doctor`",
-                counts.skipped
-            ));
-        } else if counts.skipped > 0 {
+        if counts.skipped > 0 {
             let message = format!("{} more cannot be retried after their deadline", counts.skipped);
             notice(&format!("note: {message}; submit them again"));
         }
@@ -110,7 +104,8 @@ impl Session<'_> {
             Change::Cancel { grace } => self.cancel(id, grace).await?,
             Change::Retry { from: None } => self.client.retry_task(id).await?,
             Change::Retry { from: Some(step) } => self.client.retry_task_from(id, step).await?,
-            Change::Remove => self.client.remove_task(id).await?,
+            Change::Remove { tree: false } => self.remove_single_task(id).await?,
+            Change::Remove { tree: true } => return self.remove_task_tree(id).await,
         }
         let done = change.done();
         self.output.emit(&json!({ "id": id, done: true }), |_| format!("{id} {done}"))

@@ -3,6 +3,7 @@
 mod change;
 mod events;
 mod follow;
+mod remove;
 mod submit;
 mod why;
 mod workflow;
@@ -65,7 +66,9 @@ impl Session<'_> {
             TaskCommand::Retry { selection, from } => {
                 self.change_tasks(Change::Retry { from: from.as_deref() }, selection).await
             }
-            TaskCommand::Rm(selection) => self.change_tasks(Change::Remove, selection).await,
+            TaskCommand::Rm { selection, tree } => {
+                self.change_tasks(Change::Remove { tree: *tree }, selection).await
+            }
             TaskCommand::Cancel { selection, grace } => {
                 let grace = grace.unwrap_or_default();
                 self.change_tasks(Change::Cancel { grace }, selection).await
