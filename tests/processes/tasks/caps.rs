@@ -2,8 +2,10 @@
 
 use quorate_types::http::Registration;
 use quorate_types::problem::ProblemKind;
+use quorate_types::{Payload, TaskSpec};
+use serde_json::{Value, json};
 
-use crate::harness::{TestCluster, worker};
+use crate::harness::{TestCluster, http, until_async, worker};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn capped_namespace_is_refused_and_others_are_not() {
@@ -44,7 +46,7 @@ async fn flood_of_idempotency_keys_stops_at_its_cap() {
     cluster.run("quota set caps -n team --max-idempotency-keys 3");
     let put = async |namespace: &str, key: u32| {
         let url = format!("{}/v1/kv/k?namespace={namespace}", cluster.urls()[0]);
-        let request = crate::harness::http().put(url).bearer_auth(cluster.token());
+        let request = http().put(url).bearer_auth(cluster.token());
         let request = request.header("Idempotency-Key", format!("key-{key}"));
         request.body("v").send().await.expect("an answer").status().as_u16() / 100
     };
@@ -57,4 +59,41 @@ async fn flood_of_idempotency_keys_stops_at_its_cap() {
     assert_eq!(classes, [2, 2, 2, 4, 2, 2]);
     cluster.run("quota set caps -n team --max-idempotency-keys 4");
     assert_eq!(put("team", 4).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_and_tasks_share_the_cap_on_blobs() {
+    let cluster = TestCluster::of(1).await;
+    let set = "quota set caps --max-keys 9 --max-deployments 2 --max-blob-bytes 1000";
+    cluster.exits(set, 0, &["0 of 2 deployments", "0 of 1000 blob bytes"]);
+    let upload = async |size| cluster.client.put_blob(vec![7; size].into()).await.expect("stored");
+    let submit = async |size| {
+        let blob = upload(size).await;
+        let input = Payload::Blob { digest: blob.sha256, size: blob.size };
+        let spec = TaskSpec { capabilities: vec!["work".into()], input, ..TaskSpec::default() };
+        cluster.client.submit(spec).await.err().map(|error| error.kind())
+    };
+
+    let in_key = upload(600).await.sha256;
+    cluster.run(&format!("kv put a {in_key}"));
+    let counted = async || cluster.run("quota ls").contains("600 of 1000").then_some(());
+    until_async("the size of the key's blob", counted).await;
+    assert_eq!([submit(401).await, submit(400).await], [Some(Some(ProblemKind::Full)), None]);
+
+    let put_another = format!("kv put c {}", upload(5).await.sha256);
+    let (code, output) = cluster.try_run(&put_another);
+    assert!(code != Some(0) && output.contains("the bytes of blobs"), "{output}");
+    cluster.run(&format!("kv put b {in_key}"));
+    cluster.run("kv del a");
+    cluster.exits("quota ls", 0, &["1000 of 1000"]);
+    cluster.run("kv del b");
+    cluster.exits("quota ls", 0, &["400 of 1000"]);
+    cluster.run(&put_another);
+
+    // Released Rust clients send no version, and reject unknown caps.
+    let request = http().get(format!("{}/v1/quotas/caps", cluster.urls()[0]));
+    let response = request.bearer_auth(cluster.token()).send().await.expect("an answer");
+    let view: Value = response.json().await.expect("JSON");
+    assert_eq!(view["quota"]["stored"], json!({ "keys": 9 }));
+    assert_eq!(view["usage"]["stored"], json!({ "keys": 1 }));
 }

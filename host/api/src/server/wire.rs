@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::attestation::Attestation;
 use quorate_types::http::{API_VERSION, HEADER_API_VERSION, HandedCall, Receipt};
+use quorate_types::quota::QuotaView;
 use quorate_types::schedule::{Overlap, ScheduleInfo, ScheduleInfoPage};
 use quorate_types::task_info::{LeasedTask, TaskInfo};
 use quorate_types::view::LeaseView;
@@ -38,6 +39,14 @@ impl Shape {
                 format!("the {HEADER_API_VERSION} header `{text}` is not a version"),
                 format!("send {API_VERSION}, or omit the header"),
             )),
+        }
+    }
+
+    /// Leaves out the caps that the client would reject.
+    pub(crate) fn fit_quota(self, view: &mut QuotaView) {
+        for amounts in [&mut view.quota.stored, &mut view.usage.stored] {
+            amounts.deployments = self.added(amounts.deployments);
+            amounts.blob_bytes = self.added(amounts.blob_bytes);
         }
     }
 

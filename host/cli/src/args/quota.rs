@@ -91,6 +91,12 @@ pub(crate) struct CapArgs {
     /// Maximum number of the namespace's swarms.
     #[arg(long, value_name = "N", value_parser = limit)]
     pub(crate) max_swarms: Option<u64>,
+    /// Maximum number of the namespace's deployments.
+    #[arg(long, value_name = "N", value_parser = limit)]
+    pub(crate) max_deployments: Option<u64>,
+    /// Maximum size of the blobs that the namespace's tasks, sessions and keys refer to, such as 10GiB.
+    #[arg(long, value_name = "SIZE", value_parser = quorate_types::parse::size)]
+    pub(crate) max_blob_bytes: Option<u64>,
 }
 
 fn limit(text: &str) -> Result<u64, String> {

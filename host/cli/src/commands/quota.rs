@@ -47,6 +47,8 @@ fn definition(args: &QuotaSetArgs) -> Quota {
     (stored.leases, stored.locks) = (caps.max_leases, caps.max_locks);
     stored.idempotency_keys = caps.max_idempotency_keys;
     (stored.schedules, stored.swarms) = (caps.max_schedules, caps.max_swarms);
+    stored.deployments = caps.max_deployments;
+    stored.blob_bytes = caps.max_blob_bytes;
     quota
 }
 
@@ -68,7 +70,7 @@ fn limits(QuotaView { quota, usage, .. }: &QuotaView) -> String {
         quota.ordered.then(|| "ordered".to_owned()),
         quota.weight.map(|weight| format!("weight {weight}")),
     ];
-    let amounts = quota.stored.amounts().into_iter().zip(usage.stored.amounts());
+    let amounts = quota.stored.named().zip(usage.stored.named());
     let caps = amounts.map(|((name, cap), (_name, used))| {
         Some(format!("{} of {} {}", used.unwrap_or(0), cap?, name.replace('_', " ")))
     });

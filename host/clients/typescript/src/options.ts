@@ -266,6 +266,10 @@ export interface StoredAmounts {
   idempotency_keys?: number;
   schedules?: number;
   swarms?: number;
+  /** Requires feature level 26. */
+  deployments?: number;
+  /** The bytes of the blobs that the namespace refers to. Requires feature level 26. */
+  blob_bytes?: number;
 }
 
 export interface GossipDeleteOptions {

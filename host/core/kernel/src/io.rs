@@ -336,7 +336,7 @@ pub enum Input {
     /// Local blobs that have looked unreferenced for their whole grace period.
     UnusedBlobs(Vec<Digest>),
     /// Digests in the group's values for which this server has a blob.
-    FoundBlobs(GroupId, Vec<Digest>),
+    FoundBlobs(GroupId, Vec<(Digest, u64)>),
     /// The state of this server's copies of blobs has changed.
     BlobFacts(Box<quorate_types::doctor::BlobFacts>),
     /// The result of `Effect::ReadLogs`.

@@ -1,7 +1,7 @@
 //! Caps on the records that one namespace stores, which quotas on the whole namespace set.
 //!
 //! Every group has the quotas, and checks its own tables. Shards divide each cap equally, except
-//! that on swarms, which are all in the system group.
+//! those on swarms and deployments, which are all in the system group.
 
 use std::sync::Arc;
 
@@ -10,6 +10,8 @@ use imbl::OrdMap;
 use quorate_types::RequestError;
 use quorate_types::idempotency::KeyOwner;
 use quorate_types::quota::StoredAmounts;
+
+use crate::maps::slot;
 
 /// Derived from the quotas: this group's part of the lowest cap on each table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +35,24 @@ impl Caps {
         self.by_owner.remove(&owner);
         self.by_namespace.extend((!caps.is_empty()).then(|| (Arc::<str>::from(namespace), caps)));
         self.by_owner.extend(caps.idempotency_keys.map(|cap| (owner, cap)));
+    }
+}
+
+/// The size of the blobs that one table refers to, by namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BlobBytes(OrdMap<Arc<str>, u64>);
+
+impl BlobBytes {
+    pub(crate) fn of(&self, namespace: &str) -> u64 {
+        self.0.get(namespace).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn count(&mut self, namespace: &str, size: u64, present: bool) {
+        let bytes = slot(&mut self.0, namespace);
+        *bytes = if present { *bytes + size } else { *bytes - size };
+        if *bytes == 0 {
+            self.0.remove(namespace);
+        }
     }
 }
 

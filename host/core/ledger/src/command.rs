@@ -114,7 +114,7 @@ impl Command {
             Self::Shard(command) => command.level(),
             Self::Keyed(key, inner) => inner.level().max(key.level()),
             Self::ClaimKey(key) | Self::RecordKey(key, _) => key.level(),
-            Self::ChangeCaps(..) => FEATURE_LEVEL_CAPS,
+            Self::ChangeCaps(change, _shards) => change.level().max(FEATURE_LEVEL_CAPS),
             Self::As(actor, inner) => inner.level().max(actor.level()),
             Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
             Self::SetClock(_) => FEATURE_LEVEL_CLOCK,

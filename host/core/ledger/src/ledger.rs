@@ -12,7 +12,7 @@ use quorate_types::{
 };
 
 use crate::clock::{ApplyAt, ClockOffset};
-use crate::command::{Command, SystemCommand};
+use crate::command::{Command, DeploymentCommand, SystemCommand};
 use crate::limits::Limits;
 use crate::outcome::{Applied, ApplyError, Events, Outcome, StepResult};
 use crate::recent::{RecentCommands, encode_for_workers};
@@ -88,7 +88,7 @@ impl Ledger {
         self.index = index;
         self.advance(stamp);
         // Worker nodes have no quotas, so they must not get a command that a cap refuses.
-        if let Err(full) = self.check_swarm_cap(&command) {
+        if let Err(full) = self.check_swarm_cap(&command).and(self.check_deployment_cap(&command)) {
             return Ok(Applied { outcome: Outcome::Rejected(full), events: Vec::new() });
         }
         // This precedes the conversion to an operation, which has no encoding.
@@ -265,7 +265,35 @@ impl Ledger {
         stored.key_bytes = stored.key_bytes.map(|bytes| bytes + events);
         stored.schedules = Some(self.shard.schedules().count_in(namespace));
         stored.swarms = Some(self.system.agents().swarms().names(namespace).count() as u64);
+        stored.deployments = Some(self.deployments_in(namespace));
+        let of_keys = self.shard.kv.blob_refs.bytes().of(namespace);
+        stored.blob_bytes = Some(of_keys + self.shard.blobs().bytes().of(namespace));
         stored
+    }
+
+    fn deployments_in(&self, namespace: &str) -> u64 {
+        let all = self.system.tables().deployments.iter();
+        all.filter(|deployment| deployment.id.namespace == namespace).count() as u64
+    }
+
+    /// Checks the deployment that a command would create.
+    fn check_deployment_cap(&self, command: &Command) -> Result<(), RequestError> {
+        let Command::System(SystemCommand::Deployment(DeploymentCommand::Deploy(new))) =
+            command.inner()
+        else {
+            return Ok(());
+        };
+        let namespace = &new.id.namespace;
+        let Some(cap) = self.shard.kv.caps.of(namespace).deployments else { return Ok(()) };
+
+        let exists = self.system.tables().deployments.get(&new.id).is_some();
+        if exists || self.deployments_in(namespace) < cap {
+            return Ok(());
+        }
+        Err(RequestError::Full {
+            what: format!("the quota of namespace `{namespace}` on deployments ({cap} at most)"),
+            next: "remove a deployment, or ask an operator to raise it".to_owned(),
+        })
     }
 
     /// Checks the swarms that a command would found.

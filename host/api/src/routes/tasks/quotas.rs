@@ -33,11 +33,16 @@ pub(crate) async fn set(input: &Input, quota: Quota) -> ApiResult<NoContent> {
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<QuotaList>> {
-    Ok(Json(input.request(op::quotas(input.namespace(), input.params.consistency()?)).await?))
+    let mut list =
+        input.request(op::quotas(input.namespace(), input.params.consistency()?)).await?;
+    list.quotas.iter_mut().for_each(|view| input.shape.fit_quota(view));
+    Ok(Json(list))
 }
 
 pub(crate) async fn one(input: &Input) -> ApiResult<Json<QuotaView>> {
-    read(input, input.params.consistency()?).await.map(Json)
+    let mut view = read(input, input.params.consistency()?).await?;
+    input.shape.fit_quota(&mut view);
+    Ok(Json(view))
 }
 
 /// Succeeds if the quota does not exist, so that a removal that reached some shards can be repeated.

@@ -23,6 +23,8 @@ class Stored:
     idempotency_keys: int | None = None
     schedules: int | None = None
     swarms: int | None = None
+    deployments: int | None = None
+    blob_bytes: int | None = None
 
     @classmethod
     def _of(cls, parent: dict[str, Any]) -> Self | None:

@@ -169,7 +169,7 @@ pub(super) fn on_proposed(
 
 /// Logs that digests in a group's values are blobs. No subsystem awaits the result, because the
 /// runtime reports the blobs again until it sees their record.
-pub(super) fn record_blobs(cx: &mut Ctx<'_>, group: GroupId, blobs: Vec<Digest>) {
+pub(super) fn record_blobs(cx: &mut Ctx<'_>, group: GroupId, blobs: Vec<(Digest, u64)>) {
     if cx.state.leads(group) && cx.supports(FEATURE_LEVEL_BLOBS) {
         cx.propose(group, ShardCommand::RecordBlobs(blobs));
     }

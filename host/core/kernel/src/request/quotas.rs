@@ -1,5 +1,5 @@
 //! Requests about quotas. Every shard enforces them on its own tasks, so the receiving node sends a
-//! change to all shards. The system group gets it too, for the caps on swarms and idempotency keys.
+//! change to all shards. The system group gets it too, for the caps on its own tables.
 
 use quorate_ledger::{Command, FEATURE_LEVEL_CAPS, ShardCommand};
 use quorate_types::quota::{QuotaList, QuotaRequest};

@@ -343,8 +343,9 @@ commands! {
         RemoveSubtrees(tasks: Vec<TaskId>) = 139 in Alone, FEATURE_LEVEL_TREE_REMOVAL;
         /// Like `Submit`, for tasks that are grouped by their template.
         SubmitBatches(batches: Vec<TaskBatch>) = 133 in Shared, FEATURE_LEVEL_TEMPLATES;
-        /// Records that these digests in values are blobs, skipping those that no value mentions.
-        RecordBlobs(blobs: Vec<Digest>) = 140 in Bypass, FEATURE_LEVEL_BLOBS;
+        /// Records that these digests in values are blobs of these sizes, skipping those that no
+        /// value mentions.
+        RecordBlobs(blobs: Vec<(Digest, u64)>) = 140 in Bypass, FEATURE_LEVEL_BLOBS;
         /// Like `SubmitBatches`, but a task conflicts with a graph that has its idempotency key.
         SubmitTasks(batches: Vec<TaskBatch>) = 134 in Shared, FEATURE_LEVEL_GRAPH_KEYS;
         /// Like `WriteJournal`, with notes. An early signal gives way to an entry of another kind.

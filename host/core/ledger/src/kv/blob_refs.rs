@@ -6,61 +6,113 @@
 //! leader therefore *records* the digests for which it finds a blob. Only a recorded blob can be
 //! reported as lost, and its record ends with the last reference.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
+use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use imbl::{OrdMap, OrdSet, ordset};
 
 use quorate_types::Digest;
 use quorate_types::kv::Value;
+use quorate_types::limits::BLOB_BYTES_MAX;
 
+use crate::blob_uses::BlobUses;
+use crate::caps::BlobBytes;
+use crate::maps::count_down;
 use crate::set_hash::{RecordHash, SetHash};
 
 const DIGITS: usize = 64;
 const STEP: usize = 8;
 
-/// The keys bound the size: each digest takes 64 bytes in a value, and about as many here.
+/// The keys bound the size: each digest takes 64 bytes in a value, and about twice as many here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BlobRefs {
     /// Derived from the values.
     counts: OrdMap<Digest, u64>,
-    /// The counted digests that are known to be blobs. Empty below feature level 26.
-    recorded: OrdSet<Digest>,
+    by_namespace: OrdMap<(Digest, Arc<str>), u64>,
+    /// The counted digests that are known to be blobs, with their sizes. Empty below level 26.
+    recorded: OrdMap<Digest, u64>,
     /// Derived from `recorded`.
     sum: SetHash,
+    pub(crate) uses: BlobUses,
+    bytes: BlobBytes,
 }
 
 impl BlobRefs {
-    pub(super) fn add(&mut self, value: &Value) {
+    pub(super) fn add(&mut self, namespace: &Arc<str>, value: &Value) {
         for digest in digests(value) {
             *self.counts.entry(digest).or_default() += 1;
+            self.uses.note(digest);
+
+            let count = self.by_namespace.entry((digest, Arc::clone(namespace))).or_default();
+            *count += 1;
+            if let Some(size) = self.recorded.get(&digest).filter(|_size| *count == 1) {
+                self.bytes.count(namespace, *size, true);
+            }
         }
     }
 
-    pub(super) fn remove(&mut self, value: &Value) {
+    pub(super) fn remove(&mut self, namespace: &Arc<str>, value: &Value) {
         for digest in digests(value) {
-            let last = self.counts.get_mut(&digest).is_some_and(|count| {
-                *count = count.saturating_sub(1);
-                *count == 0
-            });
-            if !last {
-                continue;
-            }
+            let key = (digest, Arc::clone(namespace));
+            count_down(&mut self.counts, &digest);
+            count_down(&mut self.by_namespace, &key);
 
-            self.counts.remove(&digest);
-            if self.recorded.remove(&digest).is_some() {
-                self.sum.remove(record_hash(&digest));
+            let Some(&size) = self.recorded.get(&digest) else { continue };
+            if !self.by_namespace.contains_key(&key) {
+                self.bytes.count(namespace, size, false);
+            }
+            if !self.contains(&digest) {
+                self.recorded.remove(&digest);
+                self.sum.remove(record_hash(digest, size));
             }
         }
     }
 
     /// Records that a digest is a blob. Returns false if no value mentions it, or it is recorded.
-    pub(crate) fn record(&mut self, digest: Digest) -> bool {
-        let is_new = self.contains(&digest) && self.recorded.insert(digest).is_none();
-        if is_new {
-            self.sum.add(record_hash(&digest));
+    pub(crate) fn record(&mut self, digest: Digest, size: u64) -> bool {
+        if !self.contains(&digest) || self.is_recorded(&digest) || size > BLOB_BYTES_MAX {
+            return false;
         }
-        is_new
+
+        self.recorded.insert(digest, size);
+        self.sum.add(record_hash(digest, size));
+        let later =
+            self.by_namespace.range((digest, Arc::<str>::from(""))..).map(|(key, _count)| key);
+        for (_digest, namespace) in later.take_while(|(other, _namespace)| *other == digest) {
+            self.bytes.count(namespace, size, true);
+        }
+        true
+    }
+
+    /// The size of the recorded blobs that each namespace mentions.
+    pub(crate) const fn bytes(&self) -> &BlobBytes {
+        &self.bytes
+    }
+
+    /// The least growth of a namespace's blobs if `new` replaces `old`. The size of an unrecorded
+    /// digest is unknown, so it counts as one byte, which a namespace at its cap has no room for.
+    pub(super) fn growth(&self, namespace: &Arc<str>, new: &Value, old: Option<&Value>) -> u64 {
+        let mentions = |digest: &Digest| self.by_namespace.get(&(*digest, Arc::clone(namespace)));
+        let size = |digest: &Digest| self.recorded.get(digest).copied().unwrap_or(1);
+
+        let added: BTreeSet<_> = digests(new).collect();
+        let mut dropped = BTreeMap::<Digest, u64>::new();
+        for digest in old.into_iter().flat_map(digests) {
+            *dropped.entry(digest).or_default() += 1;
+        }
+        dropped.retain(|digest, count| mentions(digest) == Some(count) && !added.contains(digest));
+
+        let new: Vec<_> = added.iter().filter(|digest| mentions(digest).is_none()).collect();
+        let growth = new
+            .iter()
+            .copied()
+            .map(size)
+            .sum::<u64>()
+            .saturating_sub(dropped.keys().map(size).sum());
+        // One large blob must not pay for any number of unknown ones.
+        growth.max(u64::from(new.len() > dropped.len()))
     }
 
     pub(crate) fn contains(&self, digest: &Digest) -> bool {
@@ -68,7 +120,7 @@ impl BlobRefs {
     }
 
     pub(crate) fn is_recorded(&self, digest: &Digest) -> bool {
-        self.recorded.contains(digest)
+        self.recorded.contains_key(digest)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = Digest> {
@@ -80,14 +132,20 @@ impl BlobRefs {
     }
 
     pub(crate) fn recorded(&self) -> impl ExactSizeIterator<Item = Digest> {
-        self.recorded.iter().copied()
+        self.recorded.keys().copied()
+    }
+
+    pub(super) fn sizes(&self) -> impl Iterator<Item = (Digest, u64)> {
+        self.recorded.iter().map(|(digest, size)| (*digest, *size))
     }
 
     /// The mentioned digests that are new since an earlier state, or have gained or lost their
     /// record.
     pub(crate) fn changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Digest> {
         let records = earlier.recorded.diff(&self.recorded).map(|item| match item {
-            ordset::DiffItem::Add(digest) | ordset::DiffItem::Remove(digest) => *digest,
+            DiffItem::Add(digest, _)
+            | DiffItem::Remove(digest, _)
+            | DiffItem::Update { new: (digest, _), .. } => *digest,
         });
         let records = records.filter(|digest| self.contains(digest));
         added_keys(&earlier.counts, &self.counts).chain(records)
@@ -98,12 +156,12 @@ impl BlobRefs {
     }
 
     pub(super) fn hashes(&self) -> impl Iterator<Item = RecordHash> {
-        self.recorded.iter().map(record_hash)
+        self.sizes().map(|(digest, size)| record_hash(digest, size))
     }
 }
 
-fn record_hash(digest: &Digest) -> RecordHash {
-    RecordHash::of("kv-blob", digest)
+fn record_hash(digest: Digest, size: u64) -> RecordHash {
+    RecordHash::of("kv-blob", &(digest, size))
 }
 
 /// The digests that `later` counts and `earlier` does not. The cost depends on the changes.

@@ -7,7 +7,7 @@ use quorate_types::idempotency::KeyOwner;
 use quorate_types::quota::StoredAmounts;
 
 use super::Kv;
-use crate::caps::check_cap;
+use crate::caps::{BlobBytes, check_cap};
 use crate::maps::slot;
 
 /// Entries leave 11 minutes after their last use, so the wait is unknown without a scan.
@@ -46,6 +46,20 @@ impl Kv {
     ) -> Result<(), RequestError> {
         let Some(cap) = amount(self.caps.of(namespace)) else { return Ok(()) };
         check_cap(namespace, what, Some(cap), amount(self.stored(namespace)).unwrap_or(0) + added)
+    }
+
+    /// Checks that a namespace's blobs, those of its keys and of its tasks, may grow.
+    pub(crate) fn check_blob_cap(
+        &self,
+        namespace: &str,
+        task_blobs: &BlobBytes,
+        growth: impl FnOnce() -> u64,
+    ) -> Result<(), RequestError> {
+        let cap = self.caps.of(namespace).blob_bytes;
+        let Some(growth @ 1..) = cap.map(|_cap| growth()) else { return Ok(()) };
+
+        let used = task_blobs.of(namespace) + self.blob_refs.bytes().of(namespace);
+        check_cap(namespace, "the bytes of blobs", cap, used.saturating_add(growth))
     }
 
     /// Checks that the state of a namespace's sessions may grow by this much.

@@ -40,7 +40,7 @@ use quorate_types::kv::{
 use quorate_types::limits::KV_UNACKED_MAX;
 use quorate_types::{Faults, Index, RequestError, Time, Token};
 
-use crate::caps::Caps;
+use crate::caps::{BlobBytes, Caps};
 use crate::clock::ApplyAt;
 use crate::maps::count_down;
 use crate::outcome::Outcome;
@@ -203,6 +203,8 @@ struct Totals {
 /// The state of the entry being applied, which allocates revisions for its changes.
 struct Batch {
     index: Index,
+    /// The blobs of the shard's other records, which share a cap with those of keys.
+    task_blobs: BlobBytes,
     next: u32,
     /// Keys removed by range deletes, in (the current request, the whole entry). Deletes that were
     /// rolled back count too, because they took time.
@@ -210,8 +212,8 @@ struct Batch {
 }
 
 impl Batch {
-    const fn at(index: Index) -> Self {
-        Self { index, next: 0, deleted: (0, 0) }
+    fn at(index: Index) -> Self {
+        Self { index, task_blobs: BlobBytes::default(), next: 0, deleted: (0, 0) }
     }
 
     fn revision(&mut self) -> Revision {
@@ -236,8 +238,13 @@ impl Kv {
     }
 
     /// Executes requests, skipping duplicates.
-    pub(crate) fn apply(&mut self, at: ApplyAt, requests: Vec<KvRequest>) -> Outcome {
-        let mut batch = Batch::at(at.index);
+    pub(crate) fn apply(
+        &mut self,
+        at: ApplyAt,
+        requests: Vec<KvRequest>,
+        task_blobs: &BlobBytes,
+    ) -> Outcome {
+        let mut batch = Batch { task_blobs: task_blobs.clone(), ..Batch::at(at.index) };
         self.expire_sessions(requests.len());
         let responses = requests.into_iter().map(|request| self.request(&mut batch, request));
         Outcome::Kv(responses.collect())
@@ -321,7 +328,7 @@ impl Kv {
     fn store_key(&mut self, namespace: &Arc<str>, record: KvRecord) -> Arc<KeyEntry> {
         let stored = Arc::new(KeyEntry { hash: key_hash(namespace, &record), record });
         self.sum.add(stored.hash);
-        self.blob_refs.add(&stored.record.value);
+        self.blob_refs.add(namespace, &stored.record.value);
         self.quotas.add(namespace, &stored.record);
         let key = Arc::clone(&stored.record.key);
         let space = self.space(namespace);
@@ -333,7 +340,7 @@ impl Kv {
         let lease = stored.record.lease;
         if let Some(before) = before {
             self.sum.remove(before.hash);
-            self.blob_refs.remove(&before.record.value);
+            self.blob_refs.remove(namespace, &before.record.value);
             self.quotas.remove(namespace, &before.record);
             if before.record.lease != lease {
                 self.detach(before.record.lease, &Attached::Key(Arc::clone(&key)));
@@ -351,7 +358,7 @@ impl Kv {
         let removed = space.keys.remove(key)?;
         space.bytes -= record_size(&removed.record);
         self.sum.remove(removed.hash);
-        self.blob_refs.remove(&removed.record.value);
+        self.blob_refs.remove(namespace, &removed.record.value);
         self.quotas.remove(namespace, &removed.record);
         self.totals.keys -= 1;
         self.totals.bytes -= record_size(&removed.record);

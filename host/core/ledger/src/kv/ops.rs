@@ -60,6 +60,9 @@ impl Kv {
         self.expect(namespace, &key, expect)?;
         let before = self.get(namespace, &key).cloned();
         self.check_space(namespace, before.as_deref(), &key, &value)?;
+        let replaced = before.as_ref().map(|entry| &entry.record.value);
+        let growth = || self.blob_refs.growth(namespace, &value, replaced);
+        self.check_blob_cap(namespace, &batch.task_blobs, growth)?;
         let held = before.as_ref().and_then(|stored| stored.record.lease);
         if lease != held {
             self.check_attach(namespace, &key, lease)?;

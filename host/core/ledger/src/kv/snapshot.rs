@@ -32,7 +32,7 @@ pub(crate) enum Record {
     EvictedSession(ClientId, Session),
     Change(Revision, Arc<str>, StoredChange),
     /// A digest in a value that is known to be a blob.
-    Blob(Digest),
+    Blob(Digest, u64),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -79,7 +79,7 @@ impl Kv {
             let changed = self.changed(&logged.namespace, &logged.change);
             Record::Change(*revision, Arc::clone(&logged.namespace), changed)
         });
-        let blobs = self.blob_refs.recorded().map(Record::Blob);
+        let blobs = self.blob_refs.sizes().map(|(digest, size)| Record::Blob(digest, size));
         leases.chain(keys).chain(locks).chain(responses).chain(evicted).chain(changes).chain(blobs)
     }
 
@@ -126,7 +126,7 @@ impl Kv {
                 }
                 self.store_lock(lock);
             }
-            Record::Blob(digest) => return self.blob_refs.record(digest),
+            Record::Blob(digest, size) => return self.blob_refs.record(digest, size),
             Record::Response(cached) => return self.restore_response(cached),
             Record::EvictedSession(id, session) => {
                 if self.sessions.contains_key(&id) {

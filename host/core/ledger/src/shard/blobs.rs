@@ -1,17 +1,36 @@
 //! The reference counts of the blobs that tasks, journals, schedules and packs refer to. They are
-//! derived from those records.
+//! derived from those records, and so is the size of each namespace's blobs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use quorate_types::{Digest, Payload};
+use quorate_types::{Digest, Payload, TaskId};
 
 use super::task::Task;
+use super::tasks::Tasks;
 use super::transition::Transition;
+use crate::blob_uses::BlobUses;
+use crate::caps::BlobBytes;
 use crate::maps::count_down;
+
+/// A namespace, a blob and its size. With the size in the key, the sums do not depend on the order
+/// of references that disagree about it.
+type Use = (Arc<str>, Digest, u64);
+
+fn use_of(namespace: &str, payload: &Payload) -> Option<Use> {
+    let Payload::Blob { digest, size } = payload else { return None };
+    Some((namespace.into(), *digest, *size))
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Blobs {
     counts: OrdMap<Digest, u64>,
+    pub(crate) uses: BlobUses,
+    /// The references that state a size, which those of packs and attestations do not.
+    by_namespace: OrdMap<Use, u64>,
+    bytes: BlobBytes,
 }
 
 pub(super) const fn blob_of(payload: &Payload) -> Option<Digest> {
@@ -24,35 +43,102 @@ fn outputs(task: &Task) -> impl Iterator<Item = Digest> {
     task.result().and_then(blob_of).into_iter().chain(attested.iter().copied())
 }
 
+/// Counts the values in journals, whose namespace only their task knows.
+pub(super) struct JournalBlobs<'a> {
+    pub(super) blobs: &'a mut Blobs,
+    pub(super) tasks: &'a Tasks,
+}
+
+impl JournalBlobs<'_> {
+    pub(super) fn count(&mut self, owner: TaskId, value: &Payload, present: bool) {
+        if blob_of(value).is_some() {
+            let namespace = self.tasks.get(owner).map_or("", |task| &task.spec.namespace);
+            if present {
+                self.blobs.add_ref(namespace, value);
+            } else {
+                self.blobs.drop_ref(namespace, value);
+            }
+        }
+    }
+}
+
 impl Blobs {
     pub(crate) const fn counts(&self) -> &OrdMap<Digest, u64> {
         &self.counts
     }
 
+    pub(crate) const fn bytes(&self) -> &BlobBytes {
+        &self.bytes
+    }
+
+    /// The bytes by which a namespace's blobs grow if it gains and loses these references.
+    pub(super) fn growth<'a>(
+        &self,
+        namespace: &str,
+        added: impl IntoIterator<Item = &'a Payload>,
+        removed: impl IntoIterator<Item = &'a Payload>,
+    ) -> u64 {
+        let added: BTreeSet<_> = added.into_iter().filter_map(|it| use_of(namespace, it)).collect();
+        let mut dropped = BTreeMap::<Use, u64>::new();
+        for blob in removed.into_iter().filter_map(|it| use_of(namespace, it)) {
+            *dropped.entry(blob).or_default() += 1;
+        }
+        dropped.retain(|blob, count| {
+            self.by_namespace.get(blob) == Some(count) && !added.contains(blob)
+        });
+
+        let size = |(_namespace, _digest, size): &Use| *size;
+        let new = added.iter().filter(|blob| !self.by_namespace.contains_key(*blob));
+        new.map(size).fold(0, u64::saturating_add).saturating_sub(dropped.keys().map(size).sum())
+    }
+
     pub(super) fn on_transition(&mut self, transition: &Transition<'_>) {
         if let Some(task) = transition.added() {
-            self.add_ref(&task.spec.input);
+            self.add_ref(&task.spec.namespace, &task.spec.input);
         } else if let Some(task) = transition.purged() {
-            self.drop_ref(&task.spec.input);
+            self.drop_ref(&task.spec.namespace, &task.spec.input);
         }
 
         if let Some(task) = transition.after {
-            outputs(task).for_each(|blob| self.count(blob, true));
+            self.count_outputs(task, true);
         }
         if let Some(task) = transition.before {
-            outputs(task).for_each(|blob| self.count(blob, false));
+            self.count_outputs(task, false);
         }
     }
 
-    pub(super) fn add_ref(&mut self, payload: &Payload) {
-        if let Some(blob) = blob_of(payload) {
-            self.count(blob, true);
+    /// Counts a task's [`outputs`], of which only the result has a size.
+    fn count_outputs(&mut self, task: &Task, present: bool) {
+        if let Some(result) = task.result() {
+            self.count_payload(&task.spec.namespace, result, present);
+        } else if !task.state().is_final() {
+            task.progress().blobs.iter().for_each(|blob| self.count(*blob, present));
         }
     }
 
-    pub(super) fn drop_ref(&mut self, payload: &Payload) {
+    pub(super) fn add_ref(&mut self, namespace: &str, payload: &Payload) {
+        self.count_payload(namespace, payload, true);
         if let Some(blob) = blob_of(payload) {
-            self.count(blob, false);
+            self.uses.note(blob);
+        }
+    }
+
+    pub(super) fn drop_ref(&mut self, namespace: &str, payload: &Payload) {
+        self.count_payload(namespace, payload, false);
+    }
+
+    fn count_payload(&mut self, namespace: &str, payload: &Payload, present: bool) {
+        let Some(blob @ (_, digest, size)) = use_of(namespace, payload) else { return };
+        self.count(digest, present);
+
+        let was_used = self.by_namespace.contains_key(&blob);
+        if present {
+            *self.by_namespace.entry(blob.clone()).or_default() += 1;
+        } else {
+            count_down(&mut self.by_namespace, &blob);
+        }
+        if was_used != self.by_namespace.contains_key(&blob) {
+            self.bytes.count(namespace, size, present);
         }
     }
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quorate_types::session::{SessionId, SessionSettings, TURNS_MAX};
 use quorate_types::task_event::NewEvent;
-use quorate_types::{Faults, RequestError, Submission, TaskDefinition, TaskId, TaskState, Token};
+use quorate_types::{
+    Faults, Payload, RequestError, Submission, TaskDefinition, TaskId, TaskState, Token,
+};
 
 use super::archive::Archive;
 use super::listing::Listing;
@@ -79,7 +81,19 @@ impl Ctx<'_> {
             self.store.sessions().check_turn(&id, TURNS_MAX, self.kv)?;
         }
         self.store.limiter().check_waiting(spec)?;
+        self.check_blob_cap(&spec.namespace, [&spec.input], [])?;
         self.tasks().check_capacity(journal_bytes)
+    }
+
+    /// Checks that a namespace may store these payloads in place of others.
+    pub(super) fn check_blob_cap<'a>(
+        &self,
+        namespace: &str,
+        added: impl IntoIterator<Item = &'a Payload>,
+        removed: impl IntoIterator<Item = &'a Payload>,
+    ) -> Result<(), RequestError> {
+        let blobs = self.store.blobs();
+        self.kv.check_blob_cap(namespace, blobs.bytes(), || blobs.growth(namespace, added, removed))
     }
 }
 

@@ -164,7 +164,7 @@ impl Outbox {
         {
             link.messages.remove(&number);
             link.removed = number;
-            blobs.drop_ref(&turn.spec.input);
+            blobs.drop_ref(&turn.spec.namespace, &turn.spec.input);
             self.sum.remove(OutboxRecord::Message(to, number, turn).hash());
         }
     }
@@ -178,7 +178,7 @@ impl Outbox {
                 link.removed = *removed;
             }
             OutboxRecord::Message(to, number, turn) => {
-                blobs.add_ref(&turn.spec.input);
+                blobs.add_ref(&turn.spec.namespace, &turn.spec.input);
                 self.links.entry(*to).or_default().messages.insert(*number, Arc::clone(turn));
                 self.sum.add(record.hash());
             }

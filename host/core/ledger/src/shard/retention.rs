@@ -146,7 +146,7 @@ impl Shard {
     }
 
     pub(crate) fn draft_packs(&self, memory_max: u64) -> Drafts {
-        packs::draft_packs(&self.tasks, &self.journals, &self.faults, memory_max)
+        packs::draft_packs(&self.tasks, &self.journals, &self.kv.caps, &self.faults, memory_max)
     }
 
     /// Replaces tasks by a reference to their pack. Skips those that have changed or gone since the

@@ -270,6 +270,7 @@ impl Schedules {
             caps.of(namespace).schedules,
             self.count_in(namespace) + 1,
         )?;
+        cx.check_blob_cap(namespace, [&spec.task.input], [])?;
 
         let at = cx.at;
         let record = Schedule {
@@ -389,7 +390,7 @@ impl Schedules {
         let id = record.spec.id();
         self.remove(&id, blobs);
         self.sum.add(record.hash());
-        blobs.add_ref(&record.spec.task.input);
+        blobs.add_ref(&record.spec.task.namespace, &record.spec.task.input);
         if let Some(due) = record.due {
             self.due.insert((due, id.clone()));
         }
@@ -399,7 +400,7 @@ impl Schedules {
     fn remove(&mut self, id: &ScopedName, blobs: &mut Blobs) -> Option<Schedule> {
         let record = self.records.remove(id)?;
         self.sum.remove(record.hash());
-        blobs.drop_ref(&record.spec.task.input);
+        blobs.drop_ref(&record.spec.task.namespace, &record.spec.task.input);
         if let Some(due) = record.due {
             self.due.remove(&(due, id.clone()));
         }

@@ -325,14 +325,14 @@ impl Sessions {
         let before = match value {
             Some(value) => {
                 self.sum.add(hash(&value));
-                blobs.add_ref(&value);
+                blobs.add_ref(id.namespace(), &value);
                 self.values.insert(place, value)
             }
             None => self.values.remove(&place),
         }?;
 
         self.sum.remove(hash(&before));
-        blobs.drop_ref(&before);
+        blobs.drop_ref(id.namespace(), &before);
         Some(before)
     }
 

@@ -4,7 +4,7 @@
 use quorate_types::session::{SessionId, StateChanges};
 use quorate_types::{Faults, TaskId, Time, Token};
 
-use super::blobs::Blobs;
+use super::blobs::{Blobs, JournalBlobs};
 use super::fairness::{Fairness, Limiter};
 use super::leases::Leases;
 use super::queues::Queues;
@@ -56,6 +56,14 @@ impl<'a> TaskStore<'a> {
 
     pub(super) const fn limiter(&self) -> Limiter<'_> {
         Limiter::new(self.fairness, self.tasks, self.queues, self.faults)
+    }
+
+    pub(super) const fn blobs(&self) -> &Blobs {
+        self.blobs
+    }
+
+    pub(super) const fn journal_blobs(&mut self) -> JournalBlobs<'_> {
+        JournalBlobs { blobs: self.blobs, tasks: self.tasks }
     }
 
     /// The reference counts, for the other records that refer to blobs.

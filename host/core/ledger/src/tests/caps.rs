@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_types::agent::{AgentOptions, Registration};
+use quorate_types::deployment::{DeploymentName, DeploymentSpec};
 use quorate_types::idempotency::{Idempotency, KeyOwner};
 use quorate_types::kv::{KvOperation, KvRequest, LockKind, LockOp, Op, OperationResult, RequestId};
 use quorate_types::queue::ScopedName;
@@ -179,4 +180,28 @@ fn swarms_are_capped_and_worker_nodes_never_see_a_refused_command() {
         .map(|it| matches!(world.outcome(it), Outcome::Rejected(RequestError::Full { .. })));
     assert_eq!(refused, [true, false, false, true, false, false]);
     assert_eq!(world.ledger.system_entries_after(start).map(|it| it.len()), Some(4));
+}
+
+#[test]
+fn deployment_cap_is_not_divided_and_allows_a_replacement() {
+    let mut world = World::newest();
+    let cap = Command::ChangeCaps(change("caps", |it| it.deployments = Some(2)), 4);
+    assert_eq!(cap.level(), 26);
+    world.apply(cap);
+    world.restart();
+
+    let deploy = |(namespace, name): (&str, &str)| {
+        let new = crate::NewDeployment {
+            id: DeploymentName { namespace: namespace.into(), name: name.into() },
+            plugin: "echo".into(),
+            digest: Digest::of(b"code"),
+            origin: None,
+            spec: DeploymentSpec::default(),
+        };
+        let command = SystemCommand::Deployment(crate::DeploymentCommand::Deploy(Box::new(new)));
+        matches!(world.outcome(command), Outcome::Rejected(RequestError::Full { .. }))
+    };
+    let names = [("team", "a"), ("other", "a"), ("team", "b"), ("team", "c"), ("team", "a")];
+    assert_eq!(names.map(deploy), [false, false, false, true, false]);
+    assert_eq!(world.ledger.stored("team").deployments, Some(2));
 }

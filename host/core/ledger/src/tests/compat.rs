@@ -294,7 +294,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "sweep-by-namespace" => SweepByNamespace,
         "archive" => Archive(DIGEST, vec![(task(), u64::MAX)]),
         "trim-archive" => TrimArchive(1000),
-        "record-blobs" => RecordBlobs(vec![quorate_types::Digest([0xd1; 32])]),
+        "record-blobs" => RecordBlobs(vec![(quorate_types::Digest([0xd1; 32]), 9)]),
         "remove-listed" => RemoveListed {
             tasks: vec![task()], state: Some(quorate_types::TaskState::Completed), next: Some(task()),
         },

@@ -93,7 +93,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
             self.follow_log().await;
         }
 
-        self.record_found();
+        self.record_found().await;
         self.report(0);
         self.report_packs();
         self.scrub.step(&self.blobs).await;
@@ -324,19 +324,25 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
     }
 
     /// Has the groups that this server leads record the blobs that their values mention.
-    fn record_found(&mut self) {
+    async fn record_found(&mut self) {
         let views = self.groups.views();
         self.unrecorded.retain(|blob| views.ledgers().any(|it| it.is_unrecorded(blob)));
         if self.unrecorded.is_empty() {
             return;
         }
 
-        for (raft, ledger) in self.groups.iter().zip(views.ledgers()) {
-            if !raft.status().is_leader {
-                continue;
-            }
+        let groups = self.groups.iter().zip(views.ledgers());
+        let led: Vec<_> =
+            groups.filter_map(|(raft, ledger)| raft.status().is_leader.then_some(ledger)).collect();
+        for ledger in led {
             let own = self.unrecorded.iter().copied().filter(|blob| ledger.is_unrecorded(blob));
-            let found: Vec<Digest> = own.take(RECORDED_MAX).collect();
+            let own: Vec<Digest> = own.take(RECORDED_MAX).collect();
+            let mut found = Vec::new();
+            for blob in own {
+                if let Ok(Some((size, _bytes))) = self.blobs.0.store.part(blob, 0, 0).await {
+                    found.push((blob, size));
+                }
+            }
             if !found.is_empty() {
                 // If the mailbox is full, the next step tries again.
                 self.inputs.push(Input::FoundBlobs(ledger.group(), found)).ok();

@@ -28,7 +28,7 @@ fn agent_cannot_exceed_quota() {
     let value = "x".repeat(KV_VALUE_BYTES_MAX);
     let fits = |store: &Store, key: &str, bytes| {
         let result = store.ledger.kv_check_quota(SPACE, key, bytes);
-        assert_eq!(store.restored().kv_check_quota(SPACE, key, bytes), result);
+        assert_eq!(restored.kv_check_quota(SPACE, key, bytes), result);
         result.is_ok()
     };
     // After 511 values with their keys, less than one more value fits.
@@ -76,7 +76,11 @@ fn recorded_blob_is_needed_until_last_key_is_gone() {
     assert_eq!(needed(&store), []);
 
     let before = store.ledger.clone();
-    store.apply(crate::ShardCommand::RecordBlobs(vec![one, one, blob("unmentioned")]));
+    store.apply(crate::ShardCommand::RecordBlobs(vec![
+        (one, 3),
+        (one, 3),
+        (blob("unmentioned"), 11),
+    ]));
     assert_eq!(needed(&store), [one]);
     assert_eq!([one, checksum].map(|it| store.ledger.is_unrecorded(&it)), [false, true]);
     assert_eq!(store.ledger.references_since(&before), [one].into());

@@ -67,7 +67,10 @@ fn complete(
     let lease = cx.check_token(&task, token)?;
     reject_unsigned(lease, id)?;
 
-    if let Some(Err(error)) = effects.map(|effects| commit_effects(cx, journals, &task, *effects)) {
+    let committed = check_blobs(cx, &task, &result, effects.as_deref()).and_then(|()| {
+        effects.map_or(Ok(()), |effects| commit_effects(cx, journals, &task, *effects))
+    });
+    if let Err(error) = committed {
         // Another attempt would replay to the same changes, and hold up the line meanwhile.
         let error = format!("its changes were refused: {error}");
         let refusal = RequestError::Conflict(format!("task {id} has failed, because {error}"));
@@ -77,6 +80,20 @@ fn complete(
     }
     completed(cx, Task::clone(&task), lease, token, result, None);
     Ok(())
+}
+
+/// Checks the blobs of a completion's result and state against the namespace's cap.
+fn check_blobs(
+    cx: &Ctx<'_>,
+    task: &Task,
+    result: &Payload,
+    effects: Option<&Effects>,
+) -> Result<(), RequestError> {
+    let changes = || effects.into_iter().flat_map(|effects| &effects.state);
+    let added = changes().filter_map(|(_key, value)| value.as_ref()).chain([result]);
+    let removed =
+        changes().filter_map(|(key, _value)| cx.store.sessions().value(task.spec.session()?, key));
+    cx.check_blob_cap(&task.spec.namespace, added, removed)
 }
 
 /// Stores the state and events of a completion, or nothing.

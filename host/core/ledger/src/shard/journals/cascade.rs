@@ -144,7 +144,7 @@ impl Journals {
                 self.run_cascade(cx, id);
             }
             names.extend(self.entries(id, 0).map(|entry| entry.content.name.clone()));
-            names.iter().for_each(|name| self.drop_entry(id, name, cx.store.blobs_mut()));
+            names.iter().for_each(|name| self.drop_entry(id, name, &mut cx.store.journal_blobs()));
             self.remove_workflow(id);
         }
 

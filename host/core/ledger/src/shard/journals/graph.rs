@@ -138,6 +138,8 @@ impl Journals {
             return Ok(Outcome::GraphSubmitted(GraphSubmitted { tasks, existed }));
         }
         graph.iter().try_for_each(|task| cx.admit(&task.submission.spec, self.open_bytes()))?;
+        let inputs = graph.iter().map(|task| &task.submission.spec.input);
+        cx.check_blob_cap(&identity.spec.namespace, inputs, [])?;
 
         let first = cx.tasks().next_id();
         let tasks = ids(&graph, first);
@@ -153,7 +155,7 @@ impl Journals {
             for name in &after {
                 let mut entry = Entry::new(id, name.clone(), EntryKind::Dependency, cx.at.now);
                 entry.content.task = tasks.get(name).copied();
-                self.append_entry(entry, cx.store.blobs_mut());
+                self.append_entry(entry, &mut cx.store.journal_blobs());
             }
             if let Ok(missing @ 1..) = u32::try_from(after.len()) {
                 self.start_wait(id, after, missing);

@@ -7,7 +7,7 @@ use quorate_types::{Payload, RequestError, TaskId};
 use super::records::Entry;
 use super::table::Journals;
 use crate::limits::check_timer;
-use crate::shard::blobs::Blobs;
+use crate::shard::blobs::JournalBlobs;
 
 /// The rules of a write. Entries below feature level 26 must keep their outcome.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,12 @@ impl Journals {
     }
 
     /// Removes what a new entry supersedes. Returns whether the entry is then to be added.
-    pub(super) fn make_way(&mut self, task: TaskId, new: &NewEntry, blobs: &mut Blobs) -> bool {
+    pub(super) fn make_way(
+        &mut self,
+        task: TaskId,
+        new: &NewEntry,
+        blobs: &mut JournalBlobs<'_>,
+    ) -> bool {
         if let Some(step) = new.name.strip_prefix(note::RUNNING) {
             self.drop_entry(task, &new.name, blobs);
             // The note may have been overtaken by the step's result.
@@ -74,7 +79,7 @@ impl Journals {
         true
     }
 
-    pub(super) fn drop_notes(&mut self, task: TaskId, prefix: &str, blobs: &mut Blobs) {
+    pub(super) fn drop_notes(&mut self, task: TaskId, prefix: &str, blobs: &mut JournalBlobs<'_>) {
         let names: Vec<_> =
             self.with_prefix(task, prefix).map(|it| it.content.name.clone()).collect();
         names.iter().for_each(|name| self.drop_entry(task, name, blobs));

@@ -7,7 +7,7 @@ use quorate_types::{RequestError, TaskId};
 
 use super::records::{Cascade, Entry};
 use super::table::Journals;
-use crate::shard::blobs::Blobs;
+use crate::shard::blobs::JournalBlobs;
 use crate::shard::context::Ctx;
 use crate::shard::task::{Phase, Task};
 
@@ -49,7 +49,7 @@ impl Journals {
 
     /// Queues a task with all its attempts. Its history stays, and so does a suspicion.
     pub(in crate::shard) fn requeue(&mut self, cx: &mut Ctx<'_>, mut task: Task) {
-        let must_wait = self.start_retry(task.id, cx.store.blobs_mut());
+        let must_wait = self.start_retry(task.id, &mut cx.store.journal_blobs());
 
         let progress = task.progress_mut();
         progress.stage = if must_wait { Phase::Suspended } else { Phase::Queued };
@@ -71,7 +71,7 @@ impl Journals {
 
     /// Prepares an operator's retry. Returns whether the task must stay suspended until its failed
     /// children and dependencies have been retried.
-    fn start_retry(&mut self, id: TaskId, blobs: &mut Blobs) -> bool {
+    fn start_retry(&mut self, id: TaskId, blobs: &mut JournalBlobs<'_>) -> bool {
         let Some(workflow) = self.get(id) else { return false };
         if workflow.finished.is_some() {
             self.update(id, |workflow| {
@@ -103,7 +103,7 @@ impl Journals {
                 let name = entry.content.name;
                 if entry.content.kind == EntryKind::Child {
                     // The handler spawns it again.
-                    self.drop_entry(id, &name, cx.store.blobs_mut());
+                    self.drop_entry(id, &name, &mut cx.store.journal_blobs());
                     continue;
                 }
                 let reason = format!("its dependency `{name}` failed, and cannot be retried");
@@ -112,7 +112,7 @@ impl Journals {
 
             entry.content.settled = None;
             entry.content.error = None;
-            self.append_entry(entry, cx.store.blobs_mut());
+            self.append_entry(entry, &mut cx.store.journal_blobs());
             if task.result().is_some() {
                 self.settle_watchers(cx, &task);
             } else if task.finished().is_some() {

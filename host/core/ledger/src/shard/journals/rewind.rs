@@ -63,8 +63,8 @@ impl Journals {
         let forgotten: Vec<_> =
             forgotten.map(|it| (it.content.name.clone(), it.content.task)).collect();
         for (name, child) in forgotten {
-            self.drop_entry(id, &name, cx.store.blobs_mut());
-            self.drop_entry(id, &format!("{}{name}", note::TIMER), cx.store.blobs_mut());
+            self.drop_entry(id, &name, &mut cx.store.journal_blobs());
+            self.drop_entry(id, &format!("{}{name}", note::TIMER), &mut cx.store.journal_blobs());
             if let Some(child) = child {
                 self.cancel_by(cx, child, cx.at.now, "its parent was retried from an earlier step");
             }
@@ -72,13 +72,13 @@ impl Journals {
         self.forget_waits_after(cx, id, &from);
         cx.streams.rewind(task, from.seq);
         for prefix in [note::RUNNING, note::RETRY, note::DIVERGED] {
-            self.drop_notes(id, prefix, cx.store.blobs_mut());
+            self.drop_notes(id, prefix, &mut cx.store.journal_blobs());
         }
 
         let mut mark = Entry::new(id, note::REWOUND.to_owned(), EntryKind::Step, cx.at.now);
         mark.content.value = Some(Payload::Inline(from.name.into()));
         mark.content.settled = Some(cx.at.now);
-        self.append_entry(mark, cx.store.blobs_mut());
+        self.append_entry(mark, &mut cx.store.journal_blobs());
         Ok(())
     }
 
@@ -89,7 +89,7 @@ impl Journals {
         let signals: Vec<Entry> = self.entries(id, 0).filter(is_later).cloned().collect();
         for mut signal in signals {
             signal.content.created = signal.content.settled.unwrap_or(signal.content.created);
-            self.store_entry(Arc::new(signal), cx.store.blobs_mut());
+            self.store_entry(Arc::new(signal), &mut cx.store.journal_blobs());
         }
     }
 }

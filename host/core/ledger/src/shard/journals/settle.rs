@@ -10,14 +10,14 @@ use quorate_types::{Payload, TaskDefinition, TaskId, TaskState};
 use super::records::{Entry, Record, Wait};
 use super::table::Journals;
 use crate::limits::clip;
-use crate::shard::blobs::Blobs;
+use crate::shard::blobs::{Blobs, JournalBlobs};
 use crate::shard::context::Ctx;
 use crate::shard::task::{Phase, Task};
 use crate::shard::tasks::Tasks;
 
 impl Journals {
     /// Stores a new or changed entry under its journal's next `seq`.
-    pub(super) fn append_entry(&mut self, mut entry: Entry, blobs: &mut Blobs) {
+    pub(super) fn append_entry(&mut self, mut entry: Entry, blobs: &mut JournalBlobs<'_>) {
         entry.content.seq = self.update(entry.owner, |workflow| {
             workflow.seq += 1;
             workflow.seq
@@ -25,15 +25,15 @@ impl Journals {
         self.store_entry(Arc::new(entry), blobs);
     }
 
-    pub(super) fn store_entry(&mut self, entry: Arc<Entry>, blobs: &mut Blobs) {
+    pub(super) fn store_entry(&mut self, entry: Arc<Entry>, blobs: &mut JournalBlobs<'_>) {
         self.drop_entry(entry.owner, &entry.content.name, blobs);
-        entry.content.value.iter().for_each(|value| blobs.add_ref(value));
+        entry.content.value.iter().for_each(|value| blobs.count(entry.owner, value, true));
         self.insert_entry(entry);
     }
 
-    pub(super) fn drop_entry(&mut self, task: TaskId, name: &str, blobs: &mut Blobs) {
+    pub(super) fn drop_entry(&mut self, task: TaskId, name: &str, blobs: &mut JournalBlobs<'_>) {
         if let Some(entry) = self.remove_entry(task, name) {
-            entry.content.value.iter().for_each(|value| blobs.drop_ref(value));
+            entry.content.value.iter().for_each(|value| blobs.count(task, value, false));
         }
     }
 
@@ -45,7 +45,7 @@ impl Journals {
                     ended.map(|task| task.spec.namespace.as_str().into());
                 self.insert_workflow(workflow);
             }
-            Record::Entry(entry) => self.store_entry(entry, blobs),
+            Record::Entry(entry) => self.store_entry(entry, &mut JournalBlobs { blobs, tasks }),
             Record::Wait(wait) => self.insert_wait(wait),
         }
     }
@@ -61,7 +61,7 @@ impl Journals {
         let is_lost = entry.content.kind == EntryKind::Child && cx.faults.injected().wake_lost;
 
         entry.content.settled = Some(cx.at.now);
-        self.append_entry(entry, cx.store.blobs_mut());
+        self.append_entry(entry, &mut cx.store.journal_blobs());
 
         if let Some(reason) = failure {
             cx.end_if_open(owner, Phase::DeadLetter { at: cx.at.now }, &reason);

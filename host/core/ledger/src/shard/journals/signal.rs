@@ -43,6 +43,7 @@ impl Journals {
             }
             Some(_) | None => {}
         }
+        cx.check_blob_cap(&task.spec.namespace, [&value], [])?;
         let size = self.size(id);
         let size = JournalSize { entries: size.entries - size.notes, ..size };
         check_journal_limits(id, size, u32::from(stored.is_none()), inline_bytes(&value))?;

@@ -50,7 +50,7 @@ impl Journals {
 
         for mut entry in timers {
             entry.content.due = entry.content.due.map(earlier);
-            self.store_entry(Arc::new(entry), cx.store.blobs_mut());
+            self.store_entry(Arc::new(entry), &mut cx.store.journal_blobs());
         }
         for (at, mut task) in retrying {
             task.progress_mut().stage = Phase::Retrying { at: earlier(at) };

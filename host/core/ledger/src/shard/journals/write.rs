@@ -89,6 +89,16 @@ pub(super) fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
     ))
 }
 
+fn payload_of(entry: &NewEntry) -> Option<&Payload> {
+    match &entry.content {
+        EntryContent::Step { result, .. } => result.as_ref().ok(),
+        EntryContent::Child { submission, .. } | EntryContent::Send(submission) => {
+            Some(&submission.spec.input)
+        }
+        EntryContent::Signal { .. } | EntryContent::Sleep { .. } => None,
+    }
+}
+
 impl Journals {
     pub(in crate::shard) fn write(
         &mut self,
@@ -189,6 +199,7 @@ impl Journals {
             ));
         }
         write.suspend.as_ref().map_or(Ok(()), check_wait)?;
+        cx.check_blob_cap(&task.spec.namespace, write.entries.iter().filter_map(payload_of), [])?;
 
         if added + added_notes == 0 {
             return Ok(());
@@ -256,7 +267,7 @@ impl Journals {
             };
             let is_new = match notes {
                 Notes::Refused => self.entry(id, &new.name).is_none(),
-                Notes::Accepted => self.make_way(id, &new, cx.store.blobs_mut()),
+                Notes::Accepted => self.make_way(id, &new, &mut cx.store.journal_blobs()),
             };
             if !(is_new || is_repeated) {
                 continue;
@@ -284,7 +295,7 @@ impl Journals {
             let entry = self.entry(id, &name);
             if let Some(entry) = entry.filter(|it| it.content.error.is_some() && !it.handled) {
                 let entry = Entry { handled: true, ..entry.clone() };
-                self.store_entry(entry.into(), cx.store.blobs_mut());
+                self.store_entry(entry.into(), &mut cx.store.journal_blobs());
             }
         }
 
@@ -294,7 +305,7 @@ impl Journals {
         let is_backoff = awaited.any(|name| name.starts_with(note::RETRY));
         let suspends = suspend.is_some_and(|wait| self.suspend(id, wait));
         if suspends {
-            self.drop_notes(id, note::RUNNING, cx.store.blobs_mut());
+            self.drop_notes(id, note::RUNNING, &mut cx.store.journal_blobs());
         }
 
         if suspends || has_progressed {
@@ -347,7 +358,7 @@ impl Journals {
         }
 
         let child = stored.task;
-        self.append_entry(entry, cx.store.blobs_mut());
+        self.append_entry(entry, &mut cx.store.journal_blobs());
         child
     }
 

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use quorate_types::{Digest, Faults, TaskId, TaskState, Time, cbor};
 
 use super::{checksum, file};
+use crate::caps::Caps;
 use crate::command::ShardCommand;
 use crate::limits::SWEEP_MAX;
+use crate::shard::blobs::blob_of;
 use crate::shard::journals::Journals;
 use crate::shard::task::{RECORD_BYTES, Task};
 use crate::shard::tasks::Tasks;
@@ -94,6 +96,16 @@ fn candidate<'a>(task: &'a Task, journals: &Journals) -> Option<Candidate<'a>> {
     may_leave.then_some(Candidate { task, expires: task.expires()?, bytes })
 }
 
+/// A pack does not know the sizes of its blobs, so archiving the task would take them off the cap.
+fn has_capped_blob(task: &Task, journals: &Journals, caps: &Caps) -> bool {
+    if caps.of(&task.spec.namespace).blob_bytes.is_none() {
+        return false;
+    }
+
+    let values = journals.entries(task.id, 0).flat_map(|entry| &entry.content.value);
+    values.chain([&task.spec.input]).chain(task.result()).any(|it| blob_of(it).is_some())
+}
+
 fn draft(pack: &[Candidate<'_>], journals: &Journals, faults: &Faults) -> PackDraft {
     let records = pack.iter().map(|it| {
         let mut task = it.task.clone();
@@ -115,12 +127,14 @@ pub(in crate::shard) const fn completed_memory(tasks: &Tasks, journals: &Journal
 pub(in crate::shard) fn draft_packs(
     tasks: &Tasks,
     journals: &Journals,
+    caps: &Caps,
     faults: &Faults,
     memory_max: u64,
 ) -> Drafts {
     let ids = tasks.by_namespace().values().flat_map(|it| it.of(TaskState::Completed).iter());
     let mut candidates: Vec<_> =
         ids.filter_map(|((), id)| candidate(tasks.get(id)?, journals)).collect();
+    candidates.retain(|it| !has_capped_blob(it.task, journals, caps));
     candidates.sort_by_key(|it| it.task.finished());
     let mut kept = 0;
     while let Some(latest) = candidates.pop_if(|latest| kept + latest.bytes <= memory_max / 4 * 3) {

@@ -1,6 +1,7 @@
 //! Tests of workflows, and their fixture.
 
 mod archive;
+mod blob_cap;
 mod control;
 mod events;
 mod graphs;
