@@ -9,8 +9,12 @@ use std::time::Duration;
 use std::{env, fmt, io, panic, thread};
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::{Either, select};
-use quorate_client::{CallRequest, Client, ClientOptions, Job, JobError, OutputEvent, Worker};
+use quorate_client::{
+    CallRequest, Client, ClientOptions, Job, JobError, LeaseOptions, OutputEvent, Worker,
+};
+use quorate_types::kv::{KvEvent, KvWatch, WatchTarget};
 use quorate_types::text::error_chain;
 use quorate_types::{TaskId, TaskState};
 use serde::Deserialize;
@@ -22,6 +26,8 @@ use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// Short enough for keepalives to be sent during a case.
+const LOCK_TTL: Duration = Duration::from_secs(30);
 
 type AnyError = Box<dyn Error + Send + Sync>;
 
@@ -90,6 +96,25 @@ impl Control {
         Ok(())
     }
 
+    async fn hold(&mut self) -> Result<Value, AnyError> {
+        let namespace = env::var("QUORATE_NAMESPACE")?;
+        let session = connect(&env::var("QUORATE_URL")?, TIMEOUT)?.connect_stream().await?;
+        let lock =
+            session.lock(&namespace, "lock", LeaseOptions::beyond_connection(LOCK_TTL)).await?;
+        let subject = WatchTarget::Prefix("held/".to_owned());
+        let mut changes = session.watch(KvWatch { namespace, subject, after: None }).await?;
+        self.say(Value::Null).await?;
+
+        while let Some(change) = changes.next().await {
+            let KvEvent::Put(record) = change?.what else { continue };
+            self.say(json!(&*record.key)).await?;
+            if &*record.key == "held/last" {
+                break;
+            }
+        }
+        Ok(json!({ "lost": lock.lease().lost().now_or_never().is_some() }))
+    }
+
     async fn read_progress(&mut self, argument: Value) -> Result<(), AnyError> {
         let (urls, task, seconds): (String, TaskId, f64) = from_value(argument)?;
         let client = connect(&urls, Duration::from_secs_f64(seconds))?;
@@ -103,7 +128,7 @@ impl Control {
 
 fn connect(urls: &str, timeout: Duration) -> Result<Client, AnyError> {
     let options = ClientOptions::new(urls.split(',').map(str::to_owned), None);
-    let token = Some(env::var("QUORATE_TOKEN")?);
+    let token = env::var("QUORATE_TOKEN").ok();
     Ok(Client::new(ClientOptions { token, timeout, ..options })?)
 }
 
@@ -185,6 +210,9 @@ async fn obey(settings: Settings, job: Job, step_name: Option<String>) -> Result
                 control.say(json!(child.id())).await?;
                 let status = child.wait().await?;
                 json!(status.signal())
+            }
+            "hold" => {
+                control.hold().await.map_err(|error| JobError::permanent(error_chain(&*error)))?
             }
             "stream" => end_of(control.stream(argument).await),
             "follow" => end_of(control.follow(argument).await),

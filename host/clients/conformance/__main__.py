@@ -18,6 +18,7 @@ from with_cluster import Cluster
 
 from .cases import (
     blocking,
+    credentials,
     endings,
     later_release,
     network,
@@ -35,6 +36,7 @@ from .trial import Subject, Trial
 MODULES = (
     network,
     blocking,
+    credentials,
     signals,
     retry_later,
     endings,

@@ -19,6 +19,8 @@ with the job's facts, and then obeys lines of the form `[step, argument]`:
 |               | limit]              |                                               | then the end  |
 | follow        | [url, task]         | follows a task's output                       | the same      |
 | read-progress | [url, task, secs]   | reads a task's progress with that timeout     | the same      |
+| hold          |                     | holds a lock, and watches the keys in `held/` | null; each    |
+|               |                     | up to `held/last`                             | key; `lost`   |
 
 A value is `["text", s]`, `["bytes", [n…]]`, `["zeros", count]`, `["json", any]`, `["input", null]`,
 `["parsed", null]` for the input's JSON, or `["unencodable", name]`. The end of a read is

@@ -24,6 +24,8 @@ else:
 
 SETTINGS = json.loads(sys.argv[1])
 TIMEOUT = 300
+# Short enough for keepalives to be sent during a case.
+LOCK_TTL = 30
 READS = ("stream", "follow", "read-progress")
 
 worker = Worker(
@@ -172,6 +174,8 @@ class Control:
                 ctypes.PyDLL(None).sleep(argument)  # A PyDLL's functions keep the GIL.
             case "child":
                 return self.start_child()()
+            case "hold":
+                return self.hold()
             case "stop":
                 worker.stop()
             case _:
@@ -198,6 +202,16 @@ class Control:
                     await self.read_async(step, *argument)
             case _:
                 self.perform(step, argument)
+
+    def hold(self) -> None:
+        with Client(timeout=TIMEOUT) as client, client.lock("lock", ttl=LOCK_TTL) as lock:
+            changes = client.watch("held/", prefix=True)
+            self.say()
+            for change in changes:
+                self.say(change.key)
+                if change.key == "held/last":
+                    break
+            self.say({"lost": lock.lost})
 
     def read(self, step: str, url: str, name: str, limit: float = TIMEOUT) -> None:
         with Client(url, timeout=limit if step == "read-progress" else TIMEOUT) as client:

@@ -13,6 +13,8 @@ type Say = (answer?: unknown) => void;
 type Value = [kind: string, content: never];
 
 const TIMEOUT_MS = 300_000;
+// Short enough for keepalives to be sent during a case.
+const LOCK_TTL_MS = 30_000;
 const settings = JSON.parse(process.argv[2]!);
 const worker = new quorate.Worker({
   name: settings.name,
@@ -96,6 +98,20 @@ async function read(step: string, [url, name, limit]: [string, string, number], 
   }
 }
 
+async function hold(say: Say) {
+  const client = new quorate.Client({ timeoutMs: TIMEOUT_MS });
+  const lock = await client.lock("lock", { ttlMs: LOCK_TTL_MS });
+  const changes = await client.watch("held/", { prefix: true });
+  say();
+
+  for await (const { key } of changes) {
+    say(key);
+    if (key === "held/last") break;
+  }
+  say({ lost: lock.lost });
+  await lock.release();
+}
+
 async function* obey(job: quorate.Job, stepName: string | null): AsyncGenerator<unknown, unknown> {
   const socket = connect({ host: "127.0.0.1", port: settings.control, noDelay: true });
   const lines = createInterface(socket)[Symbol.asyncIterator]();
@@ -142,6 +158,9 @@ async function* obey(job: quorate.Job, stepName: string | null): AsyncGenerator<
           say(signal === "SIGTERM" ? 15 : signal);
           break;
         }
+        case "hold":
+          await hold(say);
+          break;
         case "stop":
           worker.stop();
           say();
