@@ -63,6 +63,11 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
         Self { log, group, entry_sizes, unsynced, all_committed: false }
     }
 
+    /// The log that all groups of this node share.
+    pub(crate) const fn shared(&self) -> &Log<RT, D> {
+        &self.log
+    }
+
     pub(crate) fn with_faults(self, faults: &Faults) -> Self {
         Self { all_committed: faults.injected().uncommitted_applied, ..self }
     }

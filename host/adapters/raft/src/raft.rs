@@ -2,6 +2,7 @@
 
 pub(crate) mod members;
 pub(crate) mod propose;
+mod purge;
 pub(crate) mod reads;
 pub(crate) mod transfer;
 

@@ -19,6 +19,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::atomic_file::{CHUNK_BYTES, TemporaryFile, make_dir, open_if_exists};
 use crate::disk_error::{DiskError, failed};
+use crate::upload_marks::UploadMarks;
 
 /// The directory of the blob store, within the data directory.
 pub const DIR: &str = "blobs";
@@ -132,6 +133,7 @@ impl Drop for Reservation<'_> {
 pub struct Blobs<D> {
     disk: D,
     shared: Arc<BlobsState>,
+    marks: UploadMarks<D>,
 }
 
 impl<D: Disk> Blobs<D> {
@@ -143,12 +145,18 @@ impl<D: Disk> Blobs<D> {
             let path = format!("{TEMPORARY}/{name}");
             disk.remove(&path).await.map_err(failed("remove", &path))?;
         }
-        Ok(Self { disk, shared: Arc::default() })
+        let marks = UploadMarks::open(disk.clone()).await?;
+        Ok(Self { disk, shared: Arc::default(), marks })
     }
 
     /// Opens the store for inspection, without creating or removing anything.
     pub fn open_read_only(disk: D) -> Self {
-        Self { disk, shared: Arc::default() }
+        Self { marks: UploadMarks::open_read_only(disk.clone()), disk, shared: Arc::default() }
+    }
+
+    /// The marks of the uploads that no record has referred to yet.
+    pub const fn marks(&self) -> &UploadMarks<D> {
+        &self.marks
     }
 
     /// Stores `content` durably. Keeps a valid existing copy and replaces a corrupt one.
@@ -293,15 +301,22 @@ impl<D: Disk> Blobs<D> {
 
     /// Removes a blob durably. Returns whether it existed.
     pub async fn remove(&self, digest: Digest) -> Result<bool, BlobError> {
+        let existed = self.unlink(digest).await?;
+        if existed {
+            self.sync_folder(digest.0[0]).await?;
+        }
+        Ok(existed)
+    }
+
+    /// Like [`Self::remove`], but the removal is durable only after [`Self::sync_folder`].
+    pub async fn unlink(&self, digest: Digest) -> Result<bool, BlobError> {
         let (dir, name) = blob_path(&digest);
         let path = format!("{dir}/{name}");
         match self.disk.remove(&path).await {
-            Ok(()) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
-            Err(error) => return Err(failed("remove", &path)(error).into()),
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(failed("remove", &path)(error).into()),
         }
-        self.disk.sync_dir(&dir).await.map_err(failed("sync", &dir))?;
-        Ok(true)
     }
 
     async fn make_folder(&self, dir: &str) -> Result<(), DiskError> {

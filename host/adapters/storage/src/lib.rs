@@ -25,6 +25,7 @@ mod snapshots;
 mod subdir;
 #[cfg(test)]
 mod tests;
+mod upload_marks;
 mod voter_directories;
 
 pub use atomic_file::{open_if_exists, write_atomic};
@@ -39,7 +40,7 @@ pub use data_dir::{
 };
 pub use disk_error::{DiskError, is_full};
 pub use log::{
-    GroupContents, Log, LogCounts, LogError, LogOptions, LogReport, OnDone, OpenError,
+    EraseError, GroupContents, Log, LogCounts, LogError, LogOptions, LogReport, OnDone, OpenError,
     ReadableGroup, Recovered, RecoveredGroup, RewriteError, Salvage, SegmentReport, SegmentState,
     SubmitError,
 };
@@ -50,4 +51,5 @@ pub use rejected_generations::{reject_generation, rejected_generations};
 pub use snapshots::{
     CorruptSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
+pub use upload_marks::{UploadMark, UploadMarks, UploadStamp};
 pub use voter_directories::{ClaimVerdict, VoterClaim, VoterDirectories, VoterDirectoriesError};

@@ -14,6 +14,7 @@
 //! Each frame also records where its write started, which distinguishes torn writes from bit rot.
 
 mod counters;
+mod erase;
 mod error;
 mod frame;
 mod group_state;
@@ -43,6 +44,7 @@ use quorate_types::{Disk, Faults, GroupId, Index, Term};
 use crate::data_dir::DirectoryId;
 use crate::record::Record;
 pub use counters::LogCounts;
+pub use erase::EraseError;
 pub use error::{LogError, OpenError, SubmitError};
 use group_state::GroupState;
 pub use inspect::{LogReport, SegmentReport, SegmentState};

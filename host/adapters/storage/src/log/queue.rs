@@ -36,6 +36,17 @@ pub(super) enum Operation {
     Vote(Bytes),
     Truncate(Index),
     Purge(Index, Term),
+    /// Takes the next step of an erasure, which concerns all groups.
+    Erase(Arc<Mutex<EraseStage>>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum EraseStage {
+    Requested,
+    /// The segments up to this one must be freed.
+    Emptying(u64),
+    Done,
+    DiskFull,
 }
 
 impl Operation {
@@ -43,7 +54,7 @@ impl Operation {
         match self {
             Self::Append(records) => bytes_of(records),
             Self::Vote(vote) => framed_bytes(vote.len()),
-            Self::Truncate(_) | Self::Purge(..) => framed_bytes(0),
+            Self::Truncate(_) | Self::Purge(..) | Self::Erase(_) => framed_bytes(0),
         }
     }
 }
@@ -119,9 +130,10 @@ impl Queue {
         self.open()?;
         let busy = match &operation {
             Operation::Append(_) => self.is_backlogged(),
-            Operation::Vote(_) | Operation::Truncate(_) | Operation::Purge(..) => {
-                self.pending.len() >= QUEUE_OPERATIONS_MAX
-            }
+            Operation::Vote(_)
+            | Operation::Truncate(_)
+            | Operation::Purge(..)
+            | Operation::Erase(_) => self.pending.len() >= QUEUE_OPERATIONS_MAX,
         };
         if busy {
             let (queued, queued_bytes) = (self.pending.len(), self.bytes);
@@ -204,6 +216,7 @@ fn apply_to_view(
             state.truncate_after(*index);
         }
         Operation::Purge(index, term) => state.purge_upto(*index, *term, ()),
+        Operation::Erase(_) => {}
     }
     Ok(())
 }

@@ -71,16 +71,40 @@ impl<RT: AsyncRuntime, D: Disk> SegmentWriter<RT, D> {
     pub(super) async fn put(&mut self, header: FrameHeader, body: &[u8]) -> Result<u64, DiskError> {
         let end = to_usize(self.start) + self.buffer.len() + framed_bytes(body.len());
         if end > to_usize(self.segments.active().size) {
-            self.flush().await?;
-            let previous_end = self.start;
-            self.segments.advance().await?;
-            self.framing = Framing::new(self.directory, self.segments.active().number);
-            self.start = 0;
-            self.start_segment(previous_end);
-            self.rolled = true;
+            self.roll().await?;
         }
         self.framing.put(&mut self.buffer, header, self.start, body);
         Ok(self.segments.active().number)
+    }
+
+    async fn roll(&mut self) -> Result<(), DiskError> {
+        self.flush().await?;
+        let previous_end = self.start;
+        self.segments.advance().await?;
+        self.framing = Framing::new(self.directory, self.segments.active().number);
+        self.start = 0;
+        self.start_segment(previous_end);
+        self.rolled = true;
+        Ok(())
+    }
+
+    /// Rolls to a file of zeroes, and has all earlier files deleted instead of recycled. Returns the
+    /// last of those segments, or `None` if the disk is full. `keeps_free` is an injected bug.
+    pub(super) async fn retire_segments(
+        &mut self,
+        keeps_free: bool,
+    ) -> Result<Option<u64>, DiskError> {
+        if !keeps_free {
+            self.segments.delete_used_files().await?;
+        }
+        if !self.segments.try_allocate().await? {
+            self.prepare_spare()?;
+            return Ok(None);
+        }
+
+        let last = self.segments.retire();
+        self.roll().await?;
+        Ok(Some(last))
     }
 
     fn start_segment(&mut self, previous_end: u32) {

@@ -97,6 +97,8 @@ pub(super) struct Segments<RT: AsyncRuntime, D: Disk> {
     first: u64,
     active: Active<D::File>,
     free: Vec<String>,
+    /// The segments up to this one are being erased, so their files are not recycled.
+    retired: u64,
     allocation: Option<Allocation<RT>>,
     space: Arc<Space>,
     /// The time of the next allocation attempt on a full disk.
@@ -122,7 +124,17 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         free: Vec<String>,
         space: Arc<Space>,
     ) -> Self {
-        Self { disk, size, first, active, free, allocation: None, space, retry_at: None }
+        Self {
+            disk,
+            size,
+            first,
+            active,
+            free,
+            retired: 0,
+            allocation: None,
+            space,
+            retry_at: None,
+        }
     }
 
     pub(super) fn active(&self) -> &Active<D::File> {
@@ -151,24 +163,54 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
     /// Rolls to the next segment. The active one must be durable to its end. Waits while the disk
     /// is full, unless the log has been abandoned.
     pub(super) async fn advance(&mut self) -> Result<(), DiskError> {
-        while self.free.is_empty() {
+        while !self.try_allocate().await? {
+            if self.space.is_abandoned() {
+                return Err(failed("allocate", NEW)(io::ErrorKind::StorageFull.into()));
+            }
+            RT::sleep(RETRY_AFTER).await;
+        }
+        let next = self.active.number + 1;
+        let from = self.free.pop().unwrap_or_else(|| SPARE.to_owned());
+        self.active = activate(&self.disk, self.size, &from, next).await?;
+        Ok(())
+    }
+
+    /// Makes sure that a file is free. Returns false if the disk is full.
+    pub(super) async fn try_allocate(&mut self) -> Result<bool, DiskError> {
+        if self.free.is_empty() {
             let allocation = match self.allocation.take() {
                 Some(allocation) => allocation,
                 None => Allocation::spawn(self.disk.clone(), self.size),
             };
             // The result is missing only if the runtime dropped the task during shutdown.
             allocation.join().await.map_or(Ok(()), |result| self.take_spare(result))?;
-            if self.free.is_empty() {
-                if self.space.is_abandoned() {
-                    return Err(failed("allocate", NEW)(io::ErrorKind::StorageFull.into()));
-                }
-                RT::sleep(RETRY_AFTER).await;
-            }
         }
-        let next = self.active.number + 1;
-        let from = self.free.pop().unwrap_or_else(|| SPARE.to_owned());
-        self.active = activate(&self.disk, self.size, &from, next).await?;
+        Ok(!self.free.is_empty())
+    }
+
+    /// Deletes the free files that have been segments.
+    pub(super) async fn delete_used_files(&mut self) -> Result<(), DiskError> {
+        let used: Vec<_> = self.free.extract_if(.., |path| path != SPARE).collect();
+        for path in used {
+            self.disk.remove(&path).await.map_err(failed("remove", &path))?;
+        }
         Ok(())
+    }
+
+    /// Retires every segment so far, and returns the last one.
+    pub(super) fn retire(&mut self) -> u64 {
+        self.retired = self.active.number;
+        self.retired
+    }
+
+    pub(super) fn is_retired(&self, number: u64) -> bool {
+        number <= self.retired
+    }
+
+    /// Makes the deletions of files durable.
+    pub(super) fn sync_names(&self) -> impl Future<Output = Result<(), DiskError>> + use<RT, D> {
+        let disk = self.disk.clone();
+        async move { disk.sync_dir(DIR).await.map_err(failed("sync", DIR)) }
     }
 
     pub(super) async fn wait_idle(&mut self) {
@@ -217,7 +259,8 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         assert!(number < self.active.number, "the active segment is never released");
         for gone in self.first..=number {
             let path = path_of(gone);
-            if self.free.len() < FREE_MAX && is_usable(&self.disk, &path, self.size).await? {
+            let is_wanted = self.free.len() < FREE_MAX && !self.is_retired(gone);
+            if is_wanted && is_usable(&self.disk, &path, self.size).await? {
                 self.free.push(path);
             } else {
                 self.disk.remove(&path).await.map_err(failed("remove", &path))?;

@@ -1,5 +1,6 @@
 //! Fixtures for the log's tests: an in-memory disk and, by default, the deterministic runtime.
 
+mod erase;
 mod faults;
 mod full;
 mod inspect;

@@ -26,7 +26,7 @@ use quorate_types::{Disk, Faults, GroupId, Index};
 use super::LogError;
 use super::frame::{FrameHeader, HEADER_BYTES, Kind, SEGMENT_FRAME_BYTES, framed_bytes};
 use super::group_state::GroupState;
-use super::queue::{BATCH_BYTES_MAX, NextStep, Operation, Pending, Shared};
+use super::queue::{BATCH_BYTES_MAX, EraseStage, NextStep, Operation, Pending, Shared};
 use super::segment_writer::{SegmentWriter, to_usize};
 use super::space::{RETRY_AFTER, Space};
 use crate::disk_error::DiskError;
@@ -200,8 +200,34 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
                 let location = self.output.put(header, &[]).await?;
                 self.group_mut(group).purge_upto(*index, *term, location);
             }
+            Operation::Erase(stage) => {
+                let reached = *stage.lock();
+                let next = self.erase(reached).await?;
+                *stage.lock() = next;
+            }
         }
         Ok(bytes)
+    }
+
+    /// Advances an erasure. The relocation is left to `clean`, which follows in the same batch.
+    async fn erase(&mut self, stage: EraseStage) -> Result<EraseStage, DiskError> {
+        Ok(match stage {
+            EraseStage::Emptying(last) if self.output.segments().first() > last => {
+                self.output.segments().sync_names().await?;
+                EraseStage::Done
+            }
+            _ if self.shared.space.is_full() => EraseStage::DiskFull,
+            EraseStage::Requested => {
+                let keeps_free = self.faults.injected().recycled_segments_kept;
+                let retired = self.output.retire_segments(keeps_free).await?;
+                retired.map_or(EraseStage::DiskFull, EraseStage::Emptying)
+            }
+            EraseStage::Emptying(_) => {
+                self.cleaning = true;
+                stage
+            }
+            EraseStage::Done | EraseStage::DiskFull => stage,
+        })
     }
 
     fn group_mut(&mut self, group: GroupId) -> &mut GroupState<u64> {
@@ -243,8 +269,9 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
             }
             let oldest_bytes = live_bytes.get(&oldest).copied().unwrap_or(0);
             let fits = !is_full || self.shared.space.holds(oldest_bytes);
-            if oldest < active && fits && self.has_excess_segments(active - oldest + 1, &live_bytes)
-            {
+            let is_due = self.output.segments().is_retired(oldest)
+                || self.has_excess_segments(active - oldest + 1, &live_bytes);
+            if oldest < active && fits && is_due {
                 if left == 0 {
                     break;
                 }

@@ -75,6 +75,8 @@ impl<D: Disk> SnapshotWriter<D> {
         for old in older.iter().filter(|old| **old != name) {
             let path = format!("{DIR}/{old}");
             disk.remove(&path).await.map_err(failed("remove", &path))?;
+            // An old snapshot has deleted data, which must not return after a compaction.
+            disk.sync_dir(DIR).await.map_err(failed("sync", DIR))?;
         }
         Ok(())
     }

@@ -149,6 +149,10 @@ pub struct Bugs {
     pub two_blob_copies: bool,
     /// runtime: the voters change before the new ones have the blobs.
     pub votes_without_blobs: bool,
+    /// runtime: a compaction deletes the uploads that no record refers to yet.
+    pub compaction_takes_uploads: bool,
+    /// storage: erasing the log leaves its recycled segments.
+    pub recycled_segments_kept: bool,
 }
 
 impl Faults {
