@@ -129,6 +129,7 @@ const LEDGER_MODULES: &[&str] = &[
     "maps",
     "agent_set",
     "clock",
+    "blob_uses",
     "limits",
     "outcome",
     "caps",

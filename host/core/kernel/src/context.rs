@@ -320,7 +320,8 @@ pub(crate) fn disk_blocked() -> RequestError {
     )
 }
 
-pub(crate) fn needs_upgrade(feature: &str) -> RequestError {
+/// The error for a feature that the cluster's level does not have.
+pub fn needs_upgrade(feature: &str) -> RequestError {
     let cause = ErrorCode::NeedsUpgrade.mark(&format!("{feature} {NEEDS_UPGRADE}"));
     RequestError::Conflict(format!(
         "{cause}; upgrade all nodes, then run: quorate cluster feature-level raise"

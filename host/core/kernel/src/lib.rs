@@ -44,6 +44,7 @@ mod swarms;
 
 pub use calendar::check_calendar;
 pub use cluster::{HealthGauges, Upstream};
+pub use context::needs_upgrade;
 pub use frame::FRAME_VERSION;
 pub use hosting::{DeploymentLoad, Hosting};
 pub use io::{

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::access::AccessChange;
 use quorate_types::feature_level::{
-    FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK,
+    FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_COMPACTION,
 };
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::PluginOrigin;
@@ -24,6 +24,7 @@ use quorate_types::queue::ScopedName;
 use quorate_types::quota::QuotaChange;
 use quorate_types::rollout::Plan;
 use quorate_types::secret::EncryptedSecret;
+use quorate_types::service::Erasure;
 use quorate_types::{
     AgentId, CapabilitySet, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, Time,
 };
@@ -67,6 +68,8 @@ pub enum Command {
     SetClock(Time),
     /// Like `ShardCommand::ChangeQuota`, for a system group that is not a shard.
     ChangeCaps(Box<QuotaChange>, u16),
+    /// Removes copies of deleted data, in any group.
+    Erase(Erasure),
 }
 
 impl Command {
@@ -85,6 +88,7 @@ impl Command {
                 | Self::RecordKey(..)
                 | Self::Batch(_)
                 | Self::SetClock(_)
+                | Self::Erase(_)
                 | Self::ChangeCaps(..),
             ) => self,
         }
@@ -103,6 +107,7 @@ impl Command {
             | Self::As(..)
             | Self::Batch(_)
             | Self::SetClock(_)
+            | Self::Erase(_)
             | Self::ChangeCaps(..) => self,
         }
     }
@@ -118,6 +123,7 @@ impl Command {
             Self::As(actor, inner) => inner.level().max(actor.level()),
             Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
             Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
+            Self::Erase(_) => FEATURE_LEVEL_COMPACTION,
         }
     }
 
@@ -162,6 +168,7 @@ impl Batching {
             | Command::RecordKey(..)
             | Command::Batch(_)
             | Command::SetClock(_)
+            | Command::Erase(_)
             | Command::ChangeCaps(..) => Self::Bypass,
         }
     }

@@ -95,7 +95,9 @@ impl Ledger {
         self.retain_for_workers(&command);
         let at = self.position();
         let mut events = Vec::new();
+        self.shard.note_blob_uses(Some(at));
         let outcome = self.execute(at, command, &mut events).unwrap_or_else(Outcome::Rejected);
+        self.shard.note_blob_uses(None);
         Ok(Applied { outcome, events })
     }
 
@@ -112,6 +114,7 @@ impl Ledger {
             Command::ClaimKey(_)
             | Command::RecordKey(..)
             | Command::SetClock(_)
+            | Command::Erase(_)
             | Command::ChangeCaps(..) => return Ok(()),
         };
         let role = self.role;
@@ -141,6 +144,10 @@ impl Ledger {
                 Ok(Outcome::Done)
             }
             Command::ChangeCaps(change, shards) => self.shard.change_quota(at, *change, shards),
+            Command::Erase(erasure) => {
+                self.shard.erase(erasure);
+                Ok(Outcome::Done)
+            }
             Command::ClaimKey(key) => self.shard.kv.claim(&key).map(Outcome::Recorded),
             Command::RecordKey(key, answer) => {
                 let first = self.shard.kv.recorded(&key)?.unwrap_or_else(|| {
@@ -340,6 +347,7 @@ impl Ledger {
             | Command::Batch(_)
             | Command::ChangeCaps(..)
             | Command::ClaimKey(_)
+            | Command::Erase(_)
             | Command::RecordKey(..) => false,
         }
     }

@@ -23,6 +23,7 @@
 
 mod adoptions;
 mod agent_set;
+mod blob_uses;
 mod caps;
 mod clock;
 mod command;
@@ -47,6 +48,7 @@ mod tests;
 
 pub use adoptions::Adoptions;
 pub use agent_set::AgentSet;
+pub use blob_uses::BlobUse;
 pub use clock::{CLOCK_STEP_MIN, ClockOffset};
 pub use command::{
     Activate, Actor, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote,

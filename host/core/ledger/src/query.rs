@@ -4,6 +4,7 @@ mod agents;
 mod archive;
 mod blobs;
 mod cluster;
+mod compaction;
 mod deployments;
 mod events;
 mod kv;

@@ -4,6 +4,7 @@ pub mod access;
 pub mod agent;
 pub mod agent_log;
 pub mod attestation;
+pub mod compaction;
 pub mod council;
 pub mod event;
 pub mod gossip;

@@ -50,6 +50,10 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::RecordKey(key, answer) => {
             Plan::propose(key.home(layout), Command::RecordKey(key, answer))
         }
+        Request::Erase(group, erasure) => {
+            known(group)?;
+            Plan::propose(group, Command::Erase(erasure))
+        }
         Request::ReadBarrier(groups) => {
             groups.iter().try_for_each(|group| known(*group).map(drop))?;
             Plan::read(Consistency::Linearizable, groups, |_cx, _stale| Ok(Reply::Done))

@@ -36,6 +36,7 @@ impl Command {
             Self::ChangeCaps(change, shards) => {
                 write(CommandKind::ChangeCaps, at, &(change, shards))
             }
+            Self::Erase(erasure) => write(CommandKind::Erase, at, erasure),
             Self::ClaimKey(key) => write(CommandKind::ClaimKey, at, key),
             Self::RecordKey(key, answer) => write(CommandKind::RecordKey, at, &(key, answer)),
             Self::Batch(all) => {

@@ -389,6 +389,7 @@ commands! {
         SetClock = 206, |kind, body| read(kind, body).map(Command::SetClock);
         ChangeCaps = 207,
             |kind, body| read(kind, body).map(|(change, shards)| Command::ChangeCaps(change, shards));
+        Erase = 208, |kind, body| read(kind, body).map(Command::Erase);
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use imbl::Vector;
 
+use quorate_types::Index;
 use quorate_types::kv::{Change, Holder, KvEvent, LockKind, Revision, WatchTarget};
 
 use super::{KeyEntry, Kv, record_size};
@@ -162,10 +163,23 @@ impl Kv {
         while self.change_log.changes.len() > self.limits.changes_max
             || self.change_log.bytes > self.limits.change_bytes_max
         {
-            let Some((oldest, logged)) = self.change_log.changes.pop_front() else { return };
-            self.sum.remove(logged.hash);
-            self.change_log.bytes -= logged.change.bytes();
-            self.counters.compacted = oldest;
+            self.drop_oldest_change();
         }
+    }
+
+    /// Drops the changes of the entries up to `upto`.
+    pub(crate) fn erase_history(&mut self, upto: Index) {
+        while self.change_log.changes.front().is_some_and(|(oldest, _)| oldest.index <= upto) {
+            self.drop_oldest_change();
+        }
+    }
+
+    fn drop_oldest_change(&mut self) {
+        let Some((oldest, logged)) = self.change_log.changes.pop_front() else {
+            unreachable!("an empty change log is within its limits")
+        };
+        self.sum.remove(logged.hash);
+        self.change_log.bytes -= logged.change.bytes();
+        self.counters.compacted = oldest;
     }
 }

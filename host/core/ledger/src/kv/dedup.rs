@@ -70,12 +70,12 @@ pub(crate) struct CachedResponse {
 }
 
 impl CachedResponse {
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         let recorded = self.recorded.as_ref().map_or(0, Bytes::len);
         RESPONSE_BYTES + bytes_of(&self.response) + u64::try_from(recorded).unwrap_or(u64::MAX)
     }
 
-    fn hash(&self) -> RecordHash {
+    pub(super) fn hash(&self) -> RecordHash {
         RecordHash::of("kv-answer", self)
     }
 }

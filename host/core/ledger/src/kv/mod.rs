@@ -14,6 +14,7 @@ pub(crate) mod blob_refs;
 mod caps;
 mod change_log;
 mod dedup;
+mod erase;
 mod idempotency;
 mod lease;
 mod lock;

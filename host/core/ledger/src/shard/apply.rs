@@ -16,6 +16,12 @@ use crate::command::ShardOperation;
 use crate::outcome::{Events, Outcome, StepResult};
 
 impl Shard {
+    /// Attributes the following references to blobs to an entry, or to none.
+    pub(crate) const fn note_blob_uses(&mut self, entry: Option<ApplyAt>) {
+        self.blobs.uses.set_applying(entry);
+        self.kv.blob_refs.uses.set_applying(entry);
+    }
+
     /// Advances ledger time, which wakes the delayed tasks that are due.
     pub(crate) fn advance(&mut self, now: Time) {
         self.queues.advance(now);

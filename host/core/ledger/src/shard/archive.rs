@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_types::doctor::Evictions;
+use quorate_types::service::PackRewrite;
 use quorate_types::{Digest, Faults, Payload, RequestError, TaskId, Time};
 
 pub(crate) use self::stubs::Fingerprint;
@@ -126,6 +127,23 @@ impl Archive {
                 self.store_pack(Arc::new(Pack { members, ..Pack::clone(&pack) }), blobs, queues);
             }
         }
+    }
+
+    /// Gives a pack its new file. A pack only ever loses tasks, so that file has all that it lists.
+    pub(super) fn rewrite_pack(
+        &mut self,
+        rewrite: PackRewrite,
+        blobs: &mut Blobs,
+        queues: &mut Queues,
+    ) {
+        let current = self.packs().get(&rewrite.number).filter(|pack| pack.digest == rewrite.old);
+        let Some(current) = current else { return };
+
+        let unused = BTreeSet::from_iter(rewrite.unused_blobs);
+        let used = current.blobs.iter().enumerate().filter(|(at, _blob)| !unused.contains(at));
+        let used = used.map(|(_at, blob)| *blob).collect();
+        let pack = Pack { digest: rewrite.new, blobs: used, ..Pack::clone(current) };
+        self.store_pack(Arc::new(pack), blobs, queues);
     }
 
     /// Drops one expired pack, or the nonces of one. Returns whether there was any.

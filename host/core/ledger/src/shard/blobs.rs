@@ -99,6 +99,11 @@ impl Blobs {
             self.drop_ref(&task.spec.namespace, &task.spec.input);
         }
 
+        for blob in transition.after.into_iter().flat_map(|task| outputs(task)) {
+            if !transition.before.is_some_and(|task| outputs(task).any(|had| had == blob)) {
+                self.uses.note(blob);
+            }
+        }
         if let Some(task) = transition.after {
             self.count_outputs(task, true);
         }

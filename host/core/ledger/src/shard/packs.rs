@@ -3,6 +3,7 @@
 
 mod draft;
 mod file;
+mod rewrite;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ pub use self::draft::{Drafts, PackDraft};
 pub(super) use self::draft::{completed_memory, draft_packs};
 pub use self::file::PackError;
 pub(super) use self::file::read;
+pub use self::rewrite::ListedPack;
 use super::archive::Leaving;
 use super::journals::Journals;
 use super::task::Task;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorate_types::doctor::Evictions;
 use quorate_types::recovery::TasksChanged;
-use quorate_types::service::StreamId;
+use quorate_types::service::{Erasure, StreamId};
 use quorate_types::{Digest, TaskId, TaskState, Time};
 
 use super::eviction::{Eviction, excess};
@@ -158,6 +158,9 @@ impl Shard {
         listed: Vec<(TaskId, u64)>,
         events: &mut Events,
     ) -> Outcome {
+        // Even if the pack is not needed after all, no later entry will refer to it.
+        self.blobs.uses.note(digest);
+
         let mut tasks = packs::unchanged(listed, &self.tasks, &self.journals);
         let Some(namespace) = tasks.first().map(|task| task.spec.namespace.clone()) else {
             return Outcome::Done;
@@ -186,5 +189,19 @@ impl Shard {
             self.tasks.count_evictions(evicted);
         }
         Outcome::Done
+    }
+}
+
+/// Compaction.
+impl Shard {
+    pub(crate) fn erase(&mut self, erasure: Erasure) {
+        match erasure {
+            Erasure::History(upto) => self.kv.erase_history(upto),
+            Erasure::Responses(responses) => self.kv.erase_responses(&responses),
+            Erasure::Pack(rewrite) => {
+                self.blobs.uses.note(rewrite.new);
+                self.archive.rewrite_pack(rewrite, &mut self.blobs, &mut self.queues);
+            }
+        }
     }
 }

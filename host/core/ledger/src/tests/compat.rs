@@ -14,6 +14,7 @@ use quorate_types::kv::KvRequest;
 use quorate_types::plugin::PluginOrigin;
 use quorate_types::recovery::{Loss, NextAttempt, TaskSelector};
 use quorate_types::rotation::{RotationStep, SecretId};
+use quorate_types::service::{Erasure, PackRewrite};
 use quorate_types::view::Submitted;
 use quorate_types::{RequestError, Submission, cbor};
 
@@ -351,6 +352,14 @@ fn log_commands_match_frozen_samples() {
             ..idempotency()
         }),
         "set-clock" => SetClock(TIME),
+        "erase-history" => Erase(Erasure::History(INDEX)),
+        "erase-responses" => Erase(Erasure::Responses(vec![(idempotency().session(), 1)])),
+        "erase-pack" => Erase(Erasure::Pack(PackRewrite {
+            number: 3,
+            old: quorate_types::Digest([0xd1; 32]),
+            new: quorate_types::Digest([0xd2; 32]),
+            unused_blobs: vec![0, 2],
+        })),
         "claim-key" => ClaimKey(idempotency()),
         "record-key" => RecordKey(idempotency(), "answer".into()),
     ));

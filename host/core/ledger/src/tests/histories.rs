@@ -137,6 +137,7 @@ impl History {
             | Command::Keyed(..)
             | Command::Batch(_)
             | Command::SetClock(_)
+            | Command::Erase(_)
             | Command::ChangeCaps(..)
             | Command::ClaimKey(_)
             | Command::RecordKey(..)
@@ -281,7 +282,7 @@ impl History {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 1000,
+        cases: super::sample(100, 1000),
         failure_persistence: None,
         ..ProptestConfig::default()
     })]

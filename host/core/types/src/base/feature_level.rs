@@ -162,4 +162,7 @@ pub const FEATURE_LEVEL_SETUP: u32 = 26;
 /// The level that adds sessions, and the events of tasks.
 pub const FEATURE_LEVEL_SESSIONS: u32 = 26;
 
+/// The level that adds the compaction of deleted data.
+pub const FEATURE_LEVEL_COMPACTION: u32 = 26;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

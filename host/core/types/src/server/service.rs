@@ -4,6 +4,7 @@
 //! Any node accepts any request and forwards it if needed; writes go to their group's leader.
 //! Writes are idempotent, so a node can retry them with a new leader.
 
+mod erasure;
 mod gossip;
 mod keyring;
 pub mod op;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::erasure::{Erasure, PackRewrite};
 pub use self::gossip::{GossipKeys, GossipResults};
 pub use self::keyring::Keyring;
 pub use self::op::TypedRequest;
@@ -29,6 +31,7 @@ pub use self::session::{Delivery, EventQuery, Publication, SessionRequest, State
 pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
 pub use self::workflow::{LINKS_MAX, LinkPage, LinkQuery, LinkState, TaskLinks, WorkflowRequest};
 use crate::access::TokenInfo;
+use crate::compaction::Compaction;
 use crate::council::{CouncilReply, CouncilRequest};
 pub use crate::error::RequestError;
 pub use crate::event::{Event, EventKind};
@@ -189,6 +192,12 @@ pub trait NodeService: Send + Sync + 'static {
     /// Streams a backup file of the whole cluster, optionally with blobs. The backup holds the
     /// state as of the first chunk or later. An error ends the stream and invalidates the file.
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>>;
+
+    /// Erases the data that was deleted before this call from every node that can be reached.
+    fn compact(&self) -> ReplyFuture<Result<Compaction, RequestError>> {
+        let error = RequestError::Unavailable("this node has no storage to compact".to_owned());
+        Box::pin(std::future::ready(Err(error)))
+    }
 
     /// Checks that this node knows a leader and that its state machine has caught up.
     fn ready(&self) -> Result<(), String>;

@@ -402,6 +402,7 @@ fn requests() -> Samples<Request> {
         "kv-read" => KvRead(kv_reads(), stale),
         "kv-keepalive" => KeepAlive(lease()),
         "read-barrier" => ReadBarrier(vec![GROUP]),
+        "erase" => Erase(GROUP, quorate_types::service::Erasure::Responses(Vec::new())),
         "apply-policy" => ApplyPolicy {
             slot: slot(),
             name: "fewest".into(),

@@ -53,7 +53,7 @@ pub(super) fn members<'a>(tasks: impl Iterator<Item = (&'a str, TaskId)>) -> Vec
 #[serde(deny_unknown_fields)]
 pub(crate) struct Pack {
     /// Unique among the shard's current packs.
-    pub(super) number: u32,
+    pub(in crate::shard) number: u32,
     pub(crate) digest: Digest,
     pub(crate) namespace: String,
     /// The latest end of a task's retention.
@@ -63,7 +63,7 @@ pub(crate) struct Pack {
     /// Whether any task has a journal or a parent.
     pub(crate) has_workflows: bool,
     /// The blobs that the records refer to.
-    pub(super) blobs: Vec<Digest>,
+    pub(in crate::shard) blobs: Vec<Digest>,
     pub(super) keys: Stubs,
     pub(super) nonces: Stubs,
     /// The time at which `nonces` are dropped.

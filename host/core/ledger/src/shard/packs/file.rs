@@ -80,6 +80,18 @@ fn split_record(body: &[u8]) -> Option<(TaskId, &[u8], &[u8])> {
     Some((TaskId(u64::from_be_bytes(*id)), record, rest))
 }
 
+/// The number of tasks in the file.
+pub(super) fn count(content: &[u8]) -> Result<usize, PackError> {
+    let body = body(content)?;
+    let mut rest = body.as_slice();
+    let mut tasks = 0;
+    while !rest.is_empty() {
+        (_, _, rest) = split_record(rest).ok_or_else(|| malformed("a record is truncated"))?;
+        tasks += 1;
+    }
+    Ok(tasks)
+}
+
 /// Decodes only these tasks, and returns them with their encoded size.
 pub(in crate::shard) fn read(
     content: &[u8],

@@ -251,6 +251,7 @@ impl Check<'_> {
             | Request::PolicyStats | Request::FailureStats | Request::ChangeRegistry(_)
             | Request::RecordBackup(_)
             | Request::ChangeAccess(_) | Request::Access(_) | Request::Membership(_) | Request::Join(..)
+            | Request::Erase(..)
             | Request::AdmitMember(..) | Request::Drain(..) | Request::GrowVoters(_) | Request::ReserveChosen(_)
             | Request::Nodes(
                 NodeRequest::Join(..) | NodeRequest::Admit(..) | NodeRequest::SetLabels(..) | NodeRequest::Sync

@@ -136,6 +136,8 @@ pub enum Request {
     /// Waits until this node has applied every write acknowledged so far in these groups.
     #[serde(rename = "Fresh")]
     ReadBarrier(Vec<GroupId>),
+    /// Changes a group's state for a compaction.
+    Erase(GroupId, super::Erasure),
     /// Installs a component in a slot. The cluster must already store the component as a blob.
     ApplyPolicy {
         /// The slot, e.g. `balancer`.

@@ -5,6 +5,7 @@ use super::{Request, SessionRequest, WorkflowRequest};
 use crate::access::{AccessChange, Role};
 use crate::deployment::DeploymentRequest;
 use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
+use crate::feature_level::FEATURE_LEVEL_COMPACTION as COMPACTION;
 use crate::feature_level::{
     FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_BACKUPS as BACKUPS,
     FEATURE_LEVEL_FAILURE_HANDLING as FAILURES, FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY,

@@ -1,0 +1,31 @@
+//! The changes that a compaction makes to the replicated state.
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Digest, Index};
+use crate::kv::ClientId;
+
+/// Removes copies of deleted data from a group's state. Applying one twice changes nothing more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Erasure {
+    /// Drops the changes of keys and locks up to this entry from the watch history.
+    History(Index),
+    /// Drops the content of these recorded responses. Their requests still never execute again.
+    Responses(Vec<(ClientId, u64)>),
+    /// Replaces a pack's file.
+    Pack(PackRewrite),
+}
+
+/// A new file for a pack, which has only the tasks that the pack still lists.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PackRewrite {
+    /// The pack's number in its shard.
+    pub number: u32,
+    /// The file that was read. A pack that has another file by now stays as it is.
+    pub old: Digest,
+    /// The new file, which is already durable.
+    pub new: Digest,
+    /// The positions, in the pack's list of blobs, of those that only removed tasks refer to.
+    pub unused_blobs: Vec<usize>,
+}
