@@ -59,8 +59,10 @@ pub(crate) async fn check_payload_within(
         Payload::Blob { digest, size } => (digest, size),
     };
     let _permit = api.blob_permit(*size, deadline_ms).await?;
-    let found =
-        tokio::time::timeout(Duration::from_millis(deadline_ms), api.node.retain_blob(*digest));
+    let found = tokio::time::timeout(
+        Duration::from_millis(deadline_ms),
+        api.node.retain_blob(*digest, deadline_ms),
+    );
     let got = match found.await {
         Ok(Ok(got)) => got,
         Ok(Err(RequestError::NotFound(_))) => {

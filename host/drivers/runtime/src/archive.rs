@@ -28,6 +28,8 @@ pub(crate) async fn store<RT: AsyncRuntime, D: Disk, W: Network>(
     ledger: Arc<Ledger>,
     memory_max: u64,
 ) -> Result<StoredPacks, RequestError> {
+    // A compaction must see these packs, which may have tasks that are removed meanwhile.
+    let _hold = blobs.hold();
     let drafts = blocking::<RT, _>(move || ledger.draft_packs(memory_max)).await?;
     let store = async |draft: PackDraft| {
         let digest = blobs.put_for_agent(draft.content.clone()).await?;

@@ -7,6 +7,7 @@
 //! * `keeper` fetches the referenced blobs that this server lacks, and replaces corrupt copies.
 //! * `pull` reads one blob from the peers, and `copy` many. `server` answers the peers.
 //! * `gc` deletes unreferenced blobs.
+//! * `sweep` does so at once for a compaction, and respects `pending` uploads and `holds`.
 
 #[cfg(test)]
 mod compat_tests;
@@ -14,10 +15,14 @@ mod copy;
 mod frame;
 mod gc;
 mod handover;
+mod holds;
 mod keeper;
 mod peers;
+mod pending;
 mod pull;
 mod server;
+mod steps;
+mod sweep;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,11 +37,17 @@ use quorate_types::{Digest, Disk, Faults, Lane, Network, NodeId, RequestError, c
 
 pub(crate) use self::frame::FRAME_VERSION;
 use self::frame::Frame;
+pub(crate) use self::frame::{Step, StepStatus};
 use self::gc::Candidates;
 use self::handover::{Rounds, SyncRuns};
+pub(crate) use self::holds::Hold;
+use self::holds::Holds;
 pub(crate) use self::keeper::keep;
 use self::peers::Peers;
+use self::pending::Marks;
 use self::server::Load;
+use self::steps::{STEP_REQUESTS_MAX, StepRequest};
+pub(crate) use self::sweep::Sweep;
 use self::upload::Uploads;
 use crate::discovery::workers::WorkerRights;
 use crate::groups::Groups;
@@ -60,6 +71,7 @@ struct ExchangeShared<RT: AsyncRuntime, D: Disk, W: Network> {
     network: W,
     /// Wakes the keeper before its next step is due.
     wake: Queue<()>,
+    step_requests: Queue<StepRequest>,
     state: Mutex<ExchangeState<RT, D>>,
 }
 
@@ -74,7 +86,13 @@ struct ExchangeState<RT: AsyncRuntime, D: Disk> {
     uploads: Uploads<RT::Instant>,
     rounds: Rounds<RT::Instant>,
     runs: SyncRuns,
+    /// Whether the keeper's current step copies every blob of the peers.
+    is_syncing: bool,
     candidates: Candidates<RT::Instant>,
+    marks: Marks<RT::Instant>,
+    holds: Holds<RT::Instant>,
+    /// The blobs that each running sweep may delete.
+    selections: BTreeMap<u64, BTreeSet<Digest>>,
     /// The blobs whose local copies a read has failed on, for the keeper to check.
     suspects: BTreeSet<Digest>,
     /// The blobs whose files are corrupt. A file stays until a valid copy replaces it.
@@ -126,12 +144,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             uploads: Uploads::default(),
             rounds: Rounds::default(),
             runs: SyncRuns::default(),
+            is_syncing: false,
             candidates: Candidates::default(),
+            marks: Marks::default(),
+            holds: Holds::default(),
+            selections: BTreeMap::new(),
             suspects: BTreeSet::new(),
             corrupt: BTreeSet::new(),
         };
         let wake = Queue::new(1);
-        Self(Arc::new(ExchangeShared { node, store, network, wake, state: Mutex::new(state) }))
+        let step_requests = Queue::new(STEP_REQUESTS_MAX);
+        let state = Mutex::new(state);
+        Self(Arc::new(ExchangeShared { node, store, network, wake, step_requests, state }))
     }
 
     /// Uploads are possible from this call until the result is dropped.
@@ -160,6 +184,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Marks a peer as reachable.
     pub fn peer_up(&self, peer: NodeId) {
         if self.lock().peers.connect(peer) {
+            // A compaction that could not reach this node may have deleted them.
+            self.lock().uploads.forget_recent();
             self.wake_keeper();
         }
     }

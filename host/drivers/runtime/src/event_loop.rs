@@ -26,7 +26,7 @@ use quorate_types::{Disk, GroupId, Lane, Network, Time};
 
 use crate::archive;
 use crate::blobs::{self, Attachment};
-use crate::handle::{Handle, Waiters};
+use crate::handle::{Handle, Waiters, compaction};
 use crate::inbox::Mailbox;
 use crate::parts::Parts;
 use crate::queue::yield_now;
@@ -67,6 +67,8 @@ pub struct EventLoop<RT: AsyncRuntime, D: Disk, W: Network> {
     _running: CancelSender<RT>,
     /// The same for the keeper of a server's blobs.
     _keeping: CancelSender<RT>,
+    /// The same for the tasks that compactions need.
+    _compacting: Vec<CancelSender<RT>>,
     _attachment: Attachment<RT, D, W>,
 }
 
@@ -90,10 +92,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         let _attachment = parts.blobs.attach(parts.groups.clone());
         let (_keeping, keeper_ended) = <RT::Oneshot as Oneshot>::channel();
         let (tunnel, events) = (parts.mailbox.tunnel.clone(), parts.mailbox.events.clone());
+        let mut _compacting = vec![spawn_scoped::<RT>(compaction::serve(handle.clone()))];
         if parts.groups.is_worker() {
             tunnel.start_ids_at((parts.wall)().0);
         } else {
             drop(RT::spawn(blobs::keep(parts.clone(), keeper_ended)));
+            let tracker =
+                parts.blobs.clone().track_uploads(parts.groups.clone(), handle.civil_clock());
+            _compacting.push(spawn_scoped::<RT>(tracker));
             let (network, service) = (parts.network.clone(), Arc::new(handle.clone()));
             let groups = parts.groups.clone();
             let denial = move |node, restriction: &_, reason: &_| {
@@ -118,6 +124,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             timer: None,
             _running,
             _keeping,
+            _compacting,
             _attachment,
         };
         drop(RT::spawn(event_loop.run()));
@@ -389,6 +396,15 @@ impl Drop for PanicGuard {
 
 /// The mailbox is closed, so the loop must end.
 struct Closed;
+
+/// Runs a task until the result is dropped.
+fn spawn_scoped<RT: AsyncRuntime>(
+    task: impl Future<Output = ()> + Send + 'static,
+) -> CancelSender<RT> {
+    let (scope, ended) = <RT::Oneshot as Oneshot>::channel();
+    drop(RT::spawn(async move { drop(RT::select2(ended, task).await) }));
+    scope
+}
 
 /// Scans the blob store for garbage until the event loop drops the sender of `ended`. The task must
 /// exit promptly, because its `parts` keep the data directory locked.

@@ -3,6 +3,7 @@
 
 mod backup;
 mod call_stream;
+pub(crate) mod compaction;
 mod health;
 mod kv_watch;
 mod metrics;
@@ -18,6 +19,7 @@ use openraft_rt::{AsyncRuntime, Oneshot};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::Views;
 use quorate_types::access::TokenInfo;
+use quorate_types::compaction::Compaction;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::ClusterEvent;
 use quorate_types::kv::{self, Changes, KvWatch};
@@ -34,7 +36,7 @@ use quorate_types::{
 };
 
 use crate::groups::Groups;
-use crate::parts::Parts;
+use crate::parts::{Parts, WallClock};
 use crate::telemetry::{Telemetry, spans};
 use crate::tunnel::Client;
 use backup::Backup;
@@ -138,6 +140,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
 
     pub(crate) fn parts(&self) -> &Parts<RT, D, W> {
         &self.parts
+    }
+
+    /// A clock with the cluster's time, which does not keep the data directory locked.
+    pub(crate) fn civil_clock(&self) -> WallClock {
+        let waiters = Arc::clone(&self.waiters);
+        let wall = Arc::clone(&self.parts.wall);
+        Arc::new(move || waiters.lock().clock_correction.apply(wall()))
     }
 
     /// Returns the state that this node has applied.
@@ -247,9 +256,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         Box::pin(async move { blobs.bytes(digest).await })
     }
 
-    fn retain_blob(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
+    fn retain_blob(
+        &self,
+        digest: Digest,
+        deadline_ms: u64,
+    ) -> ReplyFuture<Result<u64, RequestError>> {
         let blobs = self.parts.blobs.clone();
-        Box::pin(async move { blobs.retain(digest).await })
+        Box::pin(async move { blobs.retain(digest, Duration::from_millis(deadline_ms)).await })
     }
 
     fn get_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
@@ -338,6 +351,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
             Some(remote) => remote.backup(blobs),
             None => Box::new(Backup::new(self.clone(), blobs)),
         }
+    }
+
+    fn compact(&self) -> ReplyFuture<Result<Compaction, RequestError>> {
+        let handle = self.clone();
+        Box::pin(async move {
+            compaction::check_level(&handle).await?;
+            match handle.remote() {
+                Some(remote) => remote.compact().await,
+                None => compaction::coordinate(handle).await,
+            }
+        })
     }
 
     fn ready(&self) -> Result<(), String> {

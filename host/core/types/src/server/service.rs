@@ -109,8 +109,12 @@ pub trait NodeService: Send + Sync + 'static {
     fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>>;
 
     /// Makes sure that a majority of the voters store an existing blob, before a record refers to
-    /// it. Returns its length in bytes.
-    fn retain_blob(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
+    /// it within `deadline_ms`. Returns its length in bytes.
+    fn retain_blob(
+        &self,
+        digest: Digest,
+        _deadline_ms: u64,
+    ) -> ReplyFuture<Result<u64, RequestError>> {
         self.blob_bytes(digest)
     }
 

@@ -11,6 +11,9 @@ use quorate_wasm::files::{AgentFiles, FileStore};
 
 use super::agent_env::SharedEnv;
 
+/// The time between the check of a deployment's mounts and its commit.
+const DEPLOY_MS: u64 = 60_000;
+
 fn describe(path: &str, error: impl Display) -> String {
     format!("the mount at {path}: {error}")
 }
@@ -20,7 +23,7 @@ pub(super) async fn check(env: &SharedEnv, spec: &DeploymentSpec) -> Result<(), 
     for (path, mount) in &spec.mounts {
         let absent = |error| PreparationError::NotReady(describe(path, error));
         let service = env.service().map_err(absent)?;
-        service.retain_blob(mount.digest).await.map_err(absent)?;
+        service.retain_blob(mount.digest, DEPLOY_MS).await.map_err(absent)?;
 
         let archive = service.get_blob(mount.digest).await.map_err(absent)?;
         Tree::read(&archive).map_err(|error| PreparationError::NotReady(describe(path, error)))?;

@@ -2,7 +2,7 @@
 
 use quorate_types::{Digest, NodeId, cbor};
 
-use super::frame::{FRAME_VERSION, Frame, SyncReport};
+use super::frame::{FRAME_VERSION, Frame, Step, StepStatus, SyncReport};
 use crate::samples::{check, variants, wrap};
 
 #[test]
@@ -28,6 +28,12 @@ fn frames_match_frozen_samples() {
         "sync" => Sync { id, run: Some(4) },
         "syncing" => Syncing { id, run: 4, left: 100 },
         "synced" => Synced { id, report },
+        "list-marked" => ListMarked { id, after: Some(digest) },
+        "compact" => Compact { id, run: 4, step: Step::Select },
+        "compacting" => Compacting {
+            id,
+            status: StepStatus::Erased { blobs_deleted: 2, uploads_kept: 1 },
+        },
     );
     let frames = wrap("blob", frames, |frame| (FRAME_VERSION, frame));
     check("blob-frames", &frames, cbor::encode, |frame| {

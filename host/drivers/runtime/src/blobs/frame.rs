@@ -57,6 +57,33 @@ pub(super) enum Frame {
     Syncing { id: u64, run: u64, left: u64 },
     /// The run has ended.
     Synced { id: u64, report: SyncReport },
+    /// Lists the receiver's marked uploads. The response is a `Listed`, which is empty at the end.
+    ListMarked { id: u64, after: Option<Digest> },
+    /// Asks the receiver to take a step of a compaction, unless it has begun to.
+    Compact { id: u64, run: u64, step: Step },
+    /// The status of that step.
+    Compacting { id: u64, status: StepStatus },
+}
+
+/// A node's steps in a compaction. All nodes finish one before any begins the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Catch up, and select the unreferenced blobs.
+    Select,
+    /// Wait for the work that may rely on them.
+    Drain,
+    /// Delete them, replace the snapshots and erase the log.
+    Erase,
+    /// Forget the compaction.
+    End,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum StepStatus {
+    Running,
+    Done,
+    Erased { blobs_deleted: u64, uploads_kept: u64 },
+    Failed(String),
 }
 
 /// The result of a server's attempt to copy every blob of its peers.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant};
+use quorate_storage::BlobError;
 use quorate_types::{Digest, Disk, Network};
 
 use super::BlobExchange;
@@ -21,7 +22,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(3600);
 /// Blobs reported to the kernel at once (8 KiB of digests). The rest wait for the next pass.
 pub(super) const EXPIRED_MAX: usize = 256;
 /// Poll interval of an upload that waits for the same blob's deletion to finish.
-const DROPPING_POLL: Duration = Duration::from_millis(1);
+pub(super) const DROPPING_POLL: Duration = Duration::from_millis(1);
 
 /// Local blobs that appear unreferenced, at 40 bytes each.
 #[derive(Debug)]
@@ -55,6 +56,12 @@ impl<I: Instant> Candidates<I> {
         self.since.get(blob).is_some_and(|since| now.saturating_duration_since(*since) >= GRACE)
     }
 
+    /// Notes that a blob is being deleted. Returns false if that has begun already.
+    pub(super) fn claim(&mut self, blob: Digest) -> bool {
+        self.since.remove(&blob);
+        self.dropping.insert(blob)
+    }
+
     /// Clears a blob that is about to be stored. Returns false while it is being deleted.
     fn clear(&mut self, blob: &Digest) -> bool {
         self.since.remove(blob);
@@ -86,26 +93,44 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             let now = <RT::Instant as Instant>::now();
             {
                 let candidates = &mut self.lock().candidates;
-                if !candidates.is_expired(now, &blob) {
+                if !candidates.is_expired(now, &blob) || !candidates.claim(blob) {
                     continue;
                 }
-                candidates.since.remove(&blob);
-                candidates.dropping.insert(blob);
             }
-            match self.0.store.remove(blob).await {
-                Ok(_was_here) => {
-                    tracing::debug!(node = %self.0.node, %blob, "deleted an unreferenced blob")
-                }
-                Err(error) => tracing::warn!(%blob, %error, "cannot delete a blob"),
+            let deleted = async {
+                self.delete_claimed(blob).await?;
+                self.0.store.sync_folder(blob.0[0]).await
+            };
+            if let Err(error) = deleted.await {
+                tracing::warn!(%blob, %error, "cannot delete a blob");
             }
-            let mut state = self.lock();
-            state.candidates.dropping.remove(&blob);
-            state.corrupt.remove(&blob);
         }
     }
 
-    /// Removes a blob from the candidates before it is stored.
+    /// Deletes a claimed blob, without syncing its folder.
+    pub(super) async fn delete_claimed(&self, blob: Digest) -> Result<(), BlobError> {
+        // A task of its own releases the claim even if the caller is cancelled.
+        let this = self.clone();
+        let deleting = RT::spawn(async move {
+            let unlinked = this.0.store.unlink(blob).await;
+            let mut state = this.lock();
+            state.candidates.dropping.remove(&blob);
+            state.corrupt.remove(&blob);
+            unlinked
+        });
+
+        // Only a runtime that is stopping drops the task, and it drops this one too.
+        let Ok(unlinked) = deleting.await else { return std::future::pending().await };
+        unlinked?;
+        tracing::debug!(node = %self.0.node, %blob, "deleted an unreferenced blob");
+        Ok(())
+    }
+
+    /// Keeps a blob from being deleted, before it is stored.
     pub(super) async fn clear(&self, blob: Digest) {
+        for selection in self.lock().selections.values_mut() {
+            selection.remove(&blob);
+        }
         while !self.lock().candidates.clear(&blob) {
             RT::sleep(DROPPING_POLL).await;
         }

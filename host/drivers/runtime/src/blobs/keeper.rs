@@ -83,7 +83,12 @@ struct Keeper<RT: AsyncRuntime, D: Disk, W: Network> {
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
     async fn step(&mut self) {
-        let must_sync = self.blobs.lock().runs.start();
+        // During a compaction, a sync would copy deleted blobs back from the slower servers.
+        let must_sync = {
+            let mut state = self.blobs.lock();
+            state.is_syncing = state.selections.is_empty() && state.runs.start();
+            state.is_syncing
+        };
         if must_sync {
             let report = self.sync().await;
             self.blobs.lock().runs.finish(report);
@@ -287,6 +292,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
                     continue;
                 }
                 None => continue,
+            }
+            match self.blobs.copy_marks(peer).await {
+                Ok(true) => {}
+                Ok(false) => continue,
+                Err(error) => return failed(error),
             }
             let Ok(mut lacking) = self.blobs.lacking_of(peer).await else { continue };
             match self.copy(peer, &mut lacking).await {

@@ -45,7 +45,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         }
 
         let blob = self.fetch(digest).await?;
-        if let Err(error) = self.store_local(&blob).await {
+        // A copy of a deleted blob would outlast the compaction.
+        let may_keep = !self.is_sweeping() || self.is_referenced(&digest);
+        if may_keep && let Err(error) = self.store_local(&blob).await {
             tracing::debug!(%digest, %error, "cannot keep a copy of a fetched blob");
         }
         Ok(blob.content().clone())

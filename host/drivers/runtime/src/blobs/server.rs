@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
+use futures::future::join;
 use openraft_rt::AsyncRuntime;
 use quorate_storage::VerifiedBlob;
 use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES};
@@ -86,6 +87,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             | Frame::Listed { id, .. }
             | Frame::Fetched { id, .. }
             | Frame::Syncing { id, .. }
+            | Frame::Compacting { id, .. }
             | Frame::Synced { id, .. } => self.complete(from, id, frame),
             Frame::Get { id, offset: PROBE, .. } => _ = self.send(from, &Frame::Hello { id }),
             Frame::Get { id, digest, offset } => {
@@ -111,7 +113,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
                 });
             }
             // A digest gives access to its blob, so a restricted worker must not learn any.
-            Frame::List { id, .. } | Frame::Fetch { id, .. } | Frame::Sync { id, .. }
+            Frame::List { id, .. }
+            | Frame::Fetch { id, .. }
+            | Frame::Sync { id, .. }
+            | Frame::ListMarked { id, .. }
+            | Frame::Compact { id, .. }
                 if !is_server() =>
             {
                 let reason = "only servers may copy blobs".to_owned();
@@ -125,6 +131,19 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             Frame::Fetch { id, digests } => {
                 self.spawn(from, id, Pool::Copies, move |this| async move {
                     Ok(this.read_many(id, &digests).await)
+                });
+            }
+            Frame::ListMarked { id, after } => {
+                self.spawn(from, id, Pool::Copies, move |this| async move {
+                    let digests =
+                        this.marked_after(after).await.ok_or("this server is starting")?;
+                    Ok(Frame::Listed { id, digests, next: None })
+                });
+            }
+            Frame::Compact { id, run, step } => {
+                self.spawn(from, id, Pool::Copies, move |this| async move {
+                    let status = this.request_step(this.0.node, run, step).await;
+                    Ok(Frame::Compacting { id, status: status.ok_or("this node is starting")? })
                 });
             }
             Frame::Sync { id, run } => _ = self.send(from, &self.answer_sync(id, run)),
@@ -225,6 +244,19 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             return Err("a worker node holds no replicas".to_owned());
         }
 
+        // The mark comes first, because the reference may be logged during a long transfer.
+        let marked = [digest];
+        let (marked, stored) =
+            join(self.mark_uploads(&marked), self.receive(from, digest, inline)).await;
+        stored.and(marked.map_err(|error| error.to_string()))
+    }
+
+    async fn receive(
+        &self,
+        from: NodeId,
+        digest: Digest,
+        inline: Option<Bytes>,
+    ) -> Result<(), String> {
         let blob = if let Some(content) = inline {
             VerifiedBlob::expecting(digest, content).await.map_err(|error| error.to_string())?
         } else if let Ok(Some(own)) = self.read_local(digest).await {

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::future::join;
 use futures::stream::FuturesUnordered;
 use openraft_rt::{AsyncRuntime, Instant};
-use quorate_storage::{BlobError, VerifiedBlob};
+use quorate_storage::VerifiedBlob;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, GroupId, Network, NodeId, RequestError};
 
@@ -30,6 +31,9 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which an acknowledged upload is remembered. It is far shorter than the time after
 /// which an unreferenced blob is collected.
 const RECENT_TIME: Duration = Duration::from_secs(600);
+/// The time after an upload in which a compaction deletes no blob. Two clients may have uploaded
+/// the same content, and the first one's reference removes the marks of both.
+const UPLOAD_HOLD: Duration = Duration::from_secs(10);
 /// Limit on the remembered uploads, at about 100 bytes each. A reference to a forgotten one costs
 /// another round of offers.
 const RECENT_MAX: usize = 4096;
@@ -73,6 +77,11 @@ impl<I: Instant> Uploads<I> {
             self.recent_order.push_back((now, blob.digest()));
         }
         self.expire(now);
+    }
+
+    pub(super) fn forget_recent(&mut self) {
+        self.recent.clear();
+        self.recent_order.clear();
     }
 
     fn recent_size(&mut self, now: I, digest: &Digest) -> Option<u64> {
@@ -163,7 +172,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             RequestError::TooLarge { what: "the blob".to_owned(), got, limit: BLOB_BYTES_MAX }
         })?;
 
+        let hold = self.hold();
         self.replicate(&blob, Novelty::New).await?;
+        hold.end_after(UPLOAD_HOLD);
         Ok(blob.digest())
     }
 
@@ -177,16 +188,29 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     }
 
     /// Makes sure that a majority of the voters store an existing blob, and returns its size. The
-    /// blob's upload may have failed, or be so old that some servers have collected it.
-    pub async fn retain(&self, digest: Digest) -> Result<u64, RequestError> {
+    /// blob's upload may have failed, or be so old that some servers have collected it. The caller
+    /// must commit its reference `within` this time.
+    pub async fn retain(&self, digest: Digest, within: Duration) -> Result<u64, RequestError> {
+        let hold = self.hold();
+        let size = self.make_durable(digest).await?;
+        hold.end_after(within);
+        Ok(size)
+    }
+
+    async fn make_durable(&self, digest: Digest) -> Result<u64, RequestError> {
+        // Only storing a blob takes it out of the servers' sweeps.
+        let must_store = self.is_sweeping();
         let recent = self.lock().uploads.recent_size(now::<RT>(), &digest);
-        if let Some(size) = recent {
+        // A compaction that went on without this server may have deleted an upload that was used.
+        let is_worker = self.lock().peers.is_worker(self.0.node);
+        let is_safe = is_worker || self.is_marked(&digest) || self.is_referenced(&digest);
+        if let Some(size) = recent.filter(|_size| is_safe && !must_store) {
             return Ok(size);
         }
 
         let blob = self.find(digest).await?;
         // The keepers already look after a blob that another record needs.
-        if !self.groups().is_some_and(|groups| groups.views().needs_blob(&digest)) {
+        if must_store || !self.groups().is_some_and(|groups| groups.views().needs_blob(&digest)) {
             self.replicate(&blob, Novelty::Existing).await?;
         }
         Ok(blob.size())
@@ -296,9 +320,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// and leaves no temporary file if the client goes away.
     async fn store_here(&self, blob: VerifiedBlob) -> Result<(), StoreFailure> {
         let this = self.clone();
-        let stored: Result<Result<(), BlobError>, _> =
-            RT::spawn(async move { this.store_local(&blob).await }).await;
-        match stored {
+        let storing = RT::spawn(async move {
+            let digests = [blob.digest()];
+            let (marked, stored) = join(this.mark_uploads(&digests), this.store_local(&blob)).await;
+            stored.and(marked)
+        });
+        match storing.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) if error.is_full() => Err(StoreFailure::Full),
             Ok(Err(error)) => Err(StoreFailure::Other(error.to_string())),

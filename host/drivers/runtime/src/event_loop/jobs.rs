@@ -117,6 +117,9 @@ fn run_batch<RT: AsyncRuntime, T: Send + 'static>(
     }
 }
 
+/// The time in which a hosted agent's result is committed, even across a few elections.
+const COMPLETION_TIME: Duration = Duration::from_secs(30);
+
 /// Converts output for its consumer: large task results become blobs, and call replies are inline.
 /// The rare transfers are boxed, so that their state does not enlarge every job.
 async fn convert_output<RT: AsyncRuntime, D: Disk, W: Network>(
@@ -138,7 +141,7 @@ async fn convert_output<RT: AsyncRuntime, D: Disk, W: Network>(
         }
         // An agent may return a blob that has since been deleted.
         Payload::Blob { digest, size } => {
-            match Box::pin(blobs.retain(digest)).await.map_err(retryable)? {
+            match Box::pin(blobs.retain(digest, COMPLETION_TIME)).await.map_err(retryable)? {
                 total if total == size => Ok(Payload::Blob { digest, size }),
                 total => Err(WorkFailure::retryable(format!(
                     "its output is blob {} of {total} bytes, and it says {size}",

@@ -24,6 +24,7 @@ use quorate_types::{
 
 use super::Handle;
 use super::submitter::stopping;
+use crate::blobs::Hold;
 
 /// Timeout of a read barrier, long enough to replace a lost leader.
 const BARRIER_MS: u64 = 10_000;
@@ -70,12 +71,14 @@ enum Stage {
 pub(crate) struct Backup<RT: AsyncRuntime, D: Disk, W: Network> {
     handle: Handle<RT, D, W>,
     with_blobs: bool,
+    /// Keeps a compaction from deleting the blobs of the captured state.
+    _hold: Hold<RT, D, W>,
     stage: Stage,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
     pub(crate) fn new(handle: Handle<RT, D, W>, with_blobs: bool) -> Self {
-        Self { handle, with_blobs, stage: Stage::Header }
+        Self { _hold: handle.blobs().hold(), handle, with_blobs, stage: Stage::Header }
     }
 
     async fn next_chunk(&mut self) -> Option<Result<Bytes, RequestError>> {

@@ -38,7 +38,7 @@ struct History {
     /// Events up to and including this revision are no longer retained.
     compacted: EventRevision,
     last_sequence: u64,
-    /// The sequence number of the newest entry that was dropped for lack of space.
+    /// The sequence number of the newest entry that was dropped.
     dropped: u64,
 }
 
@@ -47,10 +47,11 @@ impl History {
         self.compacted.positions().all(|(group, position)| seen.at(group) >= Some(position))
     }
 
-    fn trim(&mut self) {
-        while let Some(oldest) =
-            self.retained.pop_front_if(|oldest| self.events - oldest.kinds.len() >= RETAINED_MAX)
-        {
+    /// Drops the entries up to the sequence number `upto`, and those above the limit.
+    fn trim(&mut self, upto: u64) {
+        while let Some(oldest) = self.retained.pop_front_if(|oldest| {
+            oldest.sequence <= upto || self.events - oldest.kinds.len() >= RETAINED_MAX
+        }) {
             self.events -= oldest.kinds.len();
             self.compacted.advance(oldest.group, oldest.last);
             self.dropped = oldest.sequence;
@@ -83,7 +84,7 @@ impl EventLog {
         history.newest.advance(group, last);
         let (sequence, kinds) = (history.last_sequence, Arc::clone(kinds));
         history.retained.push_back(RetainedEntry { sequence, group, last, kinds });
-        history.trim();
+        history.trim(0);
         drop(history);
         self.changed.wake();
     }
@@ -98,6 +99,16 @@ impl EventLog {
         history.compacted.advance(group, position);
         drop(history);
         self.changed.wake();
+    }
+
+    /// The number of the newest entry, for `erase_upto`.
+    pub(crate) fn newest_entry(&self) -> u64 {
+        self.history.lock().last_sequence
+    }
+
+    /// Drops the events of the entries up to this one, because they have results and labels.
+    pub(crate) fn erase_upto(&self, entry: u64) {
+        self.history.lock().trim(entry);
     }
 
     /// Watches the events after a revision, or from now on if it is `None`.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant};
+use quorate_types::compaction::Compaction;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::kv::{Changes, KvWatch};
 use quorate_types::service::{BorrowedFuture, Source};
@@ -65,6 +66,14 @@ impl<RT: AsyncRuntime, W: Network> Client<RT, W> {
         })
     }
 
+    /// Has a server coordinate a compaction. If that server is lost, the next one starts over.
+    pub(crate) async fn compact(self) -> Result<Compaction, RequestError> {
+        let mut results = self.stream(Open::Compact, |message| {
+            if let Message::Compacted(result) = message { vec![result] } else { Vec::new() }
+        });
+        results.next().await.unwrap_or_else(|| Err(no_server()))
+    }
+
     fn stream<T: Send + 'static>(self, open: Open, unpack: fn(Message) -> Vec<T>) -> Items<T> {
         let (link, ready, failing_since) = (None, VecDeque::new(), None);
         Box::new(Stream {
@@ -119,7 +128,8 @@ impl<RT: AsyncRuntime, W: Network> Client<RT, W> {
     }
 
     fn link(&self, server: NodeId, open: Open) -> Link<W> {
-        let (parts, is_movable) = (Queue::new(QUEUED_MAX), !matches!(open, Open::Backup { .. }));
+        let parts = Queue::new(QUEUED_MAX);
+        let is_movable = !matches!(open, Open::Backup { .. } | Open::Compact);
         let mut streams = self.tunnel.streams.lock();
         streams.last_id += 1;
         let id = streams.last_id;

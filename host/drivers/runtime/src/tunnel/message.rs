@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_types::compaction::Compaction;
 use quorate_types::council::{
     CouncilReply, CouncilRequest, CouncilStatus, Decided, Decisions, Proposal,
 };
@@ -35,6 +36,7 @@ pub(super) enum Open {
     Backup {
         blobs: bool,
     },
+    Compact,
     Council {
         request: CouncilRequest,
         deadline_ms: u64,
@@ -48,6 +50,7 @@ impl Open {
             Self::Events { .. } => Ok(()),
             Self::Keys(watch) => restriction.permits_namespace(&watch.namespace),
             Self::Backup { .. } => Err("a backup needs the role admin".to_owned()),
+            Self::Compact => Err("a compaction needs the role admin".to_owned()),
             Self::Council { request, .. } => restriction.permits_council(request),
         }
     }
@@ -75,6 +78,7 @@ pub(super) enum Message {
     Changes(Changes),
     Chunk(Bytes),
     Council(WireReply),
+    Compacted(Compaction),
     /// The last message.
     End(Option<RequestError>),
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft_rt::{AsyncRuntime, Select2};
+use quorate_types::compaction::Compaction;
 use quorate_types::council::CouncilReply;
 use quorate_types::kv::Changes;
 use quorate_types::restriction::Restriction;
@@ -48,6 +49,7 @@ enum Producer {
     Keys(Items<Changes>),
     Backup(Items<Bytes>),
     Council(ReplyFuture<Result<CouncilReply, RequestError>>),
+    Compact(ReplyFuture<Result<Compaction, RequestError>>),
     /// Only the end of the stream is left.
     Ended(Option<RequestError>),
 }
@@ -79,6 +81,7 @@ impl Producer {
                 (Self::Keys(source), Some(first.unwrap_or(Message::Opened(Vec::new()))))
             }
             Open::Backup { blobs } => (Self::Backup(service.backup(blobs)), None),
+            Open::Compact => (Self::Compact(service.compact()), None),
             Open::Council { request, deadline_ms } => {
                 (Self::Council(service.council(request, deadline_ms)), None)
             }
@@ -90,6 +93,7 @@ impl Producer {
             Self::Keys(source) => return message(source.next().await, Message::Changes),
             Self::Backup(source) => return message(source.next().await, Message::Chunk),
             Self::Ended(error) => return Message::End(error.take()),
+            Self::Compact(reply) => (message(Some(reply.await), Message::Compacted), None),
             Self::Council(reply) => {
                 (message(Some(reply.await), |reply| Message::Council(reply.into())), None)
             }

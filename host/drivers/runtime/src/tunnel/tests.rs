@@ -279,6 +279,7 @@ fn frames_match_frozen_samples() {
         "events" => Events { after: Some(positions.clone()), task: Some(TaskId(5)) },
         "keys" => Keys(key_watch()),
         "backup" => Backup { blobs: true },
+        "compact" => Compact,
         "council" => Council { request: CouncilRequest::Decide(proposal()), deadline_ms: 500 },
     );
     let mut frames = variants!(Frame;
@@ -299,6 +300,7 @@ fn frames_match_frozen_samples() {
         "events" => Events(vec![event.into()]),
         "changes" => Changes(Changes::default()),
         "chunk" => Chunk("data".into()),
+        "compacted" => Compacted(quorate_types::compaction::Compaction::default()),
         "council" => Council(WireReply::Decided((7, 0, proposal()))),
         "end" => End(Some(RequestError::Unavailable("why".to_owned()))),
     );

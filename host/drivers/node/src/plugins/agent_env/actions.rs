@@ -124,7 +124,7 @@ impl ActionsEnv for AgentEnvironment {
             quorate_ledger::check_task(&submission.spec)?;
             let service = self.shared_env.service()?;
             if let Payload::Blob { digest, size } = submission.spec.input {
-                let got = service.retain_blob(digest).await?;
+                let got = service.retain_blob(digest, REQUEST_TIMEOUT_MS).await?;
                 if got != size {
                     return Err(RequestError::Invalid(format!(
                         "the input refers to blob {digest}, which has {got} bytes, not {size}"
