@@ -3,11 +3,12 @@
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use quorate_client::{Client, ClientOptions};
 use quorate_node::NodeConfig;
+use quorate_types::ErrorCode;
 use quorate_types::member::{Labels, NewMember};
 
 use super::{LocalAgent, LocalCluster, MemberPlan, NodeProcess, add_agents, config_text};
@@ -108,10 +109,8 @@ impl LocalCluster {
         for batch in workers.chunks(STARTING_MAX) {
             for index in batch {
                 let node = &self.nodes[*index];
-                if let (None, Some(NewMember { id, name, peer, address })) =
-                    (&node.child, &node.join)
-                {
-                    client.add_worker(*id, name, peer, &(*address).into()).await?;
+                if let (None, Some(new)) = (&node.child, &node.join) {
+                    admit(&client, new, timeout).await?;
                     // Without the copy, the worker compiles for itself.
                     copy_compile_cache(&self.nodes[0].file, &node.file).ok();
                     self.start_node(*index)?;
@@ -122,5 +121,18 @@ impl LocalCluster {
             }
         }
         Ok(())
+    }
+}
+
+/// Adds a worker as a member. A new cluster can be ready before it has raised its feature level.
+async fn admit(client: &Client, new: &NewMember, timeout: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let added = client.add_worker(new.id, &new.name, &new.peer, &new.address.into()).await;
+        let is_early = added.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::NeedsUpgrade));
+        if !is_early || Instant::now() >= deadline {
+            return Ok(added?);
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
