@@ -5,6 +5,7 @@ pub mod deadlines;
 pub mod disk;
 pub mod faults;
 pub mod http_egress;
+pub mod jwt;
 pub mod metrics;
 pub mod network;
 pub mod quorum;
