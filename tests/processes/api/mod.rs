@@ -1,6 +1,7 @@
 //! The HTTP API as a whole, and bad input to it and to the binary.
 
 mod bad_input;
+mod oidc;
 mod routes;
 mod sessions;
 mod workflows;

@@ -1,5 +1,7 @@
 //! Authentication, and the role and namespaces of the authenticated caller.
 
+mod jwt;
+
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -42,6 +44,8 @@ pub(crate) enum Access {
     Backup(Arc<(Digest, TokenInfo)>),
     /// The holder of an issued token, with the token's hash.
     Token(Arc<(Digest, TokenInfo)>),
+    /// The holder of a JWT, with the fingerprint of the key that signed it.
+    Jwt(Arc<(Digest, TokenInfo)>),
 }
 
 pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -87,6 +91,9 @@ impl Access {
         if api.options.token.accepts(&hash) {
             return Ok(Some(Self::Admin(hash)));
         }
+        if jwt::is_jwt(token) {
+            return jwt::look_up(api, token);
+        }
         let hash = hash_secret(token.as_bytes());
         let Some(info) = api.node.token(&hash) else { return Self::look_up_backup(api, token) };
         check_unexpired(api, &info)?;
@@ -109,6 +116,9 @@ impl Access {
                 return Err(unauthorized(REPLACED));
             }
             return Ok(access);
+        }
+        if jwt::is_jwt(token) {
+            return jwt::look_up_with_new_keys(api, token).await;
         }
         if !token.starts_with(TOKEN_PREFIX) {
             if api.options.token.is_retired(&Digest::of(token.as_bytes())).await {
@@ -163,7 +173,7 @@ impl Access {
                 return Err(denied(&format!("token `{}` may only take backups", token.1.name)));
             }
             Self::Admin(_) => Role::Admin,
-            Self::Token(token) => token.1.role,
+            Self::Token(token) | Self::Jwt(token) => token.1.role,
         };
         // Each role includes those before it.
         if role >= needed {

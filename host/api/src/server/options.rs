@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use quorate_types::jwt::JwtVerifier;
 use quorate_types::rotation::SecretId;
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, parse};
@@ -102,6 +103,8 @@ const SURPLUS_MAX: usize = 64;
 pub struct ApiOptions {
     /// The bearer token that clients must send.
     pub token: Secret,
+    /// The verifier of JWTs, if the server accepts those of an OpenID issuer.
+    pub jwt: Option<Arc<dyn JwtVerifier>>,
     /// The cluster id, which join tokens name.
     pub cluster: String,
     /// Host names, without ports, that requests may use.
@@ -140,6 +143,7 @@ impl ApiOptions {
     pub fn with_secret(token: Secret) -> Self {
         Self {
             token,
+            jwt: None,
             allowed_hosts: ["127.0.0.1", "localhost", "[::1]"].map(str::to_owned).into(),
             cluster: "local".to_owned(),
             tls: None,

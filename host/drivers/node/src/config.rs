@@ -22,6 +22,7 @@ mod api;
 mod check;
 mod environment;
 mod gossip;
+mod oidc;
 mod paths;
 mod tasks;
 mod telemetry;
@@ -35,6 +36,7 @@ pub use agents::{AgentSection, RestartName, SupervisorSection};
 pub use api::ApiSection;
 pub use environment::environment_overrides;
 pub use gossip::GossipSection;
+pub use oidc::OidcSection;
 pub use telemetry::TelemetrySection;
 
 /// The largest agent weight that policies accept.
@@ -86,6 +88,9 @@ pub struct NodeConfig {
     pub members: Vec<MemberSection>,
     /// The HTTP API.
     pub api: ApiSection,
+    /// The OpenID issuer whose tokens the API accepts.
+    #[serde(default)]
+    pub oidc: Option<OidcSection>,
     /// Further ways to find the members.
     #[serde(default)]
     pub discovery: DiscoverySection,
@@ -385,6 +390,7 @@ impl NodeConfig {
             return invalid(format!("cluster.voters: {error}"));
         }
         self.api.check(self.cluster.secret_file.is_some()).or_else(invalid)?;
+        self.oidc.iter().try_for_each(OidcSection::check).or_else(invalid)?;
         self.plugins.proxy().map(drop).or_else(invalid)?;
         if self.plugins.memory_bytes >> 20 < AGENT_MIB_MAX {
             return invalid(format!(

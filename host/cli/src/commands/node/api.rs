@@ -74,6 +74,7 @@ impl ApiServer {
             api.sessions_max,
         );
         options.cluster.clone_from(&config.cluster.id);
+        options.jwt = config.oidc.as_ref().map(|oidc| oidc.start_verifier());
         let builtins = quorate_node::builtin_policies();
         options.builtins =
             builtins.map(|(name, bytes)| (name.to_owned(), Bytes::from_static(bytes))).collect();

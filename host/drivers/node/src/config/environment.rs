@@ -12,11 +12,12 @@ use super::{
 use crate::toml_file::Override;
 
 /// Returns each table that occurs once in the file, with its keys.
-pub(super) fn tables() -> [(&'static str, FieldNames); 9] {
+pub(super) fn tables() -> [(&'static str, FieldNames); 10] {
     [
         ("cluster", keys::<ClusterSection>()),
         ("node", keys::<NodeSection>()),
         ("api", keys::<ApiSection>()),
+        ("oidc", keys::<super::OidcSection>()),
         ("discovery", keys::<DiscoverySection>()),
         ("gossip", keys::<super::GossipSection>()),
         ("raft", keys::<RaftSection>()),

@@ -154,6 +154,7 @@ pub(super) fn resolve(
         ("api.credentials_file", config.api.credentials_file.as_mut()),
         ("api.tls_cert", config.api.tls_cert.as_mut()),
         ("api.tls_key", config.api.tls_key.as_mut()),
+        ("oidc.ca_file", config.oidc.as_mut().and_then(|oidc| oidc.ca_file.as_mut())),
         ("plugins.cache_dir", config.plugins.cache_dir.as_mut()),
         ("council.dir", config.council.as_mut().map(|council| &mut council.dir)),
     ];

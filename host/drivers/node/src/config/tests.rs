@@ -90,8 +90,10 @@ fn valid_file_is_accepted() {
 /// A file that sets every table.
 fn complete() -> String {
     let agent = "[[agent]]\nname = \"a\"\nplugin = \"a.wasm\"\n[[supervisor]]\nagents = [\"a\"]";
+    let oidc = "[oidc]\nissuer = 'https://issuer.example'\naudience = 'quorate'\n\
+                rules = [{ value = 'staff', role = 'viewer' }]";
     format!(
-        "{GOOD}\n[raft]\n[gossip]\n[discovery]\n[telemetry]\n[council]\ndir = \"council\"\n[plugins]\n{agent}\n"
+        "{GOOD}\n{oidc}\n[raft]\n[gossip]\n[discovery]\n[telemetry]\n[council]\ndir = \"council\"\n[plugins]\n{agent}\n"
     )
 }
 
@@ -358,6 +360,33 @@ fn variables_add_tables_and_are_named_in_errors() {
     assert!(discovery.mdns);
     let message = with_variables(GOOD, &[("QUORATE_NODE_ID", "one")]).expect_err("no number");
     assert!(message.contains("node.toml: with QUORATE_NODE_ID: `node.id`: invalid"), "{message}");
+}
+
+#[test]
+fn oidc_rules_are_strict_in_the_file_and_in_a_variable() {
+    let table = format!("{GOOD}\n[oidc]\nissuer = 'https://issuer.example'\naudience = 'quorate'");
+    let read = |rules: &str| {
+        let in_file = with_variables(&format!("{table}\nrules = {rules}"), &[]);
+        [in_file, with_variables(&table, &[("QUORATE_OIDC_RULES", rules)])]
+    };
+
+    for config in read("[{ value = 'cn=ci,dc=org', role = 'worker', namespaces = ['builds'] }]") {
+        let rules = config.expect("valid").oidc.expect("a table").rules;
+        assert!(rules[0].value == "cn=ci,dc=org" && rules[0].namespaces.contains("builds"));
+    }
+
+    for (rules, expected) in [
+        // Skipping this key would give the role in every namespace.
+        ("[{ value = 'ci', role = 'worker', namespace = ['builds'] }]", "unknown key"),
+        ("[{ value = 'ci', role = 'worker', namespaces = [''] }]", "the namespace is empty"),
+        ("[{ value = 'ci', role = 'root' }]", "operator"),
+        ("[]", "at least one rule"),
+    ] {
+        for config in read(rules) {
+            let message = config.expect_err(rules);
+            assert!(message.contains(expected), "{message}");
+        }
+    }
 }
 
 #[test]
