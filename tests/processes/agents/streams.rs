@@ -2,7 +2,7 @@
 
 use quorate_types::http_egress::EGRESS_BYTES_MAX;
 use reqwest::Response;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 
 use super::mock::{Mock, Received, assert_back_pressure};
@@ -73,7 +73,7 @@ async fn programs_stream_in_both_directions() {
         assert_back_pressure(received, response).await;
     }
 
-    // An upload flows before its end, and a trap does not complete it.
+    // An upload flows once its guest waits for the response, and a trap does not complete it.
     let sent = send(&env, "/v1/http/site", format!("upload {}", mock.host()));
     let mut received = mock.next().await;
     assert_eq!(received.header("transfer-encoding"), Some("chunked"));
@@ -94,17 +94,6 @@ async fn programs_stream_in_both_directions() {
     }
 }
 
-/// Returns a slow upload, and the request whose response becomes the rest of its body.
-async fn slow_upload(mock: &mut Mock) -> [Received; 2] {
-    let mut requests = [mock.next().await, mock.next().await];
-    requests.sort_by_key(|request| request.header("content-length").is_some());
-
-    let mut first = [0; 10];
-    requests[0].socket.read_exact(&mut first).await.expect("a chunk");
-    assert_eq!(&first, b"5\r\nfirst\r\n");
-    requests
-}
-
 /// Answers so that the node does not reuse the connection.
 async fn answer_last(request: &mut Received, status: u16, body: &str) {
     let headers = format!("connection: close\r\ncontent-length: {}", body.len());
@@ -112,7 +101,7 @@ async fn answer_last(request: &mut Received, status: u16, body: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_upload_is_repeated_for_a_server_that_requires_its_length() {
+async fn upload_is_sent_whole_unless_it_has_to_stream() {
     let mut mock = Mock::start();
     let env = TestCluster::launch(|dir| {
         let cluster = create_cluster(dir, 1, Vec::new());
@@ -122,36 +111,69 @@ async fn slow_upload_is_repeated_for_a_server_that_requires_its_length() {
     .await;
     let file = Probe::Command.path().display().to_string();
     env.run(&format!("agent deploy {file} --name tool --http {}", mock.host()));
-    let input = format!("upload-slowly {}", mock.host());
-    let call = || send(&env, "/v1/call/tool?deadline_ms=60000", input.clone());
+    let host = mock.host();
+    let call = |verb: &str, header: &str| {
+        let input = format!("{verb} {host} {header}").trim().to_owned();
+        let sent = send(&env, "/v1/call/tool?deadline_ms=60000", input);
+        async { sent.await.expect("no panic").text().await.expect("a body") }
+    };
 
-    for refuses_early in [true, false] {
-        let sent = call();
-        let [mut upload, mut rest] = slow_upload(&mut mock).await;
-        if refuses_early {
-            upload.answer(411, "").await;
-            upload.closed().await;
-            answer_last(&mut rest, 200, "-last").await;
-        } else {
-            answer_last(&mut rest, 200, "-last").await;
-            let mut end = [0; 15];
-            upload.socket.read_exact(&mut end).await.expect("the end");
-            assert_eq!(&end, b"5\r\n-last\r\n0\r\n\r\n");
-            answer_last(&mut upload, 411, "").await;
-        }
+    // The mock reads a body only by its length. No status makes the node repeat a request.
+    let largest = "x".repeat(EGRESS_BYTES_MAX - "first".len());
+    for (header, rest, status) in
+        [("", "-last", 411), ("content-length=10", "-last", 201), ("", &largest, 201)]
+    {
+        let reply = call("upload-slowly", header);
+        let mut question = mock.next().await;
+        assert_eq!(question.body, b"ping", "{}", question.head);
+        answer_last(&mut question, 200, rest).await;
 
-        let mut repeat = mock.next().await;
-        assert_eq!(repeat.body, b"first-last");
-        assert_eq!(repeat.header("x-probe"), Some("slow"));
-        answer_last(&mut repeat, 201, "").await;
-        assert_eq!(sent.await.expect("no panic").text().await.expect("a body"), "201");
+        let mut upload = mock.next().await;
+        assert!(upload.body == format!("first{rest}").as_bytes(), "{}", upload.head);
+        answer_last(&mut upload, status, "").await;
+        assert_eq!(reply.await, status.to_string());
     }
 
-    // The agent gets the refusal of a body that is too large to keep.
-    let sent = call();
-    let [mut upload, mut rest] = slow_upload(&mut mock).await;
-    upload.answer(411, "").await;
-    answer_last(&mut rest, 200, &"x".repeat(EGRESS_BYTES_MAX)).await;
-    assert_eq!(sent.await.expect("no panic").text().await.expect("a body"), "411");
+    // One more byte is too much to hold.
+    let reply = call("upload-slowly", "");
+    answer_last(&mut mock.next().await, 200, &format!("{largest}x")).await;
+    let mut upload = mock.next().await;
+    assert_eq!(read_chunks(&mut upload).await.len(), EGRESS_BYTES_MAX + 1);
+    answer_last(&mut upload, 201, "").await;
+    assert_eq!(reply.await, "201");
+
+    // On request, the upload starts before the guest knows its rest.
+    let reply = call("upload-slowly", "quorate-upload=stream");
+    let mut requests = [mock.next().await, mock.next().await];
+    requests.sort_by_key(|request| request.body.len());
+    let [mut upload, mut question] = requests;
+    assert_eq!(upload.header("quorate-upload"), None);
+    answer_last(&mut question, 200, "-last").await;
+    assert_eq!(read_chunks(&mut upload).await, b"first-last");
+    answer_last(&mut upload, 201, "").await;
+    assert_eq!(reply.await, "201");
+
+    // A guest that waits only for unfinished uploads releases them all.
+    let reply = call("upload-twice", "");
+    let mut uploads = [mock.next().await, mock.next().await];
+    answer_last(&mut uploads[0], 200, "").await;
+    assert_eq!(reply.await, "answered");
     mock.assert_no_request();
+}
+
+async fn read_chunks(request: &mut Received) -> Vec<u8> {
+    assert_eq!(request.header("transfer-encoding"), Some("chunked"));
+    let mut body = Vec::new();
+    loop {
+        let mut line = String::new();
+        request.socket.read_line(&mut line).await.expect("a line");
+        let size = usize::from_str_radix(line.trim(), 16).expect("a size");
+
+        let mut chunk = vec![0; size + "\r\n".len()];
+        request.socket.read_exact(&mut chunk).await.expect("a chunk");
+        if size == 0 {
+            return body;
+        }
+        body.extend_from_slice(&chunk[..size]);
+    }
 }

@@ -2,11 +2,13 @@
 
 use std::error::Error;
 
+use wasip2::clocks::monotonic_clock::subscribe_duration;
 use wasip2::http::outgoing_handler;
 use wasip2::http::types::{
     Fields, FutureIncomingResponse, IncomingBody, IncomingResponse, Method, OutgoingBody,
     OutgoingRequest, Scheme,
 };
+use wasip2::io::poll::poll;
 use wasip2::io::streams::{OutputStream, StreamError};
 
 /// Reads a whole body.
@@ -49,18 +51,37 @@ pub fn upload_and_trap(host: &str) -> Result<String, Box<dyn Error>> {
     panic!("got {}", wait(&response)?.status());
 }
 
-/// Writes `first`, waits for a [`post`], writes that response's body, and returns the status.
-pub fn upload_slowly(host: &str) -> Result<String, Box<dyn Error>> {
-    let (body, response) = start(host, &[("x-probe", "slow")])?;
+/// Writes `first`, pauses, writes the body of a second request's response, and returns the status.
+/// Like an async runtime, it also waits for the upload's response meanwhile. The input is a host
+/// and any headers, as `name=value`.
+pub fn upload_slowly(input: &str) -> Result<String, Box<dyn Error>> {
+    let mut words = input.split(' ');
+    let host = words.next().ok_or("no host")?;
+    let headers: Vec<_> = words.filter_map(|word| word.split_once('=')).collect();
+
+    let (body, response) = start(host, &headers)?;
     let stream = body.write().map_err(|()| "no stream")?;
     stream.blocking_write_and_flush(b"first")?;
+    poll(&[&response.subscribe(), &subscribe_duration(400_000_000)]);
 
-    let rest = read(&post(host)?.consume().map_err(|()| "no body")?)?;
+    let (question, answer) = start(host, &[])?;
+    write(question, "ping")?;
+    poll(&[&response.subscribe(), &answer.subscribe()]);
+
+    let rest = read(&wait(&answer)?.consume().map_err(|()| "no body")?)?;
     rest.as_bytes().chunks(4096).try_for_each(|chunk| stream.blocking_write_and_flush(chunk))?;
     drop(stream);
     OutgoingBody::finish(body, None)?;
 
     Ok(wait(&response)?.status().to_string())
+}
+
+/// Leaves two uploads unfinished until one has a response.
+pub fn upload_twice(host: &str) -> Result<String, Box<dyn Error>> {
+    let (_first_body, first) = start(host, &[])?;
+    let (_second_body, second) = start(host, &[])?;
+    poll(&[&first.subscribe(), &second.subscribe(), &first.subscribe()]);
+    Ok("answered".to_owned())
 }
 
 fn start(

@@ -29,6 +29,8 @@ pub fn answer(input: &str) -> Result<String, Box<dyn Error>> {
         #[cfg(not(target_env = "p1"))]
         "upload-slowly" => http::upload_slowly(rest)?,
         #[cfg(not(target_env = "p1"))]
+        "upload-twice" => http::upload_twice(rest)?,
+        #[cfg(not(target_env = "p1"))]
         "subscribe" => {
             let stdin = std::mem::ManuallyDrop::new(wasip2::cli::stdin::get_stdin());
             let kept = std::mem::ManuallyDrop::new(stdin.subscribe());

@@ -1,6 +1,7 @@
 //! The WASI state of an instance: its variables, streams, clocks, random numbers and HTTP client.
 //! An instance has no sockets, and only the directories of `crate::files`.
 
+mod deadlock;
 mod outgoing;
 pub(super) mod stdio;
 mod subscriptions;
@@ -13,6 +14,7 @@ use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::{
     HostMonotonicClock, HostWallClock, WasiCtxBuilder, WasiCtxView, WasiView as _,
 };
+use wasmtime_wasi_http::p2::types::HostFutureIncomingResponse;
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView};
 
 use super::console::{SharedConsole, Stream};
@@ -20,6 +22,7 @@ use super::env::AgentEnv;
 use super::grants::{Grant, Grants};
 use crate::limits::{RANDOM_BYTES_MAX, STOPPED_CLOCK_NS, SUBSCRIPTIONS_MAX};
 use crate::memory::buffer::Buffers;
+use deadlock::DeadlockDetector;
 use outgoing::Outgoing;
 use stdio::Sink;
 use subscriptions::Subscriptions;
@@ -75,6 +78,23 @@ impl Wasi {
 
     pub(super) fn end_work(&self) {
         self.outgoing.end_work();
+    }
+
+    pub(super) fn deadlocks(&mut self) -> &mut DeadlockDetector {
+        &mut self.outgoing.deadlocks
+    }
+
+    /// Tells outgoing requests if the guest is about to wait for nothing but their responses.
+    pub(super) fn announce_wait(&mut self, pollables: impl IntoIterator<Item = u32>) {
+        let (subscriptions, table) = self.subscriptions();
+        let response_of = |pollable| {
+            let source = subscriptions.source(pollable)?;
+            table.get_any_mut(source).ok()?.is::<HostFutureIncomingResponse>().then_some(source)
+        };
+
+        if let Some(responses) = pollables.into_iter().map(response_of).collect() {
+            self.outgoing.deadlocks.block_on(&responses);
+        }
     }
 
     pub(super) fn subscriptions(&mut self) -> (&mut Subscriptions, &mut ResourceTable) {

@@ -4,6 +4,7 @@
 //! grant decides what a call does.
 
 mod name_lookup;
+mod waits;
 
 use wasmtime::component::{Lift, Linker, LinkerInstance, Resource, ResourceType};
 use wasmtime::{Caller, StoreContextMut, bail};
@@ -13,7 +14,7 @@ use wasmtime_wasi::p2::bindings::random::random::Host as _;
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, Pollable};
 use wasmtime_wasi::random::WasiRandomView as _;
 use wasmtime_wasi_http::p2::bindings::http::types::{
-    HostOutgoingRequest as _, Method, OutgoingRequest, Scheme,
+    FutureIncomingResponse, HostOutgoingRequest as _, Method, OutgoingRequest, Scheme,
 };
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView as _};
 
@@ -54,6 +55,7 @@ pub(super) fn link(linker: &mut Linker<AgentState>, grants: Grants) -> wasmtime:
     file_calls::link(&mut linker.instance(&format!("wasi:filesystem/types@{VERSION}"))?)?;
     name_lookup::link(&mut linker.instance(&format!("wasi:sockets/ip-name-lookup@{VERSION}"))?)?;
     share_subscriptions(linker)?;
+    waits::link(linker)?;
     bound_setters(&mut linker.instance(&format!("wasi:http/types@{VERSION}"))?)?;
     if !grants.has(Grant::Clock) {
         let mut clock = linker.instance(&format!("wasi:clocks/monotonic-clock@{VERSION}"))?;
@@ -93,6 +95,12 @@ fn share_subscriptions(linker: &mut Linker<AgentState>) -> wasmtime::Result<()> 
     let mut streams = linker.instance(&format!("wasi:io/streams@{VERSION}"))?;
     streams.func_wrap("[method]input-stream.subscribe", subscribe::<DynInputStream>)?;
     streams.func_wrap("[method]output-stream.subscribe", subscribe::<DynOutputStream>)?;
+
+    let mut http = linker.instance(&format!("wasi:http/types@{VERSION}"))?;
+    http.func_wrap(
+        "[method]future-incoming-response.subscribe",
+        subscribe::<FutureIncomingResponse>,
+    )?;
 
     let mut poll = linker.instance(&format!("wasi:io/poll@{VERSION}"))?;
     poll.resource("pollable", ResourceType::host::<DynPollable>(), |mut store, pollable| {

@@ -2,10 +2,11 @@
 //!
 //! Both bodies stream, and a side that does not read slows the other. An exchange has no time limit
 //! of its own while its work runs.
+//!
+//! Many servers refuse or misread a chunked body, and a request cannot be repeated once a server
+//! may have acted on it. So a request is held back until its body is complete, unless the body is
+//! too large, the guest asks to stream, or holding it would be a deadlock.
 
-mod resend;
-
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,9 +20,11 @@ use quorate_types::http_egress::{
 };
 use quorate_types::service::{BorrowedFuture, Source};
 use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::unconstrained;
 use tokio::time::{sleep, timeout};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
+use super::deadlock::{DeadlockDetector, GuestWaits};
 use crate::agent::console::SharedConsole;
 use crate::agent::env::AgentEnv;
 use crate::agent::grants::{Grant, Grants};
@@ -36,11 +39,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The memory that is reserved for an open connection: the client's read buffer at its largest.
 const CONNECTION_BYTES: usize = 512 << 10;
 
-/// A request waits this many ticks, about a quarter of a second, for the end of a body that has
-/// begun. Many servers refuse a chunked one, and most guests declare no length, although they write
-/// the whole body at once. On a busy node, the ticks slow down as the guest does.
-const GATHER_TICKS: u32 = 125;
-const GATHER_TICK: Duration = Duration::from_millis(1);
+/// With the value `stream`, sends a request before its body is complete. No server sees it.
+const HEADER_UPLOAD: &str = "quorate-upload";
 
 /// The part of a failed request's body that is discarded. Writes then fail, to stop an endless one.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
@@ -55,6 +55,7 @@ pub(super) struct Outgoing {
     client: Arc<Client>,
     /// Changes at the end of each work item, and closes with the instance.
     work: watch::Sender<()>,
+    pub(super) deadlocks: DeadlockDetector,
 }
 
 struct Client {
@@ -79,7 +80,11 @@ impl Outgoing {
             buffers: buffers.clone(),
             in_flight: Semaphore::new(REQUESTS_MAX),
         };
-        Self { client: Arc::new(client), work: watch::Sender::new(()) }
+        Self {
+            client: Arc::new(client),
+            work: watch::Sender::new(()),
+            deadlocks: DeadlockDetector::default(),
+        }
     }
 
     pub(super) fn end_work(&self) {
@@ -94,6 +99,13 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _consumed: Completion,
     ) -> Box<dyn Future<Output = Answer> + Send> {
+        let request = request.map(|body| RequestBody {
+            body,
+            has_ended: false,
+            instance: self.work.subscribe(),
+            waits: self.deadlocks.add_request(),
+        });
+
         let client = Arc::clone(&self.client);
         Box::new(client.exchange(request, options.unwrap_or_default(), self.work.subscribe()))
     }
@@ -106,12 +118,10 @@ impl WasiHttpHooks for Outgoing {
 impl Client {
     async fn exchange(
         self: Arc<Self>,
-        request: Request<WasiBody>,
+        request: Request<RequestBody>,
         options: RequestOptions,
         work: watch::Receiver<()>,
     ) -> Answer {
-        let request =
-            request.map(|body| RequestBody { body, has_ended: false, instance: work.clone() });
         let mut connection = self.buffers.create(0);
         let sent = unless_orphaned(work.clone(), self.send(request, &options, &mut connection));
         let EgressResponse { status, headers, body } = sent.await.map_err(|it| self.report(it))?;
@@ -148,7 +158,11 @@ impl Client {
     ) -> Result<EgressResponse, EgressError> {
         let (mut head, mut body) = request.into_parts();
         let mut start = self.buffers.create(EGRESS_BYTES_MAX + CHUNK_BYTES);
-        let is_whole = body.gather(&mut start).await?;
+        let is_whole = match head.headers.remove(HEADER_UPLOAD) {
+            None => body.gather(&mut start).await?,
+            Some(mode) if mode == "stream" => false,
+            Some(_) => return Err(Kind::Invalid.because("`quorate-upload` can only be `stream`")),
+        };
         // Checked after the body, so that the guest sees the refusal and not a failed write.
         if !self.is_granted {
             return Err(Kind::Denied.because("outgoing requests need the grant `http`"));
@@ -174,10 +188,6 @@ impl Client {
         // An upload must not wait for others, which may in turn wait for the guest that writes it.
         let _permit = if is_whole { Some(self.in_flight.acquire().await) } else { None };
         connection.reserve(CONNECTION_BYTES).map_err(no_memory)?;
-        if !is_whole && request.length.is_none() {
-            let copy = self.buffers.create(EGRESS_BYTES_MAX);
-            return resend::send_chunked(&*self.env, request, copy).await;
-        }
         self.env.send_http(request).await
     }
 
@@ -202,22 +212,19 @@ struct RequestBody {
     body: WasiBody,
     has_ended: bool,
     instance: watch::Receiver<()>,
+    waits: GuestWaits,
 }
 
 impl RequestBody {
     /// Collects the start of the body, and returns whether that is all of it.
     async fn gather(&mut self, start: &mut Buffer) -> Result<bool, EgressError> {
-        let mut time_is_up = pin!(async {
-            for _tick in 0..GATHER_TICKS {
-                sleep(GATHER_TICK).await;
-            }
-        });
-
+        let mut waits = self.waits.clone();
         while start.as_ref().len() <= EGRESS_BYTES_MAX {
             let chunk = tokio::select! {
                 biased;
-                chunk = self.next() => chunk,
-                () = &mut time_is_up, if !start.as_ref().is_empty() => break,
+                // A yield to the scheduler must not look like a body that has nothing to read.
+                chunk = unconstrained(self.next()) => chunk,
+                is_deadlock = waits.next() => if is_deadlock { break } else { continue },
             };
             let Some(chunk) = chunk else { return Ok(true) };
             start.push(&chunk?).map_err(no_memory)?;

@@ -1,4 +1,4 @@
-//! Shares one pollable among all subscriptions to a stream.
+//! Shares one pollable among all subscriptions to a stream or a future response.
 //!
 //! jco's JavaScript engine subscribes for every read and never drops the pollable. With one
 //! resource for each, a long stream would fill the instance's table.
@@ -36,6 +36,11 @@ impl Subscriptions {
         self.by_stream.insert(stream, pollable);
         self.pollables.entry(pollable).or_insert(Shared { stream, handles: 0 }).handles += 1;
         Ok(Resource::new_own(pollable))
+    }
+
+    /// The resource that a shared pollable waits for.
+    pub(super) fn source(&self, pollable: u32) -> Option<u32> {
+        self.pollables.get(&pollable).map(|shared| shared.stream)
     }
 
     /// Drops a handle to any pollable.

@@ -79,7 +79,7 @@ const commands = {
       controller.enqueue(encode(await text("/upload-started")));
       controller.close();
     }
-    return post("/upload", new ReadableStream({ start }));
+    return post("/upload", new ReadableStream({ start }), { headers: { "quorate-upload": "stream" } });
   },
   failedUpload: () => errorName(post("/echo", new ReadableStream({ pull: () => Promise.reject(new RangeError()) }))),
   timeouts: () =>

@@ -86,7 +86,9 @@ func run(command, arg string) (any, error) {
 			io.WriteString(writer, "two")
 			writer.Close()
 		}()
-		return text(http.Post(arg+"/lockstep", "text/plain", reader))
+		request := must(http.NewRequest("POST", arg+"/lockstep", reader))
+		request.Header.Set("Quorate-Upload", "stream")
+		return text(http.DefaultClient.Do(request))
 	case "download":
 		lines := bufio.NewReader(must(http.Get(arg + "/lockstep")).Body)
 		first := must(lines.ReadString('\n'))

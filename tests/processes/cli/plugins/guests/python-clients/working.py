@@ -13,7 +13,6 @@ import httpx
 import requests
 from wit_world.exports.working import Descriptor, Payload, Payload_Inline, Work
 
-HEADERS = {"X-Name": "owl"}
 Body = bytes | Iterator[bytes] | None
 
 # Clients that are created at build time must work too.
@@ -21,18 +20,23 @@ session = requests.Session()
 client = httpx.Client(follow_redirects=True)
 
 
+def headers(body: Body) -> dict[str, str]:
+    streaming = {"Quorate-Upload": "stream"} if isinstance(body, Iterator) else {}
+    return {"X-Name": "owl", **streaming}
+
+
 def method(body: Body) -> str:
     return "GET" if body is None else "POST"
 
 
 def with_urllib(url: str, body: Body = None, timeout: float = 60) -> Iterator[bytes]:
-    with urlopen(Request(url, body, HEADERS), timeout=timeout) as response:
+    with urlopen(Request(url, body, headers(body)), timeout=timeout) as response:
         yield from iter(lambda: response.read1(1 << 16), b"")
 
 
 def with_requests(url: str, body: Body = None, timeout: float = 60) -> Iterator[bytes]:
     with session.request(
-        method(body), url, data=body, headers=HEADERS, timeout=(60, timeout), stream=True
+        method(body), url, data=body, headers=headers(body), timeout=(60, timeout), stream=True
     ) as response:
         response.raise_for_status()
         yield from response.iter_content(1 << 16)
@@ -40,7 +44,9 @@ def with_requests(url: str, body: Body = None, timeout: float = 60) -> Iterator[
 
 def with_httpx(url: str, body: Body = None, timeout: float = 60) -> Iterator[bytes]:
     limits = httpx.Timeout(60, read=timeout)
-    with client.stream(method(body), url, content=body, headers=HEADERS, timeout=limits) as reply:
+    with client.stream(
+        method(body), url, content=body, headers=headers(body), timeout=limits
+    ) as reply:
         yield from reply.raise_for_status().iter_bytes()
 
 
@@ -54,7 +60,7 @@ def with_async_httpx(url: str, body: Body = None, timeout: float = 60) -> Iterat
         limits = httpx.Timeout(60, read=timeout)
         async with (
             httpx.AsyncClient(follow_redirects=True, timeout=limits) as client,
-            client.stream(method(body), url, content=content, headers=HEADERS) as response,
+            client.stream(method(body), url, content=content, headers=headers(body)) as response,
         ):
             async for part in response.raise_for_status().aiter_bytes():
                 yield part
