@@ -2,6 +2,7 @@
 
 mod access;
 pub(crate) mod backup;
+mod compaction;
 mod council;
 mod doctor;
 pub(crate) mod events;

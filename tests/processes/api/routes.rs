@@ -21,6 +21,7 @@ type Request = (String, String);
 type Answer = (u16, Value);
 
 const SKIP_TIME: &str = "POST /v1/tasks:skip-time";
+const COMPACT: &str = "POST /v1/cluster/compact";
 const SEND_TURN: &str = "POST /v1/sessions/{capability}/{name}/turns";
 
 /// A keyed write with its answer, and a different request for the same route.
@@ -569,6 +570,13 @@ async fn repeated_key_skips_time_once() {
 }
 
 /// With `at_worker`, a worker gets the first request of each kind, and servers get the repeats.
+/// It erases recorded answers, so it must precede the other writes.
+async fn compaction(walk: &Walk) {
+    let (status, body) = walk.send(0, Some("compact"), &split(COMPACT)).await;
+    assert_eq!((status, &body["complete"]), (200, &json!(true)), "{body}");
+    assert_eq!(walk.send(1, Some("compact"), &split(COMPACT)).await, (status, body));
+}
+
 async fn walk_every_route(at_worker: bool) {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_sharded_cluster(dir.path(), 4, 2, Vec::new());
@@ -585,6 +593,7 @@ async fn walk_every_route(at_worker: bool) {
     let mut walk = Walk { http: http(), urls, token, writes: Vec::new() };
     let raise = "POST /v1/cluster/feature-level";
     walk.plain(&format!("{raise} {{}}")).await;
+    compaction(&walk).await;
     walk.write(raise, &format!("{raise} {{}}"), ["{}", r#"{"to": 1}"#]).await;
     tasks_and_agents(&mut walk).await;
     deployments_and_swarms(&mut walk).await;
@@ -603,8 +612,8 @@ async fn walk_every_route(at_worker: bool) {
     let writing: BTreeSet<_> = writing
         .map(|route| format!("{} {}", text(&route["method"]), text(&route["path"])))
         .collect();
-    // This one needs a cluster with one shard, so it has a test of its own.
-    let walked = walk.writes.iter().map(|write| write.route).chain([SKIP_TIME]);
+    // Skipping time needs a cluster with one shard, so it has a test of its own.
+    let walked = walk.writes.iter().map(|write| write.route).chain([SKIP_TIME, COMPACT]);
     assert_eq!(writing, walked.map(str::to_owned).collect());
 
     let before = walk.state().await;

@@ -1,6 +1,7 @@
 //! Routes about the cluster itself: its members, health, events, tokens, secret, backups and council.
 
 pub(super) mod backup;
+pub(super) mod compaction;
 pub(super) mod council;
 pub(super) mod doctor;
 pub(super) mod events;

@@ -51,6 +51,15 @@ Examples:
   quorate cluster backup --stdout | gzip > tuesday.backup.gz
   quorate storage verify tuesday.backup")]
     Backup(BackupArgs),
+    /// Erase deleted data from the history, logs, snapshots, packs and blobs of every node.
+    ///
+    /// The cluster keeps serving meanwhile, and the command is safe to interrupt and repeat. If it
+    /// cannot reach a node, it compacts the others, names that node and exits 7.
+    #[command(after_help = "\
+Examples:
+  quorate task rm --label customer=42 --tree
+  quorate cluster compact")]
+    Compact,
     /// Create the data directory of a new cluster's node from a backup. Runs offline.
     #[command(after_help = "\
 Examples, on each voter of the new cluster:

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_types::access::TokenInfo;
+use quorate_types::compaction::Compaction;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::{ClusterEvent, ClusterEventKind};
 use quorate_types::kv::{Changes, KvOperation, KvWatch};
@@ -101,6 +102,11 @@ fn is_slow(act: &KvOperation) -> bool {
 impl NodeService for FakeNode {
     fn gossip(&self) -> Result<Arc<dyn quorate_types::service::GossipKeys>, RequestError> {
         Ok(Arc::new(self.clone()))
+    }
+
+    fn compact(&self) -> ReplyFuture<Result<Compaction, RequestError>> {
+        let result = self.inside().errors.pop_front().map_or(Ok(Compaction::default()), Err);
+        Box::pin(std::future::ready(result))
     }
 
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>> {

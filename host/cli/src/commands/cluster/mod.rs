@@ -2,6 +2,7 @@
 
 mod backup;
 mod blob_wait;
+mod compact;
 mod drain;
 mod invite;
 mod member_list;
@@ -47,6 +48,7 @@ impl Session<'_> {
             ClusterCommand::Invite(args) => self.invite(args).await,
             ClusterCommand::Secret(cmd) => self.cluster_secret(cmd).await,
             ClusterCommand::Backup(args) => self.backup(args).await,
+            ClusterCommand::Compact => self.compact().await,
             ClusterCommand::Member(cmd) => self.member(cmd).await,
             ClusterCommand::Voters(cmd) => self.voters(cmd).await,
             ClusterCommand::Leader(cmd) => self.leader(cmd).await,
