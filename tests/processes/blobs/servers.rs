@@ -63,7 +63,7 @@ impl Servers {
         let variables = [
             ("XDG_STATE_HOME", &*dir),
             ("QUORATE_PLUGINS_UNSIGNED", "true"),
-            ("QUORATE_PLUGINS_CACHE_DIR", concat!(env!("CARGO_TARGET_TMPDIR"), "/compiled")),
+            crate::harness::SHARED_CACHE,
         ];
         let mut program = Program::start(&arguments, self.path(&format!("{id}.log")), &variables);
         assert_eq!(program.first_json()["node"], id);

@@ -26,7 +26,7 @@ use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Plan;
 use serde_json::Value;
 
-use crate::guests::wasi::add_targets;
+use crate::guests::wasi::{add_targets, build_dir, pin_dependencies};
 use crate::harness::{self, KillOnDrop, QUORATE, TestCluster, create_cluster};
 
 /// Makes a missing toolchain an error. The binary under test does not read this variable.
@@ -58,7 +58,7 @@ fn tool(name: &str, dir: &Path, arguments: &[&str]) -> Command {
     });
     // All test runs share the downloaded tools and the Rust bindings generator.
     let stored = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    program.env("XDG_CACHE_HOME", stored).env("CARGO_BUILD_BUILD_DIR", stored.join("guests"));
+    program.env("XDG_CACHE_HOME", stored).env("CARGO_BUILD_BUILD_DIR", build_dir());
     program.args(arguments).current_dir(dir);
     program
 }
@@ -154,6 +154,9 @@ fn slow_command(cluster: &TestCluster, dir: &Path, command: &str) -> Command {
 fn failing(folder: &Path, lang: &str, world: &str) -> Vec<String> {
     done(folder, &["plugin", "new", world, "--lang", lang, "--world", world]);
     let dir = folder.join(world);
+    if lang == "rust" {
+        pin_dependencies(&dir);
+    }
     done(&dir, &["plugin", "test"]);
     done(&dir, &["plugin", "build"]);
     let component = format!("{world}.wasm");

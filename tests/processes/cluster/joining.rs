@@ -16,7 +16,7 @@ use quorate_node::toml_file::Override;
 use quorate_types::join::JoinToken;
 use serde_json::{Value, json};
 
-use crate::harness::{Program, QUORATE, TIMEOUT, https, until};
+use crate::harness::{Program, QUORATE, SHARED_CACHE, TIMEOUT, https, until};
 
 /// One machine with one home directory, on which all nodes and commands run.
 struct Machine(tempfile::TempDir);
@@ -61,7 +61,9 @@ impl Machine {
             &node.api,
         ]);
         arguments.extend(more);
-        let variables = [variables, &[("XDG_STATE_HOME", home), ("QUORATE_CONTEXT", "")]].concat();
+        let variables =
+            [variables, &[("XDG_STATE_HOME", home), ("QUORATE_CONTEXT", ""), SHARED_CACHE]]
+                .concat();
         Program::start(&arguments, self.path(&format!("{}.log", node.name)), &variables)
     }
 

@@ -10,10 +10,14 @@ use quorate_types::task_event::{TaskEvent, TaskEventKind};
 use quorate_types::{ShardLayout, TaskState};
 use tokio::runtime::Runtime;
 
-use crate::harness::{TIMEOUT, TestCluster, advances};
+use crate::harness::{TIMEOUT, TestCluster, advances, scale};
 
 const SENDERS: u32 = 50;
-const MESSAGES: u32 = 20;
+
+/// The messages of each sender.
+fn messages() -> u32 {
+    u32::try_from(scale("QUORATE_SESSION_MESSAGES", 8)).expect("a small number")
+}
 
 /// A sender, and the number of its message.
 type Message = (u32, u32);
@@ -61,7 +65,7 @@ async fn send_all(client: &Client, sender: u32) {
         0 => client.session("counter", "total"),
         _ => client.session("relay", &sender.to_string()),
     };
-    for nth in 0..MESSAGES {
+    for nth in 0..messages() {
         let turn = session.send(&(sender, nth)).await.expect("accepted").id;
         // Hundreds of turns may be ahead, so only `follow` has a timeout, for a line that stalls.
         assert_eq!(client.wait(turn).await.expect("the turn").state, TaskState::Completed);
@@ -73,7 +77,7 @@ async fn follow(client: &Client) -> Vec<(u32, u32, u32)> {
     let mut events = client.session("counter", "total").events(0, true).await.expect("a stream");
     let mut shown: Vec<TaskEvent> = Vec::new();
     let mut ended = 0;
-    while ended < SENDERS * MESSAGES {
+    while ended < SENDERS * messages() {
         let event = tokio::time::timeout(TIMEOUT, events.next()).await.expect("the line moves");
         let event = event.expect("an open stream").expect("an event");
         ended += u32::from(event.kind == TaskEventKind::End);
@@ -84,7 +88,7 @@ async fn follow(client: &Client) -> Vec<(u32, u32, u32)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fifty_senders_count_to_a_thousand_under_kills() {
+async fn fifty_senders_count_each_message_once_under_kills() {
     let layout = ShardLayout::new(2).expect("a layout");
     let shard_of = |name: &str| layout.group_of_session("default", name);
     let relays = (1..SENDERS).step_by(2).map(|sender| shard_of(&sender.to_string()));
@@ -114,11 +118,11 @@ async fn fifty_senders_count_to_a_thousand_under_kills() {
     let (_worker, (_sent, counted)) = join(kills, join(senders, follow(&client))).await;
 
     let total = client.session("counter", "total");
-    assert_eq!(total.state::<u32>("count").await.expect("the state"), Some(1000));
+    assert_eq!(total.state::<u32>("count").await.expect("the state"), Some(SENDERS * messages()));
     assert_eq!(total.info(Linearizable).await.expect("the session").open_turns, 0);
-    assert!(counted.iter().map(|(count, ..)| *count).eq(1..=1000), "{counted:?}");
+    assert!(counted.iter().map(|(count, ..)| *count).eq(1..=SENDERS * messages()), "{counted:?}");
     for sender in 0..SENDERS {
         let own = counted.iter().filter(|(_count, from, _nth)| *from == sender);
-        assert!(own.map(|(.., nth)| *nth).eq(0..MESSAGES), "sender {sender}: {counted:?}");
+        assert!(own.map(|(.., nth)| *nth).eq(0..messages()), "sender {sender}: {counted:?}");
     }
 }

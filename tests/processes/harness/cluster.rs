@@ -47,7 +47,13 @@ fn share_compile_cache(dir: &Path) {
         if let Some(text) = fs::read_to_string(&file).ok().filter(|it| !it.contains("cache_dir")) {
             // `LocalCluster` edits only a table that starts as it was generated.
             let line = "\nunsigned = true";
-            fs::write(&file, text.replacen(line, &[line, key].concat(), 1)).expect("writable");
+            let shared = if text.contains("\n[plugins]") {
+                text.replacen(line, &[line, key].concat(), 1)
+            } else {
+                // The config file of a fixture.
+                text.replacen("\n[[member]]", &format!("\n[plugins]{key}\n\n[[member]]"), 1)
+            };
+            fs::write(&file, shared).expect("writable");
         }
     }
 }

@@ -28,6 +28,9 @@ pub(crate) use self::cluster::*;
 
 /// A generous timeout, which only a failing test reaches.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The variable that gives a node the compile cache of all tests.
+pub(crate) const SHARED_CACHE: (&str, &str) =
+    ("QUORATE_PLUGINS_CACHE_DIR", concat!(env!("CARGO_TARGET_TMPDIR"), "/compiled"));
 /// The pause between two polls. Without it, a waiting test would take a core from the others.
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 

@@ -166,6 +166,7 @@ impl Lan {
             .args([&self.name(host), program])
             .current_dir(self.home(host))
             .env_clear()
+            .envs([crate::harness::SHARED_CACHE])
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .env("HOME", self.home(host))
             .stdin(Stdio::null());

@@ -326,13 +326,16 @@ async fn scaffolded_policy_edited_to_give_up_does_so() {
             command.env_remove(name);
         }
         let shared = Path::new(env!("CARGO_TARGET_TMPDIR"));
-        command.env_remove("CARGO_TARGET_DIR").env("CARGO_BUILD_BUILD_DIR", shared.join("guests"));
+        command
+            .env_remove("CARGO_TARGET_DIR")
+            .env("CARGO_BUILD_BUILD_DIR", guests::wasi::build_dir());
         command.env("XDG_CACHE_HOME", shared).args(line.split(' ')).current_dir(dir);
         let output = tokio::task::block_in_place(|| command.output()).expect("spawned");
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     };
     run(env.dir(), "plugin new quitter --world failure");
     let project = env.dir().join("quitter");
+    guests::wasi::pin_dependencies(&project);
     let fetch = Command::new("cargo").arg("fetch").current_dir(&project).output();
     if !fetch.is_ok_and(|output| output.status.success()) {
         assert!(std::env::var_os("QUORATE_CI").is_none(), "the scaffold's crates are needed here");

@@ -37,7 +37,9 @@ impl Server {
             stopped.await.ok();
         });
         let serving = tokio::spawn(serve(listener, node, options, over));
-        let http = reqwest::Client::builder().no_proxy().build().expect("a client");
+        // Some tests open hundreds of servers, and loading the system's roots would dominate them.
+        let http =
+            reqwest::Client::builder().tls_certs_only([]).no_proxy().build().expect("a client");
         Self { toy, url, stop: Some(stop), serving, http }
     }
 

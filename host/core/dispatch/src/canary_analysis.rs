@@ -187,9 +187,10 @@ mod tests {
             false
         }
 
-        /// Counts the rollbacks in a thousand seeds.
+        /// The rollbacks per thousand seeds. Only `.ci/soak properties` runs that many.
         fn rollbacks(&self, stages: &[u32]) -> usize {
-            (0..1000).filter(|seed| self.is_rolled_back(*seed, stages)).count()
+            let step = if std::env::var_os("QUORATE_ALL_CASES").is_some() { 1 } else { 10 };
+            step * (0..1000).step_by(step).filter(|seed| self.is_rolled_back(*seed, stages)).count()
         }
     }
 

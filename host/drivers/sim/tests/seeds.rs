@@ -69,6 +69,7 @@ macro_rules! sweeps {
 }
 
 sweeps! {
+    injected_bugs_are_detected,
     no_seed_breaks_an_invariant,
     five_nodes_break_no_invariant,
     workers_and_deployments_break_no_invariant,
@@ -132,11 +133,11 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
         assert!(enough, "too few {name} to mean anything: {mixed}");
     }
     let keys = Plan { store_only: true, ..Plan::default() };
-    let busy = run(tier.pick(15..21, 1..581), &Plan { rate: Some(10), ..keys.clone() });
+    let busy = run(tier.pick(17..21, 1..581), &Plan { rate: Some(10), ..keys.clone() });
     // The same fault rate with a tenth of the requests: these seeds exercise recovery.
     let (nodes, shards, profile) = (Some(3), Some(1), Some(Profile::Wan));
     let quiet = Plan { rate: Some(1), seconds: 150, nodes, shards, profile, ..keys };
-    let quiet = run(tier.pick(593..601, 581..1_321), &quiet);
+    let quiet = run(tier.pick(597..601, 581..1_321), &quiet);
     for store in [&busy, &quiet] {
         assert!(store.stats.keys > 100 * store.seeds, "too few key operations: {store}");
     }
@@ -203,8 +204,7 @@ fn detect(bug: &Bug) -> Result<(u64, Violation), String> {
 }
 
 /// Each bug is detected at some seed, and that seed passes without the bug.
-#[test]
-fn injected_bugs_are_detected() {
+fn injected_bugs_are_detected(tier: Tier) {
     let _serial = serialize();
     let failures = Mutex::new(Vec::new());
     // Many bugs share a seed and a plan, and therefore their run without the bug.
@@ -218,7 +218,9 @@ fn injected_bugs_are_detected() {
         Err(message) => failures.lock().push(message),
     });
 
-    with_each(&Vec::from_iter(controls.into_inner()), |(command, (seed, control))| {
+    // A run with a bug ends at the violation, so the runs without one cost more.
+    let controls = Vec::from_iter(controls.into_inner().into_iter().step_by(tier.pick(6, 1)));
+    with_each(&controls, |(command, (seed, control))| {
         if let Some(violation) = run_seed(*seed, control).violations.first() {
             failures.lock().push(format!("`{command}` fails without a bug: {violation}"));
         }
@@ -313,7 +315,7 @@ fn silent_leader_is_replaced_after_one_election(tier: Tier) {
 
 fn jitter_causes_no_election_in_an_idle_cluster(tier: Tier) {
     let _serial = serialize();
-    let (time, jitter_ms) = (Duration::from_secs(tier.pick(120, 3_600)), 20);
+    let (time, jitter_ms) = (Duration::from_secs(tier.pick(60, 3_600)), 20);
     std::thread::scope(|scope| {
         for profile in PROFILES {
             scope.spawn(move || {

@@ -26,21 +26,27 @@ struct RunResult {
     acked: usize,
 }
 
+/// The number of cases: a few by default, and all in `.ci/soak properties`.
+fn sample(few: u64, all: u64) -> u64 {
+    if std::env::var_os("QUORATE_ALL_CASES").is_some() { all } else { few }
+}
+
 #[test]
 fn nothing_acknowledged_is_lost_under_any_seed() {
     let mut acked = 0;
-    for seed in 1..=SEEDS {
+    let seeds = sample(6, SEEDS);
+    for seed in 1..=seeds {
         let end = run(&mut SimRuntime::with_seed(seed), seed);
         println!("seed {seed}: {end:?}");
         acked += end.acked;
     }
     // One seed may rarely have a quorum, so only the total is checked.
-    assert!(acked > 1_000, "the client got through {acked} times");
+    assert!(acked as u64 > 1_000 * seeds / SEEDS, "the client got through {acked} times");
 }
 
 #[test]
 fn same_seed_gives_same_run() {
-    for seed in [1, 11, 21] {
+    for seed in (1..=sample(1, SEEDS)).step_by(10) {
         let [first, second] = [(); 2].map(|()| {
             let mut runtime = SimRuntime::with_seed(seed);
             runtime.record_trace(true);

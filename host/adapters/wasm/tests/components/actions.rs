@@ -6,7 +6,7 @@ use quorate_wasm::{AgentHost, AgentLimits, Grant};
 
 #[test]
 fn each_interface_needs_its_own_grant() {
-    let host = AgentHost::new(AgentLimits::trial(), None).unwrap();
+    let host = AgentHost::new(AgentLimits::trial(), crate::shared_cache()).unwrap();
     for name in ["tasks", "locks", "membership", "messages", "council"] {
         let others = Grant::ALL.into_iter().filter(|grant| grant.name() != name).collect();
         let error = host.admit(ACTIONS_PROBE, others).map(drop).unwrap_err().to_string();

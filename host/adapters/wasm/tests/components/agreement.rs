@@ -11,9 +11,10 @@ use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot, Snaps
 use quorate_wasm::{OpenError, PolicyComponent, PolicyHost, PolicyLimits, builtin};
 
 const CASES: u32 = 256;
+const SAMPLED_CASES: u32 = 32;
 
 static HOST: LazyLock<PolicyHost> =
-    LazyLock::new(|| PolicyHost::new(PolicyLimits::simulated(), None).unwrap());
+    LazyLock::new(|| PolicyHost::new(PolicyLimits::simulated(), crate::shared_cache()).unwrap());
 
 #[derive(Clone, Debug)]
 enum Operation {
@@ -221,11 +222,11 @@ fn compare<T: PartialEq + std::fmt::Debug>(
     Ok(component.is_ok())
 }
 
-fn difference(name: &'static str, configs: [&'static str; 2]) -> Option<String> {
+fn difference(name: &'static str, configs: [&'static str; 2], runner: Config) -> Option<String> {
     let policy = Policy::new(name, configs);
     let (component, native) = policy.open(0, None);
     assert_eq!(component.unwrap().describe(), native.unwrap().describe());
-    let config = Config { cases: CASES, failure_persistence: None, ..Config::default() };
+    let config = Config { failure_persistence: None, ..runner };
     let sequence = (any::<u64>(), vec(operation(), 1..60));
     let outcome = TestRunner::new(config).run(&sequence, |(seed, operations)| {
         let (component, native) = policy.open(seed, None);
@@ -240,7 +241,8 @@ fn difference(name: &'static str, configs: [&'static str; 2]) -> Option<String> 
 
 #[track_caller]
 fn agree(name: &'static str, config: &'static str) {
-    assert_eq!(difference(name, [config; 2]), None);
+    let cases = if crate::runs_all_cases() { CASES } else { SAMPLED_CASES };
+    assert_eq!(difference(name, [config; 2], Config::with_cases(cases)), None);
 }
 
 #[test]
@@ -331,7 +333,8 @@ fn bounded_hash_agrees_when_no_slot_may_exceed_the_average() {
 #[test]
 fn a_difference_is_noticed() {
     let half_lives = ["{\"half-life\": 4}", "{\"half-life\": 5}"];
-    assert!(difference("peak-ewma", half_lives).is_some());
+    let unshrunk = Config { max_shrink_iters: 0, ..Config::with_cases(CASES) };
+    assert!(difference("peak-ewma", half_lives, unshrunk).is_some());
 }
 
 /// How many of the configurations and snapshots in the next test each policy accepts.

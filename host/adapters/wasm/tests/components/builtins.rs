@@ -11,7 +11,7 @@ use quorate_wasm::{
 };
 
 fn host() -> PolicyHost {
-    PolicyHost::new(PolicyLimits::simulated(), None).unwrap()
+    PolicyHost::new(PolicyLimits::simulated(), crate::shared_cache()).unwrap()
 }
 
 fn open(host: &PolicyHost, name: &str) -> ComponentBalancer {
@@ -31,8 +31,8 @@ fn balancers() -> impl Iterator<Item = &'static str> {
 
 #[test]
 fn builtins_are_admitted_with_headroom() {
-    let agents = AgentHost::new(AgentLimits::hot(), None).unwrap();
-    let policies = PolicyHost::new(PolicyLimits::hot(), None).unwrap();
+    let agents = AgentHost::new(AgentLimits::hot(), crate::shared_cache()).unwrap();
+    let policies = PolicyHost::new(PolicyLimits::hot(), crate::shared_cache()).unwrap();
     for one in all() {
         let outline = ComponentInfo::read(one.bytes).unwrap();
         assert!(outline.compile_cost() * 16 < PolicyLimits::hot().shape.compile_cost_max);

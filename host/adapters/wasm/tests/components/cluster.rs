@@ -116,7 +116,7 @@ async fn run(agent: &mut AgentInstance, input: &str) -> Result<String, AgentFaul
 
 #[test]
 fn each_interface_needs_its_own_grant() {
-    let host = AgentHost::new(AgentLimits::trial(), None).unwrap();
+    let host = AgentHost::new(AgentLimits::trial(), crate::shared_cache()).unwrap();
     let needed = [Grant::Swarms, Grant::Registry, Grant::Gossip];
     for withheld in needed {
         let grants = Grant::ALL.into_iter().filter(|grant| *grant != withheld).collect();
@@ -128,7 +128,7 @@ fn each_interface_needs_its_own_grant() {
 
 #[tokio::test]
 async fn call_that_may_have_run_is_not_unavailable() {
-    let host = AgentHost::new(AgentLimits::trial(), None).unwrap();
+    let host = AgentHost::new(AgentLimits::trial(), crate::shared_cache()).unwrap();
     let component = host.admit(CLUSTER_PROBE, Grant::ALL.into_iter().collect()).unwrap();
     let mut agent = component.start(Arc::new(Node::default()), 7);
 
@@ -138,7 +138,7 @@ async fn call_that_may_have_run_is_not_unavailable() {
 
 #[tokio::test]
 async fn requests_and_results_cross_the_sandbox_and_errors_are_faults() {
-    let host = AgentHost::new(AgentLimits::trial(), None).unwrap();
+    let host = AgentHost::new(AgentLimits::trial(), crate::shared_cache()).unwrap();
     let node = Arc::new(Node::default());
     let component = host.admit(CLUSTER_PROBE, Grants::ALL).unwrap();
     let agent = &mut component.start(Arc::clone(&node) as Arc<dyn AgentEnv>, 7);

@@ -76,7 +76,7 @@ impl AgentEnv for Store {
 }
 
 fn start(name: &str, store: &Arc<Store>) -> AgentInstance {
-    let host = AgentHost::new(AgentLimits::simulated(), None).unwrap();
+    let host = AgentHost::new(AgentLimits::simulated(), crate::shared_cache()).unwrap();
     let grants = Grants::from_iter([Grant::Blobs]);
     let agent = host.admit(builtin::find(name).unwrap().bytes, grants).unwrap();
     agent.start(Arc::clone(store) as Arc<dyn AgentEnv>, 1)

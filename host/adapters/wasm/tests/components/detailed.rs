@@ -17,7 +17,7 @@ const SLOTS: [Slot; 3] = [5, 6, 7];
 const PICK: &str = "pick [] [] []";
 
 static HOST: LazyLock<PolicyHost> =
-    LazyLock::new(|| PolicyHost::new(PolicyLimits::simulated(), None).unwrap());
+    LazyLock::new(|| PolicyHost::new(PolicyLimits::simulated(), crate::shared_cache()).unwrap());
 
 fn probe() -> Arc<PolicyComponent> {
     HOST.admit(&Probe::Balancer.bytes()).unwrap()

@@ -18,7 +18,7 @@ use quorate_wasm::{
 };
 
 static HOST: LazyLock<PolicyHost> =
-    LazyLock::new(|| PolicyHost::new(PolicyLimits::simulated(), None).unwrap());
+    LazyLock::new(|| PolicyHost::new(PolicyLimits::simulated(), crate::shared_cache()).unwrap());
 
 const RELEASED: &[u8] = include_bytes!("../../../../../tests/fixtures/v1/plugins/failure.wasm");
 

@@ -52,7 +52,8 @@ fn bit_flips_are_rejected_or_harmless() {
     let whole = PolicyGuest::named("whole").component();
     let host = host();
     let mut refused = 0;
-    for index in (0..whole.len()).step_by(7) {
+    let step = if crate::runs_all_cases() { 7 } else { 49 };
+    for index in (0..whole.len()).step_by(step) {
         let mut flipped = whole.clone();
         flipped[index] ^= 0x10;
         match host.admit(&flipped) {
@@ -63,7 +64,7 @@ fn bit_flips_are_rejected_or_harmless() {
             }
         }
     }
-    assert!(refused > whole.len() / 7 / 4, "only {refused} flips were noticed");
+    assert!(refused > whole.len() / step / 4, "only {refused} flips were noticed");
     host.admit(&whole).expect("the host is alive");
 }
 

@@ -25,7 +25,24 @@ mod programs;
 mod routing_builtins;
 mod wasi;
 
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_wasm::CompileCache;
+
 /// Whether to assert wall-clock speed, which needs an idle machine. `.ci/soak timing` sets the variable.
 fn checks_timing() -> bool {
     std::env::var_os("QUORATE_SOAK_TIMING").is_some()
+}
+
+/// Whether to run every case instead of a sample. `.ci/soak properties` sets the variable.
+fn runs_all_cases() -> bool {
+    std::env::var_os("QUORATE_ALL_CASES").is_some()
+}
+
+/// The compile cache that these tests share with the real-process tests. The soak suite has none,
+/// so that it also compares separate compilations.
+fn shared_cache() -> Option<Arc<CompileCache>> {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled");
+    (!runs_all_cases()).then(|| CompileCache::open(&directory).unwrap().into())
 }

@@ -16,7 +16,7 @@ fn labels(zone: Slot) -> Labels {
 }
 
 fn admit(name: &str) -> Arc<PolicyComponent> {
-    let host = PolicyHost::new(PolicyLimits::simulated(), None).unwrap();
+    let host = PolicyHost::new(PolicyLimits::simulated(), crate::shared_cache()).unwrap();
     host.admit(builtin::find(name).unwrap().bytes).unwrap()
 }
 

@@ -21,8 +21,9 @@ pub(crate) const SHAPES: [Probe; 4] = [Module, Command, Handler, Agent];
 const COMPONENTS: [Probe; 3] = [Command, Handler, Agent];
 const SECRET: &str = "first-line\nsecond-line";
 
-pub(crate) static HOST: LazyLock<AgentHost> =
-    LazyLock::new(|| AgentHost::new(AgentLimits::hot().for_slots(32), None).unwrap());
+pub(crate) static HOST: LazyLock<AgentHost> = LazyLock::new(|| {
+    AgentHost::new(AgentLimits::hot().for_slots(32), crate::shared_cache()).unwrap()
+});
 
 #[derive(Default)]
 pub(crate) struct Node {

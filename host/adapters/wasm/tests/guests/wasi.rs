@@ -1,6 +1,6 @@
 //! The guests in `plugins/testing/wasi-probe`, built by Rust's own WASI targets at first use.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
@@ -46,11 +46,24 @@ pub(crate) fn add_targets() {
     }
 }
 
-/// Shares the directory of the built-in plugins, which has the binding generator compiled.
+/// The build directory of the built-in plugins, which has the binding generator compiled.
+pub(crate) fn build_dir() -> PathBuf {
+    super::wit().with_file_name("target/plugins")
+}
+
+/// Gives a new Rust project the versions that [`build_dir`] has. `.ci/soak properties` takes the
+/// newest instead, as a user does.
+pub(crate) fn pin_dependencies(project: &Path) {
+    if std::env::var_os("QUORATE_ALL_CASES").is_none() {
+        let lock = super::wit().with_file_name("plugins/Cargo.lock");
+        std::fs::copy(lock, project.join("Cargo.lock")).unwrap();
+    }
+}
+
 fn build(target: &str, selection: &str) -> PathBuf {
     add_targets();
 
-    let dir = super::wit().with_file_name("target/plugins");
+    let dir = build_dir();
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args([
         "build",

@@ -96,6 +96,7 @@ async fn run_demo(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
         signed: false,
     };
     let mut cluster = LocalCluster::create(&spec, launch.clone())?;
+    cluster.share_compile_cache()?;
     if byzantine {
         cluster.set_byzantine(usize::from(nodes) - 1);
     }

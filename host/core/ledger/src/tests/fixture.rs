@@ -26,6 +26,7 @@ pub(super) struct World {
     pub(super) now: Time,
     index: Index,
     nonce: u64,
+    is_in_bulk: bool,
     pub(super) packs: BTreeMap<Digest, bytes::Bytes>,
 }
 
@@ -36,7 +37,14 @@ impl World {
 
     pub(super) fn with(faults: &Faults, limits: Limits) -> Self {
         let ledger = Ledger::with_limits(GroupId::SYSTEM, faults, limits);
-        Self { ledger, now: Time(1_000_000), index: Index(0), nonce: 0, packs: BTreeMap::new() }
+        Self {
+            ledger,
+            now: Time(1_000_000),
+            index: Index(0),
+            nonce: 0,
+            is_in_bulk: false,
+            packs: BTreeMap::new(),
+        }
     }
 
     /// A world at the newest feature level, in which node 1 has started.
@@ -79,8 +87,19 @@ impl World {
         self.index = Index(self.index.0 + 1);
         let entry = command.into().encode(self.now);
         let applied = self.ledger.apply(self.index, &entry).expect("a valid entry");
-        assert_eq!(self.ledger.digest(), self.ledger.recompute_digest());
+        if !self.is_in_bulk {
+            assert_eq!(self.ledger.digest(), self.ledger.recompute_digest());
+        }
         applied
+    }
+
+    /// Repeats a step, and recomputes the digest only in the first and the last round, because
+    /// that takes quadratic time. An error in an incremental digest persists until the last.
+    pub(super) fn repeat(&mut self, rounds: usize, mut step: impl FnMut(&mut Self)) {
+        for round in 1..=rounds {
+            self.is_in_bulk = round != 1 && round != rounds;
+            step(self);
+        }
     }
 
     pub(super) fn outcome(&mut self, command: impl Into<Command>) -> Outcome {

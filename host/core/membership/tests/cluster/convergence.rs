@@ -45,7 +45,7 @@ fn clusters_of_3_5_and_60_converge_in_milliseconds() {
 
 #[test]
 fn converges_with_five_percent_loss() {
-    for seed in 0..3 {
+    for seed in 0..u64::from(crate::sample(1, 3)) {
         let mut cluster = Cluster::of(60, seed);
         cluster.loss_ppm = 50_000;
         cluster.connect_all();
@@ -64,7 +64,7 @@ fn converges_with_five_percent_loss() {
 /// Sorted times for one update to reach all 60 nodes; `traffic` runs before each.
 fn spread(cluster: &mut Cluster, traffic: impl Fn(&mut Cluster, u32)) -> Vec<Duration> {
     let mut times = Vec::new();
-    for round in 0..100_u32 {
+    for round in 0..crate::sample(10, 100) {
         traffic(cluster, round);
         let node = n(1 + cluster.rng.below(60));
         cluster.publish(node, 9999, round);
@@ -94,7 +94,7 @@ fn update_reaches_60_nodes_within_one_flush_and_delay() {
         }
     });
     for (label, times, limit) in [("idle", idle, ms(3)), ("busy", busy, ms(13))] {
-        let (p50, p99) = (times[49], times[98]);
+        let [p50, p99] = [50, 99].map(|percent| times[(times.len() * percent).div_ceil(100) - 1]);
         println!("one update known to all 60, {label}: p50 {p50:?}, p99 {p99:?}");
         assert!(p99 <= limit, "{label}: {p99:?}");
     }

@@ -30,7 +30,7 @@ fn killed_process_is_down_immediately() {
 
 #[test]
 fn silent_node_becomes_suspect_then_down() {
-    for (count, seed) in [(3, 1), (5, 2), (60, 3)] {
+    for (count, seed) in [(3, 1), (5, 2), (crate::sample(20, 60).into(), 3)] {
         let mut cluster = Cluster::settled(count, seed);
         cluster.cut_power(n(2));
         let suspect =

@@ -9,3 +9,8 @@ mod hostile;
 mod links;
 mod members;
 mod policy;
+
+/// The number of cases: a few by default, and all in `.ci/soak properties`.
+fn sample(few: u32, all: u32) -> u32 {
+    if std::env::var_os("QUORATE_ALL_CASES").is_some() { all } else { few }
+}

@@ -26,7 +26,7 @@ impl Store {
 fn agent_cannot_exceed_quota() {
     let mut store = Store::new(KvLimits::default());
     let value = "x".repeat(KV_VALUE_BYTES_MAX);
-    let fits = |store: &Store, key: &str, bytes| {
+    let fits = |store: &Store, restored: &crate::Ledger, key: &str, bytes| {
         let result = store.ledger.kv_check_quota(SPACE, key, bytes);
         assert_eq!(restored.kv_check_quota(SPACE, key, bytes), result);
         result.is_ok()
@@ -37,14 +37,18 @@ fn agent_cannot_exceed_quota() {
         assert!(store.ledger.kv_check_quota(SPACE, &some[0], value.len()).is_ok());
         store.request(None, some.iter().map(|key| put(key, &value, None, None)).collect());
     }
-    assert!(!fits(&store, "agent.one/new", value.len()), "over the quota");
-    assert!(fits(&store, "agent.one/new", 100), "a small value fits");
-    assert!(fits(&store, "agent.one/100", value.len()), "an overwrite fits");
-    assert!(fits(&store, "agent.two/new", value.len()), "quotas are per agent");
+    let restored = store.restored();
+    assert!(!fits(&store, &restored, "agent.one/new", value.len()), "over the quota");
+    assert!(fits(&store, &restored, "agent.one/new", 100), "a small value fits");
+    assert!(fits(&store, &restored, "agent.one/100", value.len()), "an overwrite fits");
+    assert!(fits(&store, &restored, "agent.two/new", value.len()), "quotas are per agent");
     store
         .act(KvOperation::Op(Op::DeleteRange { prefix: "agent.one/1".to_owned() }))
         .expect("deleted");
-    assert!(fits(&store, "agent.one/new", value.len()), "deletes free the quota");
+    assert!(
+        fits(&store, &store.restored(), "agent.one/new", value.len()),
+        "deletes free the quota"
+    );
 }
 
 #[test]

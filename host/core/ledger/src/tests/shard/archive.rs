@@ -297,7 +297,7 @@ fn labels_and_errors_count_towards_the_size_of_a_pack() {
     let (mut world, worker) = world();
     let mut spec = task(&[]);
     (spec.retry.attempts_max, spec.retry.backoff_ms, spec.retry.backoff_max_ms) = (20, 1, 1);
-    for _task in 0..40 {
+    world.repeat(40, |world| {
         let task = world.submit(spec.clone());
         for _attempt in 0..15 {
             let (token, error) = (world.assign(task, worker), "x".repeat(4096));
@@ -306,6 +306,6 @@ fn labels_and_errors_count_towards_the_size_of_a_pack() {
         }
         let token = world.assign(task, worker);
         world.apply(complete(task, token, ""));
-    }
+    });
     assert_eq!(world.pack().len(), 2, "2.5 MiB of errors");
 }

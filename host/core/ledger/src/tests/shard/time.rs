@@ -122,10 +122,10 @@ fn finished_tasks_are_purged_in_batches_over_count_limit() {
     let limits = Limits { finished_max: 3, ..Limits::default() };
     let mut world = World::with(&Faults::none(), limits);
     let extra = SWEEP_MAX + 5;
-    for _n in 0..extra + 3 {
+    world.repeat(extra + 3, |world| {
         let id = world.submit(task(&[]));
         world.apply(ShardCommand::Cancel(id));
-    }
+    });
     assert_eq!(world.ledger.next_due(), Some(world.ledger.time()));
     let step = u32::try_from(SWEEP_MAX).expect("small");
     let first = Outcome::Swept { dead: 0, purged: step, more: true };
