@@ -92,7 +92,7 @@ impl BlobRefs {
     }
 
     /// The least growth of a namespace's blobs if `new` replaces `old`. The size of an unrecorded
-    /// digest is unknown, so it counts as one byte, which a namespace at its cap has no room for.
+    /// digest is unknown, so it counts as one byte, which is refused once the cap is reached.
     pub(super) fn growth(&self, namespace: &Arc<str>, new: &Value, old: Option<&Value>) -> u64 {
         let mentions = |digest: &Digest| self.by_namespace.get(&(*digest, Arc::clone(namespace)));
         let size = |digest: &Digest| self.recorded.get(digest).copied().unwrap_or(1);
