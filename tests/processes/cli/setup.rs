@@ -75,8 +75,10 @@ async fn set_up_everything(env: &TestCluster, dir: &Path) {
     write_file(dir, "large", &[0xff; 70_000]);
 
     // The deployment that sorts first has the newer version, and so must be applied last.
-    for version in [1, 2] {
-        let file = write_file(dir, &format!("{version}.wasm"), &Probe::Handler.bytes());
+    let tiny = r#"(module (memory (export "memory") 1) (func (export "_start")))"#;
+    let tiny = wat::parse_str(tiny).expect("a WASI command");
+    for (version, component) in [(1, tiny), (2, Probe::Handler.bytes())] {
+        let file = write_file(dir, &format!("{version}.wasm"), &component);
         env.run(&format!("plugin sign {file} --name web --version {version}.0.0 --key {at}/key --grant log --grant http --grant files"));
     }
     let signed = fs::read(dir.join("1.wasm")).expect("readable");

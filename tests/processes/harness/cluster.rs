@@ -46,7 +46,8 @@ fn share_compile_cache(dir: &Path) {
         let file = folder.path().join("node.toml");
         if let Some(text) = fs::read_to_string(&file).ok().filter(|it| !it.contains("cache_dir")) {
             // `LocalCluster` edits only a table that starts as it was generated.
-            let line = "\nunsigned = true";
+            let signed = "\nunsigned = false";
+            let line = if text.contains(signed) { signed } else { "\nunsigned = true" };
             let shared = if text.contains("\n[plugins]") {
                 text.replacen(line, &[line, key].concat(), 1)
             } else {

@@ -19,7 +19,7 @@ use quorate_types::service::Consistency::Linearizable;
 use super::file::{Desired, Entry};
 use super::live::Live;
 use super::plan::{Change, Plan};
-use super::{Definition, Id};
+use super::{Definition, Id, builtin_name};
 use crate::commands::{now, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
@@ -39,7 +39,10 @@ pub(super) async fn check(
         return Err(fatal(Exit::Denied, message, ""));
     }
 
-    let mut problems = missing_secrets(client, desired).await?;
+    // Compiling can take a minute, so it comes last.
+    desired.refuse(missing_secrets(client, desired).await?)?;
+
+    let mut problems = Vec::new();
     let _progress = Progress::spinner("checking the components");
     let mut checker = Checker { desired, live, agents: AgentTrials::default() };
     for Change { id, .. } in &plan.changes {
@@ -107,6 +110,9 @@ impl<'a> Checker<'a> {
                     bail!("`{}` is on trial; promote it or roll it back first", other.name);
                 }
                 let component = self.component(policy.digest, slot.kind.name())?;
+                if policy.config.is_empty() && builtin_name(policy.digest).is_some() {
+                    return Ok(());
+                }
                 try_policy(slot.kind, component, &policy.config, entry.options.allow_slow)
                     .map_err(anyhow::Error::msg)
             }
