@@ -1,4 +1,4 @@
-//! Where a token or a CA came from, so that a command that runs for long can read it again.
+//! The origin of a token or a CA, from which a long-running command reads it again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
