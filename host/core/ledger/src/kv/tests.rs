@@ -4,6 +4,7 @@
 mod blob_refs;
 mod dedup;
 mod digests;
+mod erasure;
 mod guarantees;
 mod histories;
 mod limits;
@@ -17,10 +18,11 @@ use quorate_types::kv::{
     ClientId, Expect, KvOperation, KvRead, KvRequest, KvResponse, LeaseId, LockKind, LockOp, Op,
     OperationResult, RequestId, Value,
 };
+use quorate_types::service::Erasure;
 use quorate_types::{Faults, Index, RequestError, Time};
 
 use super::{Kv, KvLimits};
-use crate::{Command, Ledger, Outcome, ShardCommand};
+use crate::{Command, FEATURE_LEVEL_SUPPORTED, Ledger, Outcome, ShardCommand, SystemCommand};
 
 const SPACE: &str = "default";
 
@@ -38,12 +40,20 @@ impl Store {
     }
 
     /// Applies a command, and checks the incremental digest against a recomputed one.
-    pub(super) fn apply(&mut self, command: ShardCommand) -> Outcome {
+    pub(super) fn apply(&mut self, command: impl Into<Command>) -> Outcome {
         self.index = Index(self.index.0 + 2);
-        let entry = Command::from(command).encode(self.now);
+        let entry = command.into().encode(self.now);
         let applied = self.ledger.apply(self.index, &entry).expect("a valid entry");
         assert_eq!(self.ledger.digest(), self.ledger.recompute_digest());
         applied.outcome
+    }
+
+    /// Raises the feature level, and applies the erasures.
+    pub(super) fn erase(&mut self, erasures: Vec<Erasure>) {
+        self.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
+        for erasure in erasures {
+            assert_eq!(self.apply(Command::Erase(erasure)), Outcome::Done);
+        }
     }
 
     /// Advances time in steps, with regular entries as in an active cluster.

@@ -8,6 +8,7 @@ use quorate_types::kv::{
     Compare, Expect, KvOperation, KvRead, KvReadResult, KvWatch, LeaseId, LockKind, LockOp, Op,
     Revision, Txn, WatchTarget,
 };
+use quorate_types::service::Erasure;
 
 use super::model::Model;
 use super::{SPACE, Store, nonce};
@@ -21,6 +22,8 @@ const PREFIXES: [&str; 3] = ["a/", "a/x", "b/"];
 enum KvAction {
     Request { client: u8, lag: u64, fresh: bool, ops: Vec<KvOperation> },
     Expire(Vec<LeaseId>),
+    PlanErasures,
+    Erase,
     Restore,
 }
 
@@ -92,6 +95,8 @@ fn actions() -> impl Strategy<Value = KvAction> {
         20 => (0..3_u8, 0..4_u64, proptest::bool::weighted(0.8), ops)
             .prop_map(|(client, lag, fresh, ops)| KvAction::Request { client, lag, fresh, ops }),
         2 => proptest::collection::vec(lease(), 1..3).prop_map(KvAction::Expire),
+        1 => Just(KvAction::PlanErasures),
+        1 => Just(KvAction::Erase),
         1 => Just(KvAction::Restore),
     ]
 }
@@ -100,6 +105,8 @@ struct KvHistory {
     store: Store,
     model: Model,
     sent: [u64; 3],
+    /// A compaction applies its erasures later, and may repeat them.
+    planned: Vec<Erasure>,
 }
 
 impl KvHistory {
@@ -125,6 +132,13 @@ impl KvHistory {
                 self.model.start_entry(next);
                 leases.iter().for_each(|lease| self.model.end(*lease));
                 self.store.apply(ShardCommand::KvExpire(leases.clone()));
+            }
+            KvAction::PlanErasures => self.planned = self.store.ledger.erasures(),
+            KvAction::Erase => {
+                self.check();
+                self.planned.iter().for_each(|erasure| self.model.erase(erasure));
+                self.store.erase(self.planned.clone());
+                assert_eq!(self.store.ledger.kv_compacted(), self.model.erased);
             }
             KvAction::Restore => self.store.ledger = self.store.restored(),
         }
@@ -159,10 +173,10 @@ impl KvHistory {
                 .into_iter()
                 .chain([WatchTarget::Prefix(prefix), WatchTarget::Key(segment.to_owned())]);
             for subject in subjects {
-                let after = Some(Revision::default());
+                let after = Some(self.model.erased);
                 let watch = KvWatch { namespace: SPACE.to_owned(), subject, after };
                 let changes =
-                    self.store.ledger.kv_changes(&watch, usize::MAX).expect("nothing is compacted");
+                    self.store.ledger.kv_changes(&watch, usize::MAX).expect("later changes stay");
                 change.extend(changes.changes.into_iter().map(|one| (one.revision, one.what)));
             }
         }
@@ -188,7 +202,7 @@ proptest! {
     #[test]
     fn store_matches_model(actions in proptest::collection::vec(actions(), 1..60)) {
         let store = Store::new(KvLimits::default());
-        let mut history = KvHistory { store, model: Model::default(), sent: [0; 3] };
+        let mut history = KvHistory { store, model: Model::default(), sent: [0; 3], planned: Vec::new() };
         for one in &actions {
             history.play(one);
         }
@@ -227,6 +241,8 @@ proptest! {
                 KvAction::Expire(leases) => {
                     store.apply(ShardCommand::KvExpire(leases));
                 }
+                KvAction::PlanErasures => {}
+                KvAction::Erase => store.erase(store.ledger.erasures()),
                 KvAction::Restore => store.ledger = store.restored(),
             }
             let kv = &store.ledger.shard.kv;

@@ -7,6 +7,7 @@ use quorate_types::kv::{
     LockOp, LockStatus, Op, OpResult, OperationResult, RequestId, Revision, Txn, Value,
     partition_key,
 };
+use quorate_types::service::Erasure;
 use quorate_types::{Index, RequestError, Token};
 
 use super::SPACE;
@@ -20,7 +21,10 @@ pub(super) struct Model {
     pub(super) leases: BTreeMap<LeaseId, String>,
     pub(super) locks: BTreeMap<(LockKind, String), LockState>,
     pub(super) changes: Vec<(Revision, KvEvent)>,
-    responses: BTreeMap<(u128, u64), KvResponse>,
+    /// The newest change that was erased.
+    pub(super) erased: Revision,
+    /// `None` once erased.
+    responses: BTreeMap<(u128, u64), Option<KvResponse>>,
     below: BTreeMap<u128, u64>,
     leases_granted: u64,
     tokens_granted: u64,
@@ -47,7 +51,7 @@ impl Model {
     pub(super) fn request(&mut self, nonce: Option<RequestId>, ops: &[KvOperation]) -> KvResponse {
         if let Some(nonce) = nonce {
             if let Some(response) = self.responses.get(&(nonce.client.0, nonce.seq)) {
-                return response.clone();
+                return response.clone().unwrap_or_else(|| vec![rejected(); ops.len()]);
             }
             if nonce.seq < self.below.get(&nonce.client.0).copied().unwrap_or(0) {
                 return ops.iter().map(|_| rejected()).collect();
@@ -58,10 +62,25 @@ impl Model {
             let known = self.below.entry(client.0).or_default();
             *known = below.max(*known);
             let known = *known;
-            self.responses.insert((client.0, seq), response.clone());
+            self.responses.insert((client.0, seq), Some(response.clone()));
             self.responses.retain(|(id, seq), _| *id != client.0 || *seq >= known);
         }
         response
+    }
+
+    pub(super) fn erase(&mut self, erasure: &Erasure) {
+        match erasure {
+            Erasure::History(upto) => {
+                let erased = self.changes.extract_if(.., |(at, _what)| at.index <= *upto);
+                self.erased = erased.last().map_or(self.erased, |(at, _what)| at);
+            }
+            Erasure::Responses(keys) => {
+                for (client, seq) in keys {
+                    self.responses.entry((client.0, *seq)).and_modify(|response| *response = None);
+                }
+            }
+            Erasure::Pack(_) => {}
+        }
     }
 
     fn act(&mut self, act: &KvOperation) -> Result<OperationResult, RequestError> {

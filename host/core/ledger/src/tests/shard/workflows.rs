@@ -3,6 +3,7 @@
 mod archive;
 mod blob_cap;
 mod control;
+mod erasure;
 mod events;
 mod graphs;
 mod journal;
