@@ -153,6 +153,9 @@ pub(crate) struct SimPlanArgs {
     /// Move completed tasks to disk after a few seconds, and read them back.
     #[arg(long)]
     pub(crate) archive: bool,
+    /// Also delete data, compact the cluster, and search the disks for that data.
+    #[arg(long)]
+    pub(crate) compaction: bool,
     /// Inject only the seed's faults with these numbers, or `none`.
     #[arg(long, value_parser = fault_numbers, value_name = "N,N,…")]
     pub(crate) only: Option<FaultNumbers>,

@@ -94,6 +94,8 @@ pub enum Invariant {
     Fairness,
     /// A completed task reads the same before and after it is archived, and every server has its pack.
     Archive,
+    /// After a complete compaction, no member has a file with data that was deleted before it.
+    Erasure,
     /// After every healed fault, the nodes hold the same gossip keys. No concurrent write is lost,
     /// and no replaced value returns.
     Gossip,
@@ -165,6 +167,7 @@ impl fmt::Display for Invariant {
             Self::Quota => "quota",
             Self::Fairness => "fairness",
             Self::Archive => "archive",
+            Self::Erasure => "erasure",
             Self::Gossip => "gossip convergence",
             Self::LeaseTime => "lease time",
             Self::ReadYourWrites => "read your writes",

@@ -47,6 +47,10 @@ pub const QUOTA_COUNTER: &str = "leases under quotas";
 /// The name of the counter that only seeds with an archive raise.
 pub const ARCHIVE_COUNTER: &str = "reads of archived tasks";
 
+/// The names of the counters that only seeds with compactions raise.
+pub const COMPACTION_COUNTERS: [&str; 3] =
+    ["searches for deleted data", "blobs erased", "packs rewritten"];
+
 /// Declares a struct of counters from `field: key` pairs.
 macro_rules! counters {
     ($(#[$meta:meta])* pub struct $ty:ident { $($(#[$doc:meta])* $field:ident: $key:expr,)* }) => {
@@ -178,6 +182,12 @@ counters! {
         quota_leases: QUOTA_COUNTER,
         /// Archived tasks that were read and compared with their records at completion.
         archive_reads: ARCHIVE_COUNTER,
+        /// Deleted markers that all disks were searched for, summed over the complete compactions.
+        markers_searched: COMPACTION_COUNTERS[0],
+        /// Copies of blobs that complete compactions deleted.
+        blobs_erased: COMPACTION_COUNTERS[1],
+        /// Packs that were written again without their removed tasks.
+        packs_rewritten: COMPACTION_COUNTERS[2],
         /// Nodes whose corrupt log or snapshot was fetched from peers.
         repaired: RARE_COUNTERS[0],
         /// Nodes that were rejected because they had lost data.

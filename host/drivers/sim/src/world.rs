@@ -37,6 +37,13 @@ struct WorldState {
     stable: Option<StablePeriod>,
 }
 
+impl WorldState {
+    fn system_voters(&self) -> Vec<BTreeSet<NodeId>> {
+        let system = self.groups.get(&GroupId::SYSTEM).into_iter();
+        system.flat_map(|it| it.voters.newest()).cloned().collect()
+    }
+}
+
 /// A period without new faults, in which the nodes that reach a quorum must soon serve requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StablePeriod {
@@ -194,10 +201,16 @@ impl World {
     /// Checks a node's reply that it has stored a blob.
     pub(crate) fn blob_stored(&self, digest: Digest) {
         let state = &mut *self.0.lock();
-        let system = state.groups.get(&GroupId::SYSTEM).into_iter();
-        let possible: Vec<_> = system.flat_map(|it| it.voters.newest()).cloned().collect();
+        let possible = state.system_voters();
         state.journal.record(state.checkers.blobs.stored(digest, &possible));
         state.journal.stats.blobs += 1;
+    }
+
+    /// Checks that a compaction has left every acknowledged blob.
+    pub(crate) fn check_blobs(&self) {
+        let state = &mut *self.0.lock();
+        let possible = state.system_voters();
+        state.journal.record(state.checkers.blobs.compacted(&possible));
     }
 
     pub(crate) fn restored(&self, node: NodeId, group: GroupId, index: Index, view: &Ledger) {
@@ -284,6 +297,7 @@ impl World {
             journal.record(verdict);
             checkers.primaries.observe(event);
             checkers.archive.observe(event, view);
+            checkers.erasure.observe(event);
             let verdict = checkers.workflows.observe(event, view, &mut journal.stats);
             journal.record(verdict);
             let verdict = checkers.sessions.observe(event, view, &mut journal.stats);
@@ -308,7 +322,8 @@ impl World {
 
     /// Runs the final checks on a node's state.
     pub(crate) fn check_final(&self, node: NodeId, views: &Views) {
-        let counted = views.counts(NAMESPACE_DEFAULT).values().sum();
+        let removed = self.inspect(|checkers| checkers.erasure.removed_tasks(views));
+        let counted = removed + views.counts(NAMESPACE_DEFAULT).values().sum::<u64>();
         let state = &mut *self.0.lock();
         for (group, checker) in &state.groups {
             let verdict =

@@ -15,12 +15,12 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
-    ARCHIVE_COUNTER, BUGS, Budget, Bug, Failover, Invariant, LEADERLESS_MAX, LeaderExit, Partition,
-    PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER, RARE_COUNTERS,
-    SESSION_COUNTERS, Summary, Violation, WORKER_COUNTERS, WORKFLOW_COUNTERS, idle_elections,
-    run_backlog, run_batch, run_blob_churn, run_failover, run_full_disk, run_growth, run_hung_disk,
-    run_partition, run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers,
-    run_wrong_clocks, shrink,
+    ARCHIVE_COUNTER, BUGS, Budget, Bug, COMPACTION_COUNTERS, Failover, Invariant, LEADERLESS_MAX,
+    LeaderExit, Partition, PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER,
+    RARE_COUNTERS, SESSION_COUNTERS, Summary, Violation, WORKER_COUNTERS, WORKFLOW_COUNTERS,
+    idle_elections, run_backlog, run_batch, run_blob_churn, run_failover, run_full_disk,
+    run_growth, run_hung_disk, run_partition, run_rogue_worker, run_rolling_upgrade, run_seed,
+    run_transfers, run_wrong_clocks, shrink,
 };
 use quorate_types::{Faults, Lane};
 
@@ -77,6 +77,7 @@ sweeps! {
     sessions_break_no_invariant,
     quotas_break_no_invariant,
     archive_breaks_no_invariant,
+    compaction_breaks_no_invariant,
     all_workloads_together_break_no_invariant,
     no_partition_leaves_a_connected_quorum_without_a_leader,
     killed_leader_is_replaced_without_an_election_timeout,
@@ -123,6 +124,7 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     for (name, count) in mixed.stats.counts() {
         if WORKFLOW_COUNTERS.contains(&name)
             || SESSION_COUNTERS.contains(&name)
+            || COMPACTION_COUNTERS.contains(&name)
             || [QUOTA_COUNTER, ARCHIVE_COUNTER].contains(&name)
         {
             assert_eq!(count, 0, "{name} without its workload");
@@ -406,6 +408,16 @@ fn archive_breaks_no_invariant(tier: Tier) {
     let summary = run(tier.pick(1..4, 1..201), &tier.pick(sample, full));
     let reads = summary.stats.counts().into_iter().find(|(name, _count)| *name == ARCHIVE_COUNTER);
     assert!(reads.is_some_and(|(_name, count)| count >= 20 * summary.seeds), "{summary}");
+}
+
+fn compaction_breaks_no_invariant(tier: Tier) {
+    let _serial = serialize();
+    let full = Plan { compaction: true, ..Plan::default() };
+    let sample = Plan { seconds: 20, rate: Some(1), workers: Some(0), ..full.clone() };
+    let summary = run(tier.pick(2..4, 1..61), &tier.pick(sample, full));
+    for (name, count) in summary.stats.counts() {
+        assert!(count > 0 || !COMPACTION_COUNTERS.contains(&name), "no {name}: {summary}");
+    }
 }
 
 fn quotas_break_no_invariant(tier: Tier) {

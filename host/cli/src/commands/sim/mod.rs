@@ -134,6 +134,7 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
         sessions: args.sessions,
         quotas: args.quotas,
         archive: args.archive,
+        compaction: args.compaction,
         only: args.only.as_ref().map(|numbers| numbers.0.clone()),
     })
 }

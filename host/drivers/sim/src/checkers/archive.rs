@@ -10,6 +10,7 @@ use quorate_types::{
     Digest, EventKind, Reply, Request, RequestError, TaskId, TaskState, Time, Token,
 };
 
+use super::erasure::REMOVABLE;
 use crate::invariant::{Invariant, Verdict};
 
 /// A task as it completed.
@@ -84,7 +85,9 @@ impl Archive {
 
     pub(crate) fn observe(&mut self, event: &EventKind, view: &Ledger) {
         if let Some(completed) = &mut self.completed
-            && let EventKind::Task { task, state: TaskState::Completed, token, .. } = *event
+            && let EventKind::Task { task, state: TaskState::Completed, token, ref labels, .. } =
+                *event
+            && !labels.contains_key(REMOVABLE)
         {
             completed.extend(view.task(task).map(|task| {
                 let key = task.spec.idempotency_key.as_ref();

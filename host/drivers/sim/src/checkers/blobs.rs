@@ -39,6 +39,29 @@ impl Blobs {
         Blob.violated(format!("blob {digest} was acknowledged without a majority of {possible:?}"))
     }
 
+    /// Stops checking a blob, because its owner is about to delete the only reference.
+    pub(crate) fn release(&mut self, digest: Digest) {
+        let Some(number) = self.acknowledged.iter().position(|it| *it == digest) else { return };
+        self.acknowledged.remove(number);
+        for (_disk, earlier) in self.disks.values_mut() {
+            *earlier -= usize::from(number < *earlier);
+        }
+    }
+
+    /// Checks all blobs after a compaction. Any of these voter sets may be in effect.
+    pub(crate) fn compacted(&self, possible: &[BTreeSet<NodeId>]) -> Verdict {
+        for digest in &self.acknowledged {
+            let is_durable = possible.iter().any(|voters| self.is_on_majority(digest, voters));
+            if !is_durable && !self.disks.values().any(|(disk, _earlier)| disk.has_corrupt(digest))
+            {
+                return Blob.violated(format!(
+                    "a compaction left blob {digest} on no majority of {possible:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks all blobs if the voters have changed. During joint consensus, these are the new ones.
     pub(crate) fn follow(&mut self, voters: &BTreeSet<NodeId>) -> Verdict {
         if *voters == self.voters {

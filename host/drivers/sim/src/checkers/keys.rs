@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ledger::{Command, ShardCommand};
 use quorate_types::kv::{ClientId, RequestId, Revision};
+use quorate_types::service::Erasure;
 
 use crate::invariant::{Invariant, Verdict};
 use crate::linearizability::{Counterexample, Model, Operation, check_bounded};
@@ -148,6 +149,8 @@ type HistoryEntry = (Operation<Batch>, Option<RequestId>);
 pub(crate) struct Keys {
     histories: BTreeMap<String, Vec<HistoryEntry>>,
     applied: BTreeSet<(ClientId, u64)>,
+    /// The requests whose recorded responses a compaction has erased.
+    erased: BTreeSet<(ClientId, u64)>,
     values: BTreeMap<(String, usize, Revision), u64>,
 }
 
@@ -165,7 +168,13 @@ impl Keys {
         if let Command::Shard(ShardCommand::Kv(requests)) = command {
             let ids = requests.iter().filter_map(|request| request.request_id);
             self.applied.extend(ids.map(|id| (id.client, id.seq)));
+        } else if let Command::Erase(Erasure::Responses(responses)) = command {
+            self.erased.extend(responses);
         }
+    }
+
+    pub(crate) fn is_erased(&self, id: RequestId) -> bool {
+        self.erased.contains(&(id.client, id.seq))
     }
 
     /// Checks a node's report that the key had `value` at revision `at`.

@@ -19,6 +19,7 @@
 //! | a worker writes or reads a journal, or a signal is accepted | `workflows` |
 //! | a client or a worker reads a session's state, or a reader gets events | `sessions` |
 //! | a watch receives changes or a compaction error | `watches` |
+//! | a compaction ends | `blobs`; `erasure`, if it is complete |
 //! | the run ends with all faults healed | `states` (recomputed digest), `tasks`, `keys`, `watches`, `blobs`, `workers`, `deployments`, `swarms`, `sessions`, `workflows` |
 //!
 //! An acknowledgement sent before its fsync is detected at the next power loss, when the recovered
@@ -32,6 +33,7 @@ mod committed;
 mod deployments;
 mod entries;
 mod epochs;
+pub(crate) mod erasure;
 mod group;
 pub(crate) mod keys;
 mod leaders;
@@ -69,6 +71,7 @@ pub(crate) struct Checkers {
     pub(crate) calls: calls::Calls,
     pub(crate) deployments: deployments::Deployments,
     pub(crate) epochs: epochs::Epochs,
+    pub(crate) erasure: erasure::Erasure,
     pub(crate) keys: keys::Keys,
     pub(crate) locks: locks::Locks,
     pub(crate) policies: policies::Policies,

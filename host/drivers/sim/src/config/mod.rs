@@ -45,6 +45,8 @@ pub struct Plan {
     pub quotas: bool,
     /// Whether completed tasks move to disk within seconds, and clients read them back.
     pub archive: bool,
+    /// Whether clients delete data, and an operator compacts the cluster.
+    pub compaction: bool,
     /// The schedule indexes of the faults to inject. By default all are injected.
     pub only: Option<BTreeSet<usize>>,
 }
@@ -80,6 +82,7 @@ impl Default for Plan {
             sessions: false,
             quotas: false,
             archive: false,
+            compaction: false,
             only: None,
         }
     }
@@ -101,6 +104,7 @@ impl Plan {
             sessions,
             quotas,
             archive,
+            compaction,
             only,
         } = self;
         let mut command = format!("quorate sim replay {seed}");
@@ -144,6 +148,9 @@ impl Plan {
         }
         if *archive {
             command.push_str(" --archive");
+        }
+        if *compaction {
+            command.push_str(" --compaction");
         }
         command
     }
@@ -263,7 +270,11 @@ impl Knobs {
             auto_voters: None,
             older,
             changes_kept,
-            archive: if plan.archive { ARCHIVE_SOON } else { ArchiveLimits::DEFAULT },
+            archive: if plan.archive || plan.compaction {
+                ARCHIVE_SOON
+            } else {
+                ArchiveLimits::DEFAULT
+            },
         };
         let profile = if wan || slow { Profile::Wan } else { drawn.profile };
         let delay_us_max = if wan { WAN_US_MAX } else { drawn.delay_us_max };
@@ -334,11 +345,12 @@ mod tests {
             sessions: true,
             quotas: true,
             archive: true,
+            compaction: true,
             only,
         };
         let command = "quorate sim replay 7 --rate 100 --seconds 9 --nodes 5 --workers 2 --shards 3 \
                        --profile lan --only 3,12 --fault early-vote --store-only --workflows \
-                       --sessions --quotas --archive";
+                       --sessions --quotas --archive --compaction";
         assert_eq!(plan.command(7), command);
     }
 }

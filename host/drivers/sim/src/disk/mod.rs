@@ -92,6 +92,15 @@ impl SimDisk {
         BlobProbe(Arc::clone(&self.state))
     }
 
+    /// The path and content of every file, including those whose removal is not durable yet.
+    pub(crate) fn files(&self) -> Vec<(String, Bytes)> {
+        let state = self.state.lock();
+        state
+            .files()
+            .map(|(path, content)| (path.clone(), content.read(0, content.len())))
+            .collect()
+    }
+
     pub(crate) fn new(observer: Observer, seed: u64, sync_us_max: u64, faults: &Faults) -> Self {
         let state = Arc::new(Mutex::new(DiskState::new(seed, sync_us_max)));
         Self { observer, state, incarnation: 0, faults: Arc::new(faults.clone()) }

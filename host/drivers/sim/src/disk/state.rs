@@ -147,6 +147,15 @@ impl DiskState {
         self.contents.get(self.durable.get(path)?).filter(|content| !content.is_unsynced())
     }
 
+    /// The files that have a current or a durable name.
+    pub(super) fn files(&self) -> impl Iterator<Item = (&String, &Content)> {
+        let removed = self.durable.iter().filter(|(path, id)| self.names.get(*path) != Some(id));
+        self.names
+            .iter()
+            .chain(removed)
+            .filter_map(|(path, id)| Some((path, self.contents.get(id)?)))
+    }
+
     pub(super) fn check_space(&mut self, grows: bool) -> io::Result<()> {
         if grows && self.active.full {
             self.active.failed = true;

@@ -44,6 +44,8 @@ pub struct Bug {
     pub quotas: bool,
     /// Whether the bug needs completed tasks to be archived.
     pub archive: bool,
+    /// Whether the bug needs the compaction workload.
+    pub compaction: bool,
 }
 
 impl Bug {
@@ -61,7 +63,7 @@ impl Bug {
         let known = inject_bug(&mut faults, self.name);
         assert!(known.is_ok(), "{known:?}");
         let (rate, seconds, workers) = (self.rate, self.seconds, Some(self.workers));
-        let Self { nodes, shards, workflows, sessions, quotas, archive, .. } = *self;
+        let Self { nodes, shards, workflows, sessions, quotas, archive, compaction, .. } = *self;
         Plan {
             faults,
             rate,
@@ -73,6 +75,7 @@ impl Bug {
             sessions,
             quotas,
             archive,
+            compaction,
             ..Plan::default()
         }
     }
@@ -142,6 +145,7 @@ const fn bug(name: &'static str, invariants: &'static [Invariant]) -> Bug {
         sessions: false,
         quotas: false,
         archive: false,
+        compaction: false,
     }
 }
 
@@ -165,8 +169,12 @@ const fn in_archive(name: &'static str, invariants: &'static [Invariant]) -> Bug
     Bug { rate: Some(5), seconds: 15, archive: true, ..bug(name, invariants) }
 }
 
+const fn in_compaction(name: &'static str, invariants: &'static [Invariant]) -> Bug {
+    Bug { rate: Some(1), seconds: 20, compaction: true, ..bug(name, invariants) }
+}
+
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 66] = [
+pub const BUGS: [Bug; 68] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -231,6 +239,8 @@ pub const BUGS: [Bug; 66] = [
     in_quotas("ignored-fairness", &[Invariant::Fairness]),
     in_archive("incomplete-pack", &[Invariant::Archive]),
     in_archive("dropped-archived-key", &[Invariant::Archive, Idempotency]),
+    in_compaction("compaction-takes-uploads", &[Blob]),
+    in_compaction("recycled-segments-kept", &[Invariant::Erasure]),
     bug("drop-completion=20", &[Conservation, Fencing]),
     bug("double-completion=20", &[Conservation]),
 ];

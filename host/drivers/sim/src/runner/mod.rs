@@ -222,6 +222,9 @@ async fn run(seed: u64, plan: Plan, world: World) {
     if plan.archive {
         workload::archive::start(&api, &mut rng);
     }
+    let compactions = plan.compaction.then(|| {
+        SimRuntime::spawn(workload::compaction::run(api.clone(), cluster.clone(), rng.fork()))
+    });
     let readers = plan.sessions.then(|| workload::sessions::start(&api, &mut rng));
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());
@@ -241,6 +244,11 @@ async fn run(seed: u64, plan: Plan, world: World) {
         }
         if let Some(schedules) = schedules {
             drop(SimRuntime::timeout(SETTLE_TIMEOUT, schedules).await);
+        }
+        if let Some(compactions) = compactions {
+            drop(compactions.await);
+            let live = || live_members(&cluster).into_iter().map(|(node, _handle)| node).collect();
+            workload::compaction::check_final(&api, &cluster, &mut rng, live).await;
         }
         settle(&world, &cluster, &api, &mut rng).await;
         if let Some(readers) = readers {

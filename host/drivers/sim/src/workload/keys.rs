@@ -312,6 +312,7 @@ impl Client {
             let sent = Request::Kv(vec![request.clone()]);
             let answer = self.api.request_any(&mut self.rng, "kv", sent).await;
             match answer {
+                Some(Ok(Reply::Kv(_))) if self.is_erased(request) => return end,
                 Some(Ok(Reply::Kv(mut each))) if each.len() == 1 => {
                     let each = each.pop().unwrap_or_default();
                     let pairs = actions.iter().zip(&each);
@@ -340,6 +341,12 @@ impl Client {
         end
     }
 
+    /// Whether a compaction has erased the response, so that a retry tells nothing of the outcome.
+    fn is_erased(&self, request: &KvRequest) -> bool {
+        let is_erased = |id| self.api.world().inspect(|checkers| checkers.keys.is_erased(id));
+        request.request_id.is_some_and(is_erased)
+    }
+
     /// Sometimes resends a request, as if its reply was lost. The second reply must be the same.
     async fn repeat(&mut self, request: &KvRequest, first: &kv::KvResponse) {
         if !self.rng.bernoulli(100_000) {
@@ -354,7 +361,7 @@ impl Client {
             use RequestError::{Busy, Timeout, Unavailable};
             matches!(one, Err(Unavailable(_) | Timeout(_) | Busy { .. }))
         };
-        if !again.iter().any(is_transient) && again != *first {
+        if !again.iter().any(is_transient) && again != *first && !self.is_erased(request) {
             let message = format!("{request:?} was answered by {first:?} and then by {again:?}");
             self.api.world().report(Invariant::Idempotency, message);
         }

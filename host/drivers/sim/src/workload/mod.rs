@@ -6,6 +6,7 @@ pub(crate) mod archive;
 pub(crate) mod backlog;
 pub(crate) mod blobs;
 mod calls;
+pub(crate) mod compaction;
 mod deployments;
 mod external_calls;
 pub(crate) mod gossip;
