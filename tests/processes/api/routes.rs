@@ -297,6 +297,8 @@ async fn queues_and_schedules(walk: &mut Walk) {
     for name in ["one", "two", "gone"] {
         walk.plain(&add(name)).await;
     }
+    let replace = add("one").replace("POST /v1/schedules", "PUT /v1/schedules/one");
+    walk.write("PUT /v1/schedules/{name}", &replace, ["2999", "2998"]).await;
     walk.write("DELETE /v1/schedules/{name}", "DELETE /v1/schedules/gone", ["gone", "one"]).await;
     walk.plain(&add("gone")).await;
     for (route, name, undo) in [

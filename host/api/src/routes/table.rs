@@ -188,6 +188,8 @@ pub(crate) static ROUTES: &[Route] = &[
         .params(&[LIMIT, CURSOR, CONSISTENCY]),
     route!(Get "/v1/schedules/{name}", VIEWER, Namespace, schedules::one(), "get a schedule")
         .params(&[CONSISTENCY]),
+    route!(Put "/v1/schedules/{name}", OPERATOR, Body, schedules::replace(body),
+        "replace a schedule's definition: {name, cron, time_zone, overlap, task}"),
     route!(Post "/v1/schedules/{name}/pause", OPERATOR, Namespace, schedules::pause(true),
         "pause a schedule"),
     route!(Post "/v1/schedules/{name}/resume", OPERATOR, Namespace, schedules::pause(false),

@@ -42,6 +42,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/sessions/{capability}/{name}/settings", "", r#"{"idle_ms": 5}"#),
     ("PUT /v1/quotas/{name}", "", r#"{"queue": "a", "rate": "20/s"}"#),
     ("POST /v1/schedules", "", r#"{"name": "s", "cron": "@daily", "task": {"queue": "a"}}"#),
+    ("PUT /v1/schedules/{name}", "", r#"{"name": "s", "cron": "@daily", "task": {"queue": "a"}}"#),
     ("POST /v1/agents", "", r#"{"name": "w", "capabilities": ["a"], "slots": 1}"#),
     ("DELETE /v1/agents/{id}", "incarnation=1", ""),
     ("POST /v1/agents/{id}/heartbeat", "", r#"{"incarnation": 1}"#),

@@ -27,15 +27,16 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn add_schedule(&self, spec: &ScheduleSpec) -> Result<ScheduleView, ClientError> {
-        let body = json!({
-            "name": spec.name,
-            "cron": spec.cron,
-            "time_zone": spec.time_zone,
-            "paused": spec.paused,
-            "task": task_body(&spec.task, spec.counts_lost),
-        });
+        let body = schedule_body(spec);
         let request = HttpRequest::post(&["v1", "schedules"]);
         self.send(self.once(request.query("namespace", &spec.task.namespace).json(&body)?)).await
+    }
+
+    /// Replaces the definition of an existing schedule atomically. The schedule keeps its counters,
+    /// its last task and a pending firing. Requires feature level 26.
+    pub async fn replace_schedule(&self, spec: &ScheduleSpec) -> Result<(), ClientError> {
+        let request = named(Method::PUT, "schedules", &spec.id(), None);
+        self.send_discarding(self.once(request.json(&schedule_body(spec))?)).await
     }
 
     /// Reads a page of schedules.
@@ -71,4 +72,14 @@ impl Client {
     pub async fn remove_schedule(&self, id: &ScopedName) -> Result<(), ClientError> {
         self.send_discarding(self.once(named(Method::DELETE, "schedules", id, None))).await
     }
+}
+
+fn schedule_body(spec: &ScheduleSpec) -> serde_json::Value {
+    json!({
+        "name": spec.name,
+        "cron": spec.cron,
+        "time_zone": spec.time_zone,
+        "paused": spec.paused,
+        "task": task_body(&spec.task, spec.counts_lost),
+    })
 }

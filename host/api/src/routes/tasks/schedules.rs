@@ -1,9 +1,9 @@
 //! `/v1/schedules`: tasks that the cluster submits at the times of a cron expression.
 
-use quorate_types::Request;
 use quorate_types::queue::ScopedName;
-use quorate_types::schedule::{NewSchedule, ScheduleRequest};
+use quorate_types::schedule::{NewSchedule, ScheduleDefinition, ScheduleRequest};
 use quorate_types::service::{Consistency, op};
+use quorate_types::{Request, RequestError};
 
 use super::queues::{listing, named};
 use crate::routes::blobs::check_payload;
@@ -21,7 +21,7 @@ async fn change(input: &Input, request: ScheduleRequest) -> ApiResult<NoContent>
     input.commit(Request::Schedule(request)).await
 }
 
-pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<ScheduleBody>> {
+async fn checked_definition(input: &Input, body: NewSchedule) -> ApiResult<ScheduleDefinition> {
     let spec = body.into_definition(input.named_namespace())?;
     if let Some(audit) = input.audit_line() {
         audit.set_namespace(&spec.task.namespace);
@@ -31,12 +31,30 @@ pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<S
     input.access.check_namespace(&spec.task.namespace)?;
     input.warn_of_capabilities(&spec.task.capabilities);
     check_payload(input, "the input", &spec.task.input).await?;
+    Ok(spec)
+}
+
+pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<ScheduleBody>> {
+    let spec = checked_definition(input, body).await?;
     let (id, warnings) = (spec.id(), spec.warnings());
     let NoContent = change(input, ScheduleRequest::Add(Box::new(spec))).await?;
     warnings.into_iter().for_each(|warning| input.warn(warning));
     let namespace: String = form_urlencoded::byte_serialize(id.namespace.as_bytes()).collect();
     let location = format!("/v1/schedules/{}?namespace={namespace}", id.name);
     Ok(Created { location, body: read(input, id, Consistency::Linearizable).await? })
+}
+
+pub(crate) async fn replace(input: &Input, body: NewSchedule) -> ApiResult<NoContent> {
+    let spec = checked_definition(input, body).await?;
+    if spec.name != input.segment {
+        let reason = "the field `name` differs from the path; a schedule cannot be renamed";
+        return Err(RequestError::Invalid(reason.to_owned()).into());
+    }
+
+    let warnings = spec.warnings();
+    let NoContent = change(input, ScheduleRequest::Replace(Box::new(spec))).await?;
+    warnings.into_iter().for_each(|warning| input.warn(warning));
+    Ok(NoContent)
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<SchedulesBody>> {

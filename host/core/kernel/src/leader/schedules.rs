@@ -81,7 +81,7 @@ fn next_step(schedule: &Schedule, now: Time) -> Result<ScheduleStep, RequestErro
         revision: schedule.revision,
         firing: None,
         missed: None,
-        next: calendar.next_firing(schedule, schedule.after),
+        next: schedule.carried_over.or_else(|| calendar.next_firing(schedule, schedule.after)),
         closes_period: false,
         applies_overlap: false,
     };
@@ -90,7 +90,7 @@ fn next_step(schedule: &Schedule, now: Time) -> Result<ScheduleStep, RequestErro
     let latest = if is_missed { calendar.latest_firing(schedule, now) } else { None };
     let time = latest.unwrap_or(first).max(first);
     if time > first {
-        step.missed = calendar.latest(time - Duration::from_secs(1));
+        step.missed = calendar.latest(time - Duration::from_secs(1)).max(schedule.carried_over);
     }
     (step.firing, step.next) = (Some((time, rfc_3339(time))), calendar.next_firing(schedule, time));
     Ok(step)

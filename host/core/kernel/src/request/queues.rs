@@ -73,6 +73,13 @@ pub(super) fn plan_schedule(cx: &Ctx<'_>, request: ScheduleRequest) -> Plan {
                 Ok(ShardCommand::Schedule(ScheduleCommand::Add(spec)).into())
             })
         }
+        ScheduleRequest::Replace(spec) => {
+            let group = group_of_schedule(layout, &spec.id());
+            Plan::propose_with(group, move |cx| {
+                Calendar::check(&spec, cx.civil_time(group), cx.view.system().feature_level())?;
+                Ok(ShardCommand::Schedule(ScheduleCommand::Replace(spec)).into())
+            })
+        }
         ScheduleRequest::SetPaused(id, paused) => {
             let group = group_of_schedule(layout, &id);
             Plan::propose(group, ShardCommand::Schedule(ScheduleCommand::SetPaused(id, paused)))

@@ -17,6 +17,8 @@ pub enum ScheduleCommand {
     Remove(ScopedName),
     /// Takes independent steps. Returns `Outcome::Submitted`, for the steps that submit a task.
     Advance(Vec<ScheduleStep>),
+    /// Replaces the definition of an existing schedule, and keeps its counters and its last task.
+    Replace(Box<ScheduleDefinition>),
 }
 
 /// The leader's decision for a schedule that is due.

@@ -450,8 +450,9 @@ fn deployment_level(command: &DeploymentCommand) -> u32 {
 }
 
 fn schedule_level(command: &ScheduleCommand) -> u32 {
-    use ScheduleCommand::{Add, Advance, Remove, SetPaused};
+    use ScheduleCommand::{Add, Advance, Remove, Replace, SetPaused};
     match command {
+        Replace(_) => FEATURE_LEVEL_SETUP,
         Advance(steps) if steps.iter().any(|step| step.applies_overlap) => FEATURE_LEVEL_QUOTAS,
         Advance(steps) if steps.iter().any(|step| step.closes_period) => FEATURE_LEVEL_CLOCK,
         Add(_) | SetPaused(..) | Remove(_) | Advance(_) => FEATURE_LEVEL_QUEUES,

@@ -53,6 +53,10 @@ pub struct Schedule {
     /// Earlier periods whose firings were all submitted, in order. Each excludes its start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     periods: Vec<(Time, Time)>,
+    /// The firing that was pending when the cron expression or the time zone was replaced. It is
+    /// the next one, whether or not the new expression matches it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub carried_over: Option<Time>,
 }
 
 impl Canonical for ScheduleDefinition {
@@ -65,7 +69,18 @@ impl Canonical for ScheduleDefinition {
 
 impl Canonical for Schedule {
     fn write(&self, out: &mut HashWriter) {
-        let Self { spec, revision, after, due, created, fired, last, last_missed, periods } = self;
+        let Self {
+            spec,
+            revision,
+            after,
+            due,
+            created,
+            fired,
+            last,
+            last_missed,
+            periods,
+            carried_over,
+        } = self;
         spec.write(out);
         (*revision, *after, *due).write(out);
         (*created, *fired).write(out);
@@ -73,6 +88,9 @@ impl Canonical for Schedule {
         // An empty list adds nothing, so the digest matches that of older feature levels.
         if !periods.is_empty() {
             periods.write(out);
+        }
+        if carried_over.is_some() {
+            carried_over.write(out);
         }
     }
 }
@@ -109,9 +127,23 @@ impl Schedule {
     /// are then still to come, and those that were submitted are not repeated.
     fn rewind(&mut self, now: Time) {
         self.close_period(now);
+        self.carried_over = None;
         self.last_missed.take_if(|missed| *missed > now);
         (self.after, self.created) = (now, self.created.min(now));
         self.due = (!self.spec.paused).then_some(now);
+    }
+
+    /// Prepares for another cron expression or time zone, which applies after the oldest pending
+    /// firing, or else after `now`.
+    fn change_calendar(&mut self, now: Time) {
+        if let Some(due) = self.due.filter(|due| *due <= now) {
+            // A `due` that equals `after` is no firing: the leader has yet to compute the first.
+            self.carried_over = (due > self.after).then_some(due);
+        } else {
+            self.carried_over = None;
+            self.after = self.after.max(now);
+            self.due = (!self.spec.paused).then_some(self.after);
+        }
     }
 
     fn hash(&self) -> RecordHash {
@@ -225,6 +257,7 @@ impl Schedules {
     ) -> StepResult {
         match command {
             ScheduleCommand::Add(spec) => self.add(cx, caps, *spec)?,
+            ScheduleCommand::Replace(spec) => self.replace(cx, *spec)?,
             ScheduleCommand::SetPaused(id, paused) => self.pause(cx, &id, paused)?,
             ScheduleCommand::Remove(id) => {
                 self.remove(&id, cx.store.blobs_mut()).ok_or_else(|| schedule_not_found(&id))?;
@@ -283,9 +316,28 @@ impl Schedules {
             last: None,
             last_missed: None,
             periods: Vec::new(),
+            carried_over: None,
         };
         self.store(record, cx.store.blobs_mut());
         Ok(())
+    }
+
+    fn replace(&mut self, cx: &mut Ctx<'_>, spec: ScheduleDefinition) -> Result<(), RequestError> {
+        check_schedule(&spec)?;
+        let id = spec.id();
+        let mut record = self.records.get(&id).ok_or_else(|| schedule_not_found(&id))?.clone();
+        cx.check_blob_cap(&id.namespace, [&spec.task.input], [&record.spec.task.input])?;
+
+        if spec.cron != record.spec.cron || spec.time_zone != record.spec.time_zone {
+            record.change_calendar(cx.at.civil);
+        }
+        // This voids a step in flight. Its firing stays due, so the leader proposes it again.
+        record.revision = cx.at.index;
+
+        let paused = spec.paused;
+        record.spec = Arc::new(ScheduleDefinition { paused: record.spec.paused, ..spec });
+        self.store(record, cx.store.blobs_mut());
+        self.pause(cx, &id, paused)
     }
 
     fn pause(
@@ -304,6 +356,7 @@ impl Schedules {
         record.revision = cx.at.index;
         record.after = record.after.max(cx.at.civil);
         record.due = (!paused).then_some(record.after);
+        record.carried_over = None;
         self.store(record, cx.store.blobs_mut());
         Ok(())
     }
@@ -369,6 +422,7 @@ impl Schedules {
 
         record.revision = cx.at.index;
         record.due = next;
+        record.carried_over = None;
         record.last_missed = missed.or(record.last_missed);
         self.store(record, cx.store.blobs_mut());
         submitted
@@ -379,7 +433,7 @@ impl Schedules {
     pub(super) fn rewind(&mut self, index: Index, now: Time, blobs: &mut Blobs) {
         for record in self.records.clone().values() {
             let mut record = Schedule { revision: index, ..record.clone() };
-            if record.after > now {
+            if record.carried_over.unwrap_or(record.after) > now {
                 record.rewind(now);
             }
             self.store(record, blobs);

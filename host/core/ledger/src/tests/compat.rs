@@ -308,6 +308,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         }),
         "pause-queue" => PauseQueue(scoped_name(), true),
         "add-schedule" => Schedule(ScheduleCommand::Add(Box::new(schedule_spec()))),
+        "replace-schedule" => Schedule(ScheduleCommand::Replace(Box::new(schedule_spec()))),
         "pause-schedule" => Schedule(ScheduleCommand::SetPaused(scoped_name(), true)),
         "remove-schedule" => Schedule(ScheduleCommand::Remove(scoped_name())),
         "advance-schedules" => Schedule(ScheduleCommand::Advance(vec![ScheduleStep {

@@ -156,7 +156,8 @@ pub const FEATURE_LEVEL_PROGRAMS: u32 = 26;
 /// The level from which a task can be removed together with its descendants.
 pub const FEATURE_LEVEL_TREE_REMOVAL: u32 = 26;
 
-/// The level from which the namespaces and the configurations of policies can be read.
+/// The level from which the namespaces and the configurations of policies can be read, and a
+/// schedule can be replaced.
 pub const FEATURE_LEVEL_SETUP: u32 = 26;
 
 /// The level that adds sessions, and the events of tasks.

@@ -250,6 +250,8 @@ pub enum ScheduleRequest {
     List(Listing, Consistency),
     /// Reads one schedule.
     Get(ScopedName, Consistency),
+    /// Replaces the definition of an existing schedule. Requires feature level 26.
+    Replace(Box<ScheduleDefinition>),
 }
 
 /// The shard that stores a schedule and the tasks that it submits.

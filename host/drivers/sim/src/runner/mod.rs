@@ -206,7 +206,7 @@ async fn run(seed: u64, plan: Plan, world: World) {
         }
     }
     let schedules = (knobs.workers > 0 && !plan.store_only)
-        .then(|| SimRuntime::spawn(workload::schedules::run(api.clone(), rng.fork())));
+        .then(|| SimRuntime::spawn(workload::schedules::run(api.clone(), rng.fork(), plan.quotas)));
     let gossip = (!plan.store_only)
         .then(|| SimRuntime::spawn(workload::gossip::run(api.clone(), rng.fork())));
     if !plan.store_only {

@@ -1,10 +1,11 @@
 //! The schedule workload. An operator adds a schedule that fires every second, pauses and resumes
-//! its queue, and removes the schedule at the end.
+//! its queue, and removes the schedule at the end. With `--quotas`, the operator also replaces it.
 
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use quorate_ledger::FEATURE_LEVEL_QUEUES;
+use quorate_types::feature_level::FEATURE_LEVEL_SETUP;
 use quorate_types::queue::{QueueRequest, ScopedName};
 use quorate_types::rng::Rng;
 use quorate_types::schedule::{ScheduleDefinition, ScheduleRequest};
@@ -23,11 +24,12 @@ const ADD_MARGIN: Duration = Duration::from_secs(15);
 const REMOVE_TRIES: usize = 300;
 
 /// Returns once the schedule is removed, which may need the faults to be healed.
-pub(crate) async fn run(api: Api, mut rng: Rng) {
+pub(crate) async fn run(api: Api, mut rng: Rng, replaces: bool) {
     let id = ScopedName::new(NAMESPACE_DEFAULT, NAME);
     let (capabilities, queue) = (vec![CAPABILITY.to_owned()], NAME.to_owned());
     let task = TaskDefinition { capabilities, queue, ..TaskDefinition::default() };
-    let add = ScheduleRequest::Add(Box::new(ScheduleDefinition::new(NAME, "* * * * * *", task)));
+    let definition = |cron| Box::new(ScheduleDefinition::new(NAME, cron, task.clone()));
+    let add = ScheduleRequest::Add(definition("* * * * * *"));
     let mut may_exist = false;
     while api.remaining() > ADD_MARGIN {
         if api.has_level(&mut rng, FEATURE_LEVEL_QUEUES) {
@@ -45,6 +47,12 @@ pub(crate) async fn run(api: Api, mut rng: Rng) {
     while !api.is_over() {
         let pause = QueueRequest::SetPaused(id.clone(), rng.bernoulli(300_000));
         api.request_any(&mut rng, "pause queue", Request::Queue(pause)).await;
+        if replaces && api.has_level(&mut rng, FEATURE_LEVEL_SETUP) {
+            // Both expressions have the same firings, so the checker allows no gap.
+            let cron = if rng.bernoulli(500_000) { "@every 1s" } else { "* * * * * *" };
+            let replace = Request::Schedule(ScheduleRequest::Replace(definition(cron)));
+            api.request_any(&mut rng, "replace schedule", replace).await;
+        }
         SimRuntime::sleep(Duration::from_millis(rng.below(3_000)).min(api.remaining())).await;
     }
     for _try in 0..REMOVE_TRIES {

@@ -229,6 +229,7 @@ fn quota_requests() -> Samples<QuotaRequest> {
 fn schedule_requests() -> Samples<ScheduleRequest> {
     variants!(ScheduleRequest;
         "add" => Add(Box::new(schedule_spec())),
+        "replace" => Replace(Box::new(schedule_spec())),
         "set-paused" => SetPaused(scoped_name(), true),
         "remove" => Remove(scoped_name()),
         "list" => List(listing(), Consistency::Stale),

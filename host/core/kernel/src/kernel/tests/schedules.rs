@@ -1,9 +1,10 @@
 //! Schedules, paused queues and task searches, with several shards.
 
 use quorate_ledger::FEATURE_LEVEL_QUEUES;
+use quorate_types::feature_level::FEATURE_LEVEL_SETUP;
 use quorate_types::queue::{Listing, QueueRequest, ScopedName, TaskQuery};
 use quorate_types::recovery::TaskSelector;
-use quorate_types::schedule::{ScheduleDefinition, ScheduleInfo, ScheduleRequest};
+use quorate_types::schedule::{Overlap, ScheduleDefinition, ScheduleInfo, ScheduleRequest};
 use quorate_types::service::TaskFilter;
 use quorate_types::task_info::TaskInfo;
 
@@ -108,6 +109,48 @@ fn firing_that_two_leaders_propose_is_submitted_once() {
     outage(&mut env, SECOND);
     env.release();
     assert_eq!(firings(&mut env, "a"), [10]);
+}
+
+fn replacement(cron: &str, overlap: Overlap) -> Box<ScheduleDefinition> {
+    Box::new(ScheduleDefinition { overlap, ..ScheduleDefinition::new("a", cron, task("other")) })
+}
+
+#[test]
+fn replacement_that_overtakes_a_step_neither_loses_nor_repeats_its_firing() {
+    for (cron, expected) in [("*/10 * * * * *", [10, 20]), ("5,15 * * * * *", [10, 15])] {
+        let mut env = Harness::with_shards(1, FEATURE_LEVEL_SETUP);
+        env.reply(add("a", "*/10 * * * * *"));
+        env.held = Some(Vec::new());
+        env.advance(10 * SECOND);
+
+        let in_flight = env.held.take();
+        let replace = ScheduleRequest::Replace(replacement(cron, Overlap::Allow));
+        assert_eq!(env.reply(Request::Schedule(replace)), Reply::Done);
+        assert_eq!(schedule(&mut env, "a").fired, 0);
+        env.held = in_flight;
+        env.release();
+
+        env.advance(10 * SECOND);
+        assert_eq!(firings(&mut env, "a"), expected, "{cron}");
+    }
+}
+
+#[test]
+fn replacement_remembers_the_unfinished_task_and_fires_nothing_in_the_past() {
+    for (overlap, expected) in [(Overlap::Skip, &[10][..]), (Overlap::Allow, &[10, 18])] {
+        let replace =
+            Request::Schedule(ScheduleRequest::Replace(replacement("12,18 * * * * *", overlap)));
+        let mut env = cluster();
+        env.reply(add("a", "*/10 * * * * *"));
+        env.error(replace.clone());
+        env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SETUP));
+        env.advance(14 * SECOND);
+
+        assert_eq!(env.reply(replace), Reply::Done);
+        env.advance(10 * SECOND);
+        assert_eq!(firings(&mut env, "a"), expected);
+        assert_eq!(schedule(&mut env, "a").fired, expected.len() as u64);
+    }
 }
 
 #[test]

@@ -174,6 +174,27 @@ fn step_applies_once_and_only_to_the_revision_that_was_read() {
 }
 
 #[test]
+fn replacement_voids_a_step_and_its_pending_firing_survives_a_restart() {
+    let mut world = World::new();
+    let spec = ScheduleDefinition::new("s", "@hourly", in_queue("b"));
+    let replace = ShardCommand::Schedule(ScheduleCommand::Replace(Box::new(spec)));
+    assert!(matches!(world.outcome(replace.clone()), Outcome::Rejected(RequestError::NotFound(_))));
+
+    world.apply(add("s", in_queue("a")));
+    world.apply(fire(&world));
+    let pending = due(&world)[0];
+    let step = fire(world.wait(2 * SECOND));
+    world.apply(replace);
+    world.restart();
+
+    assert_eq!(world.outcome(step), Outcome::Submitted(Vec::new()));
+    assert_eq!(
+        world.views().schedule(&named("s")).expect("a schedule").carried_over,
+        Some(pending)
+    );
+}
+
+#[test]
 fn overlap_rule_decides_a_firing_whose_predecessor_is_unfinished() {
     use TaskState::{Cancelled, Queued};
     for (overlap, states, is_due) in [

@@ -241,6 +241,7 @@ impl Check<'_> {
             | Request::Session(SessionRequest::Remove { .. } | SessionRequest::Deliver(..))
             | Request::Queue(QueueRequest::SetPaused(..) | QueueRequest::SetPausedIn(..))
             | Request::Schedule(ScheduleRequest::Add(_) | ScheduleRequest::SetPaused(..) | ScheduleRequest::Remove(_))
+            | Request::Schedule(ScheduleRequest::Replace(_))
             | Request::Quota(QuotaRequest::Change(_) | QuotaRequest::ChangeIn(..))
             | Request::SetLiveness(_) | Request::Promote(Promote::Standby(_), _) | Request::AuditDenial { .. }
             | Request::Deployment(DeploymentRequest::Deploy(..) | DeploymentRequest::Scale(..) | DeploymentRequest::Undeploy(_))

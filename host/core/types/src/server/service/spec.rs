@@ -183,6 +183,8 @@ impl Request {
             Self::Schedule(
                 ScheduleRequest::Add(_) | ScheduleRequest::SetPaused(..) | ScheduleRequest::Remove(_),
             ) => op("a schedule", QUEUES, OPERATOR, UNAUDITED, Command),
+            Self::Schedule(ScheduleRequest::Replace(_)) =>
+                op("replacing a schedule", SETUP, OPERATOR, UNAUDITED, Command),
 
             // Quotas.
             Self::Quota(QuotaRequest::List(..)) => op("a quota", QUOTAS, VIEWER, UNAUDITED, Read(Server)),
