@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use quorate_cli::local::LocalClusterSpec;
 use quorate_types::deployment::DeploymentSpec;
@@ -159,6 +160,7 @@ async fn export_and_apply_reproduce_every_setting_on_an_empty_cluster() {
     source.run(&export);
     let text = exported();
     assert!(!text.contains("hunter2"));
+    assert_mentions(&text, &["prune_shared_policies = true"]);
     assert_mentions(&text, &["memory = \"96MiB\"", "attempts = 3", "-db.tar"]);
     assert_mentions(&text, &["max.deployments = 1", "max.blob_bytes = \"1B\""]);
     assert!(dir.join("out/setup-files/mounts/shop-web-data/sub/a.txt").is_file());
@@ -302,9 +304,67 @@ async fn namespaces_are_paged_and_a_limited_token_sees_only_its_own() {
     let out = env.path("out").display().to_string();
     assert_mentions(&run(&format!("export {out}")).1, &["entries: 1"]);
     assert_mentions(&run(&format!("apply -f {out} --prune")).1, &["nothing to change"]);
+    let text = fs::read_to_string(env.path("out/setup.toml")).expect("a file");
+    assert!(!text.contains("prune_shared_policies"), "{text}");
+
+    env.run("quota set platform --running 5 -n c");
+    let pruned = run(&format!("apply -f {out} --prune"));
+    assert_eq!(pruned.0, Some(0));
+    assert_mentions(&format!("{pruned:?}"), &["quota c/platform is not pruned"]);
+
     for beyond in ["namespaces = ['c', 'd']", "namespaces = ['c']\n[[policy]]\nplugin = 'zone'"] {
         let file = write_file(env.dir(), "beyond.toml", beyond.as_bytes());
         assert_eq!(run(&format!("apply -f {file} --prune")).0, Some(5));
     }
-    env.exits("quota ls -n c", 0, &["own"]);
+    env.exits("quota ls -n c", 0, &["own", "platform"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renamed_deployment_needs_room_and_stays_until_its_successor_runs() {
+    let env = TestCluster::of(1).await;
+    let old = "[[quota]]\nname = 'cap'\nmax.deployments = 1\n\
+               [[deployment]]\nname = 'old'\nplugin = 'dev-echo'\nreplicas = 1\n";
+    apply(&env, old, "", 0, &["2 created"]);
+
+    let renamed = old.replace("'old'", "'new'\non.zone = 'nowhere'");
+    apply(&env, &renamed, "--prune", 2, &["nothing was changed", "raise the cap to 2"]);
+
+    let raised = renamed.replace("deployments = 1", "deployments = 2");
+    apply(&env, &raised, "--no-wait", 0, &["1 created, 1 updated"]);
+    let repeated = Command::new(QUORATE)
+        .args(["apply", "--prune", "--timeout", "2s", "-f"])
+        .arg(env.dir())
+        .env("QUORATE_URL", &env.targets[0])
+        .env("QUORATE_TOKEN", env.token())
+        .output()
+        .expect("spawned");
+    assert_eq!(repeated.status.code(), Some(6), "{repeated:?}");
+    apply(&env, &raised, "--prune --no-wait", 0, &["1 removed"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn schedule_above_a_cap_is_edited_in_place() {
+    let env = TestCluster::of(1).await;
+    env.run("schedule add other --cron @yearly --paused -c a -i x");
+    let text = "[[quota]]\nname = 'cap'\nmax.schedules = 1\n\
+                [[schedule]]\nname = 's'\ncron = '0 0 29 2 *'\ncapabilities = ['a']";
+    apply(&env, text, "", 0, &["2 created"]);
+    let before = get(&env, "schedules/s").await;
+
+    apply(&env, &text.replace("0 0 29", "5 0 29"), "", 0, &["1 updated"]);
+    let after = get(&env, "schedules/s").await;
+    assert_eq!(after["created"], before["created"]);
+    assert_ne!(after["next"], before["next"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn policy_without_a_namespace_is_pruned_only_on_request() {
+    let env = TestCluster::of(1).await;
+    let ours = "[[policy]]\ncapability = 'ours'\nplugin = 'round-robin'";
+    apply(&env, &ours.replace("ours", "theirs"), "", 0, &["1 created"]);
+    apply(&env, ours, "--prune", 0, &["theirs is not pruned", "0 removed"]);
+
+    let key = "prune_shared_policies = true";
+    apply(&env, key, "--prune -n shop", 2, &["reaches beyond --namespace"]);
+    apply(&env, &format!("{key}\n{ours}"), "--prune", 0, &["1 removed, 1 unchanged"]);
 }

@@ -51,7 +51,10 @@ impl Session<'_> {
         let releases = live.registry.as_ref().map(|registry| &registry.releases[..]);
         let mut desired = file.resolve(self.global.namespace(), releases)?;
         self.check_within_namespace(&desired)?;
-        if desired.entries.is_empty() && desired.namespaces.is_empty() {
+        if desired.entries.is_empty()
+            && desired.namespaces.is_empty()
+            && !desired.prune_shared_policies
+        {
             warn(
                 "the file defines nothing and names no namespace, so nothing is changed or pruned",
             );
@@ -91,6 +94,10 @@ impl Session<'_> {
         let problems = outside
             .map(|(id, entry)| (entry.line, anyhow!("{id} reaches beyond --namespace `{given}`")));
         desired.refuse(problems.collect())?;
+        if desired.prune_shared_policies {
+            let message = format!("`prune_shared_policies` reaches beyond --namespace `{given}`");
+            return Err(fatal(Exit::Usage, message, "remove one of them"));
+        }
 
         let Some(other) = desired.namespaces.iter().find(|it| *it != given) else { return Ok(()) };
         let message = format!("`namespaces` lists `{other}`, but --namespace is `{given}`");
@@ -103,12 +110,17 @@ impl Session<'_> {
         changes: &[Change],
         no_wait: bool,
     ) -> anyhow::Result<()> {
-        let mut starting = Vec::new();
+        let mut starting = BTreeSet::new();
         let mut stored = BTreeSet::new();
 
         for (done, change) in changes.iter().enumerate() {
             let step = async {
-                if change.after.is_none() && matches!(change.id, Id::Deployment(_)) {
+                if let Id::Deployment(old) = &change.id
+                    && change.after.is_none()
+                    && !no_wait
+                {
+                    // An earlier apply may have created the successor, which is now unchanged.
+                    starting.extend(desired.deployments_in(&old.namespace));
                     self.await_deployments(std::mem::take(&mut starting)).await?;
                 }
                 stored.extend(change.before.iter().flat_map(Definition::blobs));
@@ -133,13 +145,13 @@ impl Session<'_> {
 
             if let Some(Definition::Deployment(id, ..)) = change.after.as_ref().filter(|_| !no_wait)
             {
-                starting.push(id);
+                starting.insert(id);
             }
         }
         self.await_deployments(starting).await
     }
 
-    async fn await_deployments(&self, ids: Vec<&DeploymentName>) -> anyhow::Result<()> {
+    async fn await_deployments(&self, ids: BTreeSet<&DeploymentName>) -> anyhow::Result<()> {
         for id in ids {
             self.settled(id).await?;
         }
@@ -214,11 +226,5 @@ async fn update_schedule(
         return Ok(toggled?);
     }
 
-    // The API cannot replace a schedule.
-    client.remove_schedule(&id).await?;
-    let Err(error) = client.add_schedule(new).await else { return Ok(()) };
-    if client.add_schedule(old).await.is_err() {
-        warn(format!("schedule `{}` was removed, and could not be put back", id.name));
-    }
-    Err(error.into())
+    Ok(client.replace_schedule(new).await?)
 }

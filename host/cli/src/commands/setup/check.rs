@@ -1,6 +1,6 @@
 //! Finds the changes that the cluster would refuse, before any is made.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, bail, ensure};
 use quorate_client::Client;
@@ -18,7 +18,7 @@ use quorate_types::service::Consistency::Linearizable;
 
 use super::file::{Desired, Entry};
 use super::live::Live;
-use super::plan::{Change, Plan};
+use super::plan::{Change, Plan, caps};
 use super::{Definition, Id, builtin_name};
 use crate::commands::{now, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
@@ -39,6 +39,7 @@ pub(super) async fn check(
         return Err(fatal(Exit::Denied, message, ""));
     }
 
+    desired.refuse(deployments_above_caps(desired, live, plan))?;
     // Compiling can take a minute, so it comes last.
     desired.refuse(missing_secrets(client, desired).await?)?;
 
@@ -56,10 +57,43 @@ pub(super) async fn check(
 }
 
 fn needs_all_namespaces(change: &Change) -> bool {
-    let limits_namespace =
-        |it: &Definition| matches!(it, Definition::Quota(_id, quota) if quota.is_for_namespace());
     change.id.namespace().is_none()
-        || change.before.iter().chain(&change.after).any(limits_namespace)
+        || change.before.iter().chain(&change.after).any(Definition::limits_namespace)
+}
+
+/// Follows the plan in order. Removals come after all new deployments, so they make no room.
+fn deployments_above_caps(
+    desired: &Desired,
+    live: &Live,
+    plan: &Plan,
+) -> Vec<(usize, anyhow::Error)> {
+    let mut limits: BTreeMap<&Id, Option<u64>> =
+        live.definitions.iter().map(|(id, it)| (id, caps(Some(it)).deployments)).collect();
+    let mut deployed: BTreeSet<&DeploymentName> = live.plugins.keys().collect();
+    let mut problems = Vec::new();
+
+    for Change { id, after, .. } in &plan.changes {
+        limits.insert(id, caps(after.as_ref()).deployments);
+        let Some(Definition::Deployment(new, ..)) = after else { continue };
+        if !deployed.insert(new) {
+            continue;
+        }
+
+        let count = deployed.iter().filter(|it| it.namespace == new.namespace).count() as u64;
+        let exceeded = limits.iter().find(|(quota, cap)| {
+            quota.namespace() == id.namespace() && cap.is_some_and(|cap| count > cap)
+        });
+        if let Some((quota, Some(cap))) = exceeded {
+            let problem = anyhow::anyhow!(
+                "{id}: {quota} has `max.deployments = {cap}`, and old deployments are pruned only \
+                 after the new ones run; raise the cap to {count}, or first run: quorate agent \
+                 undeploy NAME -n {}",
+                quote(&new.namespace)
+            );
+            problems.push((desired.entries[id].line, problem));
+        }
+    }
+    problems
 }
 
 async fn missing_secrets(

@@ -47,7 +47,8 @@ impl Session<'_> {
         live.definitions.retain(|id, _definition| only.is_none() || id.namespace() == only);
         let blobs = download(&self.client, &live.definitions).await?;
 
-        write(&args.dir, &live.definitions, &blobs)
+        let is_whole_cluster = only.is_none() && live.registry.is_some();
+        write(&args.dir, &live.definitions, &blobs, is_whole_cluster)
             .with_context(|| format!("cannot export to {}", args.dir.display()))?;
 
         for (slot, candidate) in &live.candidates {
@@ -97,7 +98,12 @@ async fn download(client: &Client, definitions: &Definitions) -> anyhow::Result<
 }
 
 /// Replaces an earlier export only once the new one is complete, and reads back as it should.
-fn write(dir: &Path, definitions: &Definitions, blobs: &Blobs) -> anyhow::Result<()> {
+fn write(
+    dir: &Path,
+    definitions: &Definitions,
+    blobs: &Blobs,
+    is_whole_cluster: bool,
+) -> anyhow::Result<()> {
     fs::create_dir_all(dir)?;
     let staging = tempfile::tempdir_in(dir)?;
     let file = staging.path().join(FILE_NAME);
@@ -110,6 +116,10 @@ fn write(dir: &Path, definitions: &Definitions, blobs: &Blobs) -> anyhow::Result
          namespaces = {}\n",
         toml::Value::try_from(namespaces)?
     );
+    if is_whole_cluster {
+        text += "# It also removes the unlisted policies that have a capability but no namespace.\n\
+                 prune_shared_policies = true\n";
+    }
     for (id, definition) in definitions {
         let keys =
             keys_of(definition, blobs, &mut |kind, name, digest| folder.place(kind, name, digest))?;

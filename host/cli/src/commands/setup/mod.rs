@@ -108,6 +108,10 @@ impl Definition {
         }
     }
 
+    fn limits_namespace(&self) -> bool {
+        matches!(self, Self::Quota(_id, quota) if quota.is_for_namespace())
+    }
+
     /// The blobs that the cluster must hold for the definition.
     fn blobs(&self) -> Vec<Digest> {
         let mut digests = Vec::from_iter(self.component());

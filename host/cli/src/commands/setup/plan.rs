@@ -97,9 +97,6 @@ impl Plan {
     }
 
     fn prune(&mut self, desired: &Desired, live: &Live) {
-        let is_shared_policy = |id: &Id| matches!(id, Id::Policy(_)) && id.namespace().is_none();
-        let has_shared_policy = desired.entries.keys().any(is_shared_policy);
-
         let mut existing = live.definitions.clone();
         for (slot, candidate) in live.candidates.clone() {
             existing.entry(Id::Policy(slot.clone())).or_insert(Definition::Policy(slot, candidate));
@@ -112,8 +109,11 @@ impl Plan {
                 Id::Policy(slot) if slot.scope == PolicyScope::default() => {
                     "a slot without a scope cannot be removed"
                 }
-                Id::Policy(_) if is_shared_policy(&id) && !has_shared_policy => {
-                    "the file has no policy for all namespaces"
+                Id::Policy(_) if id.namespace().is_none() && !desired.prune_shared_policies => {
+                    "it has no namespace, and the file does not set `prune_shared_policies`"
+                }
+                Id::Quota(_) if live.registry.is_none() && before.limits_namespace() => {
+                    "a quota on a whole namespace needs a token for all namespaces"
                 }
                 Id::Policy(_) | Id::Deployment(_) | Id::Quota(_) | Id::Schedule(_) => {
                     assert!(
@@ -139,7 +139,7 @@ fn is_same_policy(one: &AppliedPolicy, other: &AppliedPolicy) -> bool {
     normalized(one) == normalized(other)
 }
 
-fn caps(definition: Option<&Definition>) -> StoredAmounts {
+pub(super) fn caps(definition: Option<&Definition>) -> StoredAmounts {
     if let Some(Definition::Quota(_id, quota)) = definition {
         quota.stored
     } else {

@@ -1,6 +1,6 @@
-//! The setup file: TOML with a list `namespaces`, and any number of the tables `[[publisher]]`,
-//! `[[deployment]]`, `[[policy]]`, `[[quota]]` and `[[schedule]]`. An omitted key has its default,
-//! an unknown key is an error, and paths are relative to the file.
+//! The setup file: TOML with the keys `namespaces` and `prune_shared_policies`, and any number of
+//! the tables `[[publisher]]`, `[[deployment]]`, `[[policy]]`, `[[quota]]` and `[[schedule]]`. An
+//! omitted key has its default, an unknown key is an error, and paths are relative to the file.
 
 mod deployment;
 mod policy;
@@ -15,6 +15,7 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 use quorate_client::PolicyOptions;
 use quorate_node::{Class, toml_file};
+use quorate_types::deployment::DeploymentName;
 use quorate_types::plugin::{Publisher, Release};
 use quorate_types::{Digest, parse};
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,7 @@ pub(super) type Place<'a> = &'a mut dyn FnMut(Artifact, &str, Digest) -> anyhow:
 #[serde(default)]
 struct Document {
     namespaces: BTreeSet<String>,
+    prune_shared_policies: bool,
     publisher: Vec<Publisher>,
     deployment: Vec<DeploymentEntry>,
     policy: Vec<PolicyEntry>,
@@ -69,6 +71,8 @@ pub(super) struct Desired {
     file: String,
     /// The list `namespaces`, and the namespaces of all entries.
     pub(super) namespaces: BTreeSet<String>,
+    /// Whether `--prune` also removes policies without a namespace.
+    pub(super) prune_shared_policies: bool,
     pub(super) entries: BTreeMap<Id, Entry>,
     pub(super) blobs: Blobs,
 }
@@ -108,7 +112,15 @@ impl<'a> SetupFile<'a> {
         namespace: &str,
         releases: Option<&[Release]>,
     ) -> anyhow::Result<Desired> {
-        let Document { namespaces, publisher, deployment, policy, quota, schedule } = self.document;
+        let Document {
+            namespaces,
+            prune_shared_policies,
+            publisher,
+            deployment,
+            policy,
+            quota,
+            schedule,
+        } = self.document;
         let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
         let mut sources = Sources::new(dir.unwrap_or(Path::new(".")), releases);
         let lines = |table: &str| self.lines.get(table).into_iter().flatten().copied();
@@ -136,6 +148,7 @@ impl<'a> SetupFile<'a> {
         let mut desired = Desired {
             file: input::name(self.path),
             namespaces,
+            prune_shared_policies,
             entries: BTreeMap::new(),
             blobs: sources.into_blobs(),
         };
@@ -151,6 +164,11 @@ impl<'a> SetupFile<'a> {
 }
 
 impl Desired {
+    pub(super) fn deployments_in(&self, namespace: &str) -> Vec<&DeploymentName> {
+        let ids = self.entries.keys().filter(|id| id.namespace() == Some(namespace));
+        ids.filter_map(|id| if let Id::Deployment(name) = id { Some(name) } else { None }).collect()
+    }
+
     fn insert(&mut self, entry: Entry) -> anyhow::Result<()> {
         let id = entry.definition.id();
         if let Some(first) = self.entries.get(&id) {
@@ -184,8 +202,7 @@ fn lines_of_entries(text: &str) -> anyhow::Result<Lines> {
 
     let mut lines = Lines::new();
     for (table, value) in DeTable::parse(text)?.get_ref() {
-        let entries =
-            value.get_ref().as_array().with_context(|| format!("`{table}` is no list"))?;
+        let Some(entries) = value.get_ref().as_array() else { continue };
         lines
             .insert(table.to_string(), entries.iter().map(|it| line_at(it.span().start)).collect());
     }
