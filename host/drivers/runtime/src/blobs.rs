@@ -86,8 +86,9 @@ struct ExchangeState<RT: AsyncRuntime, D: Disk> {
     uploads: Uploads<RT::Instant>,
     rounds: Rounds<RT::Instant>,
     runs: SyncRuns,
-    /// Whether the keeper's current step copies every blob of the peers.
-    is_syncing: bool,
+    /// The numbers of the keeper's syncs that have begun and ended.
+    syncs_begun: u64,
+    syncs_ended: u64,
     candidates: Candidates<RT::Instant>,
     marks: Marks<RT::Instant>,
     holds: Holds<RT::Instant>,
@@ -144,7 +145,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             uploads: Uploads::default(),
             rounds: Rounds::default(),
             runs: SyncRuns::default(),
-            is_syncing: false,
+            syncs_begun: 0,
+            syncs_ended: 0,
             candidates: Candidates::default(),
             marks: Marks::default(),
             holds: Holds::default(),

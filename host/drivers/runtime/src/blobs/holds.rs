@@ -9,7 +9,7 @@ use quorate_types::{Disk, Network};
 
 use super::{BlobExchange, now};
 
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct Holds<I> {
     last_number: u64,

@@ -83,14 +83,11 @@ struct Keeper<RT: AsyncRuntime, D: Disk, W: Network> {
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
     async fn step(&mut self) {
-        // During a compaction, a sync would copy deleted blobs back from the slower servers.
-        let must_sync = {
-            let mut state = self.blobs.lock();
-            state.is_syncing = state.selections.is_empty() && state.runs.start();
-            state.is_syncing
-        };
+        let must_sync = self.blobs.lock().runs.start();
         if must_sync {
+            self.blobs.lock().syncs_begun += 1;
             let report = self.sync().await;
+            self.blobs.lock().syncs_ended += 1;
             self.blobs.lock().runs.finish(report);
         } else if self.is_scan_due() {
             self.scan().await;

@@ -15,7 +15,6 @@ use quorate_types::{Digest, Disk, Network, NodeId};
 
 use super::BlobExchange;
 use super::gc::DROPPING_POLL;
-use super::holds::POLL_INTERVAL;
 use super::peers::has_majority;
 
 pub(crate) struct Sweep<RT: AsyncRuntime, D: Disk, W: Network> {
@@ -47,6 +46,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         Sweep { exchange: self.clone(), number }
     }
 
+    pub(crate) fn syncs_ended(&self) -> u64 {
+        self.lock().syncs_ended
+    }
+
+    /// Whether a handover has run since `syncs_ended` returned this number. It may have copied
+    /// deleted blobs back from a server that had not swept yet.
+    pub(crate) fn has_synced_since(&self, ended: u64) -> bool {
+        self.lock().syncs_begun > ended
+    }
+
     pub(super) fn is_sweeping(&self) -> bool {
         !self.lock().selections.is_empty()
     }
@@ -55,10 +64,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 impl<RT: AsyncRuntime, D: Disk, W: Network> Sweep<RT, D, W> {
     /// Selects the stored blobs that no record refers to, and returns them.
     pub(crate) async fn select(&self, views: &Views) -> Result<Vec<Digest>, BlobError> {
-        while self.exchange.lock().is_syncing {
-            RT::sleep(POLL_INTERVAL).await;
-        }
-
         let mut selected = Vec::new();
         for folder in 0..=u8::MAX {
             let mut blobs = self.exchange.0.store.list_folder(folder).await?;

@@ -120,17 +120,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Coordinator<'_, RT, D, W> {
             RT::sleep_until(started + RETRY_TIME).await;
         }
 
-        // By now, the watchers and the retries that were under way at the start have been served.
+        // By now, the watchers and the retries that were in flight at the start have been served.
         for (group, erasure) in erasures {
             self.handle.request(Request::Erase(group, erasure), REQUEST_MS).await?;
         }
         self.take_step(run, Step::Erase).await;
-
-        // A node that misses this forgets the compaction a little later.
-        let blobs = self.handle.blobs();
-        let ends: Vec<_> =
-            self.nodes.keys().map(|node| blobs.request_step(*node, run, Step::End)).collect();
-        join_all(ends).await;
+        self.take_step(run, Step::End).await;
         Ok(())
     }
 

@@ -55,6 +55,7 @@ struct Run<I> {
     step: Step,
     gate: Gate,
     polled: I,
+    syncs_ended: u64,
     task: AbortHandle,
 }
 
@@ -87,8 +88,11 @@ pub(crate) async fn serve<RT: AsyncRuntime, D: Disk, W: Network>(handle: Handle<
 
         let status = match (runs.entry(request.run), request.step) {
             (Entry::Occupied(run), Step::End) => {
-                run.remove();
-                StepStatus::Done
+                if handle.blobs().has_synced_since(run.remove().syncs_ended) {
+                    StepStatus::Failed("it copied blobs for a change of the members".to_owned())
+                } else {
+                    StepStatus::Done
+                }
             }
             (Entry::Occupied(mut run), step) => run.get_mut().poll(step),
             (Entry::Vacant(place), Step::Select) => {
@@ -111,10 +115,11 @@ pub(crate) async fn serve<RT: AsyncRuntime, D: Disk, W: Network>(handle: Handle<
 
 fn start<RT: AsyncRuntime, D: Disk, W: Network>(handle: Handle<RT, D, W>) -> Run<RT::Instant> {
     let gate = Gate { status: Arc::new(Mutex::new(StepStatus::Running)), proceed: Queue::new(1) };
+    let syncs_ended = handle.blobs().syncs_ended();
     let participant = Participant { sweep: handle.blobs().start_sweep(), handle };
     let (steps, task) = abortable(participant.take_steps(gate.clone()));
     drop(RT::spawn(steps));
-    Run { step: Step::Select, gate, polled: RT::Instant::now(), task }
+    Run { step: Step::Select, gate, polled: RT::Instant::now(), syncs_ended, task }
 }
 
 /// The data that a node had when a compaction began.
