@@ -572,7 +572,7 @@ async fn repeated_key_skips_time_once() {
 }
 
 /// With `at_worker`, a worker gets the first request of each kind, and servers get the repeats.
-/// It erases recorded answers, so it must precede the other writes.
+/// A compaction erases recorded answers, so it must precede the other writes.
 async fn compaction(walk: &Walk) {
     let (status, body) = walk.send(0, Some("compact"), &split(COMPACT)).await;
     assert_eq!((status, &body["complete"]), (200, &json!(true)), "{body}");

@@ -111,8 +111,9 @@ async fn restricted_member_has_the_permissions_of_a_worker_token() {
             // Calls, blobs, streams, gossip keys and the council have checks of their own.
             let is_key =
                 |it: &&Request| matches!(it, Request::ClaimKey(_) | Request::RecordKey(..));
-            // A token gets the slots of its namespaces, but a member's request is for all of them.
-            if sent.iter().all(is_key) || route.name() == "GET /v1/policies" {
+            // A token gets only its own namespaces, but the admin's request is for all of them.
+            let is_filtered = ["GET /v1/policies", "GET /v1/namespaces"].contains(&&*route.name());
+            if sent.iter().all(is_key) || is_filtered {
                 continue;
             }
             let as_member = sent.iter().all(|request| member_may_send(&restriction, request));

@@ -115,10 +115,11 @@ impl Cli {
         let mut cli = Self::from_arg_matches(&matches)?;
         cli.warnings = strings::warnings(&definition, &matches);
         let is_flag = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
-        cli.global.flags = ["url", "token", "token_file", "ca_cert", "context", "namespace", "timeout"]
-            .into_iter()
-            .filter(is_flag)
-            .collect();
+        cli.global.flags =
+            ["url", "token", "token_file", "ca_cert", "context", "namespace", "timeout"]
+                .into_iter()
+                .filter(is_flag)
+                .collect();
         Ok(cli)
     }
 }

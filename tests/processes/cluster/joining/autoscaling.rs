@@ -1,4 +1,4 @@
-//! What an autoscaler relies on: the demand of a queue, and worker nodes that leave when they stop.
+//! The features for an autoscaler: the demand of a queue, and worker nodes that leave when they stop.
 
 use serde_json::Value;
 

@@ -151,7 +151,10 @@ impl Session<'_> {
         self.wait_until(id, is_current).await.map(drop)
     }
 
-    pub(crate) async fn settled(&self, id: &DeploymentName) -> anyhow::Result<Option<DeploymentView>> {
+    pub(crate) async fn settled(
+        &self,
+        id: &DeploymentName,
+    ) -> anyhow::Result<Option<DeploymentView>> {
         self.wait_until(id, |view| view.state == DeploymentState::Running).await
     }
 

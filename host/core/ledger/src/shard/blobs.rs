@@ -99,7 +99,7 @@ impl Blobs {
             self.drop_ref(&task.spec.namespace, &task.spec.input);
         }
 
-        for blob in transition.after.into_iter().flat_map(|task| outputs(task)) {
+        for blob in transition.after.into_iter().flat_map(outputs) {
             if !transition.before.is_some_and(|task| outputs(task).any(|had| had == blob)) {
                 self.uses.note(blob);
             }

@@ -327,6 +327,9 @@ fn shard_commands() -> Samples<ShardCommand> {
 fn quota_with_caps() -> Box<quorate_types::quota::QuotaChange> {
     let mut quota = quorate_types::quota::QuotaRule::default();
     quota.stored = quota.stored.zip(quota.stored, |_, _| Some(7));
+    // The frozen sample is from a release without these two.
+    quota.stored.deployments = None;
+    quota.stored.blob_bytes = None;
     Box::new(quorate_types::quota::QuotaChange { quota: Some(quota), ..*quota_change() })
 }
 

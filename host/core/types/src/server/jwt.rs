@@ -5,7 +5,7 @@ use crate::id::Digest;
 use crate::service::BorrowedFuture;
 use crate::time::Time;
 
-/// Why a JWT was refused.
+/// The reason why a JWT was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JwtError {
     /// The token is malformed, forged, expired or meant for another service.
