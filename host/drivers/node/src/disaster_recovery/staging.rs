@@ -35,11 +35,12 @@ const LOST_AND_FOUND: &str = "lost+found";
 
 /// The entries of a data directory that belong to one generation, in the order in which they leave.
 /// Caches, `ca.pem`, the keyring and the operator's own files stay.
-const STATE_FILES: [&str; 13] = [
+const STATE_FILES: [&str; 14] = [
     IDENTITY,
     "log",
     "snapshots",
     quorate_storage::BLOBS_DIR,
+    "uploads",
     "decisions",
     "repair",
     "life",
