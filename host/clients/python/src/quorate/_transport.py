@@ -237,7 +237,7 @@ class Transport:
             # that nothing ran. A request with only one chance gets the newest token instead.
             used = self._credentials(reread=not repeatable)
             try:
-                response = await self._open(node, used, method, path, query, headers, limits, body)
+                response = await self._open(node, method, path, query, headers, limits, used, body)
                 try:
                     if not 200 <= response.status < 300:
                         raise from_response(response.status, await response.read())
@@ -308,7 +308,7 @@ class Transport:
             try:
                 async with asyncio.timeout(min(2 + 2 * failures, _STREAM_SILENCE)):
                     response = await self._open(
-                        node, used, "GET", path, query, self._headers(), limits
+                        node, "GET", path, query, self._headers(), limits, used
                     )
                     if response.status != 200 or response.content_type != _sse.CONTENT_TYPE:
                         body = await response.read()
@@ -357,12 +357,12 @@ class Transport:
     def _open(
         self,
         node: int,
-        used: _Credentials,
         method: str,
         path: str,
         query: dict[str, Any] | None,
         headers: dict[str, str],
         limits: aiohttp.ClientTimeout,
+        used: _Credentials,
         data: bytes | None = None,
     ) -> Awaitable[aiohttp.ClientResponse]:
         loop = asyncio.get_running_loop()
