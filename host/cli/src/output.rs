@@ -9,6 +9,7 @@ mod table;
 mod text;
 
 use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ValueEnum;
@@ -162,6 +163,11 @@ pub(crate) fn raw(bytes: &[u8]) -> anyhow::Result<()> {
         }
         result => Ok(result?),
     }
+}
+
+/// Standard output as a file. Unlike [`raw`], it reports that the reader has closed the pipe.
+pub(crate) fn raw_file() -> io::Result<std::fs::File> {
+    Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
 }
 
 pub(crate) fn is_closed() -> bool {

@@ -3,7 +3,6 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::fd::AsFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -71,8 +70,7 @@ impl Session<'_> {
             return Err(fatal(Exit::Usage, message, "redirect the output, or pass a file name"));
         }
 
-        // Unlike `output::raw`, a file reports that the reader has closed the pipe.
-        let mut stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        let mut stdout = output::raw_file()?;
         let (mut copy, mut to_verifier) = io::pipe()?;
         let verifier = tokio::task::spawn_blocking(move || inspect_backup_stream(&mut copy));
 

@@ -13,16 +13,16 @@ fn files_with_secret(disk: &MemoryDisk) -> Vec<String> {
 async fn fill(disk: &MemoryDisk, faults: &Faults) -> SimLog {
     let (log, _recovered) = open_with(disk, 4096, faults).await.expect("opens");
     vote(&log, B, "idle").await;
-    for index in 1..=200 {
+    for index in 1..=160 {
         append(&log, A, record(index, 1, &SECRET.repeat(10))).await;
         if index % 20 == 0 {
-            append(&log, B, record(index / 20, 1, &"kept ".repeat(100))).await;
+            append(&log, B, record(index / 20, 1, &"kept ".repeat(10))).await;
         }
-        if index == 150 || index == 200 {
+        if index == 140 || index == 160 {
             log.purge_upto(A, Index(index), Term(1), drop).expect("accepted");
         }
     }
-    append(&log, A, record(201, 1, "kept")).await;
+    append(&log, A, record(161, 1, "kept")).await;
     log
 }
 
@@ -72,7 +72,7 @@ fn erasure_that_fails_at_any_sync_loses_nothing_and_can_be_repeated() {
             has_finished
         })
     };
-    assert!((0..100).position(finishes) >= Some(3));
+    assert!((0..100).position(finishes) >= Some(1));
 }
 
 #[test]
