@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_types::Time;
 use quorate_types::access::{AccessChange, NewToken, Role, hash_backup_secret, hash_secret};
 use quorate_types::feature_level::FEATURE_LEVEL_BACKUPS;
 use quorate_types::rng::Rng;
+use quorate_types::{Index, Time};
 
 use crate::tests::fixture::World;
-use crate::{ClusterCommand, Outcome, SystemCommand};
+use crate::{ApplyError, ClusterCommand, Command, Outcome, SystemCommand};
 
 fn access(change: AccessChange) -> SystemCommand {
     SystemCommand::Cluster(ClusterCommand::ChangeAccess(change))
@@ -37,8 +37,10 @@ fn backup_commands_need_their_feature_level() {
     let mut world = World::new();
     world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_BACKUPS - 1));
 
-    world.refusal(create("nightly", true));
-    world.refusal(record(Time(1)));
+    for command in [create("nightly", true), record(Time(1))] {
+        let applied = world.ledger.apply(Index(100), &Command::from(command).encode(world.now));
+        assert!(matches!(applied, Err(ApplyError::Early { .. })), "{applied:?}");
+    }
     assert_eq!(world.ledger.access_list().tokens, []);
     assert_eq!(world.ledger.last_backup(), None);
 }
