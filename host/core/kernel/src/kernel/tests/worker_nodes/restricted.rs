@@ -81,13 +81,14 @@ fn restricted_worker_works_in_its_namespace_and_names_a_server_for_the_rest() {
 fn restricted_worker_removes_itself_and_no_other_member() {
     let mut nodes = newest(ShardLayout::ONE);
     restrict(&mut nodes, PLAIN, "default");
+    // A node stops once it hears of its removal, which the harness takes for a failure.
+    nodes.cut.insert(PLAIN);
 
     for target in [HOST, PLAIN] {
         let request = Request::Membership(quorate_types::member::MemberRequest::Remove(target));
         forge(&mut nodes, PLAIN, NODE, &forged_request(Some(GroupId::SYSTEM), request));
 
-        let members = nodes.ask(NODE, op::member_details());
-        assert_eq!(members.iter().any(|it| it.member.node == target), target == HOST);
+        assert_eq!(nodes.system().member_list().workers().contains(&target), target == HOST);
     }
 }
 
