@@ -227,7 +227,7 @@ fn documented_path<S: Serializer>(path: &str, serializer: S) -> Result<S::Ok, S:
 
 impl Route {
     /// A route without parameters, body or preconditions. It writes unless its method is `GET`.
-    /// It is audited if it needs an operator or its method is `DELETE`, so no row can forget that.
+    /// A route is audited automatically if it needs an operator or its method is `DELETE`.
     pub(crate) const fn new(
         method: Method,
         path: &'static str,

@@ -61,7 +61,7 @@ fn needs_all_namespaces(change: &Change) -> bool {
         || change.before.iter().chain(&change.after).any(Definition::limits_namespace)
 }
 
-/// Follows the plan in order. Removals come after all new deployments, so they make no room.
+/// Follows the plan in order. Removals come after all new deployments, so they free no quota.
 fn deployments_above_caps(
     desired: &Desired,
     live: &Live,

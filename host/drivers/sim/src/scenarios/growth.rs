@@ -22,7 +22,7 @@ use crate::world::World;
 const FIRST: NodeId = NodeId(1);
 /// A change that is due happens within this time, and one that is not due is watched for as long.
 const STEP: Duration = Duration::from_secs(3);
-/// The further time for a change of the voters, whose handover of blobs may take several attempts.
+/// The further time for a change of the voters, which takes longer than `STEP` at some seeds.
 const HANDOVER_TIME: Duration = Duration::from_secs(5);
 const DURATION: Duration = Duration::from_secs(32);
 const TIMEOUT_MS: u64 = 10_000;
