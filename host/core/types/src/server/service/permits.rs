@@ -227,6 +227,8 @@ impl Check<'_> {
                 self.namespace(&name.namespace).and_then(|()| self.own(report.node)),
             Request::AuditDenial { subject, .. } if subject.ends_with(&format!(" at node {}", self.member)) => Ok(()),
 
+            Request::Namespaces(query, _) if !query.only.is_empty() => query.only.iter().try_for_each(|it| self.namespace(it)),
+
             // A viewer's reads of the whole cluster.
             Request::Namespaces(..) | Request::SlotPolicies(..) => self.restriction.permits_cluster(spec.name),
             Request::Examine(_) | Request::Policies(_) | Request::Registry(_) | Request::Audit(..)
