@@ -1,11 +1,13 @@
-//! The latest references that entries have made to blobs, including those that have ended since.
+//! The latest references that clients have made to blobs, including those that have ended since.
 //! They tell a server which uploads have been used. They are not part of the replicated state.
 
 use imbl::Vector;
 
 use quorate_types::{Digest, Index, Time};
 
+use crate::ScheduleCommand;
 use crate::clock::ApplyAt;
+use crate::command::ShardOperation;
 
 /// A server reads the uses every second, and stores far fewer blobs in that time. An upload whose
 /// use is dropped unread stays pending until it expires.
@@ -26,6 +28,8 @@ pub struct BlobUse {
 pub(crate) struct BlobUses {
     /// The entry that is being applied. Restoring a record is no use of its blobs.
     applying: Option<ApplyAt>,
+    /// Whether the state is copying references that it had, which account for no upload.
+    is_copying: bool,
     /// Oldest first.
     uses: Vector<BlobUse>,
 }
@@ -44,8 +48,13 @@ impl BlobUses {
         self.applying = entry;
     }
 
+    /// Returns the previous setting.
+    pub(crate) const fn set_copying(&mut self, is_copying: bool) -> bool {
+        std::mem::replace(&mut self.is_copying, is_copying)
+    }
+
     pub(crate) fn note(&mut self, blob: Digest) {
-        let Some(entry) = self.applying else { return };
+        let Some(entry) = self.applying.filter(|_entry| !self.is_copying) else { return };
         if self.uses.len() >= USES_MAX {
             self.uses.pop_front();
         }
@@ -55,5 +64,55 @@ impl BlobUses {
     /// The uses by later entries, newest first.
     pub(crate) fn after(&self, seen: Index) -> impl Iterator<Item = BlobUse> {
         self.uses.iter().rev().copied().take_while(move |used| used.entry > seen)
+    }
+}
+
+/// Whether an operation brings references from outside the state. The others can only copy some,
+/// as a schedule does each time that it fires.
+pub(crate) fn brings_references(operation: &ShardOperation) -> bool {
+    use ShardOperation as Op;
+    match operation {
+        Op::Submit(_)
+        | Op::SubmitBatches(_)
+        | Op::SubmitTasks(_)
+        | Op::SubmitGraph(_)
+        | Op::Finish { .. }
+        | Op::FinishOne(..)
+        | Op::WriteJournal(_)
+        | Op::WriteWithNotes(_)
+        | Op::Signal(_)
+        | Op::Archive(..)
+        | Op::Kv(_)
+        | Op::AgentKv { .. } => true,
+        Op::Schedule(command) => {
+            matches!(command, ScheduleCommand::Add(_) | ScheduleCommand::Replace(_))
+        }
+        Op::Assign(_)
+        | Op::AssignIf(..)
+        | Op::Revoke(_)
+        | Op::Defer(_)
+        | Op::AdoptAgents { .. }
+        | Op::AdoptPolicy(_)
+        | Op::AdoptScopes { .. }
+        | Op::SkipTime(..)
+        | Op::ConfigureSession(..)
+        | Op::RemoveSession(..)
+        | Op::Deliver(_)
+        | Op::Delivered(..)
+        | Op::Cancel(_)
+        | Op::CancelTasks(..)
+        | Op::RetryTasks(_)
+        | Op::RetryFrom(..)
+        | Op::RemoveTasks(_)
+        | Op::RemoveSubtrees(_)
+        | Op::RemoveListed { .. }
+        | Op::Sweep
+        | Op::SweepByNamespace
+        | Op::TrimArchive(_)
+        | Op::PauseQueue(..)
+        | Op::ChangeQuota(..)
+        | Op::SetLimits(_)
+        | Op::KvExpire(_)
+        | Op::RecordBlobs(_) => false,
     }
 }

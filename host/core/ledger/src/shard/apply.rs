@@ -11,6 +11,7 @@ use super::journals::Notes;
 use super::submit::{self, GraphKeys};
 use super::task::{Phase, Task};
 use super::{Lent, Shard, attempts, select, turns};
+use crate::blob_uses::brings_references;
 use crate::clock::{ApplyAt, CLOCK_STEP_MIN, CivilClock, ClockOffset};
 use crate::command::ShardOperation;
 use crate::outcome::{Events, Outcome, StepResult};
@@ -35,11 +36,13 @@ impl Shard {
         events: &mut Events,
     ) -> Outcome {
         let first_event = events.len();
+        self.blobs.uses.set_copying(!brings_references(&operation));
         let step = self.execute(at, operation, events);
 
         let Lent { cx, journals, .. } = &mut self.lend(at, events);
         journals.follow_up(cx, first_event);
         turns::follow_up(cx, journals, first_event);
+        self.blobs.uses.set_copying(false);
         step.unwrap_or_else(Outcome::Rejected)
     }
 
@@ -181,12 +184,14 @@ impl Shard {
             return;
         }
 
+        self.blobs.uses.set_copying(true);
         let mut clock = self.clock.clone();
         clock.set(at.now, civil);
         self.store_clock(clock);
         // Only now, because a forgotten step corrects no task's time.
         self.clock.trim();
         self.schedules.rewind(at.index, civil, &mut self.blobs);
+        self.blobs.uses.set_copying(false);
     }
 
     /// Replaces the clock. Scans all tasks, and stores those with an appointment again.

@@ -7,7 +7,7 @@ use quorate_types::service::{Erasure, PackRewrite};
 use quorate_types::workflow::{EntryContent, NewEntry, Signal};
 use quorate_types::{Digest, Index, Payload, TaskDefinition, TaskId};
 
-use super::{Run, adds};
+use super::{Run, adds, awaits, child};
 use crate::tests::fixture::task;
 use crate::{Command, Outcome, PackError, ShardCommand, TaskRead};
 
@@ -60,6 +60,19 @@ fn each_reference_of_a_task_uses_its_upload() {
 
     let used: BTreeSet<_> = run.ledger.blob_uses(Index(0)).map(|used| used.blob).collect();
     assert_eq!(used, (1..=4).map(digest).chain(run.ledger.packs()).collect());
+}
+
+#[test]
+fn copy_of_a_result_in_the_parent_uses_no_upload() {
+    let mut run = Run::new();
+    let lease @ (parent, _token) = run.begin();
+    run.write(awaits(lease, [child("child")]));
+    let (task, token) = run.lease(run.child(parent, "child"));
+
+    let result = Payload::Blob { digest: digest(1), size: 1 };
+    run.apply(ShardCommand::Complete { task, token, result: result.clone() });
+    assert_eq!(run.entry(parent, "child").value, Some(result));
+    assert_eq!(run.ledger.blob_uses(Index(0)).count(), 1);
 }
 
 #[test]
