@@ -202,6 +202,19 @@ async fn killed_compaction_loses_nothing_and_a_missed_node_is_named() {
     // This content was deleted too, but its second upload awaits a reference.
     cluster.client.put_blob(content("again", LARGE)).await.expect("stored");
 
+    // Two clients upload the same content. Both refer to the first blob, but only one to the second.
+    for (name, references) in [(ERASED, 2), ("shared", 1)] {
+        let blob = content(name, 1_000);
+        for node in 0..2 {
+            cluster.at(node).put_blob(blob.clone()).await.expect("stored");
+        }
+        for _reference in 0..references {
+            cluster.run(&format!("kv put twice {}", Digest::of(&blob)));
+            cluster.run("kv del twice");
+        }
+    }
+    blobs.push(Digest::of(&content("shared", 1_000)));
+
     let coordinator = cluster.at(0);
     let compaction = tokio::spawn(async move { coordinator.compact().await });
     let copy = blob_file(&data_dir(&cluster, 0), blobs[0]);

@@ -1,9 +1,9 @@
 //! Marks of the uploads that no record has referred to yet, which a compaction must keep.
 //!
-//! A mark is the file `uploads/DIGEST-NUMBER`. The number makes the name unique, so removing an old
-//! mark cannot remove that of a later upload. The content is one line of decimal numbers: the time
-//! of the upload in microseconds, and the last log index of each group. Only the name is synced, so
-//! a crash can leave a mark without its line.
+//! A mark is the file `uploads/DIGEST-UPLOAD-NUMBER`. The number makes the name unique, so removing
+//! an old mark cannot remove a later one. The file is empty until it is *stamped* with one line of
+//! decimal numbers: the time of the upload in microseconds, and the last log index of each group.
+//! Only the name is synced, so a crash can leave a mark without its stamp.
 //!
 //! The empty file `uploads/complete` says that every upload has had a mark. Releases below feature
 //! level 26 write none, and ignore the folder.
@@ -27,18 +27,25 @@ const CONTENT_BYTES_MAX: usize = 64 << 10;
 pub struct UploadMark {
     /// The uploaded blob.
     pub digest: Digest,
+    /// The id of the upload, which is the same on every server.
+    pub upload: u64,
     /// A later mark has a higher number.
     pub number: u64,
 }
 
 impl UploadMark {
     fn parse(name: &str) -> Option<Self> {
-        let (digest, number) = name.split_once('-')?;
-        Some(Self { digest: digest.parse().ok()?, number: number.parse().ok()? })
+        let (digest, rest) = name.split_once('-')?;
+        let (upload, number) = rest.split_once('-')?;
+        Some(Self {
+            digest: digest.parse().ok()?,
+            upload: upload.parse().ok()?,
+            number: number.parse().ok()?,
+        })
     }
 
     fn path(&self) -> String {
-        format!("{DIR}/{}-{}", self.digest, self.number)
+        format!("{DIR}/{}-{}-{}", self.digest, self.upload, self.number)
     }
 }
 
@@ -72,14 +79,19 @@ impl<D: Disk> UploadMarks<D> {
     }
 
     /// Chooses the name of a new mark.
-    pub fn name(&self, digest: Digest) -> UploadMark {
-        UploadMark { digest, number: self.next_number.fetch_add(1, Ordering::Relaxed) }
+    pub fn name(&self, digest: Digest, upload: u64) -> UploadMark {
+        UploadMark { digest, upload, number: self.next_number.fetch_add(1, Ordering::Relaxed) }
     }
 
     /// Writes a mark, which is durable after [`Self::sync`].
-    pub async fn write(&self, mark: UploadMark, stamp: &UploadStamp) -> Result<(), DiskError> {
+    pub async fn write(
+        &self,
+        mark: UploadMark,
+        stamp: Option<&UploadStamp>,
+    ) -> Result<(), DiskError> {
         let path = mark.path();
         let file = self.disk.open(&path, OpenMode::Any).await.map_err(failed("create", &path))?;
+        let Some(stamp) = stamp else { return Ok(()) };
 
         let positions: Vec<_> = stamp.positions.iter().map(|index| index.0.to_string()).collect();
         let line = format!("{} {}\n", stamp.time.0, positions.join(" "));
@@ -110,7 +122,7 @@ impl<D: Disk> UploadMarks<D> {
         Ok(names.iter().filter_map(|name| UploadMark::parse(name)).collect())
     }
 
-    /// The content of a mark, unless it is lost.
+    /// The stamp of a mark, if it has one.
     pub async fn stamp(&self, mark: UploadMark) -> Option<UploadStamp> {
         let file = self.disk.open(&mark.path(), OpenMode::Existing).await.ok()?;
         let content = file.read_at(0, CONTENT_BYTES_MAX).await.ok()?;

@@ -17,6 +17,7 @@ mod gc;
 mod handover;
 mod holds;
 mod keeper;
+mod marks;
 mod peers;
 mod pending;
 mod pull;
@@ -43,8 +44,9 @@ use self::handover::{Rounds, SyncRuns};
 pub(crate) use self::holds::Hold;
 use self::holds::Holds;
 pub(crate) use self::keeper::keep;
+use self::marks::Marks;
 use self::peers::Peers;
-use self::pending::Marks;
+use self::pending::Tracker;
 use self::server::Load;
 use self::steps::{STEP_REQUESTS_MAX, StepRequest};
 pub(crate) use self::sweep::Sweep;
@@ -91,6 +93,7 @@ struct ExchangeState<RT: AsyncRuntime, D: Disk> {
     syncs_ended: u64,
     candidates: Candidates<RT::Instant>,
     marks: Marks<RT::Instant>,
+    tracker: Tracker,
     holds: Holds<RT::Instant>,
     /// The blobs that each running sweep may delete.
     selections: BTreeMap<u64, BTreeSet<Digest>>,
@@ -149,6 +152,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             syncs_ended: 0,
             candidates: Candidates::default(),
             marks: Marks::default(),
+            tracker: Tracker::default(),
             holds: Holds::default(),
             selections: BTreeMap::new(),
             suspects: BTreeSet::new(),
@@ -164,6 +168,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     pub(crate) fn attach(&self, groups: Groups<RT, D>) -> Attachment<RT, D, W> {
         self.lock().groups = Some(groups);
         Attachment(self.clone())
+    }
+
+    /// Makes the ids of this process's uploads differ from those of all others.
+    pub(crate) fn set_boot(&self, boot: u64) {
+        self.lock().uploads.start_ids(boot);
     }
 
     pub(crate) fn inject(&self, faults: &Faults) {

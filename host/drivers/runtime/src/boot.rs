@@ -250,6 +250,7 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         let step = if role.is_worker() { "starting the worker" } else { "replaying the log" };
         connector.report_wait(step.to_owned());
         let blobs = BlobExchange::new(node, discovery.listed(), blobs, network.clone());
+        blobs.set_boot(boot);
         blobs.set_rights(discovery.rights());
         if role.is_worker() {
             blobs.set_members(discovery.listed(), [node].into());

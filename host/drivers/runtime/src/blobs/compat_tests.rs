@@ -1,22 +1,27 @@
 //! Every blob frame keeps the encoding of its frozen sample.
 
-use quorate_types::{Digest, NodeId, cbor};
+use quorate_types::{Digest, Index, NodeId, cbor};
 
-use super::frame::{FRAME_VERSION, Frame, Step, StepStatus, SyncReport};
+use super::frame::{FRAME_VERSION, Frame, Precedents, Step, StepStatus, SyncReport};
 use crate::samples::{check, variants, wrap};
 
 #[test]
 fn frames_match_frozen_samples() {
     let (id, digest) = (1000, Digest([0xd1; 32]));
     let nodes = || [NodeId(1), NodeId(3)].into();
+    let precedents = || Precedents { positions: vec![Index(70)], uploads: [8, 9].into() };
     let report = SyncReport { sources: nodes(), unavailable: 2, error: Some("why".into()) };
     let frames = variants!(Frame;
         "get" => Get { id, digest, offset: 65_536 },
         "part" => Part { id, total: 100_000, bytes: "data".into() },
         "absent" => Absent { id },
-        "offer" => Offer { id, digest, total: 100_000, inline: None },
-        "offer-inline" => Offer { id, digest, total: 4, inline: Some("data".into()) },
-        "stored" => Stored { id },
+        "offer" => Offer { id, digest, total: 100_000, inline: None, upload: None },
+        "offer-inline" => Offer { id, digest, total: 4, inline: Some("data".into()), upload: None },
+        "offer-upload" => Offer { id, digest, total: 100_000, inline: None, upload: Some(9) },
+        "stored" => Stored { id, precedents: None },
+        "stored-upload" => Stored { id, precedents: Some(precedents()) },
+        "settle" => Settle { digest, upload: 9, precedents: precedents() },
+        "marked" => Marked { id, uploads: [(digest, vec![8, 9])].into() },
         "rejected" => Refused { id, reason: "why".into() },
         "hello" => Hello { id },
         "get-voters" => GetVoters { id },

@@ -3,10 +3,10 @@
 //! A binary that supports less than feature level 26 knows only the frames up to `Refused`, and
 //! cannot decode the others. Below that level, a node therefore probes each peer with [`PROBE`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_types::{Digest, NodeId};
+use quorate_types::{Digest, Index, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The version at the start of every blob frame.
@@ -26,9 +26,21 @@ pub(super) enum Frame {
     /// The sender does not have the blob.
     Absent { id: u64 },
     /// Asks the receiver to store a blob. It is pulled from the sender unless it is inline.
-    Offer { id: u64, digest: Digest, total: u64, inline: Option<Bytes> },
+    Offer {
+        id: u64,
+        digest: Digest,
+        total: u64,
+        inline: Option<Bytes>,
+        /// The id of the upload. A blob that is stored again before a reference has none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        upload: Option<u64>,
+    },
     /// The offered blob is durable.
-    Stored { id: u64 },
+    Stored {
+        id: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        precedents: Option<Precedents>,
+    },
     /// The request was not served. For a `Get`, the sender lacks a blob that a record refers to.
     Refused {
         id: u64,
@@ -57,12 +69,35 @@ pub(super) enum Frame {
     Syncing { id: u64, run: u64, left: u64 },
     /// The run has ended.
     Synced { id: u64, report: SyncReport },
-    /// Lists the receiver's marked uploads. The response is a `Listed`, which is empty at the end.
+    /// Lists the receiver's marked uploads.
     ListMarked { id: u64, after: Option<Digest> },
+    /// The ids of some blobs' marked uploads, or none at the end.
+    Marked { id: u64, uploads: BTreeMap<Digest, Vec<u64>> },
+    /// The precedents that a majority has reported for an upload. There is no response.
+    Settle { digest: Digest, upload: u64, precedents: Precedents },
     /// Asks the receiver to take a step of a compaction, unless it has begun to.
     Compact { id: u64, run: u64, step: Step },
     /// The status of that step.
     Compacting { id: u64, status: StepStatus },
+}
+
+/// The entries and uploads that a server had when it stored an upload.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Precedents {
+    /// The last log index of each group.
+    pub(super) positions: Vec<Index>,
+    /// The marked uploads of the same blob.
+    pub(super) uploads: BTreeSet<u64>,
+}
+
+impl Precedents {
+    pub(super) fn merge(&mut self, other: Self) {
+        self.positions.resize(self.positions.len().max(other.positions.len()), Index(0));
+        for (own, other) in self.positions.iter_mut().zip(other.positions) {
+            *own = other.max(*own);
+        }
+        self.uploads.extend(other.uploads);
+    }
 }
 
 /// A node's steps in a compaction. All nodes finish one before any begins the next.

@@ -1,24 +1,24 @@
 //! Tells an upload that awaits its reference from a blob whose references have ended.
 //!
-//! A server marks each upload that it stores with the time and the position of its log. A later
-//! entry that refers to the blob removes the mark, and so does the end of the grace period.
+//! A server [marks](super::marks) each upload that it stores, and answers with its log positions and
+//! the other marked uploads of that blob. The uploader sends the union of a majority's answers to
+//! all servers, which *settles* the upload. Only then can a reference remove the mark, so a server
+//! that lags, or has missed an upload, never counts a reference for the wrong one.
 //!
 //! One server's mark proves little, because its copy may have arrived after the reference. But a
 //! majority stored the upload before it was acknowledged. So an upload is *pending* unless a
 //! majority of the voters have no mark for it. New voters copy the marks with the blobs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use openraft_rt::{AsyncRuntime, Instant};
-use quorate_ledger::BlobUse;
-use quorate_storage::{BlobError, UploadMark, UploadStamp};
+use openraft_rt::AsyncRuntime;
+use quorate_storage::{BlobError, UploadStamp};
 use quorate_types::feature_level::FEATURE_LEVEL_COMPACTION;
-use quorate_types::{Digest, Disk, GroupId, Index, Network, NodeId};
+use quorate_types::{Digest, Disk, GroupId, Index, Network, NodeId, Time};
 
-use super::frame::Frame;
-use super::gc::GRACE;
+use super::frame::{Frame, Precedents};
+use super::marks::{ANONYMOUS, UNCOUNTED, UPLOADS_MAX};
 use super::{BlobExchange, REQUEST_TIMEOUT, now};
 use crate::groups::Groups;
 use crate::parts::WallClock;
@@ -26,99 +26,122 @@ use crate::parts::WallClock;
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The steps between two searches for expired marks.
 const EXPIRY_STEPS: u64 = 60;
-/// If this server's clock is further ahead of the leader's, its marks stay until they expire.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
-/// The digests in one frame (256 KiB).
-const PAGE_DIGESTS: usize = 8192;
+/// A frame ends with the blob at which it reaches this many uploads (360 KiB).
+const PAGE_UPLOADS: usize = 8192;
 
-struct Mark<I> {
-    name: UploadMark,
-    /// Empty if the groups had not started.
-    stamp: UploadStamp,
-    since: I,
-}
+/// The ids of each blob's marked uploads.
+pub(super) type Marked = BTreeMap<Digest, Vec<u64>>;
 
-impl<I> Mark<I> {
-    /// The position is exact, except on a server that lags and has yet to receive old references.
-    fn precedes(&self, group: usize, used: &BlobUse) -> bool {
-        self.stamp.positions.get(group).is_some_and(|position| *position < used.entry)
-            && self.stamp.time <= used.time + CLOCK_TOLERANCE
-    }
-}
-
-/// This server's marks. They take about 100 bytes for each unused upload of the last hour.
-pub(super) struct Marks<I> {
-    current: BTreeMap<Digest, Mark<I>>,
-    /// The files that are no longer needed.
-    obsolete: Vec<UploadMark>,
+/// The state of the task that maintains the marks.
+#[derive(Default)]
+pub(super) struct Tracker {
     /// The entry of each group up to which the uses of blobs were read. `None` until the files are.
     seen: Option<Vec<Index>>,
     /// The cluster's civil time, once the node runs.
     clock: Option<WallClock>,
 }
 
-impl<I> Default for Marks<I> {
-    fn default() -> Self {
-        Self { current: BTreeMap::new(), obsolete: Vec::new(), seen: None, clock: None }
-    }
-}
-
-impl<I: Instant> Marks<I> {
-    /// Keeps the later of two marks of one blob, and returns the other.
-    fn insert(&mut self, mark: Mark<I>) -> Option<UploadMark> {
-        match self.current.get(&mark.name.digest) {
-            Some(known) if known.name == mark.name => None,
-            Some(known) if known.name.number > mark.name.number => Some(mark.name),
-            Some(_) | None => self.current.insert(mark.name.digest, mark).map(|old| old.name),
-        }
-    }
-
-    fn expire(&mut self, now: I) {
-        let expired = self
-            .current
-            .extract_if(.., |_blob, mark| now.saturating_duration_since(mark.since) >= GRACE);
-        self.obsolete.extend(expired.map(|(_blob, mark)| mark.name));
-    }
-}
-
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
-    fn stamp(&self) -> Option<UploadStamp> {
-        let clock = self.lock().marks.clock.clone()?;
+    fn positions(&self) -> Option<Vec<Index>> {
         let statuses = self.groups()?.statuses();
-        let positions = statuses.iter().map(|it| it.last_log.max(it.applied)).collect();
-        Some(UploadStamp { time: clock(), positions })
+        Some(statuses.iter().map(|it| it.last_log.max(it.applied)).collect())
     }
 
-    /// Durably marks blobs as uploaded just now.
-    pub(super) async fn mark_uploads(&self, blobs: &[Digest]) -> Result<(), BlobError> {
-        if blobs.is_empty() || self.lock().peers.is_worker(self.0.node) {
+    /// Durably marks an upload. Returns `None` if this server does not know its precedents yet.
+    pub(super) async fn mark_upload(
+        &self,
+        blob: Digest,
+        upload: Option<u64>,
+    ) -> Result<Option<Precedents>, BlobError> {
+        if self.lock().peers.is_worker(self.0.node) {
+            return Ok(None);
+        }
+
+        // Otherwise a blob that is uploaded often would collect marks between two steps.
+        self.unmark_used();
+        let level = self.groups().map(|groups| groups.view(GroupId::SYSTEM).feature_level());
+        let may_be_legacy = level.is_some_and(|level| level < FEATURE_LEVEL_COMPACTION);
+        let fallback = if may_be_legacy { UNCOUNTED } else { ANONYMOUS };
+        self.write_marks(vec![(blob, upload.unwrap_or(fallback))]).await?;
+
+        let is_loaded = self.await_marks(STEP_INTERVAL).await.is_some();
+        let positions = self.positions().filter(|_positions| is_loaded && upload.is_some());
+        let uploads = self.lock().marks.uploads(&blob).into_iter().filter(|it| *it != ANONYMOUS);
+        Ok(positions.map(|positions| Precedents { positions, uploads: uploads.collect() }))
+    }
+
+    async fn write_marks(&self, uploads: Vec<(Digest, u64)>) -> Result<(), BlobError> {
+        if uploads.is_empty() {
             return Ok(());
         }
 
         let files = self.0.store.marks();
-        let stamp = self.stamp().unwrap_or_default();
-        let mut replaced = Vec::new();
-        for blob in blobs {
-            let name = files.name(*blob);
-            let mark = Mark { name, stamp: stamp.clone(), since: now::<RT>() };
-            replaced.extend(self.lock().marks.insert(mark));
-            files.write(name, &stamp).await?;
+        for (blob, upload) in uploads {
+            let positions = self.positions();
+            let Some(name) = self.lock().marks.add(now::<RT>(), files.name(blob, upload)) else {
+                continue;
+            };
+            files.write(name, None).await?;
+            self.lock().marks.on_written(name);
 
-            // The blob was used meanwhile, and the removal of this file may have come too early.
-            if !self.lock().marks.current.contains_key(blob) {
-                replaced.push(name);
+            // No uploader settles this mark.
+            if let Some(positions) = positions.filter(|_positions| upload == ANONYMOUS) {
+                self.stamp(blob, upload, positions).await?;
             }
         }
-        files.sync().await?;
+        Ok(files.sync().await?)
+    }
 
-        // Only now, so that a crash leaves one of the two marks.
-        self.lock().marks.obsolete.extend(replaced);
+    async fn stamp(
+        &self,
+        blob: Digest,
+        upload: u64,
+        positions: Vec<Index>,
+    ) -> Result<(), BlobError> {
+        let Some(clock) = self.lock().tracker.clock.clone() else { return Ok(()) };
+        let Some(age) = self.lock().marks.age(now::<RT>(), &blob, upload) else { return Ok(()) };
+        let age_us = u64::try_from(age.as_micros()).unwrap_or(0);
+        let stamp = UploadStamp { time: Time(clock().0.saturating_sub(age_us)), positions };
+
+        let Some(name) = self.lock().marks.stamp(blob, upload, &stamp) else { return Ok(()) };
+
+        self.0.store.marks().write(name, Some(&stamp)).await?;
+        self.lock().marks.on_written(name);
         Ok(())
+    }
+
+    /// Lets the references that follow an upload's precedents remove its mark.
+    pub(super) async fn settle(
+        &self,
+        blob: Digest,
+        upload: u64,
+        precedents: Precedents,
+    ) -> Result<(), BlobError> {
+        let Precedents { positions, uploads } = precedents;
+        let is_valid = uploads.len() <= UPLOADS_MAX
+            && upload != UNCOUNTED
+            && self.positions().is_some_and(|own| own.len() == positions.len());
+        if !is_valid || !self.lock().marks.knows(&blob, upload) {
+            return Ok(());
+        }
+
+        self.adopt_marks([(blob, uploads.into_iter().collect())].into()).await?;
+        self.stamp(blob, upload, positions).await
+    }
+
+    /// Durably marks the uploads that this server has missed.
+    async fn adopt_marks(&self, marked: Marked) -> Result<(), BlobError> {
+        let mut missed = Vec::new();
+        for (blob, mut uploads) in marked {
+            uploads.retain(|upload| !self.lock().marks.knows(&blob, *upload));
+            missed.extend(uploads.into_iter().map(|upload| (blob, upload)));
+        }
+        self.write_marks(missed).await
     }
 
     /// Maintains a server's marks. It runs until it is dropped.
     pub(crate) async fn track_uploads(self, groups: Groups<RT, D>, clock: WallClock) {
-        self.lock().marks.clock = Some(clock);
+        self.lock().tracker.clock = Some(clock);
         let mut is_complete = false;
         let mut has_failed = false;
         for step in 0_u64.. {
@@ -140,7 +163,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         groups: &Groups<RT, D>,
         is_complete: &mut bool,
     ) -> Result<(), BlobError> {
-        if self.lock().marks.seen.is_none() {
+        if self.lock().tracker.seen.is_none() {
             self.load_marks(groups).await?;
         }
         // Below this level, an earlier release may still run on this directory.
@@ -150,8 +173,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             *is_complete = true;
         }
 
-        self.unmark_used(groups);
-        let obsolete = std::mem::take(&mut self.lock().marks.obsolete);
+        self.unmark_used();
+        let obsolete = self.lock().marks.take_obsolete();
         for name in &obsolete {
             self.0.store.marks().remove(*name).await?;
         }
@@ -163,76 +186,79 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
     async fn load_marks(&self, groups: &Groups<RT, D>) -> Result<(), BlobError> {
         let files = self.0.store.marks();
-        let started_at = self.stamp().unwrap_or_default();
         for name in files.list().await? {
-            let stamp = files.stamp(name).await.unwrap_or_default();
-            let marks = &mut self.lock().marks;
-            let replaced = marks.insert(Mark { name, stamp, since: now::<RT>() });
-            marks.obsolete.extend(replaced);
+            let stamp = files.stamp(name).await;
+            self.lock().marks.restore(now::<RT>(), name, stamp);
         }
 
         // An earlier release or a recovery has left these blobs, so any may be a pending upload.
+        let views = groups.views();
         if !files.is_complete().await? {
             let mut unknown = self.0.store.list().await?;
-            let views = groups.views();
             unknown.retain(|blob| !views.refers_to(blob) && !self.is_marked(blob));
-            self.mark_uploads(&unknown).await?;
+            self.adopt_marks(unknown.into_iter().map(|blob| (blob, vec![UNCOUNTED])).collect())
+                .await?;
         }
 
-        let marks = &mut self.lock().marks;
-        for mark in marks.current.values_mut().filter(|it| it.stamp.positions.is_empty()) {
-            mark.stamp.clone_from(&started_at);
-        }
-        marks.seen = Some(vec![Index(0); started_at.positions.len()]);
+        self.lock().tracker.seen = Some(views.ledgers().map(|_ledger| Index(0)).collect());
         Ok(())
     }
 
     pub(super) fn is_marked(&self, blob: &Digest) -> bool {
-        self.lock().marks.current.contains_key(blob)
+        self.lock().marks.contains(blob)
     }
 
-    /// Drops the marks of the blobs that new entries have referred to.
-    fn unmark_used(&self, groups: &Groups<RT, D>) {
-        let views = groups.views();
-        let Marks { current, obsolete, seen, .. } = &mut self.lock().marks;
-        for (group, (ledger, seen)) in views.ledgers().zip(seen.iter_mut().flatten()).enumerate() {
-            for used in ledger.blob_uses(*seen) {
-                if current.get(&used.blob).is_some_and(|mark| mark.precedes(group, &used)) {
-                    obsolete.extend(current.remove(&used.blob).map(|mark| mark.name));
-                }
-            }
-            *seen = ledger.index();
+    /// Passes the references of new entries to the marks.
+    fn unmark_used(&self) {
+        let Some(views) = self.groups().map(|groups| groups.views()) else { return };
+        let state = &mut *self.lock();
+        let seen = state.tracker.seen.iter_mut().flatten();
+        for (group, (ledger, seen)) in views.ledgers().zip(seen).enumerate() {
+            ledger.blob_uses(*seen).for_each(|used| state.marks.note_use(group, used));
+            // Another thread may have had newer views, and no reference may count twice.
+            *seen = ledger.index().max(*seen);
         }
     }
 
-    /// One page of this server's marked blobs, which is empty at the end.
-    pub(super) async fn marked_after(&self, after: Option<Digest>) -> Option<Vec<Digest>> {
+    /// Waits until the marks of earlier processes are loaded.
+    async fn await_marks(&self, timeout: Duration) -> Option<()> {
         let loaded = async {
-            while self.lock().marks.seen.is_none() {
+            while self.lock().tracker.seen.is_none() {
                 RT::sleep(STEP_INTERVAL / 20).await;
             }
         };
-        RT::timeout(REQUEST_TIMEOUT, loaded).await.ok()?;
-        self.unmark_used(&self.groups()?);
-
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let marks = &self.lock().marks;
-        let page = marks.current.range((start, Bound::Unbounded)).take(PAGE_DIGESTS);
-        Some(page.map(|(blob, _mark)| *blob).collect())
+        RT::timeout(timeout, loaded).await.ok()
     }
 
-    /// The blobs that a server has marked, or `None` if it does not answer.
-    pub(super) async fn marked_at(&self, server: NodeId) -> Option<BTreeSet<Digest>> {
-        let mut marked = BTreeSet::new();
+    /// One page of this server's marks, which is empty at the end.
+    pub(super) async fn marked_after(&self, after: Option<Digest>) -> Option<Marked> {
+        self.await_marks(REQUEST_TIMEOUT).await?;
+        self.unmark_used();
+
+        let marks = &self.lock().marks;
+        let mut page = Marked::new();
+        let mut count = 0;
+        for blob in marks.blobs_after(after) {
+            count += page.entry(blob).or_insert(marks.uploads(&blob)).len();
+            if count >= PAGE_UPLOADS {
+                break;
+            }
+        }
+        Some(page)
+    }
+
+    /// The marks of a server, or `None` if it does not answer.
+    pub(super) async fn marked_at(&self, server: NodeId) -> Option<Marked> {
+        let mut marked = Marked::new();
         loop {
-            let after = marked.last().copied();
+            let after = marked.keys().next_back().copied();
             let page = if server == self.0.node {
                 self.marked_after(after).await?
             } else {
                 let request = |id| Frame::ListMarked { id, after };
                 let response = self.request(server, REQUEST_TIMEOUT, request).await?;
-                let Frame::Listed { digests, .. } = response else { return None };
-                digests
+                let Frame::Marked { uploads, .. } = response else { return None };
+                uploads
             };
             if page.is_empty() {
                 return Some(marked);
@@ -244,8 +270,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Adopts a peer's marks, for a handover. Returns false if the peer does not answer.
     pub(super) async fn copy_marks(&self, peer: NodeId) -> Result<bool, BlobError> {
         let Some(marked) = self.marked_at(peer).await else { return Ok(false) };
-        let new: Vec<_> = marked.into_iter().filter(|blob| !self.is_marked(blob)).collect();
-        self.mark_uploads(&new).await?;
+        self.adopt_marks(marked).await?;
         Ok(true)
     }
 }

@@ -9,7 +9,7 @@ use quorate_storage::VerifiedBlob;
 use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES};
 use quorate_types::{Digest, Disk, Network, NodeId};
 
-use super::frame::{Frame, PROBE};
+use super::frame::{Frame, PROBE, Precedents};
 use super::pull::Pulled;
 use super::{BlobExchange, WHOLE_BYTES_MAX, to_u64};
 
@@ -17,6 +17,8 @@ pub(super) const SERVED_MAX: usize = 64;
 /// Limit on queued chunk reads. Each takes at most milliseconds, so the last is still on time.
 /// Further requests are dropped, and their senders try another peer.
 const QUEUED_MAX: usize = 1024;
+/// Limit on the uploads that are being settled. The mark of a further one stays until it expires.
+const SETTLES_MAX: usize = 4096;
 /// A `Fetched` ends once its blobs have this size, so that a few in flight never fill the lane.
 const FETCHED_BYTES: u64 = 512 << 10;
 /// A `Listed` ends with the folder in which it reaches this many digests (256 KiB).
@@ -49,6 +51,7 @@ pub(super) struct Load {
     offers: usize,
     voters: usize,
     copies: usize,
+    settles: usize,
     /// The blobs that offers are bringing. The keeper does not fetch them a second time.
     arriving: BTreeSet<Digest>,
 }
@@ -80,7 +83,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         match frame {
             Frame::Part { id, .. }
             | Frame::Absent { id }
-            | Frame::Stored { id }
+            | Frame::Stored { id, .. }
+            | Frame::Marked { id, .. }
             | Frame::Refused { id, .. }
             | Frame::Hello { id }
             | Frame::Voters { id, .. }
@@ -93,13 +97,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             Frame::Get { id, digest, offset } => {
                 self.serve_chunk(ChunkRequest { from, id, digest, offset });
             }
-            Frame::Offer { id, digest, total, inline } => {
+            Frame::Offer { id, digest, total, inline, upload } => {
                 self.spawn(from, id, Pool::Offers, move |this| async move {
                     this.lock().load.arriving.insert(digest);
-                    let accepted = this.accept(from, digest, total, inline).await;
+                    let accepted = this.accept(from, digest, total, inline, upload).await;
                     this.lock().load.arriving.remove(&digest);
-                    accepted.map(|()| Frame::Stored { id })
+                    accepted.map(|precedents| Frame::Stored { id, precedents })
                 });
+            }
+            Frame::Settle { digest, upload, precedents } => {
+                self.spawn_settle(digest, upload, precedents)
             }
             Frame::GetVoters { id } => {
                 // Only a worker's question is passed on, so that no question goes round in circles.
@@ -135,9 +142,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             }
             Frame::ListMarked { id, after } => {
                 self.spawn(from, id, Pool::Copies, move |this| async move {
-                    let digests =
+                    let uploads =
                         this.marked_after(after).await.ok_or("this server is starting")?;
-                    Ok(Frame::Listed { id, digests, next: None })
+                    Ok(Frame::Marked { id, uploads })
                 });
             }
             Frame::Compact { id, run, step } => {
@@ -172,6 +179,20 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             let response = serving.await.unwrap_or_else(|reason| Frame::Refused { id, reason });
             this.send(from, &response);
             *this.lock().load.pool(pool).0 -= 1;
+        }));
+    }
+
+    pub(super) fn spawn_settle(&self, digest: Digest, upload: u64, precedents: Precedents) {
+        if !try_acquire(&mut self.lock().load.settles, SETTLES_MAX) {
+            return;
+        }
+
+        let this = self.clone();
+        drop(RT::spawn(async move {
+            if let Err(error) = this.settle(digest, upload, precedents).await {
+                tracing::debug!(%digest, %error, "cannot settle an upload");
+            }
+            this.lock().load.settles -= 1;
         }));
     }
 
@@ -236,7 +257,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         digest: Digest,
         total: u64,
         inline: Option<Bytes>,
-    ) -> Result<(), String> {
+        upload: Option<u64>,
+    ) -> Result<Option<Precedents>, String> {
         if total > BLOB_BYTES_MAX {
             return Err(format!("{total} bytes; the limit is {BLOB_BYTES_MAX}"));
         }
@@ -245,9 +267,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         }
 
         // The mark comes first, because the reference may be logged during a long transfer.
-        let marked = [digest];
         let (marked, stored) =
-            join(self.mark_uploads(&marked), self.receive(from, digest, inline)).await;
+            join(self.mark_upload(digest, upload), self.receive(from, digest, inline)).await;
         stored.and(marked.map_err(|error| error.to_string()))
     }
 

@@ -91,8 +91,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Sweep<RT, D, W> {
         if !is_majority(marked.keys().copied().collect()) {
             return None;
         }
-        for blob in marked.values().flatten() {
-            let unmarked = marked.iter().filter(|(_voter, blobs)| !blobs.contains(blob));
+        for blob in marked.values().flat_map(BTreeMap::keys) {
+            let unmarked = marked.iter().filter(|(_voter, blobs)| !blobs.contains_key(blob));
             if !is_majority(unmarked.map(|(voter, _blobs)| *voter).collect()) {
                 exchange.lock().selections.entry(self.number).or_default().remove(blob);
             }

@@ -18,7 +18,7 @@ use quorate_storage::VerifiedBlob;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, GroupId, Network, NodeId, RequestError};
 
-use super::frame::Frame;
+use super::frame::{Frame, Precedents};
 use super::peers::{Protocol, has_majority};
 use super::{BlobExchange, REQUEST_TIMEOUT, WHOLE_BYTES_MAX, now, to_u64, unavailable};
 
@@ -31,8 +31,8 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which an acknowledged upload is remembered. It is far shorter than the time after
 /// which an unreferenced blob is collected.
 const RECENT_TIME: Duration = Duration::from_secs(600);
-/// The time after an upload in which a compaction deletes no blob. Two clients may have uploaded
-/// the same content, and the first one's reference removes the marks of both.
+/// The time after an upload in which a compaction deletes no blob. Another client may refer to the
+/// same content without uploading it, and that reference counts for this upload.
 const UPLOAD_HOLD: Duration = Duration::from_secs(10);
 /// Limit on the remembered uploads, at about 100 bytes each. A reference to a forgotten one costs
 /// another round of offers.
@@ -47,17 +47,34 @@ pub(super) struct Uploads<I> {
     /// The size of each recent blob.
     recent: BTreeMap<Digest, u64>,
     recent_order: VecDeque<(I, Digest)>,
+    /// The id of the latest upload. Each process starts at a random number.
+    last_id: u64,
 }
 
 impl<I> Default for Uploads<I> {
     fn default() -> Self {
-        Self { in_flight: BTreeMap::new(), recent: BTreeMap::new(), recent_order: VecDeque::new() }
+        Self {
+            in_flight: BTreeMap::new(),
+            recent: BTreeMap::new(),
+            recent_order: VecDeque::new(),
+            last_id: 0,
+        }
     }
 }
 
 impl<I: Instant> Uploads<I> {
     pub(super) fn content(&self, digest: &Digest) -> Option<Bytes> {
         self.in_flight.get(digest).map(|(content, _uploads)| content.clone())
+    }
+
+    pub(super) const fn start_ids(&mut self, random: u64) {
+        // The lowest and the highest id are reserved.
+        self.last_id = random / 2;
+    }
+
+    const fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
     fn begin(&mut self, blob: &VerifiedBlob) {
@@ -108,13 +125,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for InFlight<'_, RT, D, W> {
     }
 }
 
-/// Whether the other servers are likely to have a blob already.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Novelty {
-    New,
-    Existing,
-}
-
 /// The reason why a node has not stored a blob.
 enum StoreFailure {
     /// This node's disk is full.
@@ -122,12 +132,17 @@ enum StoreFailure {
     Other(String),
 }
 
+type StoreResult = Result<Option<Precedents>, StoreFailure>;
+
 /// The copies of one upload.
 #[derive(Default)]
 struct Copies {
     durable: BTreeSet<NodeId>,
     in_flight: BTreeSet<NodeId>,
     failed: BTreeMap<NodeId, StoreFailure>,
+    /// The precedents that the nodes in `reporters` have sent.
+    precedents: Precedents,
+    reporters: BTreeSet<NodeId>,
 }
 
 impl Copies {
@@ -136,12 +151,16 @@ impl Copies {
         !self.durable.contains(&node) && self.in_flight.insert(node)
     }
 
-    fn finish(&mut self, node: NodeId, result: Result<(), StoreFailure>) {
+    fn finish(&mut self, node: NodeId, result: StoreResult) {
         self.in_flight.remove(&node);
         match result {
-            Ok(()) => {
+            Ok(precedents) => {
                 self.durable.insert(node);
                 self.failed.remove(&node);
+                if let Some(precedents) = precedents {
+                    self.reporters.insert(node);
+                    self.precedents.merge(precedents);
+                }
             }
             Err(failure) => _ = self.failed.insert(node, failure),
         }
@@ -173,7 +192,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         })?;
 
         let hold = self.hold();
-        self.replicate(&blob, Novelty::New).await?;
+        let upload = self.lock().uploads.next_id();
+        self.replicate(&blob, Some(upload)).await?;
         hold.end_after(UPLOAD_HOLD);
         Ok(blob.digest())
     }
@@ -211,17 +231,22 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         let blob = self.find(digest).await?;
         // The keepers already look after a blob that another record needs.
         if must_store || !self.groups().is_some_and(|groups| groups.views().needs_blob(&digest)) {
-            self.replicate(&blob, Novelty::Existing).await?;
+            self.replicate(&blob, None).await?;
         }
         Ok(blob.size())
     }
 
-    async fn replicate(&self, blob: &VerifiedBlob, novelty: Novelty) -> Result<(), RequestError> {
+    /// Without the id of an `upload`, the servers are likely to have the blob already.
+    async fn replicate(
+        &self,
+        blob: &VerifiedBlob,
+        upload: Option<u64>,
+    ) -> Result<(), RequestError> {
         let own = self.0.node;
         self.lock().uploads.begin(blob);
         let _in_flight = InFlight(self, blob.digest());
 
-        let store = async |node| (node, self.store_at(node, blob, novelty).await);
+        let store = async |node| (node, self.store_at(node, blob, upload).await);
         let mut stores = FuturesUnordered::new();
         let mut copies = Copies::default();
         let mut sets = vec![self.lock().peers.voters().clone()];
@@ -268,7 +293,26 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         if result.is_ok() {
             self.lock().uploads.remember(now::<RT>(), blob);
         }
+        if let Some(upload) = upload.filter(|_id| result.is_ok())
+            && sets.iter().all(|voters| has_majority(&copies.reporters, voters))
+        {
+            self.settle_everywhere(blob.digest(), upload, copies.precedents);
+        }
         result
+    }
+
+    /// Waits for no server, because one that misses the frame only keeps its mark for longer.
+    fn settle_everywhere(&self, digest: Digest, upload: u64, precedents: Precedents) {
+        for server in self.reachable_servers() {
+            let this = self.clone();
+            let frame = Frame::Settle { digest, upload, precedents: precedents.clone() };
+            drop(RT::spawn(async move {
+                if this.protocol_of(server).await == Some(Protocol::Current) {
+                    this.send(server, &frame);
+                }
+            }));
+        }
+        self.spawn_settle(digest, upload, precedents);
     }
 
     fn offered_to(&self) -> Vec<NodeId> {
@@ -297,20 +341,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         &self,
         node: NodeId,
         blob: &VerifiedBlob,
-        novelty: Novelty,
-    ) -> Result<(), StoreFailure> {
+        upload: Option<u64>,
+    ) -> StoreResult {
         if node == self.0.node {
-            return self.store_here(blob.clone()).await;
+            return self.store_here(blob.clone(), upload).await;
         }
 
         let digest = blob.digest();
         let total = blob.size();
-        let is_inline = novelty == Novelty::New && total <= WHOLE_BYTES_MAX;
+        let is_inline = upload.is_some() && total <= WHOLE_BYTES_MAX;
         let inline = is_inline.then(|| blob.content().clone());
         // The peer's pull takes longer for large blobs; the peer times out each chunk itself.
         let timeout = REQUEST_TIMEOUT * (1 + u32::try_from(total >> 22).unwrap_or(u32::MAX));
-        match self.request(node, timeout, |id| Frame::Offer { id, digest, total, inline }).await {
-            Some(Frame::Stored { .. }) => Ok(()),
+        let offer = |id| Frame::Offer { id, digest, total, inline, upload };
+        match self.request(node, timeout, offer).await {
+            Some(Frame::Stored { precedents, .. }) => Ok(precedents),
             Some(Frame::Refused { reason, .. }) => Err(StoreFailure::Other(reason)),
             Some(_) | None => Err(StoreFailure::Other("no answer".to_owned())),
         }
@@ -318,15 +363,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
     /// Runs as a task of its own, so that the write goes on while the upload waits for the leader,
     /// and leaves no temporary file if the client goes away.
-    async fn store_here(&self, blob: VerifiedBlob) -> Result<(), StoreFailure> {
+    async fn store_here(&self, blob: VerifiedBlob, upload: Option<u64>) -> StoreResult {
         let this = self.clone();
         let storing = RT::spawn(async move {
-            let digests = [blob.digest()];
-            let (marked, stored) = join(this.mark_uploads(&digests), this.store_local(&blob)).await;
+            let marking = this.mark_upload(blob.digest(), upload);
+            let (marked, stored) = join(marking, this.store_local(&blob)).await;
             stored.and(marked)
         });
         match storing.await {
-            Ok(Ok(())) => Ok(()),
+            Ok(Ok(precedents)) => Ok(precedents),
             Ok(Err(error)) if error.is_full() => Err(StoreFailure::Full),
             Ok(Err(error)) => Err(StoreFailure::Other(error.to_string())),
             Err(_stopped) => Err(StoreFailure::Other("it is stopping".to_owned())),

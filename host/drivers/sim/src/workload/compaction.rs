@@ -140,7 +140,7 @@ struct Owner {
 
 impl Owner {
     async fn run(mut self) -> Option<()> {
-        match self.rng.below(6) {
+        match self.rng.below(7) {
             0 => self.in_key(self.marker.clone()).await,
             1 => self.in_key(format!("{:.<PADDED_BYTES$}", self.marker)).await,
             2 => self.in_task(Payload::Inline(self.content())).await,
@@ -149,6 +149,7 @@ impl Owner {
                 let size = u64::try_from(self.marker.len()).ok()?;
                 self.in_task(Payload::Blob { digest: self.digest(), size }).await
             }
+            4 => self.upload_twice().await,
             // Each further round uploads content that was deleted.
             _ => loop {
                 self.upload().await?;
@@ -178,6 +179,23 @@ impl Owner {
         let content = self.content();
         self.api.put_blob(&mut self.rng, &content).await.then_some(())?;
         self.pause().await
+    }
+
+    /// The reference for the first upload comes and goes while the second awaits its own.
+    async fn upload_twice(&mut self) -> Option<()> {
+        let content = self.content();
+        for _upload in 0..2 {
+            self.api.put_blob(&mut self.rng, &content).await.then_some(())?;
+        }
+
+        let key = self.key.clone();
+        let digest = self.digest().to_string();
+        let value = digest.as_str().into();
+        self.write(vec![Op::Put { key: key.clone(), value, lease: None, expect: None }]).await?;
+        self.write(vec![Op::Delete { key, expect: None }]).await?;
+
+        self.pause().await?;
+        self.in_key(digest).await
     }
 
     async fn in_key(&mut self, value: String) -> Option<()> {

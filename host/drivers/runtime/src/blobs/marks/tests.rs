@@ -1,0 +1,112 @@
+//! The pairing of uploads with references.
+
+use openraft_rt::AsyncRuntime;
+use openraft_rt_sim::SimRuntime;
+use quorate_types::{Index, Time};
+
+use super::*;
+use crate::blobs::now;
+
+const BLOB: Digest = Digest([7; 32]);
+
+#[derive(Default)]
+struct Server(Marks<<SimRuntime as AsyncRuntime>::Instant>);
+
+impl Server {
+    fn offer(&mut self, upload: u64) {
+        self.0.add(now::<SimRuntime>(), UploadMark { digest: BLOB, upload, number: upload });
+    }
+
+    fn upload(&mut self, upload: u64, position: u64) {
+        self.offer(upload);
+        self.0.stamp(
+            BLOB,
+            upload,
+            &UploadStamp { time: Time(0), positions: vec![Index(position)] },
+        );
+    }
+
+    fn refer(&mut self, entry: u64) {
+        self.0.note_use(0, BlobUse { blob: BLOB, entry: Index(entry), time: Time(0) });
+    }
+
+    fn is_pending(&self) -> bool {
+        self.0.contains(&BLOB)
+    }
+}
+
+fn run(scenario: fn(Server)) {
+    SimRuntime::with_seed(1).block_on(async move { scenario(Server::default()) });
+}
+
+#[test]
+fn each_upload_needs_a_reference() {
+    run(|mut server| {
+        server.upload(1, 10);
+        server.upload(2, 10);
+        server.refer(11);
+        assert!(server.is_pending());
+        assert_eq!(server.0.take_obsolete(), []);
+
+        server.refer(12);
+        assert!(!server.is_pending());
+        assert_eq!(server.0.take_obsolete().len(), 2);
+    });
+}
+
+#[test]
+fn uploads_may_arrive_out_of_order() {
+    run(|mut server| {
+        server.upload(1, 12);
+        server.upload(2, 10);
+        server.refer(11);
+        server.refer(13);
+        assert!(!server.is_pending());
+    });
+}
+
+#[test]
+fn old_references_do_not_count_on_a_lagging_server() {
+    run(|mut server| {
+        server.offer(1);
+        server.refer(9);
+        server.upload(1, 10);
+        server.refer(10);
+        assert!(server.is_pending());
+    });
+}
+
+#[test]
+fn reference_that_overtakes_the_stamp_counts() {
+    run(|mut server| {
+        server.offer(1);
+        server.refer(11);
+        assert!(server.is_pending());
+        server.upload(1, 10);
+        assert!(!server.is_pending());
+    });
+}
+
+#[test]
+fn repeated_offer_is_no_further_upload() {
+    run(|mut server| {
+        server.upload(1, 10);
+        server.offer(1);
+        server.offer(ANONYMOUS);
+        server.refer(11);
+        server.offer(1);
+        assert!(!server.is_pending());
+    });
+}
+
+#[test]
+fn uploads_beyond_the_limit_stay_until_they_expire() {
+    run(|mut server| {
+        (1..=1000).for_each(|upload| server.upload(upload, 10));
+        (11..1000).for_each(|entry| server.refer(entry));
+        assert!(server.is_pending());
+
+        server.0.expire(now::<SimRuntime>() + GRACE);
+        assert_eq!(server.0.take_obsolete().len(), UPLOADS_MAX + 1);
+    });
+}
