@@ -22,8 +22,6 @@ use crate::world::World;
 const FIRST: NodeId = NodeId(1);
 /// A change that is due happens within this time, and one that is not due is watched for as long.
 const STEP: Duration = Duration::from_secs(3);
-/// The further time for a change of the voters, which takes longer than `STEP` at some seeds.
-const HANDOVER_TIME: Duration = Duration::from_secs(5);
 const DURATION: Duration = Duration::from_secs(32);
 const TIMEOUT_MS: u64 = 10_000;
 const RATE: u64 = 20;
@@ -113,13 +111,6 @@ fn observer(fixture: &Fixture) -> Option<SimHandle> {
 
 async fn expect_voters(fixture: &Fixture, expected: &[u64]) -> Verdict {
     SimRuntime::sleep(STEP).await;
-    if check_voters(fixture, expected).is_err() {
-        SimRuntime::sleep(HANDOVER_TIME).await;
-    }
-    check_voters(fixture, expected)
-}
-
-fn check_voters(fixture: &Fixture, expected: &[u64]) -> Verdict {
     let expected: BTreeSet<_> = expected.iter().copied().map(NodeId).collect();
     for group in fixture.env.knobs.layout.groups() {
         let status = observer(fixture).and_then(|node| Some(node.groups().get(group)?.status()));
