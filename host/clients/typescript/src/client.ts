@@ -1,4 +1,4 @@
-import { createHash, randomUUID } from "node:crypto";
+import { createHash } from "node:crypto";
 
 import { timeLimit } from "./checks.js";
 import { resolve } from "./config.js";
@@ -16,7 +16,8 @@ import { callQuery } from "./routing.js";
 import { addSchedule, SCHEDULE } from "./schedules.js";
 import { Session, SESSION } from "./session/session.js";
 import type { Shape } from "./shape.js";
-import { taskFields } from "./submit.js";
+import { TASK } from "./shared-waits.js";
+import { checkSubmitOptions, submissionFields } from "./submit.js";
 import { submitMany } from "./submit-many.js";
 import { Submitter } from "./submitter.js";
 import * as swarms from "./swarms.js";
@@ -25,7 +26,7 @@ import { collect, type Query, type Request, segment, Transport } from "./transpo
 import { encode, fromInline, INLINE_BYTES_MAX, Payload, toInline } from "./values.js";
 import type { Broadcast, Change, Entry, Inline, Listing, Stored, Task } from "./values.js";
 import type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
-import { TASK, taskFailed, Waiter } from "./waiting.js";
+import { taskFailed, Waiter } from "./waiting.js";
 import { warnOnce } from "./warnings.js";
 import * as workflows from "./workflow/requests.js";
 
@@ -89,14 +90,31 @@ export class Client {
     settings: options.SubmitOptions & { signal?: AbortSignal } = {},
   ): Promise<string> {
     const { data, contentType } = encode(input, warnOnce);
-    const fields = taskFields(capability, settings);
-    const task = {
-      input: await this.store(data, settings.signal),
-      content_type: contentType,
-      idempotency_key: settings.key ?? randomUUID(),
-      ...fields,
-    };
+    const fields = submissionFields(capability, contentType, settings);
+    const task = { input: await this.store(data, settings.signal), ...fields };
     return this.#submitter.submit(task, settings.signal);
+  }
+
+  /**
+   * Submits a task and waits for its result, for a short task in one request. Throws like `submit`
+   * and `result`. The task goes on after a timeout; a repeat with the same `key` waits for it again.
+   */
+  async run(
+    capability: string | readonly string[],
+    input?: unknown,
+    settings: options.SubmitOptions & options.WaitOptions = {},
+  ): Promise<Payload> {
+    const { timeoutMs: limit, signal, ...others } = settings;
+    checkSubmitOptions("run", others);
+    const timeoutMs = timeLimit("timeoutMs", limit) ?? Infinity;
+    const { data, contentType } = encode(input, warnOnce);
+    const fields = submissionFields(capability, contentType, others);
+
+    const started = performance.now();
+    const submission = { input: await this.store(data, signal), ...fields };
+    const { id, task } = await this.#submitter.submitAndWait(submission, timeoutMs, signal);
+    const spentMs = performance.now() - started;
+    return this.#resultOf(task ?? (await this.#waiter.wait(id, { timeoutMs, signal }, spentMs)));
   }
 
   /**
@@ -134,7 +152,10 @@ export class Client {
 
   /** Waits for a task's result. Throws `TaskFailedError` if the task ends without one. */
   async result(id: string, settings: options.WaitOptions = {}): Promise<Payload> {
-    const task = await this.wait(id, settings);
+    return this.#resultOf(await this.wait(id, settings));
+  }
+
+  async #resultOf(task: Task): Promise<Payload> {
     if (task.state === "completed" && task.result) return new Payload(await this.load(task.result));
     throw taskFailed(task);
   }

@@ -1,7 +1,7 @@
 /** Merges concurrent requests of one kind into batches. */
 
-import { QuorateError, TimedOutError } from "./errors.js";
-import { isTransient } from "./problems.js";
+import { type QuorateError, TimedOutError } from "./errors.js";
+import { copyOf, isTransient } from "./problems.js";
 import type { Request } from "./transport.js";
 
 // The API takes 1,024 items and 4 MiB, but nginx by default only 1 MiB. A full queue is sent at once.
@@ -127,12 +127,4 @@ export class Merger<I extends Item, T> {
     );
     entries.forEach((entry, at) => entry.settle(outcomes[at]));
   }
-}
-
-function copyOf(error: QuorateError): QuorateError {
-  const Class = error.constructor as typeof QuorateError;
-  const copy = new Class(error.message, error.kind, error.status, error.trace);
-  copy.code = error.code;
-  if (error.awaitsCredentials) copy.awaitsCredentials = true;
-  return copy;
 }

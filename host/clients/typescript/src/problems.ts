@@ -92,3 +92,12 @@ export function describe(error: unknown): string {
 export function isOutage(error: unknown): error is QuorateError {
   return error instanceof QuorateError && (error.status === 503 || error.status === 504);
 }
+
+/** Gives each caller of a shared request an error of its own. */
+export function copyOf(error: QuorateError): QuorateError {
+  const Class = error.constructor as typeof QuorateError;
+  const copy = new Class(error.message, error.kind, error.status, error.trace);
+  copy.code = error.code;
+  if (error.awaitsCredentials) copy.awaitsCredentials = true;
+  return copy;
+}

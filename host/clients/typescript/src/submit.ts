@@ -1,5 +1,7 @@
 /** Turns a submission's options into the API's task fields. */
 
+import { randomUUID } from "node:crypto";
+
 import { duration, ignored, instant, noOtherOptions } from "./checks.js";
 import type { SubmitOptions } from "./options.js";
 import { workFields } from "./routing.js";
@@ -38,6 +40,19 @@ export function checkSubmitOptions(method: string, settings: SubmitOptions): voi
 function optionalDuration(name: string, value: unknown): number | undefined {
   const isNull = typeof value === "number" && !Number.isFinite(value);
   return isNull ? ignored(name, value) : duration(name, value);
+}
+
+/** The fields of a task that is submitted by itself, except for its input. */
+export function submissionFields(
+  capability: string | readonly string[],
+  contentType: string,
+  settings: SubmitOptions,
+): object {
+  return {
+    content_type: contentType,
+    idempotency_key: settings.key ?? randomUUID(),
+    ...taskFields(capability, settings),
+  };
 }
 
 /** The fields of a task, except for its input and its idempotency key. */

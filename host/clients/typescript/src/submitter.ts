@@ -2,16 +2,28 @@
 
 import { randomUUID } from "node:crypto";
 
+import { Feature } from "./feature.js";
 import { stringify } from "./json.js";
 import { type Item, Merger, type Outcome } from "./merger.js";
-import { fromProblem, type Problem } from "./problems.js";
+import { fromProblem, hasKind, type Problem } from "./problems.js";
 import type { Shape } from "./shape.js";
 import { traceInBatch } from "./trace.js";
 import type { Request, Transport } from "./transport.js";
+import type { Task } from "./values.js";
 import { warnOnce } from "./warnings.js";
 
 const SUBMITTED: Shape = { id: "string", existed: "boolean" };
 const ROUTE = { method: "POST", path: "/v1/tasks", toLeader: true };
+// The submissions that a node holds until their tasks end. Beyond these, merged ones are cheaper.
+const HELD_MAX = 4;
+// The caller learns the task's id after this time at the latest.
+const HOLD_MS = 1_000;
+
+export interface Submitted {
+  id: string;
+  /** The task's record, if it has ended. */
+  task?: Task;
+}
 
 interface Submission extends Item {
   trace: string;
@@ -19,6 +31,8 @@ interface Submission extends Item {
 
 export class Submitter {
   readonly #merger: Merger<Submission, string>;
+  readonly #holding = new Feature();
+  #held = 0;
 
   constructor(private readonly http: Transport) {
     this.#merger = new Merger(http.timeoutMs, (items, more) => this.#sendBatch(items, more));
@@ -27,10 +41,7 @@ export class Submitter {
   /** Returns the task's id. */
   async submit(task: Record<string, unknown>, signal?: AbortSignal): Promise<string> {
     const json = stringify(task, warnOnce);
-    const sendSingle = async (more: Partial<Request>) => {
-      const request = { ...ROUTE, ...more, query: this.http.scope(), data: Buffer.from(json) };
-      return (await this.http.json<{ id: string }>({ ...request, shape: SUBMITTED })).id;
-    };
+    const sendSingle = async (more: Partial<Request>) => (await this.#sendOne(json, more)).id;
     const context = traceInBatch();
     // The option `fields` can remove the key, without which a task is not safe to repeat.
     if (!context || !task.idempotency_key) return sendSingle({ signal });
@@ -40,6 +51,39 @@ export class Submitter {
       return { json: `${json.slice(0, -1)},"trace":"${trace}"}`, trace };
     };
     return this.#merger.send(makeItem, sendSingle, signal);
+  }
+
+  /** Like `submit`, but may wait for the task's end in the same request, for up to `limitMs`. */
+  async submitAndWait(
+    task: Record<string, unknown>,
+    limitMs: number,
+    signal?: AbortSignal,
+  ): Promise<Submitted> {
+    if (this.#held >= HELD_MAX || !this.#holding.isUsable || !task.idempotency_key) {
+      return { id: await this.submit(task, signal) };
+    }
+
+    const waitMs = Math.max(Math.floor(Math.min(limitMs, HOLD_MS)), 0);
+    const time = { graceMs: waitMs, timeoutMs: this.http.timeoutMs + waitMs };
+    const json = stringify(task, warnOnce);
+    this.#held++;
+    try {
+      return await this.#sendOne(json, { ...time, signal, query: { wait_ms: waitMs } });
+    } catch (error) {
+      if (!hasKind(error, "invalid")) throw error;
+    } finally {
+      this.#held--;
+    }
+
+    // If this succeeds, the node has refused the parameter and not the task.
+    const id = await this.submit(task, signal);
+    this.#holding.onRefused();
+    return { id };
+  }
+
+  #sendOne(json: string, more: Partial<Request>): Promise<Submitted> {
+    const query = this.http.scope(more.query);
+    return this.http.json({ ...ROUTE, ...more, query, data: Buffer.from(json), shape: SUBMITTED });
   }
 
   async #sendBatch(items: Submission[], more: Partial<Request>): Promise<Outcome<string>[]> {

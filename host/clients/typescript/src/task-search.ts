@@ -3,9 +3,9 @@
 import { duration, invalid, noOtherOptions } from "./checks.js";
 import type { CancelOptions, TaskFilters, TaskListOptions } from "./options.js";
 import type { Retried } from "./records.js";
+import { TASK } from "./shared-waits.js";
 import { type Query, segment, type Transport } from "./transport.js";
 import type { Task } from "./values.js";
-import { TASK } from "./waiting.js";
 
 // A task's record may hold an input and a result of 64 KiB each.
 const PAGE_TASKS = 100;

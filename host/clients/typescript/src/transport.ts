@@ -22,8 +22,8 @@ const AGENT = { keepAlive: true, timeout: 15_000, autoSelectFamily: true };
 export const CALL_GRACE_MS = 2_000;
 // Tries at each node before a proxy's 413 is believed. Waiting does not raise a size limit.
 const TOO_LARGE_TRIES = 3;
-// The time that a stream gets to end after its last event, before its connection is closed.
-const STREAM_END_MS = 50;
+/** The time that a stream gets to end after its last event, before its connection is closed. */
+export const STREAM_END_MS = 50;
 export const EVENT_STREAM = "text/event-stream";
 const OCTET_STREAM = "application/octet-stream";
 // Every response of a node has this header.
@@ -74,6 +74,10 @@ export interface EventOptions {
   /** The events to yield, with the shape of each. */
   shapes: Record<string, Shape>;
   signal?: AbortSignal;
+  /** Makes the request a POST, and returns the JSON for each connection. */
+  body?(isRepeat: boolean): object;
+  /** Sends no `traceparent`, because the stream serves several callers. */
+  untraced?: boolean;
   /** Waits for as long as no node serves the stream, and not only for the client's timeout. */
   patient?: boolean;
   /** Ends with the first response that is complete. */
@@ -127,6 +131,11 @@ export class Transport {
 
   sharesNodeWith(other: Transport): boolean {
     return this.#config.urls.some((url) => other.#config.urls.includes(url));
+  }
+
+  /** Fails over after a failure that a node has reported inside a successful response. */
+  preferNextNode(): void {
+    this.#preferred = (this.#preferred + 1) % this.#config.urls.length;
   }
 
   close(): void {
@@ -206,10 +215,7 @@ export class Transport {
   ): Promise<T> {
     const { waitMs = 0, graceMs = 0, call, repeatable = true, signal } = request;
     const deadline = performance.now() + waitMs + (request.timeoutMs ?? this.timeoutMs);
-    const headers = { ...this.#headers(), ...request.headers };
-    if (request.untraced) delete headers.traceparent;
-    if (request.data) headers["content-type"] = request.contentType ?? "application/json";
-    if (request.data) headers["content-length"] = String(request.data.byteLength);
+    const headers = headersOf(request);
     if (request.once) headers["idempotency-key"] = randomUUID();
     // The error of an attempt that may have had an effect, which a later `busy` must not deny.
     let { uncertain } = request;
@@ -284,14 +290,17 @@ export class Transport {
   async *events(
     path: string,
     query: Query,
-    { shapes, signal, patient, isFinite, isLast }: EventOptions,
+    { shapes, signal, body, untraced, patient, isFinite, isLast }: EventOptions,
   ): AsyncGenerator<ServerEvent, void> {
     for (let failures = 1, served = 0; ; failures++) {
       const node = this.#preferred;
       const limitMs = Math.min(2_000 * failures, STREAM_SILENCE_MS);
-      const request = { method: "GET", path, query, signal };
+      const request = withBody(
+        { method: body ? "POST" : "GET", path, query, signal, untraced },
+        body?.(failures > 1),
+      );
       const target = this.#target(node);
-      const trip = this.#start(target, request, this.#headers(), limitMs);
+      const trip = this.#start(target, request, headersOf(request), limitMs);
       let error: QuorateError;
       let last: ServerEvent | undefined;
       try {
@@ -336,14 +345,6 @@ export class Transport {
     this.#config.ca.onAccepted();
   }
 
-  #headers(): Record<string, string> {
-    const traceparent = currentTraceparent();
-    return {
-      "quorate-api-version": API_VERSION,
-      ...(traceparent && { traceparent }),
-    };
-  }
-
   #start(target: Target, request: Request, others: http.OutgoingHttpHeaders, limitMs: number) {
     const { node, token, ca } = target;
     const { method, path, query = {}, data, signal } = request;
@@ -386,11 +387,22 @@ export class Transport {
   /** Prefers the next node, and returns the pause before trying it. */
   #failOver(node: number, failures: number, error: QuorateError): number {
     const nodes = this.#config.urls.length;
-    if (this.#preferred === node) this.#preferred = (node + 1) % nodes;
+    if (this.#preferred === node) this.preferNextNode();
     if (failures % nodes !== 0) return 0;
     const backoff = Math.min(50 * 2 ** (failures / nodes), 1_000) * (0.5 + Math.random() / 2);
     return Math.max(backoff, Math.min(error.retryAfterMs, 1_000));
   }
+}
+
+function headersOf(request: Request): Record<string, string> {
+  const { data, contentType = "application/json" } = request;
+  const traceparent = request.untraced ? undefined : currentTraceparent();
+  return {
+    "quorate-api-version": API_VERSION,
+    ...(traceparent && { traceparent }),
+    ...request.headers,
+    ...(data && { "content-type": contentType, "content-length": String(data.byteLength) }),
+  };
 }
 
 function withBody(request: Request, body: unknown): Request {

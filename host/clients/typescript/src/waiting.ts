@@ -3,16 +3,16 @@
 import { looseTimeLimit } from "./checks.js";
 import { TaskFailedError, TimedOutError } from "./errors.js";
 import type { WaitOptions } from "./options.js";
-import { checkMayAwait } from "./session/deadlock.js";
+import { checkMayAwait, isInTurn } from "./session/deadlock.js";
 import type { Shape } from "./shape.js";
+import { SharedWaits, TASK } from "./shared-waits.js";
 import { sleep, withTimeLimit } from "./time.js";
 import { type Query, segment, type Transport } from "./transport.js";
 import { fromInline, type Inline, type OutputChunk, type Task } from "./values.js";
 
-// Each watched task takes a connection and one of the node's streams. Further waits poll.
+// A node without shared waits needs a connection for each watched task. Further waits poll.
 const TASK_WATCHES_MAX = 32;
 
-export const TASK: Shape = { id: "string", state: "string" };
 const OUTPUT: Shape = { attempt: "number", offset: "number", chunk: {} };
 
 function hasEnded(task: Task): boolean {
@@ -23,30 +23,54 @@ export function taskFailed({ id, state, error }: Task): TaskFailedError {
   return new TaskFailedError(`task ${id} ended as ${state}${error ? `: ${error}` : ""}`, state);
 }
 
-function limitOf(id: string, { timeoutMs, signal }: WaitOptions) {
+function limitOf(id: string, { timeoutMs, signal }: WaitOptions, spentMs = 0) {
   const message = `task ${id} has not ended after ${timeoutMs} ms`;
   const expired = () => new TimedOutError(message, "timeout");
-  return withTimeLimit(signal, looseTimeLimit("timeoutMs", timeoutMs), expired);
+  const limitMs = looseTimeLimit("timeoutMs", timeoutMs) ?? Infinity;
+  return withTimeLimit(signal, Math.max(limitMs - spentMs, 0), expired);
 }
 
 export class Waiter {
+  readonly #shared: SharedWaits;
   #watches = 0;
 
-  constructor(private readonly http: Transport) {}
+  constructor(private readonly http: Transport) {
+    this.#shared = new SharedWaits(http);
+  }
 
-  async wait(id: string, settings: WaitOptions): Promise<Task> {
-    const limit = limitOf(id, settings);
+  /** `spentMs` is the part of the timeout that has passed already. */
+  async wait(id: string, settings: WaitOptions, spentMs = 0): Promise<Task> {
+    const limit = limitOf(id, settings, spentMs);
     return this.#wait(id, limit.signal).finally(limit.dispose);
   }
 
   async #wait(id: string, signal: AbortSignal): Promise<Task> {
     const path = `/v1/tasks/${segment(id)}`;
-    for (let pause = 200; this.#watches >= TASK_WATCHES_MAX; pause = Math.min(pause * 2, 2_000)) {
-      await sleep(pause, signal);
-      const task = await this.http.json<Task>({ method: "GET", path, signal, shape: TASK });
-      if (hasEnded(task)) return task;
-      checkMayAwait(this.http, task);
+    // A shared wait does not show the unfinished task, which the check for a deadlock needs.
+    let ended = isInTurn() ? await this.#poll(path, signal) : undefined;
+
+    for (let pause = 200; !ended;) {
+      if (this.#shared.accepts(id)) {
+        ended = await this.#shared.wait(id, signal);
+      } else if (this.#watches < TASK_WATCHES_MAX) {
+        ended = await this.#watch(path, signal);
+      } else {
+        await sleep(pause, signal);
+        pause = Math.min(pause * 2, 2_000);
+        ended = await this.#poll(path, signal);
+      }
     }
+    return ended;
+  }
+
+  async #poll(path: string, signal: AbortSignal): Promise<Task | undefined> {
+    const task = await this.http.json<Task>({ method: "GET", path, signal, shape: TASK });
+    if (hasEnded(task)) return task;
+    checkMayAwait(this.http, task);
+    return undefined;
+  }
+
+  async #watch(path: string, signal: AbortSignal): Promise<Task> {
     this.#watches++;
     try {
       const isLast = ({ data }: { data: unknown }) => hasEnded(data as Task);

@@ -32,6 +32,10 @@ export async function asTurn<T>(
   }
 }
 
+export function isInTurn(): boolean {
+  return currentTurn.getStore()?.isOver === false;
+}
+
 /** Throws if the caller is a turn that holds back this unfinished task. */
 export function checkMayAwait(http: Transport, task: Task): void {
   const turn = currentTurn.getStore();

@@ -1,5 +1,6 @@
 import type { Client } from "../client.js";
 import { QuorateError } from "../errors.js";
+import { Feature } from "../feature.js";
 import { RetryLater } from "../job.js";
 import { describe, isOutage } from "../problems.js";
 import { sleep } from "../time.js";
@@ -15,8 +16,6 @@ const OUTAGE_TRIES = 2;
 const EVENTS_PER_SECOND = 2_000;
 // The delay of such a task: about the time that a server takes to restart.
 const OUTAGE_DELAY_MS = 5_000;
-// The time for which no notes are sent to a cluster that has refused them.
-const WITHOUT_NOTES_MS = 60_000;
 
 /** No reachable server has a blob that the task needs. */
 export class BlobUnavailable extends RetryLater {}
@@ -24,22 +23,14 @@ export class BlobUnavailable extends RetryLater {}
 /** A worker's requests to the cluster, and its warnings about them. */
 export class Link {
   readonly journals = new JournalCache();
-  #notesRefusedUntil = 0;
+  /** A cluster below feature level 26 refuses notes in journals. */
+  readonly notes = new Feature();
 
   constructor(
     readonly client: Client,
     readonly stalls: Stalls,
     private readonly logger: { warn(message: string): void },
   ) {}
-
-  /** False for a cluster below feature level 26. */
-  get takesNotes(): boolean {
-    return performance.now() >= this.#notesRefusedUntil;
-  }
-
-  onNotesRefused(): void {
-    this.#notesRefusedUntil = performance.now() + WITHOUT_NOTES_MS;
-  }
 
   /** Posts a request whose response is JSON. */
   ask<T>(path: string, body: object, more: Partial<Request>): Promise<T> {

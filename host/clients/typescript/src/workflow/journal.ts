@@ -307,7 +307,7 @@ export class Journal {
     };
     if (!write.entries.some(needsNotes)) return post(write.entries);
 
-    if (link.takesNotes || isRequired) {
+    if (link.notes.isUsable || isRequired) {
       try {
         return await post(write.entries);
       } catch (error) {
@@ -322,7 +322,7 @@ export class Journal {
     const written = await post(
       own.map((entry) => ({ ...entry, began_after: undefined, cause: undefined })),
     );
-    if (link.takesNotes) link.onNotesRefused();
+    link.notes.onRefused();
     return written;
   }
 
