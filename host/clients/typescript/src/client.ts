@@ -6,6 +6,7 @@ import { UnavailableError } from "./errors.js";
 import { readEvents, type TaskEvent } from "./events/reader.js";
 import * as gossip from "./gossip.js";
 import { holding } from "./held.js";
+import { KeyWriter } from "./key-writer.js";
 import * as keys from "./keys.js";
 import { Lease, Lock } from "./lease.js";
 import type * as options from "./options.js";
@@ -46,11 +47,13 @@ export class Client {
   readonly http: Transport;
   readonly #submitter: Submitter;
   readonly #waiter: Waiter;
+  readonly #keyWriter: KeyWriter;
 
   constructor(settings: options.ClientOptions = {}) {
     this.http = new Transport(resolve(settings));
     this.#submitter = new Submitter(this.http);
     this.#waiter = new Waiter(this.http);
+    this.#keyWriter = new KeyWriter(this.http);
   }
 
   /** Closes the connections. Idle ones do not keep the process alive, so this is optional. */
@@ -479,12 +482,12 @@ export class Client {
 
   /** Writes a key, and returns the revision. A false condition throws `ConflictError`. */
   put(key: string, value: unknown, settings: options.PutOptions = {}): Promise<string> {
-    return keys.put(this.http, key, value, settings);
+    return keys.put(this.#keyWriter, key, value, settings);
   }
 
   /** Deletes a key, and returns whether it existed. */
   delete(key: string, settings: options.DeleteOptions = {}): Promise<boolean> {
-    return keys.remove(this.http, key, settings);
+    return keys.remove(this.#keyWriter, key, settings);
   }
 
   /** Lists all keys under a prefix, in order. */
@@ -498,9 +501,7 @@ export class Client {
     then: readonly object[],
     otherwise: readonly object[] = [],
   ): Promise<{ held: boolean; results: unknown[] }> {
-    const request = { method: "POST", path: "/v1/kv:txn", query: this.http.scope(), once: true };
-    const body = { compare, then, else: otherwise };
-    return this.http.json({ ...request, shape: { held: "boolean" }, onLoss: warnOnce }, body);
+    return keys.txn(this.#keyWriter, { compare, then, else: otherwise });
   }
 
   /**

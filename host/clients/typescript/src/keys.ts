@@ -1,5 +1,7 @@
 /** The key-value store. */
 
+import { stringify } from "./json.js";
+import type { KeyWriter } from "./key-writer.js";
 import type { DeleteOptions, PutOptions, WatchOptions } from "./options.js";
 import { unlessMissing } from "./problems.js";
 import type { Shape } from "./shape.js";
@@ -15,28 +17,37 @@ export async function get(http: Transport, key: string): Promise<Entry | undefin
   return read.then((record) => new Entry(record), unlessMissing);
 }
 
-export async function put(http: Transport, key: string, value: unknown, options: PutOptions) {
+export async function put(writer: KeyWriter, key: string, value: unknown, options: PutOptions) {
   const { ifAbsent, ifVersion: version, ifModified: modified, lease } = options;
-  const done = await http.json<{ put: { revision: string } }>({
+  const done = await writer.send<{ put: { revision: string } }>({
     method: "PUT",
     path: `/v1/kv/${segment(key)}`,
-    query: http.scope({ absent: ifAbsent || undefined, version, modified, lease: lease?.id }),
-    once: true,
+    query: { absent: ifAbsent || undefined, version, modified, lease: lease?.id },
     ...encode(value, warnOnce),
     shape: { put: { revision: "string" } },
   });
   return done.put.revision;
 }
 
-export async function remove(http: Transport, key: string, options: DeleteOptions) {
-  const done = await http.json<{ deleted: { count: number } }>({
+export async function remove(writer: KeyWriter, key: string, options: DeleteOptions) {
+  const done = await writer.send<{ deleted: { count: number } }>({
     method: "DELETE",
     path: `/v1/kv/${segment(key)}`,
-    query: http.scope({ version: options.ifVersion, modified: options.ifModified }),
-    once: true,
+    query: { version: options.ifVersion, modified: options.ifModified },
     shape: { deleted: { count: "number" } },
   });
   return done.deleted.count > 0;
+}
+
+export async function txn(
+  writer: KeyWriter,
+  body: object,
+): Promise<{ held: boolean; results: unknown[] }> {
+  const json = stringify(body, warnOnce);
+  // A range delete can be refused as busy, and under a number each retry would get that answer.
+  const needsKey = json.includes('"delete-range":');
+  const request = { method: "POST", path: "/v1/kv:txn", data: Buffer.from(json) };
+  return writer.send({ ...request, shape: { held: "boolean" } }, { needsKey });
 }
 
 export async function list(http: Transport, prefix: string): Promise<Listing> {

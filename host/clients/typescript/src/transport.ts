@@ -66,6 +66,8 @@ export interface Request {
   shape?: Shape;
   /** Receives the node's remarks on a request that is valid but probably mistaken. */
   warn?: Warn;
+  /** Receives the headers of the successful response. */
+  onHeaders?(headers: http.IncomingHttpHeaders): void;
   /** Accepts a body that JSON changes, and receives the description of the change. */
   onLoss?: Warn;
 }
@@ -243,6 +245,7 @@ export class Transport {
         this.#leader.learn(response.headers["quorate-leader"]);
         const warning = response.headers["quorate-warning"];
         if (warning) request.warn?.(String(warning));
+        request.onHeaders?.(response.headers);
         return answer;
       } catch (cause) {
         signal?.throwIfAborted();
