@@ -95,7 +95,11 @@ export class RoundTrip {
     const decoder = new TextDecoder();
     let pending = "";
     for await (const chunk of this.chunks(waitMs)) {
-      const events = (pending + decoder.decode(chunk, { stream: true })).split("\n\n");
+      pending += decoder.decode(chunk, { stream: true });
+      // Searching a line of many MiB again with each chunk would take quadratic time.
+      if (!chunk.includes("\n")) continue;
+
+      const events = pending.split("\n\n");
       pending = events.pop() ?? "";
       for (const event of events) {
         const lines = event.split("\n");

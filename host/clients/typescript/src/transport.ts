@@ -147,17 +147,18 @@ export class Transport {
 
   /** Sends a request whose response is JSON. Without a `shape`, it may also be empty. */
   async json<T>(request: Request, body?: unknown): Promise<T> {
-    const { shape, path } = request;
-    return this.#send(withBody(request, body), async (trip, { statusCode = 0, headers }) => {
-      const text = (await trip.body()).toString();
-      try {
-        const value: unknown = JSON.parse(text || "null");
-        if (!shape || hasShape(value, shape)) return value as T;
-      } catch {
-        const isOtherFormat = !shape && headers[NODE_HEADER];
-        if (isOtherFormat) throw new QuorateError(`${path} does not return JSON`, "unexpected");
-      }
-      throw foreignAnswer(statusCode, text);
+    return this.#send(withBody(request, body), (trip) => readJson<T>(trip, request));
+  }
+
+  /** Like `json`, but leaves an event stream to `readEvents`, whose errors count as the request's. */
+  async jsonOrEvents<T>(
+    request: Request,
+    body: unknown,
+    readEvents: (trip: RoundTrip) => Promise<void>,
+  ): Promise<T | void> {
+    return this.#send<T | void>(withBody(request, body), (trip, { headers }) => {
+      const isStream = headers["content-type"]?.startsWith(EVENT_STREAM);
+      return isStream ? readEvents(trip) : readJson<T>(trip, request);
     });
   }
 
@@ -411,6 +412,19 @@ function headersOf(request: Request): Record<string, string> {
 function withBody(request: Request, body: unknown): Request {
   if (body === undefined) return request;
   return { ...request, data: Buffer.from(stringify(body, request.onLoss)) };
+}
+
+async function readJson<T>(trip: RoundTrip, { shape, path }: Request): Promise<T> {
+  const { statusCode = 0, headers } = await trip.response;
+  const text = (await trip.body()).toString();
+  try {
+    const value: unknown = JSON.parse(text || "null");
+    if (!shape || hasShape(value, shape)) return value as T;
+  } catch {
+    const isOtherFormat = !shape && headers[NODE_HEADER];
+    if (isOtherFormat) throw new QuorateError(`${path} does not return JSON`, "unexpected");
+  }
+  throw foreignAnswer(statusCode, text);
 }
 
 /** Refuses a body that has no shape to check, if its head shows that no node has sent it. */

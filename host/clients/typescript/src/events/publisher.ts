@@ -2,6 +2,7 @@
 
 import type { Shape } from "../shape.js";
 import type { Link } from "../worker/link.js";
+import { timeForEvents } from "../worker/protocol.js";
 import type { HeldLease } from "../workflow/journal.js";
 
 // An event that is stored within this time, as before a wait or a return, is never published.
@@ -107,7 +108,7 @@ export class Publisher {
   #post(batch: { events?: object[]; drops?: Drop[] }): Promise<Published> {
     const { task, token } = this.lease;
     const request = { shape: PUBLISHED, signal: this.signal, toLeader: true, untraced: true };
-    const time = this.link.timeForEvents(batch.events?.length ?? 0);
+    const time = timeForEvents(batch.events?.length ?? 0, this.link.client.http.timeoutMs);
     return this.link.ask(`/v1/tasks/${task}/events`, { token, ...batch }, { ...request, ...time });
   }
 

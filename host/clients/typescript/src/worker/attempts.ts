@@ -15,7 +15,7 @@ import { type Link, throwSizeLimitAsFinal } from "./link.js";
 import { checkSize, Output, REPLY_BYTES_MAX } from "./output.js";
 import { ProgressReporter } from "./progress.js";
 import { type Call, type Grant, RENEWED } from "./protocol.js";
-import type { Effects, Report, Reports } from "./reports.js";
+import type { Effects, Report } from "./reports.js";
 import { Slots } from "./slots.js";
 
 // The longest time between renewals, which also reveal a cancellation.
@@ -33,11 +33,12 @@ export class Attempts {
   readonly callSlots: Slots;
   // For each session, the latest turn whose handler runs here.
   readonly #turns = new Map<string, { lease: Grant["lease"]; job: AbortController }>();
+  // The calls whose handlers have ended, each with whether the node has cancelled it since.
+  readonly #replying = new WeakMap<AbortSignal, boolean>();
 
   constructor(
     private readonly link: Link,
     private readonly handlers: Handlers,
-    private readonly reports: Reports,
     concurrency: number,
   ) {
     this.taskSlots = new Slots(concurrency);
@@ -82,7 +83,7 @@ export class Attempts {
         body = refusal;
       }
 
-      const report = () => this.reports.send(id, body, signal);
+      const report = () => this.link.reports.send(id, body, signal);
       await this.link.persist(`${verb} task ${id}`, signal, report);
       return true;
     } finally {
@@ -98,7 +99,7 @@ export class Attempts {
     signal: AbortSignal,
   ): Promise<Report | undefined> {
     const report = () =>
-      this.reports.send(id, result, signal, effects).catch(throwSizeLimitAsFinal);
+      this.link.reports.send(id, result, signal, effects).catch(throwSizeLimitAsFinal);
     try {
       await this.link.persist(`complete task ${id}`, signal, report);
       return undefined;
@@ -163,6 +164,7 @@ export class Attempts {
         flush: () => waitAtMost(FLUSH_MS, Promise.all([reporter.flush(), output.flush()])),
         runTimeoutMs: grant.spec.timeouts?.run_ms,
         turn: turnOf(grant),
+        journal: grant.journal,
       };
       return await this.handlers.run(grant.spec, facts, output, lease);
     } finally {
@@ -199,10 +201,19 @@ export class Attempts {
     const ended = new AbortController();
     try {
       await this.#answer(call, job.signal, ended.signal);
+    } catch (error) {
+      // Nobody misses the reply to a cancelled call.
+      if (!this.#replying.get(job.signal)) throw error;
     } finally {
       clearTimeout(timer);
       ended.abort();
     }
+  }
+
+  /** A node also cancels a call whose reply it has taken. An abort would close that connection. */
+  cancelCall(job: AbortController): void {
+    if (this.#replying.has(job.signal)) this.#replying.set(job.signal, true);
+    else job.abort(new Error("the caller no longer waits"));
   }
 
   async #answer(call: Call, signal: AbortSignal, ended: AbortSignal): Promise<void> {
@@ -219,10 +230,12 @@ export class Attempts {
         return this.link.tell(`${path}/output`, body, { ...BACKGROUND, signal });
       });
     const output = new Output("call", call.reply && !swarm ? send : undefined);
-    const reply = (body: object, offset?: number) =>
-      this.link.persist(`reply to call ${id}`, signal, () =>
+    const reply = (body: object, offset?: number) => {
+      if (!this.#replying.has(signal)) this.#replying.set(signal, false);
+      return this.link.persist(`reply to call ${id}`, signal, () =>
         this.link.tell(`${path}/reply`, body, { query: { offset }, signal }),
       );
+    };
     let outcome: Outcome;
     try {
       const traceparent = call.traceparent ?? ofUnrecordedCall(call.trace);

@@ -7,13 +7,13 @@ import { sleep } from "../time.js";
 import type { Request } from "../transport.js";
 import type { Stored } from "../values.js";
 import { JournalCache } from "../workflow/cache.js";
+import type { Agent } from "./protocol.js";
+import { Reports } from "./reports.js";
 import type { Stalls } from "./stalls.js";
 
 const RETRY_PAUSE_MS = 250;
 // Answers that a blob is unavailable before its task is deferred. The first node may be cut off.
 const OUTAGE_TRIES = 2;
-// The rate at which even a busy node takes events.
-const EVENTS_PER_SECOND = 2_000;
 // The delay of such a task: about the time that a server takes to restart.
 const OUTAGE_DELAY_MS = 5_000;
 
@@ -23,6 +23,7 @@ export class BlobUnavailable extends RetryLater {}
 /** A worker's requests to the cluster, and its warnings about them. */
 export class Link {
   readonly journals = new JournalCache();
+  readonly reports: Reports;
   /** A cluster below feature level 26 refuses notes in journals. */
   readonly notes = new Feature();
 
@@ -30,17 +31,14 @@ export class Link {
     readonly client: Client,
     readonly stalls: Stalls,
     private readonly logger: { warn(message: string): void },
-  ) {}
+    agent: () => Agent | undefined = () => undefined,
+  ) {
+    this.reports = new Reports(client.http, agent);
+  }
 
   /** Posts a request whose response is JSON. */
   ask<T>(path: string, body: object, more: Partial<Request>): Promise<T> {
     return this.client.http.json<T>({ method: "POST", path, ...more }, body);
-  }
-
-  /** The time limits of a request with this many events. */
-  timeForEvents(count: number): Partial<Request> {
-    const graceMs = Math.floor(count / EVENTS_PER_SECOND) * 1_000;
-    return { graceMs, timeoutMs: this.client.http.timeoutMs + graceMs };
   }
 
   /** Posts a request whose response is empty. */

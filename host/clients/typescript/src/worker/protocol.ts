@@ -1,7 +1,11 @@
 /** The messages that a node sends to a worker. */
 
+import type { JournalEntry } from "../records.js";
 import type { Shape } from "../shape.js";
 import type { Stored } from "../values.js";
+
+// The rate at which even a busy node takes events.
+const EVENTS_PER_SECOND = 2_000;
 
 export interface Agent {
   id: number;
@@ -27,6 +31,8 @@ export interface Grant {
   };
   /** For a turn, the whole state of its session, unless the worker must read it. */
   state?: Record<string, Stored>;
+  /** The task's whole journal, unless the worker must read it. */
+  journal?: JournalEntry[];
 }
 
 export interface Call extends Input {
@@ -51,3 +57,12 @@ export const WORK: Shape = {
   calls: [{ id: "string", deadline_ms: "number", input: {} }],
   cancelled: ["string"],
 };
+
+/** The time limits of a request with this many events. */
+export function timeForEvents(
+  count: number,
+  timeoutMs: number,
+): { graceMs: number; timeoutMs: number } {
+  const graceMs = Math.floor(count / EVENTS_PER_SECOND) * 1_000;
+  return { graceMs, timeoutMs: timeoutMs + graceMs };
+}

@@ -1,13 +1,15 @@
-/** Reports the outcomes of tasks, and merges concurrent reports into one exchange. */
+/** Sends the outcomes and journal writes of a worker's tasks, and merges concurrent ones. */
 
+import { Feature } from "../feature.js";
 import { stringify } from "../json.js";
 import { type Item, Merger, type Outcome } from "../merger.js";
-import { fromProblem, type Problem } from "../problems.js";
-import type { Shape } from "../shape.js";
+import { fromProblem, hasKind, type Problem } from "../problems.js";
+import { hasShape, type Shape } from "../shape.js";
 import { traceInBatch } from "../trace.js";
 import type { Request, Transport } from "../transport.js";
 import type { Stored } from "../values.js";
-import type { Agent } from "./protocol.js";
+import { JOURNAL_PAGE, type JournalPage } from "../workflow/requests.js";
+import { type Agent, timeForEvents } from "./protocol.js";
 
 const RECEIPTS: Shape = { results: [{ accepted: "boolean" }] };
 
@@ -20,13 +22,31 @@ export interface Effects {
   events?: object[];
 }
 
+/** The response to a journal write. */
+export type Written = JournalPage & { suspended: boolean };
+
 interface ReportItem extends Item {
   /** The item's JSON in the list `effects`. */
   effects?: string;
+  /** Present if the item is a journal write. */
+  write?: { events: number };
+}
+
+/** A node's answer to one item of a batch. */
+interface Receipt {
+  accepted?: boolean;
+  written?: Written;
+  problem?: Problem;
+}
+
+interface Receipts {
+  results?: Receipt[];
+  writes?: Receipt[];
 }
 
 export class Reports {
-  readonly #merger: Merger<ReportItem, void>;
+  readonly #merger: Merger<ReportItem, Written | void>;
+  readonly #writesInExchange = new Feature();
 
   constructor(
     private readonly http: Transport,
@@ -35,7 +55,7 @@ export class Reports {
     this.#merger = new Merger(http.timeoutMs, (items, more) => this.#sendBatch(items, more));
   }
 
-  send(task: string, report: Report, signal: AbortSignal, effects?: Effects): Promise<void> {
+  async send(task: string, report: Report, signal: AbortSignal, effects?: Effects): Promise<void> {
     const path = `/v1/tasks/${task}/${"result" in report ? "complete" : "fail"}`;
     const sendSingle = (more: Partial<Request>) =>
       this.http.command(
@@ -53,28 +73,88 @@ export class Reports {
       const encoded = JSON.stringify({ task, token: report.token, ...effects });
       return { json, effects: encoded, extraBytes: Buffer.byteLength(encoded) };
     };
-    return this.#merger.send(makeItem, sendSingle, signal);
+    await this.#merger.send(makeItem, sendSingle, signal);
   }
 
-  async #sendBatch(items: ReportItem[], more: Partial<Request>): Promise<Outcome<void>[]> {
-    type Body = { results: { accepted: boolean; problem?: Problem }[] };
-    const agent = this.agent();
-    if (!agent) return [];
-    const list = items.map(({ json }) => json).join();
-    const effects = items.flatMap((item) => item.effects ?? []).join();
-    // Older nodes reject this field even if it is empty.
-    const lists = `"results":[${list}]${effects && `,"effects":[${effects}]`}`;
-    const { results } = await this.http.json<Body>({
-      method: "POST",
-      path: `/v1/agents/${agent.id}/exchange`,
-      data: Buffer.from(`{"incarnation":${agent.incarnation},"max":0,${lists}}`),
-      shape: RECEIPTS,
-      toLeader: true,
-      ...more,
-    });
-    if (results.length !== items.length) return [];
-    return results.map(({ accepted, problem }) =>
-      accepted ? { value: undefined } : problem && { error: fromProblem(problem) },
-    );
+  /** Writes to a task's journal. Only a write that is sent alone is part of the task's trace. */
+  async write(task: string, body: { events?: object[] }, signal: AbortSignal): Promise<Written> {
+    const events = body.events?.length ?? 0;
+    const request = { method: "POST", path: `/v1/tasks/${task}/journal`, shape: JOURNAL_PAGE };
+    const sendSingle = (more: Partial<Request>) =>
+      this.http.json<Written>({ ...request, ...this.#settings(more, events) }, body);
+    const makeItem = () => ({ json: stringify({ task, ...body }), write: { events } });
+    return (await this.#merger.send(makeItem, sendSingle, signal)) as Written;
   }
+
+  #settings(more: Partial<Request>, events: number): Partial<Request> {
+    const time = timeForEvents(events, more.timeoutMs ?? this.http.timeoutMs);
+    return { ...more, ...time, toLeader: true };
+  }
+
+  async #sendBatch(items: ReportItem[], more: Partial<Request>): Promise<Outcome<Written | void>[]> {
+    const results = items.filter(({ write }) => !write);
+    const writes = items.filter(({ write }) => write);
+    const events = writes.reduce((sum, { write }) => sum + (write?.events ?? 0), 0);
+    const receipts = await this.#post(results, writes, this.#settings(more, events));
+
+    const byItem = new Map([...pairs(results, receipts.results), ...pairs(writes, receipts.writes)]);
+    return items.map((item) => {
+      const { accepted, written, problem } = byItem.get(item) ?? {};
+      if (item.write ? hasShape(written, JOURNAL_PAGE) : accepted) return { value: written };
+      return problem && { error: fromProblem(problem) };
+    });
+  }
+
+  async #post(results: ReportItem[], writes: Item[], more: Partial<Request>): Promise<Receipts> {
+    if (writes.length === 0) return this.#exchange(results, [], more);
+    if (results.length === 0) return this.#writeAll(writes, more);
+
+    if (this.#writesInExchange.isUsable) {
+      try {
+        return await this.#exchange(results, writes, more);
+      } catch (error) {
+        if (!hasKind(error, "invalid")) throw error;
+        this.#writesInExchange.onRefused();
+      }
+    }
+
+    // The items of a request that fails get no receipt, so only they are sent again.
+    const noReceipts = (): Receipts => ({});
+    const [reported, written] = await Promise.all([
+      this.#exchange(results, [], more).catch(noReceipts),
+      this.#writeAll(writes, more).catch(noReceipts),
+    ]);
+    return { results: reported.results, writes: written.writes };
+  }
+
+  async #exchange(results: ReportItem[], writes: Item[], more: Partial<Request>): Promise<Receipts> {
+    const agent = this.agent();
+    if (!agent) return {};
+
+    const effects = results.flatMap((item) => item.effects ?? []);
+    const fields = [`"incarnation":${agent.incarnation}`, '"max":0', `"results":${listOf(results)}`];
+    // Older nodes reject these fields even if they are empty.
+    if (effects.length > 0) fields.push(`"effects":[${effects.join()}]`);
+    if (writes.length > 0) fields.push(`"writes":${listOf(writes)}`);
+
+    const path = `/v1/agents/${agent.id}/exchange`;
+    const data = Buffer.from(`{${fields.join()}}`);
+    return this.http.json({ method: "POST", path, data, shape: RECEIPTS, ...more });
+  }
+
+  async #writeAll(writes: Item[], more: Partial<Request>): Promise<Receipts> {
+    const data = Buffer.from(`{"writes":${listOf(writes)}}`);
+    const request = { method: "POST", path: "/v1/tasks:journal", data, ...more };
+    const { results } = await this.http.json<Receipts>({ ...request, shape: { results: [{}] } });
+    return { writes: results };
+  }
+}
+
+function listOf(items: Item[]): string {
+  return `[${items.map(({ json }) => json).join()}]`;
+}
+
+/** Matches receipts to items by position, which is only safe if each item has one. */
+function pairs(items: Item[], receipts: Receipt[] | undefined): [Item, Receipt | undefined][] {
+  return receipts?.length === items.length ? items.map((item, at) => [item, receipts[at]]) : [];
 }

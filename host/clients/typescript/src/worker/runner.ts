@@ -10,14 +10,15 @@ import { Attempts } from "./attempts.js";
 import { Handlers, type Registered } from "./handlers.js";
 import { Link } from "./link.js";
 import { MetricsReporter, type MetricsSource } from "./metrics.js";
-import { AGENT, type Agent, WORK, type Work } from "./protocol.js";
-import { Reports } from "./reports.js";
+import { Poller } from "./poller.js";
+import { AGENT, type Agent, type Work } from "./protocol.js";
 import { Stalls } from "./stalls.js";
 import { containStrays } from "./strays.js";
 
 // The time between heartbeats.
 const BEAT_MS = 1_000;
 const POLL_WAIT_MS = 5_000;
+const POLL_TIMEOUT_MS = 5_000;
 // A poll that asks for less than the concurrency is short, because a slot may become free.
 const LIMITED_POLL_WAIT_MS = 250;
 // Most cancelled handlers stop within this time, so the next poll need not ask for less.
@@ -37,11 +38,14 @@ export class Runner {
   readonly #drainTimeoutMs: number;
   readonly #link: Link;
   readonly #attempts: Attempts;
+  readonly #poller: Poller;
   readonly #jobs = new Map<AbortController, { id: string; termMs: number }>();
   readonly #leases = new Map<string, number>();
   readonly #calls = new Map<string, AbortController>();
   // A node that lags may deliver a lease again shortly after its result.
-  readonly #reported: string[] = [];
+  readonly #reported = new Set<string>();
+  // Leases that ended here without a result. A node that lags may deliver them with an old journal.
+  readonly #abandoned = new Set<string>();
   readonly #stopping = new AbortController();
   #aborting = false;
   #cancelledAt = -Infinity;
@@ -60,13 +64,9 @@ export class Runner {
     this.#slots = options.concurrency ?? 1;
     this.#drainTimeoutMs = looseTimeLimit("drainTimeoutMs", options.drainTimeoutMs) ?? 25_000;
     const stalls = new Stalls((ms) => this.#reportStall(ms));
-    this.#link = new Link(client, stalls, options.logger ?? console);
-    this.#attempts = new Attempts(
-      this.#link,
-      new Handlers(this.#link, handlers),
-      new Reports(client.http, () => this.#agent),
-      this.#slots,
-    );
+    this.#link = new Link(client, stalls, options.logger ?? console, () => this.#agent);
+    this.#attempts = new Attempts(this.#link, new Handlers(this.#link, handlers), this.#slots);
+    this.#poller = new Poller(client.http);
   }
 
   get busy(): boolean {
@@ -123,8 +123,7 @@ export class Runner {
       try {
         for (;;) {
           while (this.#jobs.size >= 2 * this.#slots + BACKLOG_MAX) await sleep(20, signal);
-          const work = await link.persist("poll", signal, () => this.#exchange(agent, signal));
-          if (work) this.#accept(work);
+          await link.persist("poll", signal, () => this.#exchange(agent, signal));
           pause = BEAT_MS / 4;
         }
       } catch (error) {
@@ -142,10 +141,7 @@ export class Runner {
     const agent = this.#agent;
     if (!agent) return;
 
-    for (;;) {
-      const work = await this.#link.persist("poll", signal, () => this.#exchange(agent, signal));
-      if (work && !signal.aborted) this.#accept(work);
-    }
+    for (;;) await this.#link.persist("poll", signal, () => this.#exchange(agent, signal));
   }
 
   #register(signal: AbortSignal): Promise<Agent> {
@@ -157,7 +153,7 @@ export class Runner {
   }
 
   /** Polls for as much work as there are free slots, or for none while the worker drains. */
-  async #exchange({ id, incarnation }: Agent, signal: AbortSignal): Promise<Work | undefined> {
+  async #exchange({ id, incarnation }: Agent, signal: AbortSignal): Promise<void> {
     const { taskSlots, callSlots } = this.#attempts;
     const isDraining = this.#stopping.signal.aborted;
     const isLimited = () => isDraining || (taskSlots.limit ?? callSlots.limit) !== undefined;
@@ -172,7 +168,7 @@ export class Runner {
     const sendsLimits = isLimited() && !this.#lacksLimits;
     const max = sendsLimits ? all : Math.min(max_leases ?? all, max_calls ?? all);
     // An exchange that asks for nothing is a heartbeat, and would renew a lease that was given up.
-    if (max === 0) return sleep(LIMITED_POLL_WAIT_MS, signal).then(() => undefined);
+    if (max === 0) return sleep(LIMITED_POLL_WAIT_MS, signal);
     const waitMs = isLimited() && !isDraining ? LIMITED_POLL_WAIT_MS : POLL_WAIT_MS;
     const body = {
       incarnation,
@@ -182,13 +178,17 @@ export class Runner {
       holding: [...this.#leases.values()],
       running: [...this.#calls.keys()].slice(0, EXCHANGE_ITEMS_MAX),
     };
-    const request = { waitMs, timeoutMs: 5_000, signal, shape: WORK };
+    const path = `/v1/agents/${id}/exchange`;
+    const request = { method: "POST", path, waitMs, timeoutMs: POLL_TIMEOUT_MS, signal };
+    const accept = (work: Work) => {
+      // Jobs that start after the end of a drain would outlive the worker.
+      if (!(isDraining && signal.aborted)) this.#accept(work);
+    };
     try {
-      return await this.#link.ask<Work>(`/v1/agents/${id}/exchange`, body, request);
+      await this.#poller.poll(request, body, accept, { mayPush: !isLimited() });
     } catch (error) {
       if (!(sendsLimits && hasKind(error, "invalid"))) throw error;
       this.#lacksLimits = true;
-      return undefined;
     }
   }
 
@@ -206,18 +206,28 @@ export class Runner {
   }
 
   #accept({ leases, calls, cancelled }: Work): void {
-    for (const id of cancelled) this.#calls.get(id)?.abort(new Error("the caller no longer waits"));
+    for (const id of cancelled) {
+      const job = this.#calls.get(id);
+      this.#calls.delete(id);
+      if (job) this.#attempts.cancelCall(job);
+    }
+
     for (const grant of leases) {
       const { task: id, token, term_ms: termMs } = grant.lease;
       const key = `${id}/${token}`;
-      if (this.#leases.has(key) || this.#reported.includes(key)) continue;
+      if (this.#leases.has(key) || this.#reported.has(key)) continue;
+      if (this.#abandoned.has(key)) grant.journal = undefined;
+
       this.#leases.set(key, token);
       const run = async (job: AbortController) => {
-        if (!(await this.#attempts.runTask(grant, job))) return;
-        if (this.#reported.push(key) > EXCHANGE_ITEMS_MAX) this.#reported.shift();
+        if (await this.#attempts.runTask(grant, job)) remember(this.#reported, key);
       };
-      this.#start(id, termMs, run, () => this.#leases.delete(key));
+      this.#start(id, termMs, run, () => {
+        this.#leases.delete(key);
+        if (!this.#reported.has(key)) remember(this.#abandoned, key);
+      });
     }
+
     for (const call of calls) {
       const run = (job: AbortController) => this.#attempts.runCall(call, job);
       const job = this.#start(call.id, DEFAULT_TERM_MS, run, () => this.#calls.delete(call.id));
@@ -266,5 +276,14 @@ export class Runner {
         "task's heartbeat_timeout (the option `heartbeatTimeoutMs` of `submit`)",
     );
     return true;
+  }
+}
+
+/** Keeps as many of the latest leases as one exchange can deliver. */
+function remember(leases: Set<string>, key: string): void {
+  leases.add(key);
+  for (const oldest of leases) {
+    if (leases.size <= EXCHANGE_ITEMS_MAX) break;
+    leases.delete(oldest);
   }
 }

@@ -11,8 +11,9 @@ import type { Turn } from "../session/state.js";
 import type { Stored } from "../values.js";
 import { type Link, throwSizeLimitAsFinal } from "../worker/link.js";
 import { RENEWED } from "../worker/protocol.js";
+import type { Written } from "../worker/reports.js";
 import type { Cached } from "./cache.js";
-import { JOURNAL_PAGE, type JournalPage, readJournal } from "./requests.js";
+import { readJournal } from "./requests.js";
 
 // The API's limit on a write.
 const BATCH_ENTRIES_MAX = 1_024;
@@ -35,6 +36,8 @@ export interface HeldLease {
   /** Sends the pending progress and output, which readers see during a suspension. */
   flush?(): Promise<unknown>;
   turn?: Turn;
+  /** The whole journal, if it came with the lease. */
+  journal?: readonly JournalEntry[];
   runTimeoutMs?: number;
   isStrict?: boolean;
   stepRetries?: number;
@@ -65,8 +68,6 @@ interface Listener {
   onChanged(entries: readonly JournalEntry[]): void;
   onFailed(error: unknown): void;
 }
-
-type Written = JournalPage & { suspended: boolean };
 
 interface Batch {
   entries: Record<string, unknown>[];
@@ -244,10 +245,11 @@ export class Journal {
     return entries;
   }
 
-  /** Reads the whole journal, or only the changes since this worker last had the task. */
+  /** Reads the entries that neither the lease nor this worker's cache has. */
   async #load(): Promise<void> {
     const cached = this.link.journals.take(this.lease.task);
-    this.#merge((cached && (await this.#refresh(cached))) ?? (await this.#changes(0)));
+    const known = this.lease.journal ?? (cached && (await this.#refresh(cached)));
+    this.#merge(known ?? (await this.#changes(0)));
   }
 
   /** Returns the journal, unless the cached copy has turned out to be invalid. */
@@ -297,10 +299,8 @@ export class Journal {
     const events = write.events.length > 0 ? write.events.map(encodeEvent) : undefined;
     const post = (entries: object[]) => {
       const body = { ...write, entries, events, token: this.lease.token };
-      const time = link.timeForEvents(write.events.length);
-      const request = { shape: JOURNAL_PAGE, signal: this.signal, ...time };
       return this.#persist("write the journal", () => {
-        const written = link.ask<Written>(`${this.#path}/journal`, body, request);
+        const written = link.reports.write(this.lease.task, body, this.signal);
         // A step's events cannot be split to fit a proxy's limit.
         return events ? written.catch(throwSizeLimitAsFinal) : written;
       });
