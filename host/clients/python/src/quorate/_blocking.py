@@ -171,6 +171,7 @@ class Client:
     task = _blocking(AsyncClient.task)
     wait = _blocking(AsyncClient.wait)
     result = _blocking(AsyncClient.result)
+    run = _blocking(AsyncClient.run)
     follow = _iterating(AsyncClient.follow)
     events = _iterating(AsyncClient.events)
     progress = _blocking(AsyncClient.progress)

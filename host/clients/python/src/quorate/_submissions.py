@@ -14,9 +14,10 @@ from . import _trace
 from ._connection import Connection
 from ._durations import Duration, invalid
 from ._errors import QuorateError, SubmitManyError, from_problem
+from ._feature import Feature
 from ._merger import BATCH_BYTES, BATCH_ITEMS_MAX, BatchRoute, Merger
 from ._task_fields import SubmitOptions, task_fields
-from ._values import Payload, encode, shaped
+from ._values import Payload, Task, encode, shaped
 
 T = TypeVar("T")
 
@@ -80,7 +81,36 @@ class Submissions(Connection):
         return await self._submit(task_fields(capability, options), input, key)
 
     async def _submit(self, spec: dict[str, Any], input: object, key: str | None) -> str:
+        id, _ = await self._submit_held(spec, input, key, 0)
+        return id
+
+    async def _submit_held(
+        self, spec: dict[str, Any], input: object, key: str | None, hold: float
+    ) -> tuple[str, Task | None]:
+        """Returns the id, and also the task if the node saw it end within `hold` seconds."""
         task = await self._task(spec, encode(input), uuid.uuid4().hex if key is None else key)
+        if hold <= 0 or task["idempotency_key"] is None or not self._holding.is_usable:
+            return await self._submit_merged(task), None
+
+        query = self._scope(wait_ms=round(hold * 1000))
+        try:
+            return await self._http.json(
+                "POST", "/v1/tasks", _held, task, query=query, to_leader=True, linger=hold
+            )
+        except QuorateError as error:
+            if error.kind != "invalid":
+                raise
+
+        # If the task itself is valid, an older node has refused the parameter.
+        id = await self._submit_merged(task)
+        self._holding.on_refused()
+        return id, None
+
+    @cached_property
+    def _holding(self) -> Feature:
+        return Feature()
+
+    async def _submit_merged(self, task: dict[str, Any]) -> str:
         parse = partial(shaped, id=str, existed=bool)
 
         async def single(**options: Any) -> str:
@@ -167,6 +197,11 @@ class Submissions(Connection):
             if not error.transient or time.monotonic() - progressed >= self._http.timeout:
                 raise error
             await asyncio.sleep(min(max(error.retry_after, _RETRY_PAUSE), 1))
+
+
+def _held(answer: Any) -> tuple[str, Task | None]:
+    shaped(answer, id=str, existed=bool)
+    return answer["id"], Task.parse(answer["task"]) if answer.get("task") else None
 
 
 def _encode_at(index: int, input: object) -> tuple[bytes, str]:

@@ -2,26 +2,30 @@
 
 import asyncio
 import codecs
+import time
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from functools import partial
-from typing import Any, Self
+from functools import cached_property, partial
+from typing import Any, Self, Unpack
 
-from ._connection import Connection
 from ._durations import Duration, invalid, limit, milliseconds
 from ._errors import PermanentError, QuorateError, TaskFailedError, TimedOutError
 from ._events import Event, read_events
 from ._sessions import SessionInfo
-from ._task_fields import names
+from ._submissions import Submissions
+from ._task_fields import SubmitOptions, names, task_fields
 from ._transport import segment
 from ._turn import SessionId, current_turn, session_path
 from ._values import Payload, Task, from_inline, shaped
+from ._waits import Waits
 
-# Each watched task takes a connection and one of the node's streams. Further waits poll.
-_TASK_WATCHES_MAX = 32
 # Seconds for which one node may work through the tasks that match a filter.
 _BULK_WAIT = 10.0
+# Beyond this many calls of `run`, merged submissions and waits need fewer requests than held ones.
+_HELD_RUNS_MAX = 4
+# Seconds for which a node holds a submission. Until then, the client does not know the task's id.
+_SUBMISSION_HOLD = 1.0
 
 
 @dataclass(frozen=True)
@@ -69,8 +73,17 @@ class Retried:
     skipped: int
 
 
-class Tasks(Connection):
-    _task_watches = 0
+class Tasks(Submissions):
+    _runs = 0
+
+    @cached_property
+    def _waits(self) -> Waits:
+        return Waits(self._http)
+
+    async def close(self) -> None:
+        """Closes the connections."""
+        await self._waits.close()
+        await super().close()
 
     async def task(self, id: str) -> Task:
         """Reads a task."""
@@ -78,11 +91,13 @@ class Tasks(Connection):
 
     async def wait(self, id: str, *, timeout: Duration | None = None) -> Task:
         """Waits until a task has ended in any way. The task goes on after a timeout."""
-        timeout = limit("timeout", timeout)
+        return await self._wait(id, limit("timeout", timeout))
+
+    async def _wait(self, id: str, timeout: float, elapsed: float = 0) -> Task:
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(timeout - elapsed):
                 await self._refuse_deadlock(id)
-                return await self._wait(id)
+                return await self._waits.wait(id)
         except QuorateError:
             raise
         except TimeoutError:
@@ -107,24 +122,38 @@ class Tasks(Connection):
                 " use `job.spawn` for work whose result it needs"
             )
 
-    async def _wait(self, id: str) -> Task:
-        pause = 0.1
-        while self._task_watches >= _TASK_WATCHES_MAX:
-            await asyncio.sleep(pause := min(pause * 2, 2))
-            if (task := await self.task(id)).finished:
-                return task
-        self._task_watches += 1
-        try:
-            path = f"/v1/tasks/{segment(id)}/watch"
-            async with aclosing(self._http.events(path, {}, _finished_task)) as events:
-                return await anext(events)
-        finally:
-            self._task_watches -= 1
-
     async def result(self, id: str, *, timeout: Duration | None = None) -> Payload:
         """Waits for a task's result. Raises `TaskFailedError` if the task ends without one."""
         task = _completed(await self.wait(id, timeout=timeout))
         return Payload(await self._load(task.record["result"]))
+
+    async def run(
+        self,
+        capability: str | Sequence[str],
+        input: object = None,
+        *,
+        key: str | None = None,
+        timeout: Duration | None = None,
+        **options: Unpack[SubmitOptions],
+    ) -> Payload:
+        """Does `submit` and then `result`. A short task takes only one request.
+
+        `timeout` counts from the start, but does not interrupt the submission. The task goes on
+        after a timeout, and a repeat with the same `key` waits for that task again.
+        """
+        timeout = limit("timeout", timeout)
+        spec = task_fields(capability, options)
+        started = time.monotonic()
+
+        self._runs += 1
+        try:
+            hold = min(timeout, _SUBMISSION_HOLD) if self._runs <= _HELD_RUNS_MAX else 0
+            id, task = await self._submit_held(spec, input, key, hold)
+            task = task or await self._wait(id, timeout, time.monotonic() - started)
+        finally:
+            self._runs -= 1
+
+        return Payload(await self._load(_completed(task).record["result"]))
 
     async def follow(self, id: str) -> AsyncGenerator[OutputChunk, None]:
         """Iterates over a task's output while it runs, and resumes at any node.
@@ -135,7 +164,7 @@ class Tasks(Connection):
 
         def parse(name: str, _: str, data: Any) -> tuple[bytes, int, int] | Task | None:
             if name != "output":
-                return _finished_task(name, _, data)
+                return finished_task(name, _, data)
             shaped(data, attempt=int, offset=int)
             return from_inline(data["chunk"]), data["attempt"], data["offset"]
 
@@ -317,7 +346,3 @@ def _completed(task: Task) -> Task:
         cause = f": {task.error}" if task.error else ""
         raise TaskFailedError(f"task {task.id} ended as {task.state}{cause}", task.state)
     return task
-
-
-def _finished_task(name: str, id: str, data: Any) -> Task | None:
-    return task if name == "task" and (task := Task.parse(data)).finished else None

@@ -41,6 +41,8 @@ OUTAGE_STATUSES = (503, 504)
 # Selects the shape of responses. A node that is too old to know the header ignores it.
 _API_VERSION = "2"
 _CONNECT_TIMEOUT = 2.0
+# Seconds until a stream's headers are due. Each failure in a row adds as much.
+_STREAM_HEAD_WAIT = 2.0
 # A node sends a comment on an idle stream every ten seconds.
 _STREAM_SILENCE = 25.0
 # Tries at each node before a proxy's 413 is believed. Waiting does not raise a size limit.
@@ -98,6 +100,16 @@ class Transport:
     async def close(self) -> None:
         if session := self._sessions.pop(asyncio.get_running_loop(), None):
             await session.close()
+
+    @property
+    def preferred(self) -> int:
+        """The node that the next request tries first."""
+        return self._preferred
+
+    def leave(self, node: int) -> None:
+        """Prefers the next node, unless another request has already left this one."""
+        if self._preferred == node:
+            self._preferred = (node + 1) % len(self._config.urls)
 
     def on_accepted(self) -> None:
         """Notes that the credentials work. From now on, a refusal waits for new files."""
@@ -189,6 +201,7 @@ class Transport:
         once: bool = False,
         warn: bool = False,
         wait: float = 0,
+        linger: float = 0,
         silence: float | None = None,
         timeout: float | None = None,
         call: bool = False,
@@ -203,13 +216,14 @@ class Transport:
         `once` adds an idempotency key, and `warn` logs the node's warnings. `wait` is the time for
         which a healthy node may hold the request, and `silence` the part of it without a byte. A
         `call` passes the remaining time on to the node. A request that is not `repeatable` is sent
-        again only if it cannot have had an effect.
+        again only if it cannot have had an effect. `linger` is like `wait`, for a hold that ends in
+        success, so that a node's `timeout` is still retried.
 
         `to_leader` tries the hinted leader first. A status in `final` is not retried, even from a
         proxy, and those in `OUTAGE_STATUSES` are final the `outages_max`th time. `errors` is shared
         with other requests for the same write. If `data` is a function, each attempt calls it.
         """
-        deadline = time.monotonic() + wait + (self.timeout if timeout is None else timeout)
+        deadline = time.monotonic() + wait + linger + (self.timeout if timeout is None else timeout)
         headers = self._headers() | (headers or {})
         if data is not None:
             headers["Content-Type"] = content_type
@@ -229,7 +243,7 @@ class Transport:
             if call:
                 query, limit = {**(query or {}), "deadline_ms": max(int(left * 1000), 1)}, left + 2
             else:
-                limit = min(left, wait + 2 * factor)
+                limit = min(left, wait + linger + 2 * factor)
             limits = aiohttp.ClientTimeout(
                 total=limit, sock_connect=_CONNECT_TIMEOUT, sock_read=silence and silence * factor
             )
@@ -292,28 +306,36 @@ class Transport:
         *,
         patient: Callable[[], bool] = lambda: False,
         ends: bool = False,
+        body: Callable[[], object] | None = None,
+        final: Container[int | None] = (),
     ) -> AsyncGenerator[T, None]:
         """Yields what `parse` makes of each server-sent event's name, id and data, except `None`.
 
         Reconnects with the current `query`, in which the caller keeps its position. Gives up when
         no node has served the stream for the timeout, unless it is `patient` by then. A stream that
-        `ends` is resumed only if it was cut short.
+        `ends` is resumed only if it was cut short. With `body`, each attempt posts what that
+        function returns. A status in `final` is not retried, even from a proxy.
         """
         failures, served = 0, time.monotonic()
         limits = aiohttp.ClientTimeout(sock_connect=_CONNECT_TIMEOUT, sock_read=_STREAM_SILENCE)
+        method = "POST" if body else "GET"
+        media = {"Content-Type": "application/json"} if body else {}
 
         while True:
             node = self._preferred
+            data = _encode(body()) if body else None
             used = self._credentials()
             try:
-                async with asyncio.timeout(min(2 + 2 * failures, _STREAM_SILENCE)):
+                async with asyncio.timeout(
+                    min(_STREAM_HEAD_WAIT * (1 + failures), _STREAM_SILENCE)
+                ):
                     response = await self._open(
-                        node, "GET", path, query, self._headers(), limits, used
+                        node, method, path, query, self._headers() | media, limits, used, data
                     )
                     if response.status != 200 or response.content_type != _sse.CONTENT_TYPE:
-                        body = await response.read()
+                        answer = await response.read()
                         is_error = response.status >= 300
-                        raise (from_response if is_error else foreign)(response.status, body)
+                        raise (from_response if is_error else foreign)(response.status, answer)
                 self.on_accepted()
                 async with response:
                     if (item := parse(CONNECTED, "", None)) is not None:
@@ -328,7 +350,7 @@ class Transport:
                 error: QuorateError = UnavailableError("the node ended the stream", "unavailable")
             except QuorateError as problem:
                 self._check_token(used, problem)
-                if not problem.transient:
+                if not problem.transient or problem.status in final:
                     raise
                 error = problem
             except NETWORK_ERRORS as cause:
@@ -412,8 +434,7 @@ class Transport:
     def _fail_over(self, node: int, failures: int, error: QuorateError) -> float:
         """Prefers the next node, and returns the pause before trying it."""
         nodes = len(self._config.urls)
-        if self._preferred == node:
-            self._preferred = (node + 1) % nodes
+        self.leave(node)
         if failures % nodes:
             return 0
         backoff: float = min(0.05 * 2 ** min(failures // nodes, 5), 1) * random.uniform(0.5, 1)

@@ -1,0 +1,188 @@
+"""Counts the requests of concurrent waits, and of `run`."""
+
+import asyncio
+import json
+import unittest
+from unittest import mock
+
+from aiohttp import web
+from spying import spy_on_requests
+from test_merging import Case, problem
+from waiting import WAIT
+
+from quorate import (
+    NotFoundError,
+    QuorateError,
+    TaskFailedError,
+    TimedOutError,
+    UnavailableError,
+    _tasks,
+    _wait_lanes,
+)
+from quorate.testing import LocalCluster
+
+IDS = [f"t{number:016x}" for number in range(10_000)]
+
+
+def record(id):
+    return {"id": id, "state": "completed", "attempts": 1, "spec": {}, "result": {"text": id}}
+
+
+def ended(id):
+    return "task", {"id": id, "task": record(id)}
+
+
+def failed(id, kind):
+    return "failed", {"id": id, "problem": problem(kind)}
+
+
+def stream(request, *events):
+    text = "".join(f"event: {name}\ndata: {json.dumps(data)}\n\n" for name, data in events)
+    request.response.set_result(web.Response(text=text, content_type="text/event-stream"))
+
+
+class SharedWaits(Case):
+    async def asyncSetUp(self):
+        await super().asyncSetUp()
+        self.enterContext(mock.patch("quorate._transport._STREAM_HEAD_WAIT", WAIT))
+        self.enterContext(mock.patch.object(_wait_lanes, "_RETRY_PAUSE", 0))
+
+    def result(self, id):
+        return asyncio.create_task(self.client.result(id))
+
+    async def complete(self):
+        request = await self.next()
+        stream(request, *map(ended, request.body["ids"]))
+        return request
+
+    async def test_ten_thousand_waits_take_one_request(self):
+        callers = asyncio.gather(*map(self.result, IDS))
+        self.assertEqual((await self.complete()).body, {"ids": IDS, "wait_ms": 30_000})
+        self.assertEqual([result.text for result in await callers], IDS)
+
+        await self.client.close()
+        self.assertTrue(self.requests.empty())
+        self.assertEqual(self.client._waits._lanes, {})
+
+    async def test_waits_beyond_the_limit_take_another_request(self):
+        self.enterContext(mock.patch.object(_wait_lanes, "_IDS_MAX", 3))
+        callers = asyncio.gather(*map(self.result, IDS[:5]))
+        sent = [(await self.complete()).body["ids"] for _ in range(2)]
+        self.assertCountEqual(sent, [IDS[:3], IDS[3:5]])
+        await callers
+
+    async def test_staggered_waits_gather_in_one_long_request(self):
+        callers, held = [], []
+        for id in IDS[:14]:
+            callers.append(self.result(id))
+            held.append(await self.next())
+        callers += map(self.result, IDS[14:100])
+
+        stream(held[-1])
+        self.assertEqual((short := await self.next()).body["wait_ms"], 10)
+        self.assertCountEqual(short.body["ids"], IDS[13:100])
+
+        stream(held[0])
+        self.assertEqual((long := await self.complete()).body["wait_ms"], 30_000)
+        self.assertCountEqual(long.body["ids"], IDS[:100])
+        await asyncio.gather(*callers)
+
+    async def test_each_task_has_its_own_outcome(self):
+        good, forbidden, delayed = map(self.result, IDS[:3])
+        events = ended(IDS[0]), failed(IDS[1], "forbidden"), failed(IDS[2], "unavailable")
+        stream(await self.next(), *events)
+
+        repeat = await self.complete()
+        self.assertEqual((repeat.node, repeat.body["ids"]), (1, [IDS[2]]))
+        self.assertEqual([(await good).text, (await delayed).text], [IDS[0], IDS[2]])
+        with self.assertRaisesRegex(QuorateError, "forbidden"):
+            await forbidden
+
+    async def test_unreadable_task_fails_after_the_timeout(self):
+        self.client._http.timeout = 0
+        caller = self.result(IDS[0])
+        stream(await self.next(), failed(IDS[0], "unavailable"))
+        with self.assertRaises(UnavailableError):
+            await caller
+
+    async def test_next_node_gets_only_the_ids_that_are_still_awaited(self):
+        answered, cancelled, twin, kept = map(self.result, [*IDS[:3], IDS[2]])
+        request = await self.next()
+        cancelled.cancel()
+        twin.cancel()
+        stream(request, ended(IDS[0]), ("problem", problem("unavailable")))
+
+        repeat = await self.complete()
+        self.assertEqual((repeat.node, repeat.body["ids"]), (1, [IDS[2]]))
+        await asyncio.gather(answered, kept)
+
+    async def test_request_ends_with_its_last_caller(self):
+        caller = self.result(IDS[0])
+        await self.next()
+        [lanes] = self.client._waits._lanes.values()
+        sending = lanes._requests[0].sending
+
+        caller.cancel()
+        await asyncio.wait([sending], timeout=WAIT)
+        self.assertEqual(self.client._waits._lanes, {})
+
+    async def test_older_node_is_asked_once_for_each_new_route(self):
+        for is_first in (True, False):
+            caller = asyncio.create_task(self.client.run("work", key=IDS[0]))
+            if is_first:
+                (await self.next()).refuse("invalid")
+            (submission := await self.next()).accept()
+            self.assertNotIn("wait_ms", submission.http.query)
+
+            if is_first:
+                (await self.next()).answer("no such route", 404)
+            stream(watch := await self.next(), ("task", record(IDS[0])))
+            self.assertEqual(watch.http.path, f"/v1/tasks/{IDS[0]}/watch")
+            self.assertEqual((await caller).text, IDS[0])
+
+    async def test_held_submission_is_repeated_with_its_key(self):
+        caller = asyncio.create_task(self.client.run("work"))
+        timeout = {"type": "urn:quorate:problem:timeout", "status": 504, "detail": "no quorum"}
+        (first := await self.next()).answer(timeout, 504)
+        (repeat := await self.next()).answer({"id": IDS[0], "existed": True})
+        self.assertEqual(repeat.body, first.body)
+
+        await self.complete()
+        self.assertEqual((await caller).text, IDS[0])
+
+
+class RealCluster(unittest.IsolatedAsyncioTestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = cls.enterClassContext(LocalCluster(timeout=WAIT))
+
+    async def asyncSetUp(self):
+        asyncio.get_running_loop().set_debug(False)
+        self.client = await self.enterAsyncContext(self.cluster.async_client(timeout=WAIT))
+        self.sent = spy_on_requests(self)
+
+    async def test_short_run_takes_one_request(self):
+        self.enterContext(mock.patch.object(_tasks, "_SUBMISSION_HOLD", 60))
+        self.assertEqual((await self.client.run("echo", "hello")).text, "hello")
+        self.assertEqual([one.path for one in self.sent], ["/v1/tasks"])
+
+    async def test_run_with_the_same_key_awaits_the_same_task(self):
+        with self.assertRaisesRegex(TimedOutError, "has not ended after 0.01 s"):
+            await self.client.run("absent", key="again", timeout=0.01)
+        self.assertEqual(await self.client.cancel_all(capability="absent"), 1)
+        with self.assertRaises(TaskFailedError):
+            await self.client.run("absent", key="again", timeout=WAIT)
+
+    async def test_waits_share_a_request_with_bad_ids_among_them(self):
+        ids = await self.client.submit_many("nobody", range(100))
+        waits = map(self.client.wait, [*ids, IDS[-1], "malformed"])
+        callers = asyncio.gather(*waits, return_exceptions=True)
+        await self.client.cancel_all(capability="nobody")
+
+        *tasks, missing, malformed = await callers
+        self.assertEqual([(it.id, it.state) for it in tasks], [(id, "cancelled") for id in ids])
+        self.assertIsInstance(missing, NotFoundError)
+        self.assertEqual(malformed.kind, "invalid")
+        others = ["/v1/tasks", "/v1/tasks:cancel", "/v1/tasks/malformed/watch"]
+        waited = [one.path for one in self.sent if one.path not in others]
+        self.assertEqual(waited, ["/v1/tasks:wait"])
