@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from . import _lease
@@ -10,11 +10,16 @@ from ._connection import Connection
 from ._durations import Duration
 from ._errors import NotFoundError
 from ._lease import Lease, Lock
+from ._numbering import Numbering
 from ._transport import segment
 from ._values import Change, Entry, Listing, encode, from_json, shaped
 
 
 class Keys(Connection):
+    @cached_property
+    def _numbering(self) -> Numbering:
+        return Numbering()
+
     async def get(self, key: str) -> Entry | None:
         """Reads a key. Returns `None` if the key does not exist."""
         try:
@@ -42,9 +47,10 @@ class Keys(Connection):
             f"/v1/kv/{segment(key)}",
             from_json(lambda done: str(done["put"]["revision"])),
         )
-        return await self._http.fetch(
-            "PUT", path, parse, data, query=query, content_type=content_type, once=True
-        )
+        with self._numbering.write(query) as options:
+            return await self._http.fetch(
+                "PUT", path, parse, data, content_type=content_type, **options
+            )
 
     async def delete(
         self, key: str, *, if_version: int | None = None, if_modified: str | None = None
@@ -52,9 +58,10 @@ class Keys(Connection):
         """Deletes a key, and returns whether it existed."""
         query = self._scope(version=if_version, modified=if_modified)
         path = f"/v1/kv/{segment(key)}"
-        return await self._http.json(
-            "DELETE", path, lambda done: bool(done["deleted"]["count"]), query=query, once=True
-        )
+        with self._numbering.write(query) as options:
+            return await self._http.json(
+                "DELETE", path, lambda done: bool(done["deleted"]["count"]), **options
+            )
 
     async def keys(self, prefix: str = "") -> Listing:
         """Lists all keys under a prefix, in order."""
@@ -78,9 +85,13 @@ class Keys(Connection):
         """Runs a transaction, written in the API's JSON. Returns `held` and `results`."""
         body = {"compare": compare, "then": then, "else": otherwise}
         parse = partial(shaped, held=bool, results=list)
-        return await self._http.json(
-            "POST", "/v1/kv:txn", parse, body, query=self._scope(), once=True
-        )
+        send = partial(self._http.json, "POST", "/v1/kv:txn", parse, body)
+
+        # A range delete can be refused as busy, and a number would make that answer final.
+        if _deletes_range(then) or _deletes_range(otherwise):
+            return await send(query=self._scope(), once=True)
+        with self._numbering.write(self._scope()) as options:
+            return await send(**options)
 
     async def watch(
         self, key: str, *, prefix: bool = False, after: str | None = None
@@ -116,3 +127,10 @@ class Keys(Connection):
     ) -> AbstractAsyncContextManager[Lock]:
         """Holds a lock during an `async with` block. Waits for it for at most `timeout`."""
         return _lease.lock(self._http, name, ttl, timeout)
+
+
+def _deletes_range(operations: object) -> bool:
+    """Leaves it to the node to refuse malformed operations."""
+    return isinstance(operations, Sequence) and any(
+        isinstance(operation, Mapping) and "delete-range" in operation for operation in operations
+    )

@@ -7,7 +7,7 @@ import random
 import ssl
 import time
 import uuid
-from collections.abc import AsyncGenerator, Awaitable, Callable, Container
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
@@ -210,6 +210,7 @@ class Transport:
         final: Container[int | None] = (),
         outages_max: int | None = None,
         errors: RetryErrors | None = None,
+        on_headers: Callable[[Mapping[str, str]], None] = lambda _: None,
     ) -> T:
         """Tries the nodes in turn until one answers or `timeout` passes.
 
@@ -222,6 +223,7 @@ class Transport:
         `to_leader` tries the hinted leader first. A status in `final` is not retried, even from a
         proxy, and those in `OUTAGE_STATUSES` are final the `outages_max`th time. `errors` is shared
         with other requests for the same write. If `data` is a function, each attempt calls it.
+        `on_headers` sees those of a successful response.
         """
         deadline = time.monotonic() + wait + linger + (self.timeout if timeout is None else timeout)
         headers = self._headers() | (headers or {})
@@ -265,6 +267,7 @@ class Transport:
                     self._leader.on_success(node)
                     if leader := response.headers.get("quorate-leader"):
                         self._leader.learn(leader, time.monotonic())
+                    on_headers(response.headers)
                     return await read(node, response)
                 except BaseException:
                     response.close()
