@@ -18,7 +18,7 @@ from ._task_fields import SubmitOptions, names, task_fields
 from ._transport import segment
 from ._turn import SessionId, current_turn, session_path
 from ._values import Payload, Task, from_inline, shaped
-from ._waits import Waits
+from ._waits import Waits, finished_task
 
 # Seconds for which one node may work through the tasks that match a filter.
 _BULK_WAIT = 10.0
