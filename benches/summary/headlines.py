@@ -17,6 +17,9 @@ NATS_WORKLOADS = {
     "batches": "Tasks in batches",
 }
 WORKFLOW_PEERS = {
+    "Restate, Hypercorn": ("Restate", "Workflows, Python with Hypercorn"),
+    "Restate, Granian": ("Restate", "Workflows, Python with Granian"),
+    "Restate, TypeScript": ("Restate", "Workflows, TypeScript"),
     "Temporal development server": ("Temporal", "Workflows, development server"),
     "Temporal development server, local activities": ("Temporal", "Workflows, local activities"),
     "DBOS": ("DBOS", "Workflows"),
@@ -105,8 +108,9 @@ def _broadcasts(results: Results) -> Iterator[Comparison]:
 
 def _workflows(results: Results) -> Iterator[Comparison]:
     table = results.table("workflows", "system")
-    ours = _speed(table.row("Quorate"), "workflows/s")
     for key, (peer, workload) in WORKFLOW_PEERS.items():
+        our_key = "Quorate, TypeScript" if key.endswith("TypeScript") else "Quorate"
+        ours = _speed(table.row(our_key), "workflows/s")
         theirs = _speed(table.row(key), "workflows/s")
         yield from _compare(
             peer, workload, ours, theirs, table.figure(key, "Quorate's throughput ×")

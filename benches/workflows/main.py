@@ -1,41 +1,83 @@
-"""Compares workflows of three sequential steps on Quorate, Temporal and DBOS.
+"""Compares workflows of three sequential steps on Quorate, Restate, Temporal and DBOS.
 
-The systems run one after the other. For each, this process is both the worker and the clients.
+The systems run one after the other. For each, one process is both the worker and the clients.
 """
 
 import argparse
 import asyncio
+import json
 import os
 import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 
+import in_node
 import on_dbos
 import on_quorate
+import on_restate
 import on_temporal
 from report import Row, print_table, text
-from workload import Measurement, Workflow, measure, percentile
+from workload import ClosedLoop, Measurement, Workflow, closed_loop, measure, percentile
 
-Start = Callable[[Path, int], AbstractAsyncContextManager[Workflow]]
+Start = Callable[[Path, int], AbstractAsyncContextManager[ClosedLoop]]
 
-# Each system's name in `--only`, its name in the table, and the function that starts it.
-SYSTEMS: list[tuple[str, str, Start]] = [
-    ("quorate", "Quorate", on_quorate.start),
-    ("temporal", "Temporal development server", on_temporal.start),
-    (
+
+@dataclass(frozen=True)
+class System:
+    # The name in `--only`.
+    part: str
+    title: str
+    start: Start
+    # The part that measures Quorate in the same language.
+    baseline: str | None = "quorate"
+
+
+def in_python(start: Callable[[Path, int], AbstractAsyncContextManager[Workflow]]) -> Start:
+    @asynccontextmanager
+    async def started(folder: Path, concurrency: int) -> AsyncIterator[ClosedLoop]:
+        async with start(folder, concurrency) as workflow:
+            yield partial(closed_loop, workflow)
+
+    return started
+
+
+SYSTEMS = [
+    System("quorate", "Quorate", in_python(on_quorate.start), baseline=None),
+    System(
+        "restate",
+        "Restate, Hypercorn",
+        in_python(partial(on_restate.start, serve=on_restate.with_hypercorn)),
+    ),
+    System(
+        "restate-granian",
+        "Restate, Granian",
+        in_python(partial(on_restate.start, serve=on_restate.with_granian)),
+    ),
+    System("temporal", "Temporal development server", in_python(on_temporal.start)),
+    System(
         "temporal-local",
         "Temporal development server, local activities",
-        partial(on_temporal.start, local=True),
+        in_python(partial(on_temporal.start, local=True)),
     ),
-    ("dbos", "DBOS", on_dbos.start),
+    System("dbos", "DBOS", in_python(on_dbos.start)),
+    System("quorate-ts", "Quorate, TypeScript", in_node.quorate, baseline=None),
+    System("restate-ts", "Restate, TypeScript", in_node.restate, baseline="quorate-ts"),
 ]
-PARTS = [part for part, _, _ in SYSTEMS] + ["scaling"]
+PARTS = [system.part for system in SYSTEMS] + ["scaling"]
+
+
+def counts(listed: str) -> list[int]:
+    numbers = [int(number) for number in listed.split(",")]
+    if min(numbers) <= 0:
+        raise argparse.ArgumentTypeError("must be positive")
+    return numbers
 
 
 def parse_options() -> argparse.Namespace:
@@ -46,8 +88,7 @@ def parse_options() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("--only", default=",".join(PARTS), metavar="PART,...", help="parts to run")
-    # A Quorate client watches up to 32 tasks, and polls for the results of any others.
-    add("--clients", type=int, default=32, help="concurrent workflows")
+    add("--clients", type=counts, default="32,256", metavar="N,...", help="concurrent workflows")
     add("--seconds", type=float, default=10, help="length of a round")
     add("--rounds", type=int, default=3, help="rounds, of which the median is reported")
     add("--size", type=int, default=1000, help="steps and children, before multiplying by ten")
@@ -56,12 +97,12 @@ def parse_options() -> argparse.Namespace:
     add("--json", action="store_true", help="print one JSON object per row")
     add("--short", action="store_true", help="smoke test, whose numbers mean nothing")
     if parser.parse_args().short:
-        parser.set_defaults(clients=4, seconds=0.2, rounds=1, size=3)
+        parser.set_defaults(clients="4", seconds=0.2, rounds=1, size=3)
     options = parser.parse_args()
     options.only = options.only.split(",")
     if not set(options.only) <= set(PARTS):
         parser.error(f"--only takes these parts: {', '.join(PARTS)}")
-    for name in ("clients", "seconds", "rounds", "size"):
+    for name in ("seconds", "rounds", "size"):
         if not getattr(options, name) > 0:
             parser.error(f"--{name} must be positive")
     if not options.folder.is_dir():
@@ -70,24 +111,54 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
-def print_versions() -> None:
-    for program in ("QUORATE", "TEMPORAL", "POSTGRES"):
-        output = subprocess.check_output([os.environ[program], "--version"], text=True)
-        print(f"- {output.strip()}")
-    print(f"- Python {sys.version.split()[0]}", end="")
-    print(f", temporalio {version('temporalio')}, dbos {version('dbos')}", flush=True)
+def print_versions(as_json: bool) -> None:
+    def of_program(program: str) -> str:
+        return subprocess.check_output([program, "--version"], text=True).strip()
+
+    programs = ("QUORATE", "RESTATE", "TEMPORAL", "POSTGRES")
+    lines = [of_program(os.environ[program]) for program in programs]
+
+    packages = ("restate-sdk", "hypercorn", "granian", "temporalio", "dbos")
+    installed = ", ".join(f"{package} {version(package)}" for package in packages)
+    lines.append(f"Python {sys.version.split()[0]}, {installed}")
+
+    sdk = "@restatedev/restate-sdk"
+    manifest = Path(os.environ["NODE_PROGRAMS"], "node_modules", sdk, "package.json").read_text()
+    lines.append(f"Node.js {of_program('node')}, {sdk} {json.loads(manifest)['version']}")
+
+    if as_json:
+        print_table([{"versions": "; ".join(lines)}], as_json)
+    else:
+        print("\n".join(f"- {line}" for line in lines), flush=True)
 
 
-async def measure_system(start: Start, options: argparse.Namespace) -> Measurement:
+async def measure_system(start: Start, clients: int, options: argparse.Namespace) -> Measurement:
     with tempfile.TemporaryDirectory(prefix="workflows-", dir=options.folder) as folder:
-        async with start(Path(folder), options.clients) as workflow:
-            return await measure(workflow, options.clients, options.seconds, options.rounds)
+        async with start(Path(folder), clients) as run:
+            return await measure(run, clients, options.seconds, options.rounds)
 
 
-def comparison_row(name: str, measured: Measurement, quorate: Measurement | None) -> Row:
+def compare(clients: int, options: argparse.Namespace) -> list[Row]:
+    results: dict[str, Measurement] = {}
+    rows = []
+    for system in SYSTEMS:
+        if system.part not in options.only:
+            continue
+
+        print(f"measuring {system.title} with {clients} clients", file=sys.stderr)
+        results[system.part] = asyncio.run(measure_system(system.start, clients, options))
+        baseline = results.get(system.baseline) if system.baseline else None
+        rows.append(comparison_row(system.title, clients, results[system.part], baseline))
+    return rows
+
+
+def comparison_row(
+    name: str, clients: int, measured: Measurement, quorate: Measurement | None
+) -> Row:
     rate, latency = percentile(measured.rates, 50), percentile(measured.latencies, 50)
     return {
         "system": name,
+        "clients": clients,
         "workflows/s": rate,
         "range": f"{text(min(measured.rates))}–{text(max(measured.rates))}",
         "samples": len(measured.latencies),
@@ -109,7 +180,7 @@ async def measure_scaling(options: argparse.Namespace) -> list[Row]:
         (f"{10 * size:,} children", on_quorate.time_children, 10 * size, 3),
     ]
     with tempfile.TemporaryDirectory(prefix="workflows-", dir=options.folder) as folder:
-        async with on_quorate.connect(Path(folder), options.clients) as client:
+        async with on_quorate.connect(Path(folder), options.clients[0]) as client:
             # The warm-up waits for the worker's registration, and opens the connections.
             await on_quorate.time_children(client, size)
             rounds = [
@@ -137,19 +208,13 @@ def main() -> None:
     # SIGTERM must stop the servers as Ctrl-C does. A shell's background job ignores SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-    if not options.json:
-        print_versions()
-    results = {}
-    for part, name, start in SYSTEMS:
-        if part in options.only:
-            print(f"measuring {name}", file=sys.stderr)
-            results[name] = asyncio.run(measure_system(start, options))
-    rows = [
-        comparison_row(name, measured, None if name == "Quorate" else results.get("Quorate"))
-        for name, measured in results.items()
-    ]
-    if rows:
+    print_versions(options.json)
+
+    if rows := [row for clients in options.clients for row in compare(clients, options)]:
         print_table(rows, options.json)
+        if not options.json:
+            print("\nThe samples, p50 and p99 are those of a lone workflow, with one client.")
+
     if "scaling" in options.only:
         print_table(asyncio.run(measure_scaling(options)), options.json)
 

@@ -59,8 +59,7 @@ async def start(folder: Path, concurrency: int) -> AsyncIterator[Workflow]:
     async with connect(folder, concurrency) as client:
 
         async def run(value: str) -> str:
-            task = await client.submit("steps", {"value": value, "count": STEPS})
-            return (await client.result(task)).text
+            return (await client.run("steps", {"value": value, "count": STEPS})).text
 
         yield run
 

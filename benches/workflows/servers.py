@@ -9,13 +9,15 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 HOST = "127.0.0.1"
 # Seconds that a server gets to start, and to stop.
 _TIMEOUT = 60
+_RESTATE_NODES = 3
 
 
 @dataclass(frozen=True)
@@ -34,10 +36,62 @@ def quorate(folder: Path) -> Iterator[Cluster]:
         yield Cluster(started["urls"], started["token"])
 
 
+@dataclass(frozen=True)
+class Restate:
+    admin: str
+    ingresses: list[str]
+
+
+@contextmanager
+def restate(folder: Path) -> Iterator[Restate]:
+    """Runs three nodes with one partition, which fsync every record on two of them."""
+    ports = _free_ports(3 * _RESTATE_NODES)
+    peers, admins, ingresses = (ports[kind::3] for kind in range(3))
+    command = [os.environ["RESTATE"], "--config-file", "restate.toml"]
+
+    with ExitStack() as stack:
+        for index, port in enumerate(peers):
+            home = folder / f"node-{index}"
+            home.mkdir()
+            config = _restate_config(index, peers, admins[index], ingresses[index])
+            (home / "restate.toml").write_text(config)
+            # Without its quorum, the last node would not finish a graceful shutdown.
+            server = _server(command, home, partial(_is_listening, port), stop=signal.SIGKILL)
+            stack.enter_context(server)
+        yield Restate(url_of(admins[0]), [url_of(port) for port in ingresses])
+
+
+def _restate_config(index: int, peers: list[int], admin: int, ingress: int) -> str:
+    def listen(port: int) -> str:
+        return f'bind-address = "{HOST}:{port}"\nadvertised-address = "{url_of(port)}"'
+
+    return f"""
+node-name = "node-{index + 1}"
+auto-provision = {json.dumps(index == 0)}
+default-num-partitions = 1
+default-replication = 2
+disable-telemetry = true
+log-filter = "warn"
+listen-mode = "tcp"
+bind-ip = "{HOST}"
+advertised-host = "{HOST}"
+{listen(peers[index])}
+
+[metadata-client]
+addresses = {json.dumps([url_of(port) for port in peers])}
+
+[admin]
+{listen(admin)}
+
+[ingress]
+{listen(ingress)}
+"""
+
+
 @contextmanager
 def temporal(folder: Path) -> Iterator[str]:
     """Runs the development server on an SQLite file, and yields its address."""
-    program, port = os.environ["TEMPORAL"], _free_port()
+    program, port = os.environ["TEMPORAL"], free_port()
     address = f"{HOST}:{port}"
     command = [program, "server", "start-dev", "--headless", "--ip", HOST, "--port", str(port)]
     command += ["--db-filename", "temporal.db"]
@@ -54,7 +108,7 @@ def temporal(folder: Path) -> Iterator[str]:
 @contextmanager
 def postgres(folder: Path, connections: int) -> Iterator[str]:
     """Runs one server, which fsyncs every commit by default, and yields a database URL."""
-    program, port, password = Path(os.environ["POSTGRES"]), _free_port(), secrets.token_hex()
+    program, port, password = Path(os.environ["POSTGRES"]), free_port(), secrets.token_hex()
     (folder / "password").write_text(password)
     # PostgreSQL refuses to run as root.
     user = "nobody" if os.geteuid() == 0 else None
@@ -74,7 +128,12 @@ def postgres(folder: Path, connections: int) -> Iterator[str]:
 
 @contextmanager
 def _server(
-    command: list[str], folder: Path, is_ready: Callable[[], bool], user: str | None = None
+    command: list[str],
+    folder: Path,
+    is_ready: Callable[[], bool],
+    user: str | None = None,
+    # After SIGTERM, PostgreSQL would wait for its clients to disconnect.
+    stop: signal.Signals = signal.SIGINT,
 ) -> Iterator[None]:
     # A server must neither read nor change the user's contexts and settings.
     env = {name: os.environ[name] for name in ("PATH", "LD_LIBRARY_PATH") if name in os.environ}
@@ -82,7 +141,7 @@ def _server(
         process = subprocess.Popen(
             command,
             cwd=folder,
-            env=env | {"HOME": str(folder)},
+            env=env | {"HOME": str(folder), "DO_NOT_TRACK": "true"},
             user=user,
             stdin=subprocess.DEVNULL,
             stdout=stdout,
@@ -98,8 +157,7 @@ def _server(
             time.sleep(0.05)
         yield
     finally:
-        # After SIGTERM, PostgreSQL would wait for its clients to disconnect.
-        process.send_signal(signal.SIGINT)
+        process.send_signal(stop)
         with suppress(subprocess.TimeoutExpired):
             process.wait(_TIMEOUT)
         with suppress(ProcessLookupError):
@@ -107,6 +165,20 @@ def _server(
         process.wait()
 
 
-def _free_port() -> int:
-    with socket.create_server((HOST, 0)) as listener:
-        return int(listener.getsockname()[1])
+def url_of(port: int) -> str:
+    return f"http://{HOST}:{port}"
+
+
+def free_port() -> int:
+    return _free_ports(1)[0]
+
+
+def _free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)]
+        return [listener.getsockname()[1] for listener in listeners]
+
+
+def _is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((HOST, port)) == 0

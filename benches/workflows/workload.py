@@ -14,6 +14,8 @@ TIMEOUT = 300
 
 # Starts a workflow with this input, and returns its result.
 Workflow = Callable[[str], Awaitable[str]]
+# Runs this many clients for this many seconds, and returns the latency of each workflow.
+ClosedLoop = Callable[[int, float], Awaitable[list[float]]]
 
 _serial = itertools.count()
 
@@ -52,19 +54,19 @@ class Measurement:
     latencies: list[float]
 
 
-async def measure(workflow: Workflow, clients: int, seconds: float, rounds: int) -> Measurement:
+async def measure(run: ClosedLoop, clients: int, seconds: float, rounds: int) -> Measurement:
     # The warm-up opens the connections and fills the caches.
-    await _closed_loop(workflow, clients, seconds / 2)
-    latencies = await _closed_loop(workflow, 1, seconds)
+    await run(clients, seconds / 2)
+    latencies = await run(1, seconds)
     rates = []
     for _ in range(rounds):
         started = time.perf_counter()
-        finished = len(await _closed_loop(workflow, clients, seconds))
+        finished = len(await run(clients, seconds))
         rates.append(finished / (time.perf_counter() - started))
     return Measurement(rates, latencies)
 
 
-async def _closed_loop(workflow: Workflow, clients: int, seconds: float) -> list[float]:
+async def closed_loop(workflow: Workflow, clients: int, seconds: float) -> list[float]:
     """Starts workflows for `seconds`, waits for all of them, and returns their latencies."""
     latencies = []
     deadline = time.perf_counter() + seconds
