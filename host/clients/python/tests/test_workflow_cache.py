@@ -8,8 +8,8 @@ from test_workflows import WAIT, Case, cluster
 from quorate import Cancelled
 from quorate._transport import Transport
 
-# Enough steps for the journal to be cached.
-STEPS = 20
+# Enough steps for the journal to be cached, and too many for a lease to carry it.
+STEPS = 70
 
 
 def setUpModule():
@@ -55,7 +55,7 @@ class LongJournals(Case):
         self.entries_read = 0
         self.client.signal(id, "go")
         self.result(id)
-        self.assertLess(self.entries_read, STEPS / 2)
+        self.assertLess(self.entries_read, 10)
 
     def test_retry_from_a_step_drops_the_cached_results(self):
         async def stepping(job):
@@ -69,7 +69,7 @@ class LongJournals(Case):
             self.client.cancel(id)
             self.client.retry(id, from_step=step)
         self.wake(id, "go")
-        self.assertEqual(self.result(id).json(), [1] * 5 + [2] * 10 + [3] * 5)
+        self.assertEqual(self.result(id).json(), [1] * 5 + [2] * 10 + [3] * (STEPS - 15))
 
     def test_retry_drops_a_cached_child_that_it_spawns_again(self):
         async def child(job):

@@ -54,6 +54,8 @@ class Attempts:
         self._executors, self._stalls = executors, stalls
         self._settings = settings
         self._turns = RunningTurns()
+        # The jobs of calls that only have their reply left to send.
+        self.replying: set[asyncio.Task[object]] = set()
         self.task_slots, self.call_slots = Slots("task", slots), Slots("call", slots)
 
     async def persist(self, action: str, request: Callable[[], Awaitable[T]]) -> T:
@@ -69,7 +71,9 @@ class Attempts:
         send = partial(self._http.command, "POST", path, body, query=query, timeout=10)
         await self.persist(f"send {path}", send)
 
-    async def run_task(self, grant: Json, reports: Reports, lost: Callable[[], None]) -> bool:
+    async def run_task(
+        self, grant: Json, reports: Reports, lost: Callable[[], None], *, is_repeat: bool
+    ) -> bool:
         """Returns whether a report has ended the lease. Calls `lost` if the lease ends first."""
         lease, spec = grant["lease"], grant["spec"]
         id, token, term = lease["task"], lease["token"], lease["term_ms"] / 1000
@@ -92,7 +96,11 @@ class Attempts:
                     await output.flush()
 
         link = self.link
-        run = Run(Journal(id, token, lambda: link, lost, flush_reports), self._settings_of(grant))
+        settings = self._settings_of(grant, is_repeat)
+        if settings.entries is not None:
+            link.cache.take(id)
+        journal = Journal(id, token, lambda: link, lost, flush_reports, settings.entries)
+        run = Run(journal, settings)
         renewing = asyncio.create_task(self._renew(id, token, term, lost))
         try:
             with self._stalls.watching(id, term), closing(progress), closing(output), closing(run):
@@ -152,7 +160,7 @@ class Attempts:
             return replace(Failure.of(error), retry=not is_final)
         return None
 
-    def _settings_of(self, grant: Json) -> Settings:
+    def _settings_of(self, grant: Json, is_repeat: bool) -> Settings:
         spec = grant["spec"]
         run_ms = spec.get("timeouts", {}).get("run_ms")
         session = SessionId.of(spec)
@@ -161,6 +169,9 @@ class Attempts:
             is_replay=grant["lease"]["attempt"] > 1,
             run_timeout=None if run_ms is None else run_ms / 1000,
             turn=Turn(grant["lease"]["task"], session, grant.get("state")) if session else None,
+            is_repeat=is_repeat,
+            # A node that lags may lack the steps of the earlier job, which would then run again.
+            entries=None if is_repeat else grant.get("journal"),
         )
 
     def _capability_of(self, work: Json) -> str | None:
@@ -232,6 +243,10 @@ class Attempts:
                 outcome = await execute(patient=True)
             if outcome is None:
                 await output.flush(leaving=REPLY_BYTES_MAX)
+
+        if job := asyncio.current_task():
+            self.replying.add(job)
+            job.add_done_callback(self.replying.discard)
         if isinstance(outcome, Failure):
             if not (outcome.deferral and call["reply"] and await _defer(post, *outcome.deferral)):
                 _log_failure(id, outcome)

@@ -144,7 +144,10 @@ def run_child(
         channel.send(child)
         facts, settings = channel.recv()
         if facts["token"] is not None:
-            run = Run(Journal(facts["id"], facts["token"], link, release, flush_reports), settings)
+            journal = Journal(
+                facts["id"], facts["token"], link, release, flush_reports, settings.entries
+            )
+            run = Run(journal, settings)
             facts |= {"_report": report, "_run": run}
         job = Job(**facts)
         handler = handlers[job.capability]

@@ -5,16 +5,19 @@ from typing import Any
 from ._errors import QuorateError, from_problem
 from ._merger import BatchRoute, Json, Merger
 from ._transport import Transport
+from ._workflow.writes import WriteQueue
 
 # Seconds until a report fails, and the worker logs that and repeats it.
 _TIMEOUT = 10.0
 
 
 class Reports:
-    def __init__(self, http: Transport, agent: Json) -> None:
+    def __init__(self, http: Transport, agent: Json, writes: WriteQueue | None = None) -> None:
         path = f"/v1/agents/{agent['id']}/exchange"
         fields = {"incarnation": agent["incarnation"], "max": 0}
         self._http = http
+        self._agent = agent
+        self._writes = writes
         route = BatchRoute(path, "results", _receipt, fields, side_list="effects")
         self._merger = Merger[bool](http, route)
 
@@ -38,6 +41,8 @@ class Reports:
             await self._http.command("POST", path, body, to_leader=True, **options)
             return True
 
+        if self._writes and await self._writes.carry(self._agent, item):
+            return
         await self._merger.send(single, lambda: item, _TIMEOUT)
 
 

@@ -16,6 +16,7 @@ from ._client import AsyncClient
 from ._errors import ConflictError, NotFoundError, QuorateError
 from ._execution import Executor
 from ._metrics import MetricsReporter, MetricsSource
+from ._push import Receiver
 from ._reports import Reports
 from ._stalls import Stalls
 from ._values import shaped
@@ -37,6 +38,8 @@ _EXCHANGE_ITEMS_MAX = 1024
 # Broadcasts without replies take no slot at the node. Polling pauses while this many jobs wait for
 # a local slot, so that further messages stay in the node's bounded mailbox.
 _BACKLOG_MAX = 256
+# Seconds for which the reply to a call that has ended may finish, which keeps its connection.
+_REPLY_GRACE = 1.0
 
 
 class Runner:
@@ -68,6 +71,9 @@ class Runner:
         self._messages: dict[object, asyncio.Task[object]] = {}
         # A node that lags may deliver a lease again shortly after its result.
         self._ended: deque[tuple[str, int]] = deque(maxlen=_EXCHANGE_ITEMS_MAX)
+        # The leases that have been started, and are not in `_ended`. The oldest is first.
+        self._unreported: dict[tuple[str, int], None] = {}
+        self._receiver = Receiver(self._http)
         self._node_takes_limits = True
         self._stopping, self._aborting = _loops.promise(), _loops.promise()
 
@@ -132,7 +138,8 @@ class Runner:
             agent = self._agent = await self._attempts.persist("register", self._register)
             log.info("registered %s as agent a%s", self._registration["name"], agent["id"])
             registered()
-            exchange = partial(self._exchange, agent, Reports(self._http, agent))
+            reports = Reports(self._http, agent, self._attempts.link.writes)
+            exchange = partial(self._exchange, agent, reports)
             try:
                 while True:
                     while len(self._jobs) >= 2 * self._slots + _BACKLOG_MAX:
@@ -185,13 +192,12 @@ class Runner:
         }
         path = f"/v1/agents/{agent['id']}/exchange"
         try:
-            work = await self._http.json("POST", path, _work, body, wait=wait, timeout=5)
+            await self._receiver.exchange(path, body, partial(self._accept, reports=reports))
         except QuorateError as error:
             if not (limits and error.kind == "invalid"):
                 raise
             self._node_takes_limits = False
         else:
-            self._accept(work, reports)
             await asyncio.sleep(0)  # the new jobs claim their slots before the next poll
 
     async def _beat(self) -> None:
@@ -207,9 +213,7 @@ class Runner:
         for grant in work["leases"]:
             key = grant["lease"]["task"], grant["lease"]["token"]
             if key not in self._leases and key not in self._ended:
-                run_task = partial(self._attempts.run_task, grant, reports)
-                job = self._start(run_task, self._leases, key)
-                job.add_done_callback(partial(self._remember, key))
+                self._start_lease(key, grant, reports)
         for call in work["calls"]:
             run = partial(self._attempts.run_call, call)
             if call["reply"]:
@@ -217,11 +221,26 @@ class Runner:
             else:
                 self._start(run, self._messages, object())
         for id in work["cancelled"]:
-            _cancel(self._calls, id)
+            # The node also lists a call whose reply it has just received.
+            if self._calls.get(id) in self._attempts.replying:
+                asyncio.get_running_loop().call_later(_REPLY_GRACE, self._calls.pop(id).cancel)
+            else:
+                _cancel(self._calls, id)
+
+    def _start_lease(self, lease: tuple[str, int], grant: Json, reports: Reports) -> None:
+        is_repeat = lease in self._unreported
+        self._unreported[lease] = None
+        if len(self._unreported) > len(self._jobs) + _EXCHANGE_ITEMS_MAX:
+            del self._unreported[next(iter(self._unreported))]
+
+        run = partial(self._attempts.run_task, grant, reports, is_repeat=is_repeat)
+        job = self._start(run, self._leases, lease)
+        job.add_done_callback(partial(self._remember, lease))
 
     def _remember(self, lease: tuple[str, int], job: asyncio.Task[object]) -> None:
         if job.cancelled() or job.result():
             self._ended.append(lease)
+            self._unreported.pop(lease, None)
 
     def _start(
         self,
@@ -232,8 +251,14 @@ class Runner:
         job = index[key] = asyncio.create_task(run(partial(_cancel, index, key)))
         self._jobs.add(job)
         job.add_done_callback(self._jobs.discard)
-        job.add_done_callback(lambda _: index.pop(key, None))
+        job.add_done_callback(partial(_forget, index, key))
         return job
+
+
+def _forget(index: dict[K, asyncio.Task[object]], key: K, job: asyncio.Task[object]) -> None:
+    # A call's next attempt may have arrived while the reply to this one was in flight.
+    if index.get(key) is job:
+        del index[key]
 
 
 def _cancel(index: dict[K, asyncio.Task[object]], key: K) -> None:
@@ -246,15 +271,3 @@ def _cancel_all(*indexes: dict[Any, asyncio.Task[object]]) -> None:
     for index in indexes:
         for key in list(index):
             _cancel(index, key)
-
-
-def _work(answer: Any) -> Json:
-    work = shaped(answer, leases=list, calls=list, cancelled=list)
-    for grant in work["leases"]:
-        shaped(grant["lease"], task=str, token=int, term_ms=int, attempt=int)
-        shaped(grant["spec"], input=dict, content_type=str)
-    for call in work["calls"]:
-        shaped(call, id=str, input=dict, reply=bool, deadline_ms=int, attempt=int, trace=str)
-    if not all(isinstance(id, str) for id in work["cancelled"]):
-        raise TypeError("a call's id is a string")
-    return work

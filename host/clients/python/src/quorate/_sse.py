@@ -14,11 +14,17 @@ CONTENT_TYPE = "text/event-stream"
 
 
 async def split(body: aiohttp.StreamReader) -> AsyncGenerator[bytes, None]:
-    pending = b""
+    pending = bytearray()
     async for chunk in body.iter_any():
-        *events, pending = (pending + chunk).split(b"\n\n")
+        # An event may have many MiB, so only the new bytes are searched.
+        searched = max(len(pending) - 1, 0)
+        pending += chunk
+        if pending.find(b"\n\n", searched) < 0:
+            continue
+
+        *events, pending = pending.split(b"\n\n")
         for event in events:
-            yield event
+            yield bytes(event)
 
 
 def parse(event: bytes, convert: Callable[[str, str, Any], T]) -> T | None:

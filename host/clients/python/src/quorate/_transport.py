@@ -135,7 +135,7 @@ class Transport:
         """Expects a body that `parse` accepts."""
 
         async def read(node: int, response: aiohttp.ClientResponse) -> T:
-            return _parsed(response.status, await response.read(), parse)
+            return parsed(response.status, await response.read(), parse)
 
         return await self._send(method, path, data, read, **options)
 
@@ -156,9 +156,19 @@ class Transport:
             data = await response.read()
             if self._is_foreign(node, response):
                 raise foreign(response.status, data)
-            return _parsed(response.status, data or b"null", json.loads)
+            return parsed(response.status, data or b"null", json.loads)
 
         return await self._send(method, path, _encode(body), read, **options)
+
+    async def post(
+        self,
+        path: str,
+        body: object,
+        read: Callable[[int, aiohttp.ClientResponse], Awaitable[T]],
+        **options: Any,
+    ) -> T:
+        """Expects a response that `read` accepts, which also gets the node."""
+        return await self._send("POST", path, _encode(body), read, **options)
 
     async def call(self, path: str, data: bytes, **options: Any) -> bytes:
         """Expects an agent's reply."""
@@ -448,7 +458,7 @@ def _encode(body: object) -> bytes | None:
     return None if body is None else json.dumps(body).encode()
 
 
-def _parsed(status: int, body: bytes, parse: Callable[[bytes], T]) -> T:
+def parsed(status: int, body: bytes, parse: Callable[[bytes], T]) -> T:
     try:
         return parse(body)
     except MALFORMED:

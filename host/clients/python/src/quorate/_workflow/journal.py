@@ -14,7 +14,8 @@ from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
 from .._values import from_inline
 from . import dual
 from .events import Emitted, EventLog
-from .link import REQUEST_BYTES, Json, Link
+from .link import Json, Link
+from .writes import REQUEST_BYTES
 
 T = TypeVar("T")
 
@@ -80,6 +81,7 @@ class Journal:
     `release` tells the worker that the lease has ended. The worker then cancels the handler, and
     calls `close`. A refused request fails the rest of the attempt, because later entries may depend
     on those that were refused. `flush_reports` sends the progress and output that are pending.
+    `entries` replace the first read.
     """
 
     def __init__(
@@ -89,6 +91,7 @@ class Journal:
         link: Callable[[], Link],
         release: Callable[[], None],
         flush_reports: Callable[[], Awaitable[None]] | None = None,
+        entries: list[Json] | None = None,
     ) -> None:
         self.lock = threading.RLock()
         self.task, self._token, self._link, self._release = task, token, link, release
@@ -110,6 +113,9 @@ class Journal:
         self._has_required_note = False
         self._tick: Callable[[], None] | None = None
         self._requests: dict[Future[Any], asyncio.Task[None] | None] = {}
+
+        if entries is not None:
+            self._merge(entries)
 
     def check(self) -> None:
         if error := self._error:

@@ -55,6 +55,10 @@ class Settings:
     # Whether the attempt ends, with `Replayed`, where it would write or wait.
     is_check: bool = False
     turn: Turn | None = None
+    # Whether this worker has started a job for the same lease before.
+    is_repeat: bool = False
+    # The whole journal, if the lease has carried it.
+    entries: list[Json] | None = None
 
 
 class Replayed(Exception):
@@ -81,7 +85,7 @@ class Scheduler:
         # The error that ends the attempt, whatever the handler makes of it.
         self.ending: Exception | None = None
         self.has_ended = False
-        self.needs_journal = settings.is_replay
+        self.needs_journal = settings.is_replay or settings.is_repeat
 
         self._operations: dict[str, Operation] = {}
         # The operations and waits that have yet to be compared with the journal.
@@ -108,7 +112,7 @@ class Scheduler:
         self._alarm = 0.0
         # Resolves whenever the handler is quiet or a step has ended.
         self._changed: Future[None] | None = None
-        if journal.is_loaded:  # by a write of events
+        if journal.is_loaded:  # by the lease, or by a write of events
             self.cancellation.refresh()
         journal.on_merged = self._on_merged
         journal.stopped.add_done_callback(lambda _: self._on_stopped())

@@ -8,8 +8,9 @@ from functools import partial
 from typing import Protocol
 
 from .journal import Journal
-from .link import REQUEST_BYTES, Json
+from .link import Json
 from .operations import Operation, State, Wait
+from .writes import REQUEST_BYTES
 
 # Seconds without activity before a suspension. Code outside steps is invisible from here, so a
 # handler with several branches gets longer to reach its next step.
