@@ -68,7 +68,8 @@ export class SharedWaits {
 
   /** The waits of one turn of the event loop share a request. */
   #dispatchSoon(): void {
-    this.#dispatch ??= setImmediate(() => {
+    if (this.#dispatch) return;
+    this.#dispatch = setImmediate(() => {
       this.#dispatch = undefined;
       for (const [lane, waitMs] of LANE_WAITS_MS.entries()) {
         if (this.#unsent.size > 0 && !this.#lanes[lane]) void this.#runLane(lane, waitMs);
@@ -153,7 +154,9 @@ export class SharedWaits {
 
   #retryElsewhere(wait: Wait): void {
     this.#paused.take([wait]);
-    this.#retry ??= setTimeout(() => {
+    if (this.#retry) return;
+
+    this.#retry = setTimeout(() => {
       this.#retry = undefined;
       this.http.preferNextNode();
       this.#unsent.take(this.#paused.waits());

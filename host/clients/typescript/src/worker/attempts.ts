@@ -164,7 +164,8 @@ export class Attempts {
         flush: () => waitAtMost(FLUSH_MS, Promise.all([reporter.flush(), output.flush()])),
         runTimeoutMs: grant.spec.timeouts?.run_ms,
         turn: turnOf(grant),
-        journal: grant.journal,
+        journal: grant.isRepeat ? undefined : grant.journal,
+        isRepeat: grant.isRepeat,
       };
       return await this.handlers.run(grant.spec, facts, output, lease);
     } finally {

@@ -33,6 +33,8 @@ export interface Grant {
   state?: Record<string, Stored>;
   /** The task's whole journal, unless the worker must read it. */
   journal?: JournalEntry[];
+  /** Set by the worker if it has started this lease before, and so may have recorded steps. */
+  isRepeat?: boolean;
 }
 
 export interface Call extends Input {

@@ -216,7 +216,7 @@ export class Runner {
       const { task: id, token, term_ms: termMs } = grant.lease;
       const key = `${id}/${token}`;
       if (this.#leases.has(key) || this.#reported.has(key)) continue;
-      if (this.#abandoned.has(key)) grant.journal = undefined;
+      grant.isRepeat = this.#abandoned.has(key);
 
       this.#leases.set(key, token);
       const run = async (job: AbortController) => {

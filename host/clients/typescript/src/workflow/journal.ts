@@ -38,6 +38,8 @@ export interface HeldLease {
   turn?: Turn;
   /** The whole journal, if it came with the lease. */
   journal?: readonly JournalEntry[];
+  /** Whether this worker has started the same attempt before. */
+  isRepeat?: boolean;
   runTimeoutMs?: number;
   isStrict?: boolean;
   stepRetries?: number;

@@ -72,7 +72,7 @@ export class Scheduler {
     private readonly ends: Ends,
   ) {
     this.cancellation = new Cancellation(journal);
-    this.needsJournal = lease.attempt > 1;
+    this.needsJournal = lease.attempt > 1 || lease.isRepeat === true;
     this.#steps = new Steps(journal, emitter, this);
     this.#failures = new Failures(journal);
     this.#divergence = new DivergenceCheck(journal, lease, this.#native, {

@@ -6,14 +6,12 @@ import { promisify } from "node:util";
 
 import { ConflictError, PermanentError, TimedOutError, withTraceparent } from "quorate";
 
-import { all, cluster, patient, problem, range, scenario } from "./support.js";
+import { all, cluster, patient, problem, range, refuse, scenario } from "./support.js";
 
 const sizes = (sent) => sent.map(({ tasks }) => tasks?.length ?? "single");
 const textOf = ({ input }) => input && Buffer.from(input.base64, "base64").toString();
 const submitAll = (client, count) => range(count).map((n) => client.submit("a", `${n}`));
 const settled = async (calls) => (await Promise.allSettled(calls)).map((s) => s.value ?? s.reason);
-const refuse = (response, kind, status) =>
-  response.writeHead(status).end(JSON.stringify(problem(kind, status)));
 
 function latch() {
   let open;

@@ -74,6 +74,19 @@ export async function wake(client, id, name, value) {
 export const cluster = await LocalCluster.start(patient);
 after(() => cluster.stop());
 
+/** Answers a proxy's request as a node that refuses it. */
+export const refuse = (response, kind, status) =>
+  response.writeHead(status).end(JSON.stringify(problem(kind, status)));
+
+/** Passes a proxy's request to the node, and reads the whole answer. `send` passes that on. */
+export async function buffered({ method, url, headers }, body) {
+  const host = new URL(cluster.url).host;
+  const upstream = forward(cluster.url + url, { method, headers: { ...headers, host } });
+  const [answer] = await once(upstream.end(body), "response");
+  const text = Buffer.concat(await all(answer)).toString();
+  return { text, send: (response) => response.writeHead(answer.statusCode, answer.headers).end(text) };
+}
+
 let scenarios = 0;
 
 /** A test with a namespace of its own. Its workers, processes and proxies end with it. */

@@ -3,6 +3,9 @@ import assert from "node:assert/strict";
 
 import { cluster, patient, range, scenario, waiting, wake } from "./support.js";
 
+// More than a lease carries, so that a wake-up uses the cache.
+const STEPS = 70;
+
 /** A proxy that counts the journal entries in the node's responses. */
 async function countingProxy(proxy, { dropsRenewals = false } = {}) {
   const counted = { entries: 0 };
@@ -50,7 +53,7 @@ scenario("a wake-up reads only the changes of a journal", async ({ client, serve
   const received = await countingProxy(proxy, { dropsRenewals: true });
   async function long(job) {
     received.entries = 0;
-    await Promise.all(range(50).map((n) => job.step(`step/${n}`, () => n)));
+    await Promise.all(range(STEPS).map((n) => job.step(`step/${n}`, () => n)));
     await job.waitForSignal("go");
   }
   const worker = serve({ long }, { url: received.url });
@@ -67,7 +70,7 @@ scenario("a retry from a step invalidates the cached journal", async ({ client, 
   let quotes = 0;
   serve({
     async long(job) {
-      await Promise.all(range(20).map((n) => job.step(`step/${n}`, () => n)));
+      await Promise.all(range(STEPS).map((n) => job.step(`step/${n}`, () => n)));
       const quote = await job.step("quote", () => ++quotes);
       // A retry keeps the signal, so the cached copy's last entry is still in the journal.
       await job.waitForSignal("accept");
@@ -90,7 +93,7 @@ scenario("a retry drops a cached child that it spawns again", async ({ client, s
   serve({
     async long(job) {
       const child = job.spawn("part", job.attempt === 1 ? "absent" : "part");
-      await Promise.all(range(20).map((n) => job.step(`step/${n}`, () => n)));
+      await Promise.all(range(STEPS).map((n) => job.step(`step/${n}`, () => n)));
       return (await child).text;
     },
     part: () => "respawned",

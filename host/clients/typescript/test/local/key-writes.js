@@ -1,0 +1,102 @@
+// Key writes are numbered, so that they leave no idempotency keys behind.
+import assert from "node:assert/strict";
+import { mock } from "node:test";
+
+import { ConflictError } from "quorate";
+
+import { buffered, gate, range, refuse, scenario } from "./support.js";
+
+const sequenceOf = ({ url }) => new URLSearchParams(url.split("?")[1]).get("sequence");
+const PUT = JSON.stringify({ put: { revision: "1" } });
+
+/** A proxy that records each write as `key`, or as `NUMBER.OLDEST`. */
+async function recording(proxy, intercept = () => false) {
+  const sent = [];
+  const senders = new Set();
+  const { client } = await proxy((request, response, body) => {
+    const [sender, ...numbers] = sequenceOf(request)?.split(".") ?? [];
+    if (request.headers["idempotency-key"]) sent.push("key");
+    if (sender) {
+      senders.add(sender);
+      sent.push(numbers.join("."));
+    }
+    return intercept(request, response, body);
+  });
+  return { client, sent, senders };
+}
+
+scenario("key writes do not use up a namespace's idempotency keys", async ({ client }) => {
+  await client.setQuota("few", { stored: { idempotency_keys: 5 } });
+  for (const n of range(10)) {
+    await client.put("a", n);
+    await assert.rejects(client.put("a", n, { ifAbsent: true }), ConflictError);
+    await client.txn([], [{ put: { key: "a", value: { text: "b" } } }]);
+    assert.equal(await client.delete("a"), true);
+  }
+});
+
+scenario("a write whose answer is lost is applied once", async ({ proxy }) => {
+  const applied = gate();
+  const overtaken = gate();
+  const { client, sent } = await recording(proxy, async (request, response, body) => {
+    if (sent.length !== 2) return false;
+    applied.open(await buffered(request, body));
+    await overtaken.opened;
+    return response.destroy();
+  });
+
+  await client.put("a", "first");
+  const lost = client.put("a", "lost");
+  await applied.opened;
+  overtaken.open(await client.put("a", "later"));
+  await lost;
+  const { text, version } = await client.get("a");
+  assert.deepEqual([text, version], ["later", 3]);
+
+  await client.delete("a");
+  await client.txn([], [{ "delete-range": { prefix: "a/" } }]);
+  assert.deepEqual(sent, ["key", "1.1", "2.1", "1.1", "3.3", "key"]);
+});
+
+scenario("writes have keys without an offer, and after a refusal", async ({ proxy }) => {
+  const { client, sent } = await recording(proxy, (request, response) => {
+    if (sequenceOf(request)) return refuse(response, "invalid", 400);
+    return response.writeHead(200, sent.length === 2 ? { "quorate-sequence": "1" } : {}).end(PUT);
+  });
+
+  for (const n of range(2)) await client.put("a", n);
+  await assert.rejects(client.put("a", ""), { kind: "invalid" });
+  await client.put("a", "");
+  assert.deepEqual(sent, ["key", "key", "1.1", "key"]);
+});
+
+scenario("a client that was idle starts a new sequence", async ({ proxy }) => {
+  const { client, sent, senders } = await recording(proxy);
+  for (const n of range(2)) await client.put("a", n);
+
+  const later = Date.now() + 60_000;
+  const clock = mock.method(Date, "now", () => later);
+  try {
+    for (const n of range(2)) await client.put("a", n);
+  } finally {
+    clock.mock.restore();
+  }
+  assert.deepEqual(sent, ["key", "1.1", "key", "1.1"]);
+  assert.equal(senders.size, 2);
+});
+
+scenario("a stuck write does not exhaust the window of numbers", async ({ proxy }) => {
+  const released = gate();
+  const { client, sent, senders } = await recording(proxy, async ({ url }, response) => {
+    if (url.includes("stuck")) await released.opened;
+    return response.writeHead(200, { "quorate-sequence": "1" }).end(PUT);
+  });
+
+  await client.put("a", "");
+  const stuck = client.put("stuck", "");
+  for (const n of range(64)) await Promise.all(range(64).map(() => client.put("a", n)));
+  released.open();
+  await stuck;
+  assert.deepEqual([sent.includes("4096.1"), sent.includes("4097.1")], [true, false]);
+  assert.equal(senders.size, 2);
+});
