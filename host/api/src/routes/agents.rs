@@ -6,6 +6,7 @@ pub(super) mod calls;
 pub(super) mod deployments;
 pub(super) mod exchange;
 pub(super) mod passthrough;
+mod push;
 pub(super) mod registration;
 pub(super) mod secrets;
 pub(super) mod swarms;
@@ -67,7 +68,7 @@ pub(crate) async fn take(
         () = closing.wait() => Reply::Leases(Vec::new()),
     };
     if let Reply::Work(work) = reply {
-        return Ok(Either::Left(Json(WorkBody::new(work, input.shape))));
+        return Ok(Either::Left(Json(WorkBody::new(work, input.shape, &input.api.broadcasts))));
     }
     let Reply::Leases(leases) = reply else {
         return Err(ApiError::unexpected("Leases"));

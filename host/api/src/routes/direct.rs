@@ -14,10 +14,12 @@ use crate::server::input::dispatch;
 use crate::server::middleware::around;
 use crate::server::route::Route;
 
-const FREQUENT: [(Method, &str); 7] = [
+const FREQUENT: [(Method, &str); 9] = [
     (Method::POST, "/v1/call/{capability}"),
     (Method::POST, "/v1/tasks"),
     (Method::POST, "/v1/tasks/{id}/complete"),
+    (Method::POST, "/v1/tasks/{id}/journal"),
+    (Method::POST, "/v1/calls/{id}/reply"),
     (Method::POST, "/v1/agents/{id}/leases"),
     (Method::POST, "/v1/agents/{id}/exchange"),
     (Method::PUT, "/v1/kv/{*key}"),

@@ -7,8 +7,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use quorate_types::http::{
-    DEADLINE_MS_MAX, HEADER_API_VERSION, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_TRACE,
-    HEADER_WARNING,
+    DEADLINE_MS_MAX, HEADER_API_VERSION, HEADER_DEADLINE_MS, HEADER_LEADER, HEADER_PUSH_MS,
+    HEADER_TRACE, HEADER_WARNING, PUSH_MS_MAX,
 };
 use quorate_types::kv::LeaseId;
 use quorate_types::problem::Problem;
@@ -23,6 +23,7 @@ use crate::server::answer::raw_answer;
 use crate::server::middleware::HEADER_BUFFERING;
 use crate::server::operation::{JSON, OCTET_STREAM, Operation, Schemas};
 use crate::server::route::{BodyKind, Effect, Method, Route, Scope};
+use crate::server::sequence::{self, HEADER_SEQUENCE};
 use crate::server::sse::EVENT_STREAM;
 use crate::server::{ApiResult, Input};
 
@@ -198,6 +199,10 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
             let description = "The API URL of the leader, if another node leads the only shard.";
             operation.header::<String>(status, HEADER_LEADER, description);
         }
+        if sequence::is_accepted(route) {
+            let description = "`1`, if every node takes `sequence` instead of an idempotency key.";
+            operation.header::<String>(status, HEADER_SEQUENCE, description);
+        }
     }
     let content = &operation.object["responses"]["200"]["content"];
     let has_events = content.get(EVENT_STREAM).is_some();
@@ -348,6 +353,12 @@ fn header_parameters(route: &Route, has_events: bool) -> Vec<Value> {
             let tags = json!({ "type": "string", "pattern": TAGS_PATTERN });
             headers.push(parameter("header", name, description, tags));
         }
+    }
+    if route.path.ends_with("/exchange") {
+        let description =
+            "Keeps the response open for this long after its first work, to push more.";
+        let window = json!({ "type": "integer", "minimum": 1, "maximum": PUSH_MS_MAX });
+        headers.push(parameter("header", HEADER_PUSH_MS, description, window));
     }
     if has_events && route.params.iter().any(|param| param.name == "after") {
         let description = "Resumes a stream, and overrides `after`.";

@@ -145,6 +145,17 @@ pub(crate) fn json_reporting<T: DeserializeOwned>(
     Ok(value)
 }
 
+/// Like [`json_reporting`], for a part of a body whose errors must not fail the other parts.
+pub(crate) fn json_part<T: DeserializeOwned>(
+    what: &str,
+    part: serde_json::Value,
+    mut ignored: &mut dyn FnMut(serde_ignored::Path<'_>),
+) -> Result<T, ApiError> {
+    let strict = serde_ignored::Deserializer::new(parse::strict(part), &mut ignored);
+    serde_path_to_error::deserialize(strict)
+        .map_err(|error| explain(what, &error.path().to_string(), error.inner()))
+}
+
 fn json_text<'a>(what: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, ApiError> {
     let invalid =
         |cause: &dyn Display, next| ApiError::invalid(format!("invalid {what}: {cause}"), next);

@@ -27,6 +27,7 @@ use crate::server::admission::{NewWork, Permit};
 use crate::server::params::{Params, Parse, parsed};
 use crate::server::preconditions::Preconditions;
 use crate::server::route::{BodyKind, Effect, Route};
+use crate::server::sequence::{self, HEADER_SEQUENCE};
 use crate::server::wire::Shape;
 use crate::server::{
     ApiError, ApiResult, DEADLINE_MS_DEFAULT, Shared, body, headers, idempotency, ownership,
@@ -84,6 +85,9 @@ pub(crate) async fn dispatch(
                 && let Ok(url) = HeaderValue::try_from(url)
             {
                 response.headers_mut().insert(HEADER_LEADER, url);
+            }
+            if response.status().is_success() && sequence::is_offered(route, &input) {
+                response.headers_mut().insert(HEADER_SEQUENCE, HeaderValue::from_static("1"));
             }
             body = input.take_body();
             input.access.guard(input.api, response)
@@ -250,16 +254,23 @@ impl Input {
         }
     }
 
+    /// Frees the request's place at the route's gate, once its work is committed.
+    pub(crate) fn leave_gate(&self) {
+        self.permit.lock().take();
+    }
+
     pub(crate) async fn json_bytes(&self) -> Result<Bytes, ApiError> {
         self.bytes("the JSON body", self.api.options.json_bytes_max).await
     }
 
     pub(crate) async fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         let bytes = self.json_bytes().await?;
-        body::json_reporting("JSON body", &bytes, &mut |path| {
-            let path = path.to_string().replace(".?", "");
-            self.warn(format!("the unknown field `{path}` is ignored"));
-        })
+        body::json_reporting("JSON body", &bytes, &mut |path| self.warn_of_field(&path))
+    }
+
+    pub(crate) fn warn_of_field(&self, path: &serde_ignored::Path<'_>) {
+        let path = path.to_string().replace(".?", "");
+        self.warn(format!("the unknown field `{path}` is ignored"));
     }
 
     /// Reports a likely mistake in a response header.

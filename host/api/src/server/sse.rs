@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::server::answer::Answer;
+use crate::server::connection::CallInProgress;
 use crate::server::error::ApiError;
 use crate::server::operation::{JSON, Operation};
 use crate::server::state::{Api, Closing};
@@ -57,6 +58,14 @@ fn encode<E: EventData>(item: Item<E>) -> Result<SseEvent, axum::Error> {
         Ok((Some(id), data)) => event.id(id).event(data.name()).json_data(data),
         Ok((None, data)) => event.event(data.name()).json_data(data),
         Err(error) => event.event(PROBLEM).json_data(error.problem()),
+    }
+}
+
+impl<E> Events<E> {
+    /// Exempts a short stream from the budget of streams, because a refusal would lose its content.
+    pub(crate) fn in_progress(mut self) -> Self {
+        self.0.extensions_mut().insert(CallInProgress);
+        self
     }
 }
 

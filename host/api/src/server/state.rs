@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::server::admission::{Admission, NewWork};
 use crate::server::audit::AnonymousLines;
+use crate::server::broadcasts::Broadcasts;
 use crate::server::error::ApiError;
 use crate::server::id_generator::IdGenerator;
 use crate::server::metrics::RequestMetrics;
@@ -32,6 +33,7 @@ pub(crate) struct Api {
     pub(crate) ids: IdGenerator,
     pub(crate) request_ids: RequestIds,
     pub(crate) admission: Admission,
+    pub(crate) broadcasts: Broadcasts,
     pub(crate) anonymous_lines: Mutex<AnonymousLines>,
     streams: Arc<Semaphore>,
     sessions: Arc<Semaphore>,
@@ -58,6 +60,7 @@ impl Api {
             request_ids: RequestIds::new(&ids),
             ids,
             admission: Admission::new(),
+            broadcasts: Broadcasts::default(),
             anonymous_lines: Mutex::default(),
             streams: Arc::new(Semaphore::new(options.streams_max)),
             sessions: Arc::new(Semaphore::new(options.sessions_max)),

@@ -7,17 +7,19 @@
 use std::collections::BTreeMap;
 
 use quorate_types::attestation::Attestation;
-use quorate_types::http::{API_VERSION, HEADER_API_VERSION, HandedCall, Receipt};
+use quorate_types::http::{API_VERSION, HEADER_API_VERSION, HandedCall, JournalOutcome, Receipt};
 use quorate_types::quota::QuotaView;
 use quorate_types::schedule::{Overlap, ScheduleInfo, ScheduleInfoPage};
 use quorate_types::task_info::{LeasedTask, TaskInfo};
 use quorate_types::view::LeaseView;
 use quorate_types::worker::{PolledWork, WorkerCall, WorkerCallId};
+use quorate_types::workflow::JournalEntry;
 use quorate_types::{Payload, TaskDefinition, TaskId, TaskSpec, TaskState, Time};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::server::ApiError;
+use crate::server::broadcasts::{Broadcasts, CallBody};
 
 /// The fields that a client can read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -152,13 +154,18 @@ struct LeaseBody {
     /// `quorate-api-version: 2`.
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<BTreeMap<String, Payload>>,
+    /// The task's whole journal, unless the worker must read it. Needs the header
+    /// `quorate-api-version: 2`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<Vec<JournalEntry>>,
 }
 
 fn lease_bodies(leases: Vec<LeasedTask>, shape: Shape) -> Vec<LeaseBody> {
-    let body = |LeasedTask { lease, spec, state }| LeaseBody {
+    let body = |LeasedTask { lease, spec, state, journal }| LeaseBody {
         lease,
         spec: SpecBody::new(spec, shape),
         state: shape.added(state),
+        journal: shape.added(journal),
     };
     leases.into_iter().map(body).collect()
 }
@@ -184,20 +191,21 @@ pub(crate) struct WorkBody {
     /// The leased tasks.
     leases: Vec<LeaseBody>,
     /// The calls.
-    calls: Vec<HandedCall>,
+    #[schemars(with = "Vec<HandedCall>")]
+    calls: Vec<CallBody>,
     /// The calls that the poll listed as running, and whose callers no longer wait.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     cancelled: Vec<WorkerCallId>,
 }
 
 impl WorkBody {
-    pub(crate) fn new(work: PolledWork, shape: Shape) -> Self {
+    pub(crate) fn new(work: PolledWork, shape: Shape, broadcasts: &Broadcasts) -> Self {
         let PolledWork { leases, calls, cancelled, heads } = work;
         let mut heads = heads.into_iter().peekable();
         let with_head = |call: WorkerCall| {
             // Both lists have the same order.
             let head = heads.next_if(|(id, _head)| *id == call.id);
-            HandedCall::new(call, head.map(|(_id, head)| head))
+            broadcasts.body_of(HandedCall::new(call, head.map(|(_id, head)| head)))
         };
         let calls = calls.into_iter().map(with_head).collect();
         Self { leases: lease_bodies(leases, shape), calls, cancelled }
@@ -210,25 +218,24 @@ impl WorkBody {
 pub(crate) struct ExchangedBody {
     /// One receipt per result, in request order.
     results: Vec<Receipt>,
+    /// One outcome per write to a journal, in request order; absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) writes: Vec<JournalOutcome>,
     /// One receipt per reply, in request order.
     replies: Vec<Receipt>,
     /// The leased tasks.
     leases: Vec<LeaseBody>,
     /// The calls.
-    calls: Vec<HandedCall>,
+    #[schemars(with = "Vec<HandedCall>")]
+    calls: Vec<CallBody>,
     /// The running calls whose callers no longer wait.
     cancelled: Vec<WorkerCallId>,
 }
 
 impl ExchangedBody {
-    pub(crate) fn new(
-        results: Vec<Receipt>,
-        replies: Vec<Receipt>,
-        work: PolledWork,
-        shape: Shape,
-    ) -> Self {
-        let WorkBody { leases, calls, cancelled } = WorkBody::new(work, shape);
-        Self { results, replies, leases, calls, cancelled }
+    pub(crate) fn new(results: Vec<Receipt>, replies: Vec<Receipt>, work: WorkBody) -> Self {
+        let WorkBody { leases, calls, cancelled } = work;
+        Self { results, writes: Vec::new(), replies, leases, calls, cancelled }
     }
 }
 

@@ -242,6 +242,8 @@ pub(crate) struct Poll {
     /// The leases whose results are on their way to the log.
     pub(crate) reported: Vec<(TaskId, Token)>,
     pub(crate) catch_up: CatchUp,
+    /// Whether the worker's offer outlasts an answer with work.
+    pub(crate) is_standing: bool,
 }
 
 /// The read barrier without which a short poll could end before this node knows of a ready task.

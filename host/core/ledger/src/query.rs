@@ -14,6 +14,7 @@ mod placement;
 mod referrers;
 mod routing;
 mod secrets;
+mod served;
 mod sessions;
 mod swarms;
 mod timing;
@@ -67,6 +68,12 @@ impl Ledger {
         self.shard.task(id).map(|task| task.view(self.shard.clock()))
     }
 
+    /// The namespace of a task, if it is unfinished.
+    pub fn namespace_of_unfinished(&self, id: TaskId) -> Option<&str> {
+        let task = self.shard.task(id).filter(|task| !task.state().is_final())?;
+        Some(&task.spec.namespace)
+    }
+
     /// A task's timeouts.
     pub fn timeouts(&self, id: TaskId) -> Option<&Timeouts> {
         self.shard.task(id).map(|task| &task.spec.timeouts)
@@ -112,7 +119,12 @@ impl Ledger {
     pub fn grant(&self, task: TaskId) -> Option<LeasedTask> {
         let task = self.shard.task(task)?;
         let lease = task.lease_view()?;
-        Some(LeasedTask { lease, spec: task.spec.expand(), state: self.small_state(task.id) })
+        Some(LeasedTask {
+            lease,
+            spec: task.spec.expand(),
+            state: self.small_state(task.id),
+            journal: None,
+        })
     }
 
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.

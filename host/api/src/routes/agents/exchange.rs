@@ -25,12 +25,15 @@ use quorate_types::{
     AgentId, Payload, Reply, Request, RequestError, ShardLayout, TaskId, Token, cbor,
 };
 
+use super::push::{Push, PushEvent};
 use crate::routes::blobs::check_payload_within;
 use crate::routes::tasks::effects::checked_effects;
+use crate::routes::tasks::journal::write_exchanged;
 use crate::server::access::Access;
-use crate::server::answer::{Json, NoContent};
+use crate::server::answer::{Either, Json, NoContent};
 use crate::server::ownership::Resource;
-use crate::server::wire::ExchangedBody;
+use crate::server::sse::Events;
+use crate::server::wire::{ExchangedBody, WorkBody};
 use crate::server::{Api, ApiResult, Input, only};
 
 /// The content of one request to the node: half a log command, which leaves space for the rest.
@@ -48,18 +51,69 @@ pub(crate) async fn reply(input: &Input, body: CallAnswer) -> ApiResult<NoConten
     Ok(NoContent)
 }
 
-pub(crate) async fn exchange(input: &Input, exchange: Exchange) -> ApiResult<Json<ExchangedBody>> {
+pub(crate) async fn exchange(
+    input: &Input,
+    exchange: Exchange,
+) -> ApiResult<Either<Json<ExchangedBody>, Events<PushEvent>>> {
     let agent = input.id()?;
-    let Outcome { results, replies, work } =
-        run(&input.api, &input.access, agent, exchange, input.deadline()).await?;
-    Ok(Json(ExchangedBody::new(results, replies, work, input.shape)))
+    let push = Push::requested(input, agent, &exchange)?;
+    if !exchange.writes.is_empty() {
+        let body = Box::pin(report_with_writes(input, agent, exchange)).await?;
+        return Ok(Either::Left(Json(body)));
+    }
+
+    let outcome = run(&input.api, &input.access, agent, exchange, input.deadline()).await?;
+    let has_work = !outcome.work.leases.is_empty() || !outcome.work.calls.is_empty();
+    Ok(match push.filter(|_push| has_work) {
+        Some(push) => Either::Right(push.start(outcome.results, outcome.replies, outcome.work)),
+        None => Either::Left(Json(outcome.into_body(input))),
+    })
+}
+
+/// Sends writes to journals and the other reports at once, so that they can share a commit.
+async fn report_with_writes(
+    input: &Input,
+    agent: AgentId,
+    mut exchange: Exchange,
+) -> ApiResult<ExchangedBody> {
+    check_limits(&exchange)?;
+    if exchange.max > 0 {
+        let reason = "`writes` needs `\"max\": 0`, because a poll would delay their outcomes";
+        return Err(RequestError::Invalid(reason.to_owned()).into());
+    }
+
+    let writes = write_exchanged(input, std::mem::take(&mut exchange.writes));
+    let has_only_writes = exchange.results.is_empty()
+        && exchange.effects.is_empty()
+        && exchange.replies.is_empty()
+        && exchange.holding.as_ref().is_none_or(Vec::is_empty);
+    let reports = async {
+        // The empty rest would count as a heartbeat, and renew leases that the worker has given up.
+        if has_only_writes {
+            return Ok(Outcome::default());
+        }
+        run(&input.api, &input.access, agent, exchange, input.deadline()).await
+    };
+
+    let (writes, outcome) = join(writes, reports).await;
+    let mut body = outcome?.into_body(input);
+    body.writes = writes;
+    Ok(body)
 }
 
 /// The receipts of an exchange, and the work that it has taken.
+#[derive(Default)]
 pub(crate) struct Outcome {
     results: Vec<Receipt>,
     replies: Vec<Receipt>,
     work: PolledWork,
+}
+
+impl Outcome {
+    fn into_body(self, input: &Input) -> ExchangedBody {
+        let work = WorkBody::new(self.work, input.shape, &input.api.broadcasts);
+        ExchangedBody::new(self.results, self.replies, work)
+    }
 }
 
 /// The native stream has the released shape.
@@ -86,6 +140,11 @@ pub(crate) async fn run(
     deadline_ms: u64,
 ) -> Result<Outcome, RequestError> {
     check_limits(&exchange)?;
+    if !exchange.writes.is_empty() {
+        let reason = "the native stream cannot carry `writes`; send them over HTTP";
+        return Err(RequestError::Invalid(reason.to_owned()));
+    }
+
     let Exchange { max_leases, max_calls, effects, .. } = exchange;
     let Exchange { incarnation, results, replies, max, wait_ms, holding, running, .. } = exchange;
     let namespace = namespace_limit(api, access, agent, deadline_ms).await?;
@@ -156,7 +215,7 @@ pub(crate) async fn run(
     Ok(Outcome { results, replies, work })
 }
 
-async fn take_work(
+pub(super) async fn take_work(
     api: &Api,
     poll: WorkPoll,
     deadline_ms: u64,
@@ -181,6 +240,7 @@ fn check_limits(exchange: &Exchange) -> Result<(), RequestError> {
     let lists = [
         ("results", exchange.results.len()),
         ("replies", exchange.replies.len()),
+        ("writes", exchange.writes.len()),
         ("running", exchange.running.len()),
     ];
     if let Some((name, count)) = lists.iter().find(|(_name, count)| *count > EXCHANGE_ITEMS_MAX) {

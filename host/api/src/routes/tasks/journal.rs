@@ -24,7 +24,7 @@ use crate::routes::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::{self, Resource};
 use crate::server::params::LIMIT_MAX;
-use crate::server::{ApiError, ApiResult, Input};
+use crate::server::{ApiError, ApiResult, Input, body};
 
 /// The entries in the answer to a batch: eight full pages.
 const BATCH_ANSWER_BYTES_MAX: usize = 8 << 20;
@@ -110,17 +110,35 @@ pub(crate) async fn write_many(
             format!("{} writes in one request; the limit is {WRITE_ENTRIES_MAX}", writes.len());
         return Err(ApiError::invalid(detail, "send them in several requests"));
     }
-    let check = async |body: WriteJournal| {
-        let absent = || ApiError::invalid("a write names no task", "add the field `task`");
-        let task = body.task.ok_or_else(absent)?;
-        ownership::check_resource(input, "task", Resource::Task(task), &task.to_string()).await?;
-        checked(input, task, body).await
-    };
-    let writes = join_all(writes.into_iter().map(check)).await;
+
+    let writes = join_all(writes.into_iter().map(|write| checked_item(input, write))).await;
     claim_key(input, &writes.iter().flatten().collect::<Vec<_>>()).await?;
+    Ok(Json(JournalOutcomes { results: commit_all(input, writes).await }))
+}
+
+/// Commits the writes of a worker's exchange.
+pub(crate) async fn write_exchanged(
+    input: &Input,
+    writes: Vec<serde_json::Value>,
+) -> Vec<JournalOutcome> {
+    let check = async |write: serde_json::Value| {
+        let write = body::json_part("write", write, &mut |path| input.warn_of_field(&path))?;
+        checked_item(input, write).await
+    };
+    commit_all(input, join_all(writes.into_iter().map(check)).await).await
+}
+
+async fn checked_item(input: &Input, body: WriteJournal) -> ApiResult<JournalWrite> {
+    let absent = || ApiError::invalid("a write names no task", "add the field `task`");
+    let task = body.task.ok_or_else(absent)?;
+    ownership::check_resource(input, "task", Resource::Task(task), &task.to_string()).await?;
+    checked(input, task, body).await
+}
+
+async fn commit_all(input: &Input, writes: Vec<ApiResult<JournalWrite>>) -> Vec<JournalOutcome> {
     let mut results = join_all(writes.into_iter().map(|write| commit_one(input, write))).await;
     limit_size(&mut results);
-    Ok(Json(JournalOutcomes { results }))
+    results
 }
 
 /// Leaves out the entries past [`BATCH_ANSWER_BYTES_MAX`], which the writers then read by page.

@@ -423,7 +423,7 @@ impl FakeState {
                 attempt: task.attempts,
             };
             task.lease = Some(lease.clone());
-            grants.push(LeasedTask { lease, spec: task.spec.clone(), state: None });
+            grants.push(LeasedTask { lease, spec: task.spec.clone(), state: None, journal: None });
         }
         for grant in &grants {
             self.changed(grant.lease.task, None);

@@ -40,6 +40,8 @@ pub(crate) struct ExternalWorkers {
     /// Workers that got leases in this step. One response carries all of them.
     granted: BTreeSet<AgentId>,
     repeat_offers_at: Time,
+    /// Workers whose offer stands between two polls, and the time at which it is withdrawn.
+    standing: Deadlines<AgentId>,
     /// Workers whose leases wait for a task of another shard, and the end of that wait.
     lingering: BTreeMap<AgentId, Time>,
     call_polls: CallPolls,
@@ -157,6 +159,7 @@ impl ExternalWorkers {
             RelayFrame::Hand { poll, calls, cancelled, heads } => {
                 let work = PolledWork { leases: Vec::new(), calls, cancelled, heads };
                 if self.call_polls.on_handed(cx, from, poll, work) {
+                    self.keep_offer(cx.now.mono, poll);
                     self.on_request_closed(cx, poll);
                 }
             }

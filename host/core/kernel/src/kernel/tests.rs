@@ -28,6 +28,7 @@ mod liveness;
 mod membership;
 mod passthrough;
 mod priority;
+mod pushed_work;
 mod queues;
 mod recovery;
 mod registration;

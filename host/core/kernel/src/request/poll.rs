@@ -5,7 +5,8 @@
 //! tasks that are on their way, or several shards must be compared by priority.
 //!
 //! The barrier of a short poll matters only if the poll ends without work, or finds older leases.
-//! So it is put off, and the polls of a busy worker need none.
+//! So it is put off, and the polls of a busy worker need none. Nor does a standing poll, whose end
+//! does not claim that no task is ready.
 
 use std::time::Duration;
 
@@ -72,10 +73,12 @@ impl Requests {
             let (origin, request) = (Origin::Poll(id, Step::Revive), Request::SetLiveness(revive));
             return self.start(cx, origin, Target::SYSTEM, request.into(), timeout);
         }
-        let may_put_off = (CATCH_UP_DELAY..ASSIGNMENT_WAIT).contains(&wait) && !cx.is_worker();
-        let must_be_current = record.is_none()
-            || wait < ASSIGNMENT_WAIT && !may_put_off
-            || layout != ShardLayout::ONE;
+        // With several shards, each poll needs a new offer, before which the leaders catch up.
+        let is_standing = poll.is_standing && layout == ShardLayout::ONE;
+        let is_short = wait < ASSIGNMENT_WAIT && !is_standing;
+        let may_put_off = is_short && wait >= CATCH_UP_DELAY && !cx.is_worker();
+        let must_be_current =
+            record.is_none() || is_short && !may_put_off || layout != ShardLayout::ONE;
         // A worker node has the leases of another node's agent only after it has asked for them.
         let is_guest = cx.is_worker() && record.is_some_and(|one| one.spec.node != cx.config.node);
         if step < Some(Step::CatchUp) && (must_be_current || is_guest) {
@@ -87,7 +90,8 @@ impl Requests {
         let result = match (record, finished, cx.view.agent(agent)) {
             (Some(_), ..) => {
                 let extended_until = cx.now.mono + ASSIGNMENT_WAIT.min(left / 2);
-                let extended_until = extended_until.min(started_at + ASSIGNMENT_WAIT);
+                let longest = if poll.is_standing { wait } else { ASSIGNMENT_WAIT };
+                let extended_until = extended_until.min(started_at + longest);
                 return cx.post(ToAgents::Poll(Poll {
                     id,
                     agent,
@@ -99,6 +103,7 @@ impl Requests {
                     holding: poll.holding.clone(),
                     running: poll.running.clone(),
                     reported: poll.reported.clone(),
+                    is_standing,
                     catch_up: if step >= Some(Step::CatchUp) {
                         CatchUp::Done
                     } else if may_put_off {

@@ -2,7 +2,7 @@
 
 use quorate_types::text::clipped;
 use quorate_types::view::SkippedTasks;
-use quorate_types::workflow::{JournalPage, TaskTree, TreeTask, WorkflowFields};
+use quorate_types::workflow::{JournalEntry, JournalPage, TaskTree, TreeTask, WorkflowFields};
 use quorate_types::{TaskId, Token, cbor};
 
 use crate::ledger::Ledger;
@@ -11,6 +11,8 @@ use crate::shard::task::Task;
 
 /// The part of an error that a tree shows.
 const TREE_ERROR_BYTES_MAX: usize = 200;
+/// The longest journal that goes with a lease: a quarter of an inline input, or about 45 short entries.
+const SHORT_JOURNAL_BYTES: u64 = 16 << 10;
 
 /// Workflows. Each read returns `None` if the task is not in memory.
 impl Ledger {
@@ -19,6 +21,14 @@ impl Ledger {
         self.shard
             .task(task)
             .map(|task| self.shard.journals().page(task.id, after, self.shard.clock()))
+    }
+
+    /// A task's whole journal, if it is short. A worker node's copy of the ledger has no journals.
+    pub fn short_journal(&self, task: TaskId) -> Option<Vec<JournalEntry>> {
+        if self.shard.journals().size(task).bytes > SHORT_JOURNAL_BYTES {
+            return None;
+        }
+        self.journal(task, 0).filter(|page| !page.more).map(|page| page.entries)
     }
 
     /// The fields that workflows add to a task.

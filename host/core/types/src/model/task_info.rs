@@ -12,7 +12,7 @@ use crate::id::TaskId;
 use crate::task::{Payload, TaskDefinition, TaskState};
 use crate::time::Time;
 use crate::view::{LeaseGrant, LeaseView};
-use crate::workflow::WorkflowFields;
+use crate::workflow::{JournalEntry, WorkflowFields};
 
 /// A task's current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,10 +81,13 @@ pub struct LeasedTask {
     /// For a turn, the session's whole state, if that is small and the node has it.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub state: Option<BTreeMap<String, Payload>>,
+    /// For an external worker, the task's whole journal, if that is short and the node has it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub journal: Option<Vec<JournalEntry>>,
 }
 
 impl From<LeasedTask> for LeaseGrant {
-    fn from(LeasedTask { lease, spec, state: _ }: LeasedTask) -> Self {
+    fn from(LeasedTask { lease, spec, state: _, journal: _ }: LeasedTask) -> Self {
         Self { lease, spec: spec.into() }
     }
 }

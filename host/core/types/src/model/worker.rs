@@ -144,6 +144,9 @@ pub struct WorkPoll {
     /// A lower limit than `max` for calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_calls: Option<u32>,
+    /// Whether the poll feeds an open response, so that another poll follows its work at once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_standing: bool,
 }
 
 impl WorkPoll {
@@ -159,6 +162,7 @@ impl WorkPoll {
             reported: Vec::new(),
             max_leases: None,
             max_calls: None,
+            is_standing: false,
         }
     }
 }

@@ -25,7 +25,10 @@ pub use self::attempt::{
     ReplyEnd, ReportProgress, TaskOutput,
 };
 pub use self::blobs::{BlobStatus, ServerBlobs};
-pub use self::exchange::{CallAnswer, CallReport, Exchange, Exchanged, Receipt, TaskReport};
+pub use self::exchange::{
+    CallAnswer, CallReport, Exchange, Exchanged, HEADER_PUSH_MS, PUSH_MS_MAX, PushEnd, Receipt,
+    TaskReport,
+};
 pub use self::gossip::{GossipBatch, GossipOutcome, GossipOutcomes};
 pub use self::names::{
     capability_warning, key_warning, label_warning, name_of_segment, path_segment, signal_warning,

@@ -11,6 +11,9 @@
 //! An exchange polls while its results are on their way, and offers their slots. The results reach
 //! the leader first, so they and the next leases can share an entry.
 //!
+//! The API pushes work with a series of standing polls. Their offer stays in place from one to the
+//! next, so the leader hears only of a change in the number of free slots.
+//!
 //! Shards commit their assignments separately. So a poll that could take more is not answered
 //! while a task that ranks ahead of its leases is still being assigned.
 
@@ -40,6 +43,8 @@ const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Leases wait at most this long for a task of another shard that ranks ahead of them.
 const LINGER_MAX: Duration = Duration::from_millis(250);
+/// The next standing poll comes from this process, and is this late only if the response has ended.
+const STANDING_MAX: Duration = Duration::from_millis(50);
 
 impl Poll {
     fn due(&self) -> Time {
@@ -64,13 +69,24 @@ pub(super) struct Worker {
     delivered: BTreeSet<LeaseKey>,
     /// Delivered leases that the last poll did not list, and when to redeliver each.
     missing: BTreeMap<LeaseKey, Time>,
+    /// Leases that went missing. The worker may have run them, and recorded steps that this node lacks.
+    repeated: BTreeSet<LeaseKey>,
+    /// The leases that a standing poll wanted, from its answer until the next poll.
+    standing: Option<u32>,
     /// The last offer less the leases granted since, as the leaders count it too.
     offered: u32,
 }
 
 impl Worker {
     fn is_idle(&self) -> bool {
-        self.polls.is_empty() && self.undelivered.is_empty() && self.delivered.is_empty()
+        self.polls.is_empty()
+            && self.standing.is_none()
+            && self.undelivered.is_empty()
+            && self.delivered.is_empty()
+    }
+
+    fn has_standing_offer(&self) -> bool {
+        self.standing.is_some() || self.polls.iter().any(|poll| poll.is_standing)
     }
 
     fn find_missing(&mut self, now: Time, holding: &[Token]) {
@@ -96,6 +112,7 @@ impl Worker {
         for (lease, _at) in self.missing.extract_if(.., |_lease, at| *at <= now) {
             self.delivered.remove(&lease);
             self.undelivered.insert(lease);
+            self.repeated.insert(lease);
         }
     }
 }
@@ -106,7 +123,9 @@ impl ExternalWorkers {
         if !self.changed.is_empty() {
             return Some(Time::ZERO);
         }
-        let next = self.repeat_offers_at.min(self.poll_deadlines.earliest()?);
+        let due =
+            self.poll_deadlines.earliest().into_iter().chain(self.standing.earliest()).min()?;
+        let next = self.repeat_offers_at.min(due);
         let others = self.lingering.values().copied().chain(self.call_polls.poll_timeout());
         Some(others.fold(next, Time::min))
     }
@@ -133,6 +152,17 @@ impl ExternalWorkers {
         let worker = self.table.get_mut(&agent)?;
         worker.polls.retain(|poll| poll.id != id);
         Some((agent, worker.incarnation))
+    }
+
+    /// Leaves the offer of a standing poll in place. The caller then answers that poll with work.
+    pub(super) fn keep_offer(&mut self, now: Time, id: PendingId) {
+        let Some(&mut Poll { agent, max_leases, is_standing: true, .. }) = self.poll_mut(id) else {
+            return;
+        };
+        if let Some(worker) = self.table.get_mut(&agent) {
+            worker.standing = Some(max_leases);
+            self.standing.set(agent, now + STANDING_MAX);
+        }
     }
 
     fn poll_mut(&mut self, id: PendingId) -> Option<&mut Poll> {
@@ -191,6 +221,7 @@ impl ExternalWorkers {
         worker.undelivered.remove(&lease);
         worker.delivered.remove(&lease);
         worker.missing.remove(&lease);
+        worker.repeated.remove(&lease);
         if !worker.polls.is_empty() {
             // The freed slot joins the worker's offer.
             self.changed.insert(agent);
@@ -226,7 +257,8 @@ impl ExternalWorkers {
             let order = (Reverse(spec.priority), created, task);
             let state =
                 spec.session.as_ref().and_then(|_| cx.view.shard_of(task)?.small_state(task));
-            leases.extend(is_current.then_some((order, LeasedTask { lease, spec, state })));
+            let grant = LeasedTask { lease, spec, state, journal: None };
+            leases.extend(is_current.then_some((order, grant)));
             is_current
         });
         leases.sort_unstable_by_key(|(order, _grant)| *order);
@@ -243,10 +275,16 @@ impl ExternalWorkers {
             self.lingering.insert(agent, until);
             return None;
         }
-        let grants: Vec<_> = leases.into_iter().take(max).map(|(_order, grant)| grant).collect();
-        for lease in grants.iter().map(key_of) {
+
+        let mut grants: Vec<_> =
+            leases.into_iter().take(max).map(|(_order, grant)| grant).collect();
+        for grant in &mut grants {
+            let lease @ (task, _token) = key_of(grant);
             worker.undelivered.remove(&lease);
             worker.delivered.insert(lease);
+            if !cx.is_worker() && !worker.repeated.contains(&lease) {
+                grant.journal = cx.view.shard_of(task).and_then(|shard| shard.short_journal(task));
+            }
         }
         Some((poll.id, grants))
     }
@@ -267,6 +305,9 @@ impl ExternalWorkers {
             let undelivered = leases_of(cx, agent, incarnation);
             *worker = Worker { incarnation, undelivered, ..Worker::default() };
         }
+        worker.standing = None;
+        self.standing.cancel(agent);
+
         for lease in &poll.reported {
             // Another node has delivered it.
             worker.delivered.extend(worker.undelivered.take(lease));
@@ -303,6 +344,7 @@ impl ExternalWorkers {
         while let Some((id, grants)) = self.take_delivery(cx, agent) {
             starts.queue(cx, grants.iter().map(key_of));
             self.call_polls.on_leases_delivered(agent);
+            self.keep_offer(cx.now.mono, id);
             self.answer_poll(cx, id, grants);
         }
     }
@@ -332,6 +374,10 @@ impl ExternalWorkers {
             }
         }
         self.call_polls.flush(cx);
+        while let Some(agent) = self.standing.pop_expired(now) {
+            self.table.entry(agent).and_modify(|worker| worker.standing = None);
+            self.changed.insert(agent);
+        }
         while let Some(agent) = self.call_polls.pop_departed(now) {
             self.changed.insert(agent);
         }
@@ -357,6 +403,7 @@ impl ExternalWorkers {
                 let held = leases_of(cx, agent, worker.incarnation);
                 worker.delivered.retain(|lease| held.contains(lease));
                 worker.missing.retain(|lease, _at| held.contains(lease));
+                worker.repeated.retain(|lease| held.contains(lease));
                 worker.undelivered = &held - &worker.delivered;
                 if worker.is_idle() {
                     self.changed.insert(agent);
@@ -369,7 +416,8 @@ impl ExternalWorkers {
     /// Sends the offers that changed, and all of them once per interval. An idle worker is
     /// forgotten after its last offer, until it polls again.
     pub(in crate::agents) fn send_offers(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts) {
-        if self.repeat_offers_at <= cx.now.mono {
+        let repeats = self.repeat_offers_at <= cx.now.mono;
+        if repeats {
             self.repeat_offers_at = cx.now.mono + OFFER_INTERVAL;
             for agent in self.polls.values().copied().collect::<BTreeSet<_>>() {
                 if let Some(worker) = self.table.get_mut(&agent) {
@@ -384,11 +432,13 @@ impl ExternalWorkers {
                 self.answer_polls(cx, starts, agent);
             }
             self.changed.extend(self.polls.values());
+            let standing = self.table.iter().filter(|(_agent, worker)| worker.standing.is_some());
+            self.changed.extend(standing.map(|(agent, _worker)| *agent));
         }
         for agent in std::mem::take(&mut self.changed) {
             let Some(worker) = self.table.get_mut(&agent) else { continue };
-            let wanted =
-                worker.polls.iter().map(|poll| poll.max_leases).fold(0, u32::saturating_add);
+            let limits = worker.polls.iter().map(|poll| poll.max_leases).chain(worker.standing);
+            let wanted = limits.fold(0, u32::saturating_add);
             // Several polls together must not exceed the worker's slots either.
             let held = u32::try_from(worker.slots_taken(cx, agent)).unwrap_or(u32::MAX);
             let waiting = u32::try_from(worker.undelivered.len()).unwrap_or(u32::MAX);
@@ -396,7 +446,8 @@ impl ExternalWorkers {
             // An offer that is used up needs no withdrawal, except that the leaders of several
             // shards catch up only before an offer that replaces none.
             let left = std::mem::replace(&mut worker.offered, open);
-            if open > 0 || left > 0 || cx.config.layout != ShardLayout::ONE {
+            let stands = open == left && !repeats && worker.has_standing_offer();
+            if !stands && (open > 0 || left > 0 || cx.config.layout != ShardLayout::ONE) {
                 let as_of = cx.state.applied.iter().map(|(group, at)| (*group, *at)).collect();
                 let incarnation = worker.incarnation;
                 send_to_shard_leaders(cx, &ControlFrame::Offer { agent, incarnation, open, as_of });

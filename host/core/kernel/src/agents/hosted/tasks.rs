@@ -76,7 +76,7 @@ impl HostedAgents {
     }
 
     fn deliver_task(&self, cx: &mut Ctx<'_>, work: WorkId, index: usize, grant: LeasedTask) {
-        let LeasedTask { lease, spec, state } = grant;
+        let LeasedTask { lease, spec, state, .. } = grant;
         let order = WorkOrder {
             agent: index,
             version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),

@@ -94,7 +94,7 @@ fn worker_requests() -> Samples<WorkerRequest> {
         "poll" => Poll(WorkPoll {
             agent: AGENT, incarnation: INCARNATION, max: 2, wait_ms: 30,
             holding: Some(vec![TOKEN]), running: vec![WORKER_CALL], reported: Vec::new(),
-            max_leases: None, max_calls: None,
+            max_leases: None, max_calls: None, is_standing: false,
         }),
         "end-wait" => EndWait(AGENT),
         "finish" => Finish { namespace: Some("team".into()), attempts: vec![end] },
@@ -757,7 +757,9 @@ fn replies() -> Samples<Reply> {
         "registered" => Registered(AGENT, INCARNATION),
         "progress" => Progress(Some(Progress { done_ppm: 500_000, note: "half".into() })),
         "agents" => Agents(vec![agent]),
-        "leases" => Leases(vec![LeasedTask { lease: lease_view(), spec: task_spec(), state: None }]),
+        "leases" => Leases(vec![LeasedTask {
+            lease: lease_view(), spec: task_spec(), state: None, journal: None,
+        }]),
         "work" => Work(PolledWork {
             leases: Vec::new(), calls: vec![worker_call()], cancelled: vec![WORKER_CALL],
             heads: Vec::new(),

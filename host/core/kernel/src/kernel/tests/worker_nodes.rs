@@ -415,6 +415,7 @@ fn external_worker_gets_each_lease_once_at_any_worker_node() {
         // A poll that does not wait still gets a task that is ready.
         let [grant] = nodes.take(PLAIN, agent, None).try_into().expect("one lease");
         assert_eq!(grant.lease.task, first);
+        assert_eq!(grant.journal, None, "a worker node cannot tell that the journal is empty");
         let (second, holding) = (nodes.submit(NODE, "outside"), Some(vec![grant.lease.token]));
         let [elsewhere] = nodes.take(HOST, agent, holding).try_into().expect("one lease");
         assert_eq!(elsewhere.lease.task, second);

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ResultEffects, one, yes};
+use super::{ResultEffects, WriteJournal, one, yes};
 use crate::attestation::{AttemptFailure, AttemptResult};
 use crate::id::{Incarnation, TaskId, Token};
 use crate::limits::DEADLINE_MS_MAX;
@@ -11,6 +11,27 @@ use crate::problem::Problem;
 use crate::task::Payload;
 use crate::view::{LeaseGrant, LeaseView};
 use crate::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
+
+/// Asks that an exchange's response stay open for this many milliseconds after its first work, and
+/// carry further work as server-sent events.
+pub const HEADER_PUSH_MS: &str = "quorate-push-ms";
+/// The greatest value of [`HEADER_PUSH_MS`]. A worker that hangs still gets work for this long.
+pub const PUSH_MS_MAX: u64 = 5_000;
+
+/// The last event of pushed work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PushEnd {
+    /// The time since the first event, milliseconds. Behind a buffering proxy, a worker sees less.
+    pub open_ms: u64,
+}
+
+impl PushEnd {
+    /// The end of a response that was open for this many milliseconds.
+    pub const fn new(open_ms: u64) -> Self {
+        Self { open_ms }
+    }
+}
 
 /// A reply to a call: `POST /v1/calls/{id}/reply`. It has either a result or an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -109,6 +130,10 @@ pub struct Exchange {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = EXCHANGE_ITEMS_MAX))]
     pub replies: Vec<CallReport>,
+    /// Writes to journals, each with its `task`. They need HTTP, and a `max` of 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<WriteJournal>", length(max = EXCHANGE_ITEMS_MAX))]
+    pub writes: Vec<serde_json::Value>,
     /// Leases or calls wanted. With 0, the request takes no work and does not wait.
     #[serde(default = "one")]
     pub max: u32,
@@ -140,6 +165,7 @@ impl Exchange {
             results: Vec::new(),
             effects: Vec::new(),
             replies: Vec::new(),
+            writes: Vec::new(),
             max,
             wait_ms,
             holding: Some(Vec::new()),

@@ -54,7 +54,7 @@ struct Attempt {
     emitter: Emitter,
 }
 
-pub(super) async fn perform(api: Api, rng: Rng, LeasedTask { lease, spec, state }: LeasedTask) {
+pub(super) async fn perform(api: Api, rng: Rng, LeasedTask { lease, spec, state, .. }: LeasedTask) {
     let Some(script) = Script::of(&spec.labels) else { return };
     let mut attempt = Attempt {
         api,
