@@ -27,6 +27,8 @@ const SUBJECT: &str = "swarm";
 const MEMBERS: u64 = 60;
 const BODY: [u8; 64] = [b'x'; 64];
 const WINDOWS: [u64; 2] = [1, 128];
+/// As in the client libraries.
+const PUSH_TIME: Duration = Duration::from_millis(500);
 
 /// Counts deliveries, and wakes the sender whenever a further message's worth has arrived.
 #[derive(Default)]
@@ -96,7 +98,7 @@ async fn nats_rates(time: Duration) -> Option<Vec<f64>> {
     Some(rates)
 }
 
-/// Registers the swarm `external`, whose members take their messages over the native stream.
+/// Registers the swarm `external`, whose members have their messages pushed.
 async fn external_members(cluster: &BenchCluster, deliveries: &Arc<Deliveries>) -> JoinSet<()> {
     let mut members = JoinSet::new();
     for (number, url) in (0..MEMBERS).zip(cluster.local.urls().into_iter().cycle()) {
@@ -104,12 +106,14 @@ async fn external_members(cluster: &BenchCluster, deliveries: &Arc<Deliveries>) 
         let mut member = Registration::new(format!("external-{number}"), ["listen"], 1024);
         (member.calls, member.swarms) = (true, ["external".to_owned()].into());
         let registered = client.register_worker(&member).await.unwrap();
-        let stream = client.connect_stream().await.unwrap();
         let poll = Exchange::new(registered.incarnation, 1024, 10_000);
         members.spawn(async move {
             loop {
-                let work = stream.exchange(registered.id, &poll).await.unwrap();
-                deliveries.add(work.calls.len().try_into().unwrap());
+                let mut pushed =
+                    client.exchange_pushed(registered.id, &poll, PUSH_TIME).await.unwrap();
+                while let Some(work) = pushed.next().await {
+                    deliveries.add(work.calls.len().try_into().unwrap());
+                }
             }
         });
     }

@@ -49,6 +49,7 @@ pub use tasks::routing::TaskRouting;
 pub use tasks::sessions::Session;
 pub use tasks::watch::TaskStream;
 pub use tasks::workflows::{GraphTask, WithWorkflow, WorkflowPage, WorkflowTree};
+pub use worker::push::PushedWork;
 pub use worker_loop::{
     Child, Emitter, EntryValue, Job, JobError, ReplayProblem, SessionState, StepOptions, Worker,
     WorkflowFailure,

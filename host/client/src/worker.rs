@@ -2,6 +2,7 @@
 
 mod attempts;
 pub(crate) mod exchange;
+pub(crate) mod push;
 
 use std::time::Duration;
 

@@ -7,6 +7,7 @@ mod flow;
 mod moves;
 mod output;
 mod protocol;
+mod push;
 mod replay;
 mod routing_inputs;
 mod steps;

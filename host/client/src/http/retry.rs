@@ -93,7 +93,7 @@ impl Client {
     }
 
     /// Sends the request until `read` accepts a successful response, or a retry is unsafe or futile.
-    async fn send_and_read<T, F: Future<Output = Result<T, ClientError>>>(
+    pub(crate) async fn send_and_read<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         request: HttpRequest,
         read: impl Fn(OpenResponse, BodyTimeouts) -> F,

@@ -30,21 +30,25 @@ pub(crate) struct Parser {
     buffer: Vec<u8>,
     frame: Frame,
     has_data: bool,
+    is_unbounded: bool,
 }
 
 impl Parser {
     /// Parses more bytes and appends each completed frame to `out`.
     pub(crate) fn push(&mut self, bytes: &[u8], out: &mut Vec<Frame>) -> Result<(), SseError> {
+        // The earlier bytes hold no line end.
+        let mut searched = self.buffer.len();
         self.buffer.extend_from_slice(bytes);
         let mut start = 0;
-        while let Some(length) = self.buffer[start..].iter().position(|byte| *byte == b'\n') {
-            let line = self.buffer[start..start + length].to_vec();
-            start += length + 1;
+        while let Some(length) = self.buffer[searched..].iter().position(|byte| *byte == b'\n') {
+            let line = self.buffer[start..searched + length].to_vec();
+            searched += length + 1;
+            start = searched;
             let line = String::from_utf8(line).map_err(|_bad| SseError::Garbled("not UTF-8"))?;
             self.line(line.trim_end_matches('\r'), out);
         }
         self.buffer.drain(..start);
-        if self.buffer.len() + self.frame.data.len() > FRAME_BYTES_MAX {
+        if !self.is_unbounded && self.buffer.len() + self.frame.data.len() > FRAME_BYTES_MAX {
             return Err(SseError::Garbled("an event is too large"));
         }
         Ok(())
@@ -92,6 +96,12 @@ impl Frames {
             ready: std::collections::VecDeque::new(),
             is_complete: false,
         }
+    }
+
+    /// Lifts the limit on a frame, for events that stand for whole response bodies.
+    pub(crate) const fn unbounded(mut self) -> Self {
+        self.parser.is_unbounded = true;
+        self
     }
 
     /// The next frame. Cancellation safe.

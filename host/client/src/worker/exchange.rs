@@ -84,11 +84,19 @@ impl Client {
         agent: AgentId,
         exchange: &Exchange,
     ) -> Result<T, ClientError> {
+        self.send(self.exchange_request(agent, exchange)?).await
+    }
+
+    pub(super) fn exchange_request(
+        &self,
+        agent: AgentId,
+        exchange: &Exchange,
+    ) -> Result<HttpRequest, ClientError> {
         let wait = wait_of(exchange);
         let request = HttpRequest::post(&["v1", "agents", &agent.to_string(), "exchange"])
             .timeout(wait + self.0.timeout)
             .attempt_timeout_min(wait + Duration::from_secs(1));
-        self.send(request.json(exchange)?).await
+        request.json(exchange)
     }
 
     /// Replies to a call. Fails with a conflict if the call has ended, which includes the case that

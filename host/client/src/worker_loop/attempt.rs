@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,10 +26,9 @@ use super::feed::{CHUNK_BYTES_MAX, FLUSH_WAIT, Feed};
 use super::grant::Leased;
 use super::job::Job;
 use super::persist::{OnOutage, has_ended, is_transient, load, persist, persist_upload};
-use super::results::Results;
 use super::slots::{Slot, Slots};
 use super::turns::{Claim, Turns, superseded};
-use super::workflow::{Attempt, Link, Mode, OpenRun, Run, TurnState, failure};
+use super::workflow::{Attempt, Link, Live, Mode, OpenRun, Run, TurnState, failure};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
@@ -49,7 +49,6 @@ pub(super) struct Attempts {
     pub(super) call_slots: Slots,
     /// Makes every task renew its lease now.
     renew_now: Notify,
-    results: Results,
     turns: Turns,
 }
 
@@ -78,7 +77,6 @@ impl Attempts {
             task_slots,
             call_slots,
             renew_now: Notify::new(),
-            results: Results::new(),
             turns: Turns::default(),
         }
     }
@@ -121,10 +119,11 @@ impl Attempts {
             client.report_progress(task, token, &progress).await
         };
         let run = self.open_run(leased, claim.as_ref());
+        let live = Live { leased, feed: &feed.0 };
         let outcome = tokio::select! {
             biased;
             outcome = self.run_task(slot, grant, &feed.0, &run) => outcome,
-            suspended = run.0.write_until_suspended(Some(&feed.0)) => match suspended {
+            suspended = run.0.write_until_suspended(Some(live)) => match suspended {
                 Ok(()) => return Ok(()),
                 Err(refused) => Err(refused),
             },
@@ -153,13 +152,12 @@ impl Attempts {
         result: &Payload,
         effects: &ResultEffects,
     ) -> Result<(), ClientError> {
-        let client = &self.client;
+        let reports = &self.link.reports;
         if effects.state.is_empty() && effects.events.is_empty() {
-            return persist("complete a task", || self.results.complete(client, lease, result))
-                .await;
+            return persist("complete a task", || reports.complete(lease, result, None)).await;
         }
 
-        let complete = || self.results.complete_with(client, lease, result, effects);
+        let complete = || reports.complete(lease, result, Some(effects));
         let Err(error) = persist_upload("complete a task", complete).await else { return Ok(()) };
         if error.kind() == Some(ProblemKind::Conflict)
             && error.code() != Some(ErrorCode::NeedsUpgrade)
@@ -247,8 +245,14 @@ impl Attempts {
     }
 
     /// Answers a call, unless its deadline passes first.
-    pub(super) async fn call(&self, agent: Registered, call: &WorkerCall) {
-        let answer = timeout(Duration::from_millis(call.deadline_ms), self.answer(call));
+    pub(super) async fn call(
+        &self,
+        agent: Registered,
+        call: &WorkerCall,
+        is_replying: &AtomicBool,
+    ) {
+        let answer =
+            timeout(Duration::from_millis(call.deadline_ms), self.answer(call, is_replying));
         let answered = tokio::select! {
             answered = answer => answered,
             never = self.beat(agent) => match never {},
@@ -258,7 +262,7 @@ impl Attempts {
         }
     }
 
-    async fn answer(&self, call: &WorkerCall) -> Result<(), ClientError> {
+    async fn answer(&self, call: &WorkerCall, is_replying: &AtomicBool) -> Result<(), ClientError> {
         let (client, id) = (&self.client, call.id);
         let Some(slot) = self.slot_for(call).await else { return Ok(()) };
         let is_streamed = call.reply && call.swarm.is_none();
@@ -271,6 +275,8 @@ impl Attempts {
             outcome = self.run_call(slot, call, &feed.0, is_streamed) => outcome,
             never = stream => match never {},
         };
+
+        is_replying.store(true, Ordering::Relaxed);
         let failure = match outcome {
             Ok(reply) if call.reply => return persist("reply", || self.reply(id, &reply)).await,
             Ok(_unwanted) => return Ok(()),

@@ -1,10 +1,11 @@
-//! The work that a poll returns, with the fields of a turn that [`LeaseGrant`] lacks.
+//! The work that a poll returns, with the fields that [`LeaseGrant`] lacks.
 
 use std::collections::BTreeMap;
 
 use quorate_types::session::SessionId;
 use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::worker::{WorkerCall, WorkerCallId};
+use quorate_types::workflow::JournalEntry;
 use quorate_types::{Payload, TaskSpec};
 use serde::Deserialize;
 
@@ -22,6 +23,8 @@ pub(super) struct Leased {
     pub(super) session: Option<SessionId>,
     /// The session's whole state, unless the worker must read it.
     pub(super) state: Option<BTreeMap<String, Payload>>,
+    /// The task's whole journal, unless the worker must read it.
+    pub(super) journal: Option<Vec<JournalEntry>>,
 }
 
 #[derive(Deserialize)]
@@ -29,6 +32,7 @@ struct LeaseBody {
     lease: LeaseView,
     spec: SpecBody,
     state: Option<BTreeMap<String, Payload>>,
+    journal: Option<Vec<JournalEntry>>,
 }
 
 #[derive(Deserialize)]
@@ -40,10 +44,10 @@ struct SpecBody {
 }
 
 impl From<LeaseBody> for Leased {
-    fn from(LeaseBody { lease, spec, state }: LeaseBody) -> Self {
+    fn from(LeaseBody { lease, spec, state, journal }: LeaseBody) -> Self {
         let SpecBody { spec, session } = spec;
         let capability = spec.capabilities.first().map_or("", String::as_str);
         let session = session.map(|name| SessionId::new(&spec.namespace, capability, &name));
-        Self { grant: LeaseGrant { lease, spec }, session, state }
+        Self { grant: LeaseGrant { lease, spec }, session, state, journal }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join;
@@ -11,14 +12,16 @@ use quorate_types::routing::AgentProfile;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCallId};
 use quorate_types::{TaskId, Token};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::attempt::Attempts;
 use super::grant::Work;
 use super::metrics::{MetricsSource, report_from};
 use super::persist::{RETRY_PAUSE, has_ended, persist};
+use super::push_window::PushWindow;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::worker::push::Batches;
 
 const POLL_WAIT_MS: u64 = 5_000;
 /// The wait of a poll that stuck functions have limited. It cannot use a slot that becomes free.
@@ -35,6 +38,18 @@ pub(crate) const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(8);
 
 type LeaseKey = (TaskId, Token);
 
+/// A lease whose job has ended.
+struct Ended {
+    lease: LeaseKey,
+    is_recorded: bool,
+}
+
+struct RunningCall {
+    job: AbortHandle,
+    /// Set once the function has ended.
+    is_replying: Arc<AtomicBool>,
+}
+
 pub(super) struct Poller {
     client: Client,
     registration: Registration,
@@ -42,12 +57,15 @@ pub(super) struct Poller {
     metrics: Option<MetricsSource>,
     attempts: Arc<Attempts>,
     agent: Option<Registered>,
-    /// Each job returns its lease if it had one and its outcome was recorded.
-    jobs: JoinSet<Option<LeaseKey>>,
+    /// Each job returns its lease if it had one.
+    jobs: JoinSet<Option<Ended>>,
     leases: BTreeMap<LeaseKey, AbortHandle>,
-    calls: BTreeMap<WorkerCallId, AbortHandle>,
+    calls: BTreeMap<WorkerCallId, RunningCall>,
     /// The latest recorded leases, because a node that lags may deliver one again.
     reported: VecDeque<LeaseKey>,
+    /// The latest other leases. Such a node may also lack the steps of their first run.
+    abandoned: VecDeque<LeaseKey>,
+    push_window: PushWindow,
     register_pause: Duration,
 }
 
@@ -70,6 +88,8 @@ impl Poller {
             leases: BTreeMap::new(),
             calls: BTreeMap::new(),
             reported: VecDeque::new(),
+            abandoned: VecDeque::new(),
+            push_window: PushWindow::new(),
             register_pause: RETRY_PAUSE,
         }
     }
@@ -129,10 +149,14 @@ impl Poller {
                 }
             }
             let has_limits = exchange.max_leases.or(exchange.max_calls).is_some();
-            let (client, exchange) = (&self.client, &exchange);
-            let polled = persist("poll", || client.exchange_as(agent.id, exchange)).await;
+
+            let is_limited = has_limits || !node_takes_limits;
+            let window = self.push_window.get(Instant::now()).filter(|_window| !is_limited);
+            let client = &self.client;
+            let polled =
+                persist("poll", || client.exchange_batches(agent.id, &exchange, window)).await;
             match polled {
-                Ok(work) => self.accept(agent, work),
+                Ok(batches) => self.accept_all(agent, batches).await,
                 Err(error) if has_limits && error.kind() == Some(ProblemKind::Invalid) => {
                     node_takes_limits = false;
                 }
@@ -149,47 +173,69 @@ impl Poller {
         exchange
     }
 
+    async fn accept_all(&mut self, agent: Registered, mut batches: Batches<Work>) {
+        while let Some(work) = batches.next().await {
+            self.accept(agent, work);
+        }
+        if let Some(open_time) = batches.open_time {
+            self.push_window.on_end(Instant::now(), open_time);
+        }
+    }
+
     fn accept(&mut self, agent: Registered, work: Work) {
         self.register_pause = RETRY_PAUSE;
         self.reap();
-        for leased in work.leases {
+        for mut leased in work.leases {
             let key = (leased.grant.lease.task, leased.grant.lease.token);
             if self.leases.contains_key(&key) || self.reported.contains(&key) {
                 continue;
             }
+            if self.abandoned.contains(&key) {
+                leased.journal = None;
+            }
+
             let attempts = Arc::clone(&self.attempts);
-            let job = self.jobs.spawn(async move { attempts.task(&leased).await.then_some(key) });
+            let job = self.jobs.spawn(async move {
+                Some(Ended { lease: key, is_recorded: attempts.task(&leased).await })
+            });
             self.leases.insert(key, job);
         }
+
         for call in work.calls {
-            let (attempts, id, needs_reply) = (Arc::clone(&self.attempts), call.id, call.reply);
+            let attempts = Arc::clone(&self.attempts);
+            let awaited = call.reply.then_some(call.id);
+            let is_replying = Arc::new(AtomicBool::new(false));
+            let flag = Arc::clone(&is_replying);
             let job = self.jobs.spawn(async move {
-                attempts.call(agent, &call).await;
+                attempts.call(agent, &call, &flag).await;
                 None
             });
-            if needs_reply {
-                self.calls.insert(id, job);
-            }
+            self.calls.extend(awaited.map(|id| (id, RunningCall { job, is_replying })));
         }
+
         for id in work.cancelled {
-            if let Some(job) = self.calls.remove(&id) {
-                job.abort();
+            // The list also has answered calls. Dropping a reply's request would close its connection.
+            if let Some(call) = self.calls.remove(&id)
+                && !call.is_replying.load(Ordering::Relaxed)
+            {
+                call.job.abort();
             }
         }
     }
 
     fn reap(&mut self) {
         self.leases.retain(|_key, job| !job.is_finished());
-        self.calls.retain(|_id, job| !job.is_finished());
+        self.calls.retain(|_id, call| !call.job.is_finished());
         while let joined @ Some(_) = self.jobs.try_join_next() {
             self.remember(joined);
         }
     }
 
-    fn remember(&mut self, joined: Option<Result<Option<LeaseKey>, JoinError>>) {
-        if let Some(Ok(Some(key))) = joined {
-            self.reported.truncate(EXCHANGE_ITEMS_MAX - 1);
-            self.reported.push_front(key);
+    fn remember(&mut self, joined: Option<Result<Option<Ended>, JoinError>>) {
+        if let Some(Ok(Some(Ended { lease, is_recorded }))) = joined {
+            let latest = if is_recorded { &mut self.reported } else { &mut self.abandoned };
+            latest.truncate(EXCHANGE_ITEMS_MAX - 1);
+            latest.push_front(lease);
         }
     }
 

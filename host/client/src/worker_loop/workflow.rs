@@ -46,6 +46,7 @@ use self::step::Step;
 pub use self::step::StepOptions;
 pub(super) use self::turn_state::TurnState;
 use self::waits::Need;
+pub(super) use self::writer::Live;
 use super::failure::JobError;
 use super::job::{Job, parse_json};
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_types::problem::ProblemKind;
 use quorate_types::query::Consistency;
 use quorate_types::text::error_chain;
+use quorate_types::view::LeaseView;
 use quorate_types::workflow::{JournalEntry, JournalWritten, note};
 use quorate_types::{ErrorCode, TaskId};
 use serde_json::Value;
@@ -15,15 +16,16 @@ use super::cache::{Cache, Cached};
 use super::journal::Entries;
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::http::retry::HttpRequest;
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::persist::{persist, persist_upload};
+use crate::worker_loop::reports::Reports;
 
 /// The time for which no notes are sent to a cluster that has refused them.
 const WITHOUT_NOTES: Duration = Duration::from_secs(60);
 
 pub(in crate::worker_loop) struct Link {
     pub(super) client: Client,
+    pub(in crate::worker_loop) reports: Reports,
     memory: Mutex<Memory>,
 }
 
@@ -35,7 +37,7 @@ struct Memory {
 
 impl Link {
     pub(in crate::worker_loop) fn new(client: Client) -> Self {
-        Self { client, memory: Mutex::default() }
+        Self { reports: Reports::new(client.clone()), client, memory: Mutex::default() }
     }
 
     /// Keeps the journal of a task that has suspended.
@@ -43,9 +45,17 @@ impl Link {
         self.memory().cache.put(task, entries);
     }
 
-    /// Reads a whole journal, or only the changes since this worker last had the task.
-    pub(super) async fn load(&self, task: TaskId) -> Result<Vec<JournalEntry>, JobError> {
+    /// Reads a whole journal, or only the changes since this worker last had the task. A journal
+    /// that came with the lease needs no read.
+    pub(super) async fn load(
+        &self,
+        task: TaskId,
+        leased: Option<Vec<JournalEntry>>,
+    ) -> Result<Vec<JournalEntry>, JobError> {
         let cached = self.memory().cache.take(task);
+        if let Some(entries) = leased {
+            return Ok(entries);
+        }
         let Some(Cached { mut entries, anchor, .. }) = cached else {
             return self.changes(task, 0).await;
         };
@@ -88,7 +98,7 @@ impl Link {
     /// A cluster below feature level 26 refuses notes, so it gets the write without them.
     pub(super) async fn write(
         &self,
-        task: TaskId,
+        lease: &LeaseView,
         mut body: Value,
     ) -> Result<JournalWritten, JobError> {
         let mut entries = body["entries"].as_array().into_iter().flatten();
@@ -97,7 +107,7 @@ impl Link {
         let takes_notes = refused_at.is_none_or(|at| at.elapsed() >= WITHOUT_NOTES);
 
         if takes_notes || has_patch {
-            let error = match self.send(task, &body).await {
+            let error = match self.send(lease, &body).await {
                 Ok(written) => return Ok(written),
                 Err(error) => error,
             };
@@ -115,17 +125,15 @@ impl Link {
             remove_notes(&mut body);
         }
 
-        let written = self.send(task, &body).await.map_err(refused)?;
+        let written = self.send(lease, &body).await.map_err(refused)?;
         if takes_notes {
             self.memory().notes_refused_at = Some(Instant::now());
         }
         Ok(written)
     }
 
-    async fn send(&self, task: TaskId, body: &Value) -> Result<JournalWritten, ClientError> {
-        let request =
-            HttpRequest::post(&["v1", "tasks", &task.to_string(), "journal"]).json(body)?;
-        persist_upload("write to a journal", || self.client.send(request.clone())).await
+    async fn send(&self, lease: &LeaseView, body: &Value) -> Result<JournalWritten, ClientError> {
+        persist_upload("write to a journal", || self.reports.write(lease, body)).await
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {

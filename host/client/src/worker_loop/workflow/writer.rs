@@ -23,6 +23,7 @@ use super::waits::WaitId;
 use crate::tasks::{delayed_task_body, millis, task_body};
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::feed::Feed;
+use crate::worker_loop::grant::Leased;
 use crate::worker_loop::persist::{OnOutage, load, persist_upload};
 
 /// With one more entry, a request stays below the 1 MiB to which proxies commonly limit a body.
@@ -35,6 +36,13 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The blobs that one join fetches at a time.
 const FETCHES_MAX: usize = 8;
+
+/// The parts of a real attempt, which a checked replay lacks.
+#[derive(Clone, Copy)]
+pub(in crate::worker_loop) struct Live<'a> {
+    pub(in crate::worker_loop) leased: &'a Leased,
+    pub(in crate::worker_loop) feed: &'a Feed,
+}
 
 enum Next {
     Load,
@@ -67,18 +75,22 @@ impl Run {
     /// passed. An error ends the attempt, because later entries may depend on those that were refused.
     pub(in crate::worker_loop) async fn write_until_suspended(
         &self,
-        feed: Option<&Feed>,
+        live: Option<Live<'_>>,
     ) -> Result<(), JobError> {
         let mut pace = Pace { answered: Instant::now(), poll: (0, Instant::now()) };
         loop {
             match self.next_request(&mut pace) {
-                Next::Load => self.merge(self.link.load(self.task).await?, None),
+                Next::Load => {
+                    // Any write would have loaded the journal, so the lease's copy lacks none.
+                    let leased = live.and_then(|live| live.leased.journal.clone());
+                    self.merge(self.link.load(self.task, leased).await?, None);
+                }
                 Next::Read => {
                     let seq = self.state().scheduler.journal.seq();
                     self.merge(self.link.changes(self.task, seq).await?, None);
                 }
                 Next::Write => {
-                    if self.write(feed).await? {
+                    if self.write(live).await? {
                         let entries = self.state().scheduler.journal.take_entries();
                         self.link.remember(self.task, entries);
                         return Ok(());
@@ -205,7 +217,7 @@ impl Run {
     }
 
     /// Sends the buffered additions that fit into one write. Returns whether the task has suspended.
-    async fn write(&self, feed: Option<&Feed>) -> Result<bool, JobError> {
+    async fn write(&self, live: Option<Live<'_>>) -> Result<bool, JobError> {
         self.events.numbered().await?;
 
         let seq = self.state().scheduler.journal.seq();
@@ -250,8 +262,8 @@ impl Run {
         }
         if let Some(wait) = suspend {
             body["suspend"] = wait;
-            if let Some(feed) = feed {
-                feed.flush_for_suspension().await;
+            if let Some(live) = live {
+                live.feed.flush_for_suspension().await;
             }
         } else if size + batch.weight == 0 {
             self.state().scheduler.journal.commit(taken);
@@ -259,7 +271,8 @@ impl Run {
             return Ok(false);
         }
 
-        let mut written = self.link.write(self.task, body).await?;
+        let live = live.ok_or_else(|| JobError::permanent("a checked replay cannot write"))?;
+        let mut written = self.link.write(&live.leased.grant.lease, body).await?;
         if written.suspended {
             return Ok(true);
         }
