@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -24,6 +25,7 @@ from .cases import (
     network,
     nodes,
     output,
+    push,
     reading,
     retry_later,
     signals,
@@ -41,10 +43,17 @@ MODULES = (
     retry_later,
     endings,
     output,
+    push,
     reading,
     later_release,
     workflows,
     nodes,
+)
+# A run with pushed work repeats these short cases with polling.
+POLL_SAMPLE = (
+    "blocking.cancellation_reaches_the_handler",
+    "signals.idle_worker_exits_and_deregisters",
+    "workflows.race_keeps_its_first_winner",
 )
 
 
@@ -54,6 +63,7 @@ def parse_arguments() -> argparse.Namespace:
     for language in STYLES:
         parser.add_argument(f"--{language}", metavar="COMMAND", help="starts this test worker")
     parser.add_argument("-k", action="append", default=[], metavar="PATTERN", dest="patterns")
+    parser.add_argument("--delivery", choices=["push", "poll"], default="push")
     parser.add_argument("--list", action="store_true")
     parser.add_argument("--jobs", type=int, default=32)
     parser.add_argument("--timeout", type=float, default=120)
@@ -84,6 +94,7 @@ def attempt(name: str, body: Callable[[], None], trials: list[Trial]) -> str:
 def main(stack: ExitStack) -> int:
     arguments, started = parse_arguments(), time.monotonic()
     commands = {one: shlex.split(line) for one in STYLES if (line := getattr(arguments, one))}
+    polls = arguments.delivery == "poll"
 
     def is_selected(name: str) -> bool:
         return any(pattern in name for pattern in arguments.patterns or [""])
@@ -94,11 +105,14 @@ def main(stack: ExitStack) -> int:
     for case in sorted(CASES, key=lambda case: order.index(case.name.partition(".")[0])):
         for language, command in commands.items() if is_selected(case.name) else ():
             for style in STYLES[language] if case.each_style else STYLES[language][:1]:
-                subject = Subject(language, style, command)
+                subject = Subject(language, style, command, polls)
                 if reason := case.inexpressible.get(language) or case.inexpressible.get(style):
                     verdicts[report("n/a", case.name, str(subject), reason)] += 1
                 else:
                     plan.append((case, subject))
+                    if not polls and case.name in POLL_SAMPLE and style == STYLES[language][0]:
+                        sample = replace(case, name=f"{case.name} (poll)")
+                        plan.append((sample, replace(subject, polls=True)))
     last = {name: body for name, body in CLUSTER_CASES.items() if commands and is_selected(name)}
     if not (plan or last or verdicts):
         sys.exit("no case is selected; name a language, and see --list")
@@ -122,7 +136,7 @@ def main(stack: ExitStack) -> int:
     with ThreadPoolExecutor(arguments.jobs) as pool:
         verdicts.update(pool.map(lambda planned: run(*planned), plan))
     for name, body in last.items():
-        subjects = [Subject(one, STYLES[one][0], command) for one, command in commands.items()]
+        subjects = [Subject(one, STYLES[one][0], line, polls) for one, line in commands.items()]
         trials = [Trial(cluster, subject, arguments.timeout) for subject in subjects]
         verdicts[attempt(name, partial(body, cluster, trials), trials)] += 1
     if any(node.poll() is not None for node in cluster.nodes.values()):

@@ -25,6 +25,8 @@ KINDS = {
     "deregister": r"DELETE /v1/agents/\w+",
     "exchange": r"POST /v1/agents/\w+/exchange",
     "renew": r"POST /v1/tasks/\w+/renew",
+    "read-journal": r"GET /v1/tasks/\w+/journal",
+    "write-journal": r"POST /v1/tasks/\w+/journal",
     "complete": r"POST /v1/tasks/\w+/complete",
     "fail": r"POST /v1/tasks/\w+/fail",
     "defer": r"POST /v1/(tasks|calls)/[^/]+/defer",
@@ -37,6 +39,8 @@ KINDS = {
     "follow": r"GET /v1/tasks/\w+/output",
     "redirected": r"\w+ /redirected",
 }
+PUSH_HEADER = re.compile(r"(?im)^quorate-push-ms:[^\r]*\r\n")
+LAST_CHUNK = b"\r\n0\r\n\r\n"
 
 
 @dataclass(frozen=True)
@@ -73,6 +77,7 @@ class Request:
     target: str
     body: bytes
     node: int
+    asks_for_push: bool
 
     def json(self) -> Any:
         return json.loads(self.body)
@@ -98,6 +103,10 @@ class Proxy:
         self.rule: Rule = lambda _: None
         # A case that looks for words of the node in a client's error turns this off.
         self.rewords = True
+        # Replaces the window that a worker asks for. With 0, it must poll, as at an older node.
+        self.push_ms: int | None = None
+        # Whether an event stream is held back until its end.
+        self.buffers = False
         for node in range(len(self._listeners)):
             threading.Thread(target=self._accept, args=(node,), daemon=True).start()
 
@@ -147,6 +156,7 @@ class Proxy:
             fault: Fault | None = None
             response = Response(self.rewords)
             due = math.inf
+            held = b""
 
             def stop_waiting() -> None:
                 nonlocal due
@@ -160,7 +170,11 @@ class Proxy:
                     stop_waiting()
                     if fault:
                         break
-                    client.sendall(response.feed(data))
+                    held += response.feed(data)
+                    is_held = self.buffers and b"text/event-stream" in held
+                    if not is_held or held.endswith(LAST_CHUNK):
+                        client.sendall(held)
+                        held = b""
                     continue
                 head, request = _read_request(client, node)
                 fault = self._decide(request)
@@ -171,6 +185,9 @@ class Proxy:
                 response = Response(self.rewords)
                 upstream = upstream or stack.enter_context(self._connect(address))
                 head = re.sub(r"(?im)^host:[^\r]*", f"Host: {address}", head)
+                if self.push_ms is not None:
+                    window = f"quorate-push-ms: {self.push_ms}\r\n" if self.push_ms else ""
+                    head = PUSH_HEADER.sub(window, head)
                 upstream.sendall(head.encode("latin-1") + request.body)
             client.sendall(fault.response)
             while fault.stalls and client.recv(4096):
@@ -217,4 +234,5 @@ def _read_request(client: socket.socket, node: int) -> tuple[str, Request]:
     method, target, _ = head.split(" ", 2)
     route = f"{method} {target.partition('?')[0]}"
     kind = next((kind for kind, pattern in KINDS.items() if re.fullmatch(pattern, route)), "other")
-    return head, Request(kind, target, bytes(data[len(head) :]), node)
+    asks_for_push = bool(PUSH_HEADER.search(head))
+    return head, Request(kind, target, bytes(data[len(head) :]), node, asks_for_push)

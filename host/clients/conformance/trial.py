@@ -74,6 +74,8 @@ class Subject:
     language: str
     style: str
     command: list[str]
+    # Whether the proxy keeps the nodes from pushing work.
+    polls: bool
 
     def __str__(self) -> str:
         return f"python/{self.style}" if self.language == "python" else self.language
@@ -162,6 +164,7 @@ class Trial:
         self.api = Api(cluster, timeout)
         self.cleanup.callback(self.api.close)
         self.proxy = Proxy(self.api)
+        self.proxy.push_ms = 0 if subject.polls else None
         self.cleanup.callback(self.proxy.close)
         self._control = self.cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
         self._control.settimeout(0.2)

@@ -13,14 +13,27 @@ Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 # Gets a committed write and its answer, before the worker gets that answer.
 OnWrite = Callable[[Json, Json], Awaitable[None]]
 
-JOURNAL_WRITE = re.compile(rb"POST /v1/tasks(?:/(\w+)/|:)journal[ ?]")
+JOURNAL_WRITE = re.compile(rb"POST /v1/(?:tasks(?:/(\w+)/|:)journal|agents/\w+/exchange)[ ?]")
 
 
 async def read_message(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
     head = await reader.readuntil(b"\r\n\r\n")
+    return head, await read_body(reader, head)
+
+
+async def read_body(reader: asyncio.StreamReader, head: bytes) -> bytes:
     assert b"transfer-encoding" not in head.lower(), head
     length = re.search(rb"(?i)\r\ncontent-length: *(\d+)", head)
-    return head, await reader.readexactly(int(length[1]) if length else 0)
+    return await reader.readexactly(int(length[1]) if length else 0)
+
+
+async def relay_chunks(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    size = None
+    while size != 0:
+        line = await reader.readuntil(b"\r\n")
+        size = int(line, 16)
+        writer.write(line + await reader.readexactly(size + 2))
+        await writer.drain()
 
 
 class Node:
@@ -68,8 +81,13 @@ async def proxy(node: Node, on_write: OnWrite) -> AsyncIterator[str]:
             while True:
                 head, body = await read_message(reader)
                 upstream.write(head + body)
-                answer_head, answer = await read_message(answers)
+                answer_head = await answers.readuntil(b"\r\n\r\n")
+                if b"text/event-stream" in answer_head:
+                    writer.write(answer_head)
+                    await relay_chunks(answers, writer)
+                    continue
 
+                answer = await read_body(answers, answer_head)
                 found = JOURNAL_WRITE.match(head)
                 if found and answer_head.split()[1] == b"200":
                     writes = _writes(found[1], json.loads(body), json.loads(answer))
@@ -91,5 +109,6 @@ async def proxy(node: Node, on_write: OnWrite) -> AsyncIterator[str]:
 def _writes(task: bytes | None, body: Json, answer: Json) -> list[tuple[Json, Json]]:
     if task:
         return [(body | {"task": task.decode()}, answer)]
-    pairs = zip(body["writes"], answer["results"], strict=True)
+    outcomes = answer.get("writes", []) if "incarnation" in body else answer["results"]
+    pairs = zip(body.get("writes", []), outcomes, strict=True)
     return [(write, result["written"]) for write, result in pairs if "written" in result]

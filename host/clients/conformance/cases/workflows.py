@@ -1,6 +1,7 @@
 """Fixed workflows, which `trial.py` describes. The checker in `replay` runs random ones."""
 
 from ..api import Json, expect
+from ..proxy import Fault, Request, problem
 from ..table import case
 from ..trial import Job, Trial
 
@@ -90,3 +91,46 @@ def retry_from_a_step_repeats_it_and_its_cleanup(t: Trial) -> None:
     t.api.json("POST", f"/v1/tasks/{id}/retry?from=upload")
     step(t, id, "upload").finish()
     t.complete(step(t, id, "tidy"), attempts=None)
+
+
+@case()
+def lease_carries_a_short_journal(t: Trial) -> None:
+    t.worker()
+    id = t.submit("workflow", b"upload")
+    step(t, id, "upload").finish()
+    step(t, id, "tidy").send("retry-later", 0)
+
+    t.complete(step(t, id, "tidy"), attempts=2)
+    # A worker gives up on a slow node, and the lease then comes again without its journal.
+    assert t.proxy.saw_slow_node or not t.proxy.requests("read-journal"), "the journal was read"
+
+
+def run_steps_together(t: Trial) -> None:
+    """Ends steps and plain tasks at the same moment, so that their reports are merged."""
+    t.worker(concurrency=16)
+    ids = [t.submit("workflow", b"upload") for _ in range(8)] + [t.submit() for _ in range(8)]
+    for job in [t.job() for _ in ids]:
+        job.finish()
+
+    last_steps = [t.job() for _ in range(8)]
+    expect({job.step for job in last_steps}, {"tidy"})
+    for job in last_steps:
+        job.finish()
+    expect({t.result(id) for id in ids}, {b"done"})
+
+
+@case()
+def concurrent_steps_share_requests(t: Trial) -> None:
+    run_steps_together(t)
+    alone = len(t.proxy.requests("write-journal"))
+    assert alone < 16, f"16 steps took {alone} requests of their own"
+
+
+@case()
+def steps_reach_a_node_that_refuses_writes_in_an_exchange(t: Trial) -> None:
+    def older_node(request: Request) -> Fault | None:
+        has_writes = request.kind == "exchange" and "writes" in request.json()
+        return problem(400, "invalid") if has_writes else None
+
+    t.proxy.rule = older_node
+    run_steps_together(t)
