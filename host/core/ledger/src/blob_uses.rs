@@ -81,7 +81,7 @@ pub(crate) fn brings_references(operation: &ShardOperation) -> bool {
         | Op::WriteJournal(_)
         | Op::WriteWithNotes(_)
         | Op::Signal(_)
-        | Op::Archive(..)
+        | Op::ArchiveWithFilter(..)
         | Op::Kv(_)
         | Op::AgentKv { .. } => true,
         Op::Schedule(command) => {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_ledger::{FEATURE_LEVEL_ARCHIVE, ShardCommand};
+use quorate_ledger::{FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_PACK_FILTERS, ShardCommand};
 use quorate_types::{GroupId, RequestError, Time};
 
 use super::Leader;
@@ -35,7 +35,7 @@ impl Archiver {
         let ArchiveLimits { memory_bytes, tasks_max } = cx.config.archive;
         let command = match self.proposed {
             0 if ledger.archived_tasks() > tasks_max => Some(ShardCommand::TrimArchive(tasks_max)),
-            0..PROPOSED_MAX => self.stored.pop_front(),
+            0..PROPOSED_MAX => self.stored.pop_front().map(|command| supported(cx, command)),
             _ => None,
         };
         self.proposed += usize::from(command.is_some());
@@ -53,6 +53,16 @@ impl Archiver {
     pub(super) const fn on_result(&mut self) {
         self.proposed -= 1;
     }
+}
+
+/// Drops a pack's filter while some member could not decode it.
+fn supported(cx: &Ctx<'_>, command: ShardCommand) -> ShardCommand {
+    if !cx.supports(FEATURE_LEVEL_PACK_FILTERS)
+        && let ShardCommand::ArchiveWithFilter(pack, tasks, _filter) = command
+    {
+        return ShardCommand::Archive(pack, tasks);
+    }
+    command
 }
 
 impl Leader {

@@ -9,6 +9,8 @@
 //! another has superseded stays in old logs, so its row ends with `=>` and the operation that it
 //! becomes. Its level, and the copy that worker nodes get, are those of the command as encoded.
 
+use bytes::Bytes;
+
 use quorate_types::agent::{LivenessChange, Promote, Registration};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::feature_level::*;
@@ -327,7 +329,10 @@ commands! {
         SweepByNamespace = 129 in Shared, FEATURE_LEVEL_ARCHIVE;
         /// Drops completed tasks from memory, because this blob has their records. Each comes with
         /// the checksum of the record that was written.
-        Archive(pack: Digest, tasks: Vec<(TaskId, u64)>) = 130 in Alone, FEATURE_LEVEL_ARCHIVE;
+        Archive(pack: Digest, tasks: Vec<(TaskId, u64)>) = 130 in Alone, FEATURE_LEVEL_ARCHIVE
+            => Self::ArchiveWithFilter(pack, tasks, Bytes::new());
+        /// Like `Archive`, with the Bloom filter by which searches skip the pack.
+        ArchiveWithFilter(pack: Digest, tasks: Vec<(TaskId, u64)>, filter: Bytes) = 145 in Alone, FEATURE_LEVEL_PACK_FILTERS;
         /// Evicts some packs if the archive has more tasks than this.
         TrimArchive(tasks_max: u64) = 131 in Alone, FEATURE_LEVEL_ARCHIVE;
         /// Like `RemoveTasks`, for a filter that the leader has evaluated on archived records.

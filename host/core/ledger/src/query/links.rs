@@ -6,7 +6,8 @@ use quorate_types::workflow::note;
 use quorate_types::{RequestError, TaskId};
 
 use crate::ledger::Ledger;
-use crate::shard::select::{select_removed, select_with_unfinished};
+use crate::shard::archive::Terms;
+use crate::shard::select::{select_finished, select_with_unfinished};
 use crate::shard::task::Task;
 
 /// A page ends once it names this many children, so that it fits a frame.
@@ -92,12 +93,16 @@ impl Ledger {
             LinkQuery::Tasks(tasks) => {
                 Ok((tasks.iter().copied().take(LINKS_MAX).collect(), tasks.get(LINKS_MAX).copied()))
             }
-            LinkQuery::Removable(selector) => {
-                select_removed(listing, &without_spec_filter(selector))
-            }
-            LinkQuery::Selected(selector) => {
-                select_with_unfinished(listing, &without_spec_filter(selector))
-            }
+            LinkQuery::Removable(selector) => select_finished(
+                listing,
+                &without_spec_filter(selector),
+                &Terms::of_selector(selector),
+            ),
+            LinkQuery::Selected(selector) => select_with_unfinished(
+                listing,
+                &without_spec_filter(selector),
+                &Terms::of_selector(selector),
+            ),
         }
     }
 

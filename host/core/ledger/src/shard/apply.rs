@@ -138,7 +138,9 @@ impl Shard {
 
             ShardOperation::Sweep => Ok(self.sweep(at, Eviction::Earliest, events)),
             ShardOperation::SweepByNamespace => Ok(self.sweep(at, Eviction::FromLargest, events)),
-            ShardOperation::Archive(pack, tasks) => Ok(self.archive_tasks(at, pack, tasks, events)),
+            ShardOperation::ArchiveWithFilter(pack, tasks, filter) => {
+                Ok(self.archive_tasks(at, pack, tasks, filter, events))
+            }
             ShardOperation::TrimArchive(tasks_max) => Ok(self.trim_archive(at.now, tasks_max)),
 
             ShardOperation::PauseQueue(queue, paused) => self.queues.pause(queue, paused),

@@ -9,6 +9,7 @@
 //! they had never left. Dead letters and cancelled tasks stay in memory, because they can be
 //! retried. A pack expires as a whole, with the last of its tasks.
 
+mod filter;
 mod prefixes;
 mod stubs;
 mod table;
@@ -20,6 +21,7 @@ use quorate_types::doctor::Evictions;
 use quorate_types::service::PackRewrite;
 use quorate_types::{Digest, Faults, Payload, RequestError, TaskId, Time};
 
+pub(crate) use self::filter::{PackFilter, Terms};
 pub(crate) use self::stubs::Fingerprint;
 use self::stubs::Stubs;
 pub(crate) use self::table::{Archive, Pack};
@@ -61,6 +63,7 @@ impl Archive {
         &self,
         now: Time,
         digest: Digest,
+        filter: PackFilter,
         namespace: String,
         leaving: &[Leaving<'_>],
         faults: &Faults,
@@ -87,6 +90,7 @@ impl Archive {
             keys,
             nonces_until: (!nonces.is_empty()).then(|| now + stubs::NONCE_WINDOW),
             nonces,
+            filter,
         }
     }
 
@@ -142,7 +146,8 @@ impl Archive {
         let unused = BTreeSet::from_iter(rewrite.unused_blobs);
         let used = current.blobs.iter().enumerate().filter(|(at, _blob)| !unused.contains(at));
         let used = used.map(|(_at, blob)| *blob).collect();
-        let pack = Pack { digest: rewrite.new, blobs: used, ..Pack::clone(current) };
+        let filter = PackFilter(rewrite.filter);
+        let pack = Pack { digest: rewrite.new, blobs: used, filter, ..Pack::clone(current) };
         self.store_pack(Arc::new(pack), blobs, queues);
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_types::{RequestError, TaskId, TaskState};
 
-use super::archive::{Archive, refusal_of_archived};
+use super::archive::{Archive, Terms, refusal_of_archived};
 use super::task::Task;
 use super::task_set::TaskSet;
 use super::tasks::Tasks;
@@ -29,28 +29,34 @@ impl<'a> Listing<'a> {
     }
 
     /// A namespace's task ids after `after`, ascending, optionally only those in `state`.
+    /// Leaves out most of the archived tasks that `terms` exclude: see [`Archive::narrow`].
     pub(crate) fn ids(
         self,
         namespace: &str,
         state: Option<TaskState>,
+        terms: &'a Terms,
         after: Option<TaskId>,
     ) -> impl Iterator<Item = TaskId> + use<'a> {
+        let narrow = move |block| self.archive.narrow(block, terms);
         let sets = self.task_sets(namespace, state);
-        let mut heads: Vec<_> = sets.map(|(_state, set)| set.after(after).peekable()).collect();
+        let mut heads: Vec<_> =
+            sets.map(|(_state, set)| set.after(after, narrow).peekable()).collect();
         std::iter::from_fn(move || {
             let heads = heads.iter_mut().filter_map(|ids| ids.peek().copied().map(|id| (id, ids)));
             heads.min_by_key(|(id, _ids)| *id).and_then(|(_id, ids)| ids.next())
         })
     }
 
-    /// A namespace's highest task id up to `until`, optionally among those in `state`.
+    /// The highest of [`Self::ids`] up to `until`.
     pub(crate) fn latest(
         self,
         namespace: &str,
         state: Option<TaskState>,
+        terms: &Terms,
         until: TaskId,
     ) -> Option<TaskId> {
-        self.task_sets(namespace, state).filter_map(|(_state, set)| set.latest(until)).max()
+        let narrow = |block| self.archive.narrow(block, terms);
+        self.task_sets(namespace, state).filter_map(|(_state, set)| set.latest(until, narrow)).max()
     }
 
     /// The task that has this idempotency key, in memory or in the archive.

@@ -6,11 +6,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use quorate_types::doctor::Evictions;
 use quorate_types::recovery::TasksChanged;
 use quorate_types::service::{Erasure, StreamId};
 use quorate_types::{Digest, TaskId, TaskState, Time};
 
+use super::archive::PackFilter;
 use super::eviction::{Eviction, excess};
 use super::packs::{self, Drafts};
 use super::task::Phase;
@@ -156,6 +159,7 @@ impl Shard {
         at: ApplyAt,
         digest: Digest,
         listed: Vec<(TaskId, u64)>,
+        filter: Bytes,
         events: &mut Events,
     ) -> Outcome {
         // Even if the pack is not needed after all, no later entry will refer to it.
@@ -169,7 +173,14 @@ impl Shard {
 
         let leaving: Vec<_> =
             tasks.iter().map(|task| packs::leaving(task, &self.journals)).collect();
-        let pack = self.archive.describe(at.now, digest, namespace, &leaving, &self.faults);
+        let pack = self.archive.describe(
+            at.now,
+            digest,
+            PackFilter(filter),
+            namespace,
+            &leaving,
+            &self.faults,
+        );
 
         let Lent { cx, journals, .. } = &mut self.lend(at, events);
         for task in &tasks {

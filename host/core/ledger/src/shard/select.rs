@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use quorate_types::recovery::{TaskSelector, TasksChanged};
 use quorate_types::{RequestError, TaskDefinition, TaskId, TaskState};
 
+use super::archive::Terms;
 use super::context::Ctx;
 use super::journals::Journals;
 use super::listing::Listing;
@@ -79,7 +80,7 @@ pub(super) fn cancel_tasks(
         return Ok(Outcome::TasksChanged(TasksChanged::default()));
     }
 
-    let (tasks, next) = select(cx.listing(), selector, &CANCEL)?;
+    let (tasks, next) = select(cx.listing(), selector, Terms::NONE, &CANCEL)?;
     tasks.iter().for_each(|id| journals.cancel_within(cx, *id, grace_ms));
     Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
 }
@@ -94,7 +95,7 @@ pub(super) fn retry_tasks(
     journals: &mut Journals,
     selector: &TaskSelector,
 ) -> StepResult {
-    let (tasks, next) = select(cx.listing(), selector, &RETRY)?;
+    let (tasks, next) = select(cx.listing(), selector, Terms::NONE, &RETRY)?;
     let tasks: Vec<_> = tasks.iter().filter_map(|id| cx.task(*id).cloned()).collect();
 
     let mut changed = TasksChanged { next, ..TasksChanged::default() };
@@ -128,7 +129,7 @@ pub(super) fn retry_from(
     id: TaskId,
     entry: &str,
 ) -> StepResult {
-    let (tasks, next) = select(cx.listing(), &TaskSelector::Id(id), &RETRY)?;
+    let (tasks, next) = select(cx.listing(), &TaskSelector::Id(id), Terms::NONE, &RETRY)?;
     let task = cx.find(id)?;
     check_retry(cx, journals, &task)?;
     if task.finished().is_some() {
@@ -145,15 +146,25 @@ pub(crate) fn select_removed(
     listing: Listing<'_>,
     selector: &TaskSelector,
 ) -> Result<Page, RequestError> {
-    select(listing, selector, &REMOVE)
+    select_finished(listing, selector, &Terms::of_selector(selector))
 }
 
-/// Like [`select_removed`], but a filter without a state selects unfinished tasks too.
+/// Like [`select_removed`], without the archived tasks that `terms` exclude.
+pub(crate) fn select_finished(
+    listing: Listing<'_>,
+    selector: &TaskSelector,
+    terms: &Terms,
+) -> Result<Page, RequestError> {
+    select(listing, selector, terms, &REMOVE)
+}
+
+/// Like [`select_finished`], but a filter without a state selects unfinished tasks too.
 pub(crate) fn select_with_unfinished(
     listing: Listing<'_>,
     selector: &TaskSelector,
+    terms: &Terms,
 ) -> Result<Page, RequestError> {
-    select(listing, selector, &Accepted { default: &TaskState::ALL, ..REMOVE })
+    select(listing, selector, terms, &Accepted { default: &TaskState::ALL, ..REMOVE })
 }
 
 /// Checks that removing these tasks leaves no child behind. The proposer has read their trees, but
@@ -181,6 +192,7 @@ pub(super) fn check_subtrees(
 fn select(
     listing: Listing<'_>,
     selector: &TaskSelector,
+    terms: &Terms,
     accepted: &Accepted,
 ) -> Result<Page, RequestError> {
     let Accepted { states, default, rule } = *accepted;
@@ -203,12 +215,14 @@ fn select(
     let Listing { tasks, archive } = listing;
     let states = if state.is_some() { state.as_slice() } else { default };
     let after = from.and_then(|from| from.0.checked_sub(1)).map(TaskId);
-    let of = |state: &TaskState| listing.ids(namespace, Some(*state), after).take(PAGE_MAX + 1);
+    let of =
+        |state: &TaskState| listing.ids(namespace, Some(*state), terms, after).take(PAGE_MAX + 1);
     let mut ids: Vec<_> = states.iter().flat_map(of).collect();
     ids.sort_unstable();
 
     let reads_spec = !labels.is_empty() || !capabilities.is_empty();
-    let is_unread = |id: TaskId| archive.contains(id) && !archive.is_lost(id);
+    let is_unread =
+        |id: TaskId| archive.contains(id) && !archive.is_lost(id) && !archive.excludes(id, terms);
     let unread = ids.iter().position(|id| reads_spec && is_unread(*id));
     let end = unread.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     let next = ids.get(end).copied().or_else(|| tasks.start_of_next_shard());
@@ -222,6 +236,7 @@ fn select(
                 && (labels.is_empty() || has_labels(&task.spec.expand()))
                 && capabilities.iter().all(|name| task.spec.capabilities.contains(name))
         }
+        None if archive.excludes(*id, terms) => false,
         None => archive.pack_of(*id).and_then(|it| it.queue_of(*id)).is_some_and(is_in_queue),
     });
     Ok((ids, next))

@@ -109,19 +109,28 @@ impl<K: Ord + Copy> TaskSet<K> {
 }
 
 impl TaskSet {
-    /// The ids after `after`, ascending.
-    pub(crate) fn after(&self, after: Option<TaskId>) -> impl Iterator<Item = TaskId> {
+    /// The ids after `after`, ascending, among the ids that `narrow` leaves of each block.
+    pub(super) fn after(
+        &self,
+        after: Option<TaskId>,
+        narrow: impl Fn(Block<()>) -> Block<()>,
+    ) -> impl Iterator<Item = TaskId> {
         let first = ((), after.map_or(0, |id| id.0 / WIDTH));
-        let blocks = self.blocks.range(first..);
-        let tasks = blocks.flat_map(|(&(key, number), &bits)| Block { key, number, bits }.tasks());
+        let blocks =
+            self.blocks.range(first..).map(|(&(key, number), &bits)| Block { key, number, bits });
+        let tasks = blocks.map(narrow).flat_map(Block::tasks);
         tasks.map(|((), id)| id).skip_while(move |id| Some(*id) <= after)
     }
 
-    /// The highest id up to `until`.
-    pub(crate) fn latest(&self, until: TaskId) -> Option<TaskId> {
+    /// The highest id up to `until`, among those that `narrow` leaves. It must leave no block empty.
+    pub(super) fn latest(
+        &self,
+        until: TaskId,
+        narrow: impl Fn(Block<()>) -> Block<()>,
+    ) -> Option<TaskId> {
         let highest = |number: u64| {
             let (&(key, number), &bits) = self.blocks.get_prev(&((), number))?;
-            let ids = Block { key, number, bits }.tasks().map(|((), id)| id);
+            let ids = narrow(Block { key, number, bits }).tasks().map(|((), id)| id);
             ids.take_while(|id| *id <= until).last()
         };
         let number = until.0 / WIDTH;
@@ -132,6 +141,7 @@ impl TaskSet {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::convert::identity;
 
     use quorate_types::rng::Rng;
 
@@ -151,9 +161,11 @@ mod tests {
                 model.remove(&id);
             }
             assert_eq!(usize::try_from(set.len()), Ok(model.len()));
-            assert!(set.after(None).eq(model.iter().copied()));
-            assert!(set.after(Some(probe)).eq(model.iter().copied().filter(|id| *id > probe)));
-            assert_eq!(set.latest(probe), model.range(..=probe).next_back().copied());
+            assert!(set.after(None, identity).eq(model.iter().copied()));
+            assert!(
+                set.after(Some(probe), identity).eq(model.iter().copied().filter(|id| *id > probe))
+            );
+            assert_eq!(set.latest(probe, identity), model.range(..=probe).next_back().copied());
             assert!(set.blocks().all(|block| block.bits != 0));
         }
     }

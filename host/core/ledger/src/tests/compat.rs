@@ -294,6 +294,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "change-quota" => ChangeQuota(quota_change(), 4),
         "sweep-by-namespace" => SweepByNamespace,
         "archive" => Archive(DIGEST, vec![(task(), u64::MAX)]),
+        "archive-with-filter" => ArchiveWithFilter(DIGEST, vec![(task(), 7)], "filter".into()),
         "trim-archive" => TrimArchive(1000),
         "record-blobs" => RecordBlobs(vec![(quorate_types::Digest([0xd1; 32]), 9)]),
         "remove-listed" => RemoveListed {
@@ -363,6 +364,7 @@ fn log_commands_match_frozen_samples() {
             old: quorate_types::Digest([0xd1; 32]),
             new: quorate_types::Digest([0xd2; 32]),
             unused_blobs: vec![0, 2],
+            filter: "filter".into(),
         })),
         "claim-key" => ClaimKey(idempotency()),
         "record-key" => RecordKey(idempotency(), "answer".into()),

@@ -14,7 +14,7 @@ use super::Views;
 use super::search::{namespace_of, page_size};
 use crate::ledger::Ledger;
 use crate::shard::Shard;
-use crate::shard::archive::Pack;
+use crate::shard::archive::{Pack, Terms};
 use crate::shard::packs::PackError;
 use crate::shard::select;
 
@@ -193,14 +193,17 @@ impl ArchiveRead {
                 let TaskSelector::Matching { namespace, state, from, .. } = &**selector else {
                     return Vec::new();
                 };
-                let shard = selector.group(views.layout).and_then(|group| views.group(group));
+                let ledger = selector.group(views.layout).and_then(|group| views.group(group));
+                let Some(shard) = ledger.map(|ledger| &ledger.shard) else { return Vec::new() };
+
+                let terms = Terms::of_selector(selector);
                 let after = from.and_then(|from| from.0.checked_sub(1)).map(TaskId);
-                let ids = shard.into_iter().flat_map(|it| {
-                    let is_finished =
-                        |id: &TaskId| it.shard.task(*id).is_none_or(|it| it.finished().is_some());
-                    it.shard.listing().ids(namespace, *state, after).filter(is_finished)
-                });
-                ids.take(select::PAGE_MAX).collect()
+                let is_finished =
+                    |id: &TaskId| shard.task(*id).is_none_or(|it| it.finished().is_some());
+                let ids = shard.listing().ids(namespace, *state, &terms, after).filter(is_finished);
+                ids.take(select::PAGE_MAX)
+                    .filter(|id| !shard.archive().excludes(*id, &terms))
+                    .collect()
             }
         }
     }
@@ -255,13 +258,18 @@ impl ArchiveRead {
     }
 }
 
-/// A shard's archived tasks in the order of a query, starting with `first`.
+/// A shard's archived tasks that may match a query, in its order and starting with `first`.
 fn following(shard: &Shard, query: &TaskQuery, first: TaskId, count: usize) -> Vec<TaskId> {
-    let Some(tasks) = shard.archive().tasks_of(namespace_of(query)) else { return Vec::new() };
-    if query.newest_first {
-        let earlier = |id: &TaskId| tasks.latest(TaskId(id.0.checked_sub(1)?));
+    let archive = shard.archive();
+    let namespace = namespace_of(query);
+    let terms = Terms::of_query(query);
+
+    let mut tasks: Vec<_> = if query.newest_first {
+        let earlier = |id: &TaskId| archive.before(namespace, &terms, *id);
         std::iter::successors(Some(first), earlier).take(count).collect()
     } else {
-        [first].into_iter().chain(tasks.after(Some(first))).take(count).collect()
-    }
+        [first].into_iter().chain(archive.after(namespace, &terms, first)).take(count).collect()
+    };
+    tasks.retain(|id| !archive.excludes(*id, &terms));
+    tasks
 }

@@ -1,6 +1,6 @@
 //! Pages of tasks. A page reads a bounded number of records, so a selective query gives short
 //! pages rather than slow ones. A page also ends before a task that is archived and not loaded,
-//! and skips one whose pack is lost.
+//! and skips one whose pack is lost or cannot match.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use quorate_types::{GroupId, RequestError, TaskId, TaskState, Time, cbor};
 use super::Views;
 use crate::ledger::Ledger;
 use crate::shard::Shard;
+use crate::shard::archive::Terms;
 
 const PAGE_MAX: usize = 1000;
 /// The encoded size limit of a page, a quarter of a frame. A task that does not fit ends the page.
@@ -28,6 +29,7 @@ const SCAN_MAX: usize = 10_000;
 /// A page that is being filled, and what is left of its limits.
 struct Filling<'a> {
     search: &'a TaskSearch,
+    terms: &'a Terms,
     /// Whether every node can decode a task with its workflow fields.
     with_workflows: bool,
     page: TaskInfoPage,
@@ -52,6 +54,10 @@ impl Filling<'_> {
     fn offer(&mut self, shard: &Shard, id: TaskId) -> bool {
         if self.tasks == 0 || self.scans == 0 {
             return false;
+        }
+        if shard.archive().excludes(id, self.terms) {
+            self.scans -= 1;
+            return true;
         }
         if shard.archive().is_lost(id) {
             self.skip(shard, id);
@@ -157,6 +163,7 @@ impl Views {
         let namespace = namespace_of(query);
         let mut filling = Filling {
             search,
+            terms: &Terms::of_query(query),
             with_workflows: self.sends_workflows(),
             page: TaskInfoPage { counts: self.counts(namespace), ..TaskInfoPage::default() },
             tasks: page_size(query),
@@ -206,7 +213,7 @@ impl Views {
         let after = query.filter.cursor.as_deref().map(parse_cursor).transpose()?;
         let mut last = after;
         for shard in self.shards().map(|ledger| &ledger.shard) {
-            for id in shard.listing().ids(namespace, query.filter.state, after) {
+            for id in shard.listing().ids(namespace, query.filter.state, filling.terms, after) {
                 if !filling.offer(shard, id) {
                     return Ok(last.map(|id| id.to_string()));
                 }
@@ -224,10 +231,11 @@ impl Views {
         filling: &mut Filling<'_>,
     ) -> Result<Option<String>, RequestError> {
         let query = &filling.search.query;
+        let terms = filling.terms;
         let shard_of = |id| self.shard_of(id).map(|ledger| &ledger.shard);
         let latest = |until: TaskId| {
             let shard = shard_of(until)?;
-            let id = shard.listing().latest(namespace, query.filter.state, until)?;
+            let id = shard.listing().latest(namespace, query.filter.state, terms, until)?;
             // An archived task could be the newest of all.
             Some((
                 shard.task(id).map_or(Time(u64::MAX), |it| shard.clock().display(it.created)),

@@ -163,6 +163,12 @@ pub const FEATURE_LEVEL_SETUP: u32 = 26;
 /// The level that adds sessions, and the events of tasks.
 pub const FEATURE_LEVEL_SESSIONS: u32 = 26;
 
+/// The level from which a pack has a Bloom filter, by which searches skip it.
+pub const FEATURE_LEVEL_PACK_FILTERS: u32 = 26;
+
+/// The level from which every node takes key writes with a sequence number over HTTP.
+pub const FEATURE_LEVEL_SEQUENCES: u32 = 26;
+
 /// The level that adds the compaction of deleted data.
 pub const FEATURE_LEVEL_COMPACTION: u32 = 26;
 

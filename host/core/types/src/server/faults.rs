@@ -117,6 +117,8 @@ pub struct Bugs {
     pub archived_key_dropped: bool,
     /// ledger: a pack omits its tasks' routing history.
     pub pack_incomplete: bool,
+    /// ledger: a pack's filter covers only its first task.
+    pub pack_filter_incomplete: bool,
     /// ledger: the state digest is not updated when a task changes.
     pub digest_stale: bool,
     /// ledger: restoring a snapshot loses the tasks' idempotency keys.

@@ -174,7 +174,7 @@ const fn in_compaction(name: &'static str, invariants: &'static [Invariant]) -> 
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 68] = [
+pub const BUGS: [Bug; 69] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -238,6 +238,7 @@ pub const BUGS: [Bug; 68] = [
     in_quotas("ignored-order", &[Invariant::Quota]),
     in_quotas("ignored-fairness", &[Invariant::Fairness]),
     in_archive("incomplete-pack", &[Invariant::Archive]),
+    Bug { workflows: true, ..in_archive("incomplete-filter", &[Invariant::Archive]) },
     in_archive("dropped-archived-key", &[Invariant::Archive, Idempotency]),
     in_compaction("compaction-takes-uploads", &[Blob]),
     in_compaction("recycled-segments-kept", &[Invariant::Erasure]),

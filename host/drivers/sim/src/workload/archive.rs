@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::{FEATURE_LEVEL_QUOTAS, FEATURE_LEVEL_SESSIONS};
+use quorate_ledger::{FEATURE_LEVEL_PACK_FILTERS, FEATURE_LEVEL_QUOTAS, FEATURE_LEVEL_SESSIONS};
+use quorate_types::queue::{LabelFilter, QueueRequest, TaskQuery};
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::service::TaskFilter;
-use quorate_types::{NodeId, Request, Submission, TaskId};
+use quorate_types::{NodeId, Request, Submission, TaskDefinition, TaskId};
 
 use super::lease_loop::pause;
 use super::{Api, TIMEOUT_MS};
@@ -29,7 +30,18 @@ pub(crate) fn start(api: &Api, rng: &mut Rng) {
     }
 }
 
-fn request_for(Completed { task, graph, .. }: &Completed, rng: &mut Rng) -> Request {
+/// A search by everything that the filter of the task's pack must cover.
+fn narrowest_query(task: &TaskDefinition, filter: TaskFilter) -> TaskQuery {
+    let labels = task.all_labels().into_owned().into_iter();
+    TaskQuery {
+        filter: TaskFilter { queue: Some(task.queue.clone()), ..filter },
+        labels: labels.map(|(name, value)| LabelFilter { name, value: Some(value) }).collect(),
+        capabilities: task.capabilities.clone(),
+        newest_first: false,
+    }
+}
+
+fn request_for(Completed { task, graph, .. }: &Completed, level: u32, rng: &mut Rng) -> Request {
     match rng.below(4) {
         0 if task.spec.idempotency_key.is_some() => graph.clone().unwrap_or_else(|| {
             let mut again = Submission::new(task.spec.clone(), (0, 0, 0));
@@ -43,10 +55,11 @@ fn request_for(Completed { task, graph, .. }: &Completed, rng: &mut Rng) -> Requ
         1 => {
             let cursor = task.id.0.checked_sub(1).map(|id| TaskId(id).to_string());
             let namespace = task.spec.namespace.clone();
-            Request::Tasks(
-                TaskFilter { namespace, cursor, limit: 20, ..TaskFilter::default() },
-                Linearizable,
-            )
+            let filter = TaskFilter { namespace, cursor, limit: 20, ..TaskFilter::default() };
+            if level < FEATURE_LEVEL_PACK_FILTERS || task.id.0.is_multiple_of(4) {
+                return Request::Tasks(filter, Linearizable);
+            }
+            Request::Queue(QueueRequest::Tasks(narrowest_query(&task.spec, filter), Linearizable))
         }
         2 => Request::Explain(task.id, Linearizable),
         _read => Request::Task(task.id, Linearizable),
@@ -59,10 +72,10 @@ async fn read(api: Api, mut rng: Rng) {
         let completed = api.world().inspect(|checkers| checkers.archive.draw(&mut rng));
         let (Some(completed), Some(endpoint)) = (completed, api.any(&mut rng)) else { continue };
         let is_archived = endpoint.handle.views().is_archived(completed.task.id);
-        let request = request_for(&completed, &mut rng);
+        let level = endpoint.handle.views().system().feature_level();
+        let request = request_for(&completed, level, &mut rng);
         // A lagging node refuses newer fields until it learns that the feature level was raised.
         let spec = &completed.task.spec;
-        let level = endpoint.handle.views().system().feature_level();
         let is_too_new = (spec.fairness_key.is_some() && level < FEATURE_LEVEL_QUOTAS)
             || (spec.session.is_some() && level < FEATURE_LEVEL_SESSIONS);
         if matches!(request, Request::Submit(_)) && is_too_new {

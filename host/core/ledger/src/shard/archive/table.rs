@@ -8,11 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::{Digest, TaskDefinition, TaskId, Time};
 
+use super::filter::{PackFilter, Terms};
 use super::prefixes::Prefixes;
 use super::stubs::{Fingerprint, Name, Stubs};
 use crate::command::SubmitNonce;
 use crate::maps::slot;
-use crate::set_hash::{RecordHash, SetHash, canonical};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
 use crate::shard::shares::Shares;
 use crate::shard::task_set::{Block, TaskSet};
 
@@ -68,21 +69,45 @@ pub(crate) struct Pack {
     pub(super) nonces: Stubs,
     /// The time at which `nonces` are dropped.
     pub(super) nonces_until: Option<Time>,
+    /// Covers every task in the file.
+    #[serde(default, skip_serializing_if = "PackFilter::is_empty")]
+    pub(super) filter: PackFilter,
 }
 
 canonical!(Members { queue, bitmaps });
-canonical!(Pack {
-    number,
-    digest,
-    namespace,
-    expires,
-    members,
-    has_workflows,
-    blobs,
-    keys,
-    nonces,
-    nonces_until
-});
+
+impl Canonical for Pack {
+    fn write(&self, out: &mut HashWriter) {
+        let Self {
+            number,
+            digest,
+            namespace,
+            expires,
+            members,
+            has_workflows,
+            blobs,
+            keys,
+            nonces,
+            nonces_until,
+            filter,
+        } = self;
+        number.write(out);
+        digest.write(out);
+        namespace.write(out);
+        expires.write(out);
+        members.write(out);
+        has_workflows.write(out);
+        blobs.write(out);
+        keys.write(out);
+        nonces.write(out);
+        nonces_until.write(out);
+
+        // An absent filter adds nothing, so the digest matches that of older feature levels.
+        if !filter.is_empty() {
+            filter.0.write(out);
+        }
+    }
+}
 
 impl Pack {
     /// The tasks, each with its queue.
@@ -160,6 +185,48 @@ impl Archive {
 
     pub(crate) fn contains(&self, task: TaskId) -> bool {
         self.pack_of(task).is_some()
+    }
+
+    /// Whether the task is in a pack that cannot match a search.
+    pub(crate) fn excludes(&self, task: TaskId, terms: &Terms) -> bool {
+        !terms.is_empty() && self.pack_of(task).is_some_and(|pack| pack.filter.excludes(terms))
+    }
+
+    /// Takes the tasks that a search excludes out of a block, except for the first of them. That one
+    /// counts against a page's limit and can be its cursor, so a page's work stays bounded.
+    pub(in crate::shard) fn narrow(&self, block: Block<()>, terms: &Terms) -> Block<()> {
+        if terms.is_empty() {
+            return block;
+        }
+
+        let (number, bits) = block.bitmap();
+        let mut excluded = 0;
+        for ((_block, pack), in_pack) in self.bitmaps.range((number, 0)..=(number, u32::MAX)) {
+            let common = bits & in_pack;
+            if common != 0 && self.packs[pack].filter.excludes(terms) {
+                excluded |= common;
+            }
+        }
+
+        let all_but_first = excluded & excluded.wrapping_sub(1);
+        Block::from_bitmap((number, bits & !all_but_first))
+    }
+
+    /// A namespace's later tasks that [`Self::narrow`] leaves, ascending.
+    pub(crate) fn after(
+        &self,
+        namespace: &str,
+        terms: &Terms,
+        task: TaskId,
+    ) -> impl Iterator<Item = TaskId> {
+        let narrow = move |block| self.narrow(block, terms);
+        self.tasks_of(namespace).into_iter().flat_map(move |tasks| tasks.after(Some(task), narrow))
+    }
+
+    /// A namespace's previous task that [`Self::narrow`] leaves.
+    pub(crate) fn before(&self, namespace: &str, terms: &Terms, task: TaskId) -> Option<TaskId> {
+        let until = TaskId(task.0.checked_sub(1)?);
+        self.tasks_of(namespace)?.latest(until, |block| self.narrow(block, terms))
     }
 
     /// Whether this read has found the task's pack to be lost.

@@ -9,6 +9,7 @@ use super::records::Entry;
 use super::table::Journals;
 use crate::limits::{SWEEP_MAX, check_name, check_timer};
 use crate::outcome::{Outcome, StepResult};
+use crate::shard::archive::Terms;
 use crate::shard::context::Ctx;
 use crate::shard::task::{Phase, Task};
 
@@ -28,7 +29,7 @@ impl Journals {
             cx.tasks().unfinished(entry.owner).is_some_and(|task| task.spec.namespace == namespace)
         };
         let timers: Vec<Entry> = self.timers().filter(is_open_here).cloned().collect();
-        let retrying = cx.listing().ids(namespace, Some(TaskState::Retrying), None);
+        let retrying = cx.listing().ids(namespace, Some(TaskState::Retrying), Terms::NONE, None);
         let next_attempt = |task: &Arc<Task>| match task.progress().stage {
             Phase::Retrying { at } if at > cx.at.now => Some((at, Task::clone(task))),
             Phase::Retrying { .. }

@@ -12,6 +12,7 @@ use super::{checksum, file};
 use crate::caps::Caps;
 use crate::command::ShardCommand;
 use crate::limits::SWEEP_MAX;
+use crate::shard::archive::PackFilter;
 use crate::shard::blobs::blob_of;
 use crate::shard::journals::Journals;
 use crate::shard::task::{RECORD_BYTES, Task};
@@ -30,12 +31,13 @@ pub struct PackDraft {
     /// The blob to store.
     pub content: Bytes,
     tasks: Vec<(TaskId, u64)>,
+    filter: PackFilter,
 }
 
 impl PackDraft {
     /// The command to propose once the content is durable under this digest.
     pub fn into_command(self, digest: Digest) -> ShardCommand {
-        ShardCommand::Archive(digest, self.tasks)
+        ShardCommand::ArchiveWithFilter(digest, self.tasks, self.filter.0)
     }
 }
 
@@ -115,7 +117,12 @@ fn draft(pack: &[Candidate<'_>], journals: &Journals, faults: &Faults) -> PackDr
         (task, journals.records_of(it.task.id).collect())
     });
     let tasks = pack.iter().map(|it| (it.task.id, checksum(it.task, journals))).collect();
-    PackDraft { content: file::write(records), tasks }
+
+    let mut specs: Vec<_> = pack.iter().map(|it| it.task.spec.expand()).collect();
+    if faults.injected().pack_filter_incomplete {
+        specs.truncate(1);
+    }
+    PackDraft { content: file::write(records), tasks, filter: PackFilter::of(&specs) }
 }
 
 /// An estimate of the memory that archiving could free at most, bytes.

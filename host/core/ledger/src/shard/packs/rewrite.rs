@@ -9,7 +9,7 @@ use quorate_types::Digest;
 use quorate_types::service::PackRewrite;
 
 use super::file::{self, PackError, Packed};
-use crate::shard::archive::Pack;
+use crate::shard::archive::{Pack, PackFilter};
 use crate::shard::blobs::blob_of;
 use crate::shard::journals::Record;
 use crate::shard::spec::SpecCache;
@@ -40,12 +40,14 @@ impl ListedPack {
         let used: BTreeSet<_> = records.iter().flat_map(blobs_of).collect();
         let unused = pack.blobs.iter().enumerate().filter(|(_at, blob)| !used.contains(blob));
 
+        let specs: Vec<_> = records.iter().map(|(task, _workflow)| task.spec.expand()).collect();
         let content = file::write(records.into_iter());
         let rewrite = PackRewrite {
             number: pack.number,
             old: pack.digest,
             new: Digest::of(&content),
             unused_blobs: unused.map(|(at, _blob)| at).collect(),
+            filter: PackFilter::of(&specs).0,
         };
         Ok(Some((content, rewrite)))
     }

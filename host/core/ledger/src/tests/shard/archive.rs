@@ -1,5 +1,7 @@
 //! Tests of the archive: a task behaves the same before and after it has left memory.
 
+mod filters;
+
 use std::time::Duration;
 
 use quorate_types::queue::TaskQuery;

@@ -1,5 +1,6 @@
 //! The changes that a compaction makes to the replicated state.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Digest, Index};
@@ -28,4 +29,7 @@ pub struct PackRewrite {
     pub new: Digest,
     /// The positions, in the pack's list of blobs, of those that only removed tasks refer to.
     pub unused_blobs: Vec<usize>,
+    /// The Bloom filter of the new file. The old one would confirm a guess at a removed label.
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    pub filter: Bytes,
 }
