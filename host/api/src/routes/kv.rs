@@ -21,26 +21,26 @@ use self::kv_conditions::query_condition;
 use crate::server::answer::{Json, Tagged};
 use crate::server::preconditions::Conditional;
 use crate::server::request_id::RequestIdGuard;
-use crate::server::{Api, ApiError, ApiResult, Input, only};
+use crate::server::{Api, ApiError, ApiResult, Input, only, sequence};
 
 type Changed = Tagged<Json<OpResult>>;
 
-/// Executes operations exactly once across internal retries, under `keyed` or under a new id.
+/// Executes operations exactly once across internal retries, under `given_id` or under a new id.
 pub(crate) async fn execute(
     api: &Api,
     namespace: String,
-    keyed: Option<RequestId>,
+    given_id: Option<RequestId>,
     operations: Vec<KvOperation>,
     deadline_ms: u64,
 ) -> Result<KvResponse, ApiError> {
-    let id_guard = keyed.is_none().then(|| api.request_ids.next(&api.ids));
-    let request_id = keyed.or(id_guard.as_ref().map(RequestIdGuard::nonce));
+    let id_guard = given_id.is_none().then(|| api.request_ids.next(&api.ids));
+    let request_id = given_id.or(id_guard.as_ref().map(RequestIdGuard::nonce));
     let request = KvRequest { namespace, request_id, operations };
     request.check()?;
     only(api.request(op::kv(vec![request]), deadline_ms).await?)
 }
 
-/// Executes operations at most once per idempotency key.
+/// Executes operations at most once per idempotency key or sequence number.
 pub(crate) async fn write_all(
     input: &Input,
     namespace: String,
@@ -50,6 +50,7 @@ pub(crate) async fn write_all(
         audit.note_deletions(&operations);
     }
 
+    let numbered = sequence::request_id(input, &namespace)?;
     let identity = input.identity(&input.key_scope(), &operations);
     // A shard sees only its own operations, and reports a reused key in each of their results. That
     // saves the claim's log entry when one operation goes to the only shard.
@@ -57,8 +58,8 @@ pub(crate) async fn write_all(
     if let Some(identity) = identity.filter(|_identity| needs_claim) {
         input.claim(identity).await?;
     }
-    let keyed = identity.map(|identity| identity.request_id());
-    let response = execute(&input.api, namespace, keyed, operations, input.deadline()).await?;
+    let given_id = identity.map(|identity| identity.request_id()).or(numbered);
+    let response = execute(&input.api, namespace, given_id, operations, input.deadline()).await?;
 
     if let Some(audit) = input.audit_line() {
         audit.note_results(&response);

@@ -7,6 +7,7 @@ use quorate_types::service::Consistency;
 use quorate_types::workflow::TIMER_MS_MAX;
 use quorate_types::{EventRevision, Incarnation, PolicyEpoch, TaskState, Time};
 
+use super::tasks::task_wait::WAIT_MS_MAX;
 use crate::server::params::LIMIT_MAX;
 use crate::server::route::Param;
 
@@ -49,6 +50,8 @@ parameters! {
         "Selects the tasks that wait for a signal, child, sleep or dependency, or all others.";
     GRACE_MS: u64 = "grace_ms", "The time that a handler gets to compensate, milliseconds.",
         within(0, TIMER_MS_MAX);
+    TASK_WAIT_MS: u64 = "wait_ms", "The time to wait for the end of a single task, milliseconds.",
+        within(0, WAIT_MS_MAX);
     TASK_KEY: String = "idempotency_key", "Selects the task that was submitted with this key.";
     FROM_STEP: String = "from", "Forgets this step, and whatever began after it.";
     SKIP_MS: u64 = "ms", "The longest time to skip, milliseconds.", within(0, TIMER_MS_MAX);
@@ -117,6 +120,8 @@ parameters! {
     PRESENT: bool = "present", "Requires that the key exists.";
     VERSION: u64 = "version", "Requires that the key has this version.";
     MODIFIED: Revision = "modified", "Requires that the key was last modified at this revision.";
+    SEQUENCE: String = "sequence", "`CLIENT.NUMBER.OLDEST`, instead of an `Idempotency-Key`.",
+        matching("^[0-9a-fA-F]{32}([.][1-9][0-9]*){2}$");
     CLOCK: Clock = "clock", "Replaces the values that were read with this clock.";
     LWW: bool = "lww", "Lets the last writer win, instead of keeping siblings.";
     TTL_MS: u64 = "ttl_ms", "Deletes the value after this time, milliseconds.", within(1, TTL_MS_MAX);

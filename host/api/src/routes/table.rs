@@ -23,7 +23,7 @@ use super::plugins::{self, policies};
 use super::stream::{self, stream_fallback};
 use super::tasks::{
     self, journal, listing, queues, quotas, remove, schedules, select, sessions, submit,
-    task_events, task_output, task_watch,
+    task_events, task_output, task_wait, task_watch,
 };
 use super::{blobs, openapi};
 use crate::server::admission::NewWork;
@@ -80,7 +80,9 @@ pub(crate) static ROUTES: &[Route] = &[
         .shared(),
 
     route!(Post "/v1/tasks", WORKER, Body, submit::submit(), "submit a task, or {\"tasks\": […]}")
-        .parses::<submit::SubmitBody>().gate(NewWork::Submission).names_leader(),
+        .parses::<submit::SubmitBody>().params(&[TASK_WAIT_MS]).gate(NewWork::Submission).names_leader(),
+    route!(Post "/v1/tasks:wait", VIEWER, Body, task_wait::wait(body),
+        "SSE: each of the tasks once it has ended: {ids, wait_ms}").effect(Effect::Read).names_leader(),
     route!(Get "/v1/tasks", VIEWER, Namespace, listing::list(), "list tasks")
         .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, WAITING, TASK_KEY, ORDER, LIMIT, CURSOR,
             CONSISTENCY])
@@ -216,7 +218,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "long-poll for tasks and calls: {incarnation, max, wait_ms, holding}")
         .effect(Effect::Liveness),
     route!(Post "/v1/agents/{id}/exchange", WORKER, Agent, exchange::exchange(body),
-        "report, then poll: {incarnation, results, replies, max, wait_ms, holding, running}")
+        "report, then poll: {incarnation, results, replies, writes, max, wait_ms, holding, running}")
         .effect(Effect::Liveness).names_leader(),
     route!(Post "/v1/agents/{id}/promote", OPERATOR, Agent, agents::promote(),
         "make a standby the primary, and fence the previous one"),
@@ -404,11 +406,12 @@ pub(crate) static ROUTES: &[Route] = &[
         .params(&[CONSISTENCY]).preconditions(),
     route!(Put "/v1/kv/{*key}", WORKER, Namespace, kv::put(),
         "store the body, optionally on a condition")
-        .params(&[LEASE, ABSENT, PRESENT, VERSION, MODIFIED]).bytes().preconditions()
+        .params(&[LEASE, ABSENT, PRESENT, VERSION, MODIFIED, SEQUENCE]).bytes().preconditions()
         .gate(NewWork::KeyWrite),
     route!(Delete "/v1/kv/{*key}", WORKER, Namespace, kv::delete(),
         "delete a key, optionally on a condition")
-        .params(&[ABSENT, PRESENT, VERSION, MODIFIED]).preconditions().audited(Audited::KeyDeletes),
+        .params(&[ABSENT, PRESENT, VERSION, MODIFIED, SEQUENCE]).preconditions()
+        .audited(Audited::KeyDeletes),
     route!(Get "/v1/kv", VIEWER, Namespace, kv::range(),
         "list keys; a page is one snapshot if the prefix has a whole first segment, as in `app/`")
         .params(&[PREFIX, LIMIT, CURSOR, CONSISTENCY]),
@@ -417,10 +420,10 @@ pub(crate) static ROUTES: &[Route] = &[
         .params(&[DELETED_PREFIX]).audited(Audited::KeyDeletes),
     route!(Post "/v1/kv:txn", WORKER, Namespace, kv::txn(body),
         "{compare, then, else}: atomic, within one first segment").gate(NewWork::KeyWrite)
-        .audited(Audited::KeyDeletes),
+        .params(&[SEQUENCE]).audited(Audited::KeyDeletes),
     route!(Post "/v1/kv:batch", WORKER, Namespace, kv::batch(body),
         "{ops}: independent operations, each with its own result").gate(NewWork::KeyWrite)
-        .audited(Audited::KeyDeletes),
+        .params(&[SEQUENCE]).audited(Audited::KeyDeletes),
     route!(Get "/v1/kv:watch", VIEWER, Namespace, kv_watch::watch(),
         "SSE: changes to a key or prefix").params(&[KEY, SEGMENT_PREFIX, AFTER_REVISION]),
 

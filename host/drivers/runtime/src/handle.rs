@@ -10,7 +10,7 @@ mod metrics;
 mod submitter;
 mod waiters;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -277,8 +277,30 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         }
     }
 
-    fn task_events(&self, task: TaskId) -> Box<dyn Source<Result<Event, RequestError>>> {
-        self.remote().map_or_else(|| self.events(None), |remote| remote.events(None, Some(task)))
+    fn task_events(
+        &self,
+        tasks: &BTreeSet<TaskId>,
+    ) -> Box<dyn Source<Result<Event, RequestError>>> {
+        match self.remote() {
+            Some(remote) => {
+                remote.events(None, tasks.first().copied().filter(|_| tasks.len() == 1))
+            }
+            None => Box::new(self.parts.mailbox.events.watch_tasks(tasks).0),
+        }
+    }
+
+    fn unfinished_tasks(
+        &self,
+        tasks: &BTreeSet<TaskId>,
+        is_visible: &dyn Fn(&str) -> bool,
+    ) -> Option<BTreeSet<TaskId>> {
+        if self.parts.groups.is_worker() {
+            return None;
+        }
+
+        let views = self.views();
+        let namespace = |id| views.shard_of(id)?.namespace_of_unfinished(id);
+        Some(tasks.iter().copied().filter(|id| namespace(*id).is_some_and(is_visible)).collect())
     }
 
     fn cluster_events(
@@ -327,6 +349,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         self.parts.mailbox.gossip.keys(&self.parts.groups)
     }
 
+    fn feature_level(&self) -> u32 {
+        self.parts.groups.view(GroupId::SYSTEM).feature_level()
+    }
+
     fn leader_url(&self) -> Option<String> {
         let leader =
             self.lock().health.remote_leader.filter(|_| self.layout() == ShardLayout::ONE)?;
@@ -343,7 +369,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         }
         let (groups, changed) = (self.parts.groups.clone(), self.parts.mailbox.changed.clone());
         let group = watch.group(self.layout());
-        Box::new(KvWatchStream::new(watch, changed, move || groups.view(group)))
+        Box::new(KvWatchStream::new(watch, group, changed, move || groups.view(group)))
     }
 
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>> {

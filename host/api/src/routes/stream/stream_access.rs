@@ -1,14 +1,15 @@
 //! Checks the frames of the native stream against the caller's role and namespaces.
 
-use quorate_types::kv::{ClientId, KvRead, KvReadResult, LeaseId};
+use quorate_types::RequestError;
+use quorate_types::kv::{KvRead, KvReadResult, LeaseId};
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{ClientFrame, ServerFrame};
-use quorate_types::{Digest, RequestError, cbor};
 
 use crate::routes::frame_table::StreamRequest;
 use crate::server::Api;
 use crate::server::access::Access;
 use crate::server::ownership::Resource;
+use crate::server::sequence::scoped_client;
 
 /// Checks the role and the namespaces that a frame names. Lease and agent ids are checked later.
 pub(super) fn check(access: &Access, frame: &mut ClientFrame) -> Result<(), RequestError> {
@@ -18,10 +19,8 @@ pub(super) fn check(access: &Access, frame: &mut ClientFrame) -> Result<(), Requ
     }
     match frame {
         ClientFrame::Kv { request, .. } => {
-            // The ledger's recorded answers are found by client id alone, in any namespace.
             if let Some(id) = &mut request.request_id {
-                let Digest(hash) = Digest::of(&cbor::encode(&(&request.namespace, id.client)));
-                id.client = ClientId(u128::from_be_bytes(hash.as_chunks::<16>().0[0]));
+                id.client = scoped_client(&request.namespace, id.client);
             }
             access.check_namespace(&request.namespace)
         }

@@ -14,7 +14,7 @@ mod session;
 mod spec;
 mod workflow;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -125,9 +125,22 @@ pub trait NodeService: Send + Sync + 'static {
     /// is too slow or the revision has been compacted.
     fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>>;
 
-    /// Like `events` from now on, but may leave out the events that are not about this task.
-    fn task_events(&self, _task: TaskId) -> Box<dyn Source<Result<Event, RequestError>>> {
+    /// Like `events` from now on, but may leave out the events that are not about these tasks.
+    fn task_events(
+        &self,
+        _tasks: &BTreeSet<TaskId>,
+    ) -> Box<dyn Source<Result<Event, RequestError>>> {
         self.events(None)
+    }
+
+    /// Those of the tasks that are unfinished in this node's state, and in a namespace that
+    /// `is_visible`. `None` on a node that holds no tasks.
+    fn unfinished_tasks(
+        &self,
+        _tasks: &BTreeSet<TaskId>,
+        _is_visible: &dyn Fn(&str) -> bool,
+    ) -> Option<BTreeSet<TaskId>> {
+        None
     }
 
     /// Streams this node's failure events: the retained ones after an id (all of them for `None`),
@@ -178,6 +191,11 @@ pub trait NodeService: Send + Sync + 'static {
     /// Returns this node's gossip keys. Fails if the cluster's feature level is too low for them.
     fn gossip(&self) -> Result<Arc<dyn GossipKeys>, RequestError> {
         Err(RequestError::Conflict("this node serves no gossip keys".to_owned()))
+    }
+
+    /// The cluster's feature level, in this node's applied state.
+    fn feature_level(&self) -> u32 {
+        0
     }
 
     /// The API URL of the leader, if the cluster has one shard and another node leads it.
