@@ -3,8 +3,10 @@
 
 pub(crate) mod cluster_events;
 pub mod events;
+pub(crate) mod key_watchers;
 pub(crate) mod notify;
 mod protocol_version;
+mod task_watchers;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -27,7 +29,7 @@ use crate::relay::Routes;
 use crate::tunnel::Tunnel;
 use cluster_events::ClusterEventLog;
 use events::EventLog;
-use notify::Notifier;
+use key_watchers::KeyWatchers;
 use protocol_version::VersionFilter;
 
 /// Limit on queued kernel inputs: 64 MiB at 1 KiB each, and larger frames are bounded by their
@@ -40,7 +42,7 @@ pub struct Mailbox {
     pub(crate) inputs: Queue<Input>,
     pub(crate) events: EventLog,
     pub(crate) cluster_events: ClusterEventLog,
-    pub(crate) changed: Notifier,
+    pub(crate) changed: KeyWatchers,
     pub(crate) tunnel: Tunnel,
     pub(crate) gossip: GossipPort,
     pub(crate) routes: Routes,
@@ -53,7 +55,7 @@ impl Default for Mailbox {
             inputs: Queue::new(INPUTS_MAX),
             events: EventLog::default(),
             cluster_events: ClusterEventLog::default(),
-            changed: Notifier::default(),
+            changed: KeyWatchers::default(),
             tunnel: Tunnel::default(),
             gossip: GossipPort::default(),
             routes: Routes::default(),
@@ -88,7 +90,7 @@ impl Mailbox {
 impl Observer for Mailbox {
     fn applied(&self, group: GroupId, index: Index, events: &Arc<[EventKind]>, view: &Arc<Ledger>) {
         self.events.append(group, index, events);
-        self.changed.notify(group, view.kv_newest());
+        self.changed.notify(group, view);
         if tracing::enabled!(tracing::Level::DEBUG) {
             log_applied(group, index, events, view);
         }
@@ -99,7 +101,7 @@ impl Observer for Mailbox {
 
     fn restored(&self, group: GroupId, index: Index, view: &Arc<Ledger>) {
         self.events.skip_to(group, index);
-        self.changed.notify(group, view.kv_newest());
+        self.changed.notify(group, view);
         let view = Arc::clone(view);
         self.inputs.push_always(Input::Applied { group, index, events: Arc::default(), view });
     }

@@ -104,7 +104,7 @@ impl Watcher {
     }
 
     async fn subscribe(&mut self) -> Box<dyn Source<Result<Event, RequestError>>> {
-        let mut source = self.api.node.task_events(self.id);
+        let mut source = self.api.node.task_events(&[self.id].into());
         source.opened().await;
         source
     }

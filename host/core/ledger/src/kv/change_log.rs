@@ -49,6 +49,13 @@ impl ChangeKind {
             }
     }
 
+    fn name(&self) -> &str {
+        match self {
+            Self::Put(stored) => &stored.record.key,
+            Self::Deleted { key: name, .. } | Self::Lock { name, .. } => name,
+        }
+    }
+
     fn matches(&self, subject: &WatchTarget) -> bool {
         match (self, subject) {
             (Self::Put(stored), WatchTarget::Key(wanted)) => *stored.record.key == **wanted,
@@ -121,6 +128,20 @@ impl ChangeLog {
         self.changes.iter().map(of)
     }
 
+    fn entries_after(
+        &self,
+        after: Revision,
+    ) -> impl Iterator<Item = &(Revision, Arc<ChangeEntry>)> {
+        let position = self.changes.binary_search_by_key(&after, |(revision, _logged)| *revision);
+        let later = position.map_or_else(|next| next, |same| same + 1)..self.changes.len();
+        self.changes.focus().narrow(later).into_iter()
+    }
+
+    pub(crate) fn names_after(&self, after: Revision) -> impl Iterator<Item = (&str, &str)> {
+        self.entries_after(after)
+            .map(|(_revision, logged)| (&*logged.namespace, logged.change.name()))
+    }
+
     /// The changes to a subject after a revision, oldest first.
     pub(crate) fn after<'a>(
         &'a self,
@@ -128,11 +149,7 @@ impl ChangeLog {
         subject: &'a WatchTarget,
         after: Revision,
     ) -> impl Iterator<Item = Change> + 'a {
-        let position = self.changes.binary_search_by_key(&after, |(revision, _logged)| *revision);
-        let later = position.map_or_else(|next| next, |same| same + 1)..self.changes.len();
-        let changes = self.changes.focus().narrow(later);
-        changes
-            .into_iter()
+        self.entries_after(after)
             .filter(move |(_revision, logged)| {
                 &*logged.namespace == namespace && logged.change.matches(subject)
             })

@@ -29,6 +29,11 @@ impl Ledger {
         self.shard.kv.change_log.newest()
     }
 
+    /// The namespace and the key or lock of each retained change after a revision.
+    pub fn kv_changed_after(&self, after: Revision) -> impl Iterator<Item = (&str, &str)> {
+        self.shard.kv.change_log.names_after(after)
+    }
+
     /// The newest compacted revision. A watcher at an older revision must list again.
     pub fn kv_compacted(&self) -> Revision {
         self.shard.kv.counters.compacted

@@ -5,11 +5,11 @@
 use std::sync::Arc;
 
 use quorate_ledger::Ledger;
-use quorate_types::RequestError;
 use quorate_types::kv::{Changes, KvWatch, Revision};
 use quorate_types::service::{BorrowedFuture, Source};
+use quorate_types::{GroupId, RequestError};
 
-use crate::inbox::notify::{Notifier, Subscription};
+use crate::inbox::key_watchers::{KeyWatchers, Wait};
 
 const BATCH_MAX: usize = 256;
 /// Entries without a matching change after which a watcher gets a progress notification, so that it
@@ -20,7 +20,10 @@ const PROGRESS_INTERVAL: u64 = 10_000;
 pub(crate) struct KvWatchStream<F> {
     watch: KvWatch,
     view: F,
-    subscription: Subscription,
+    group: GroupId,
+    watchers: KeyWatchers,
+    /// It outlives a cancelled read, because it knows which changes can be skipped.
+    wait: Option<Wait>,
     reported: Option<Revision>,
     /// Whether the start revision was found to be retained.
     has_started: bool,
@@ -28,14 +31,30 @@ pub(crate) struct KvWatchStream<F> {
 }
 
 impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
-    pub(crate) fn new(watch: KvWatch, notifier: Notifier, view: F) -> Self {
-        let (reported, subscription) = (watch.after, notifier.subscribe());
-        Self { watch, view, subscription, reported, has_started: false, ended: false }
+    pub(crate) fn new(watch: KvWatch, group: GroupId, watchers: KeyWatchers, view: F) -> Self {
+        let reported = watch.after;
+        Self {
+            watch,
+            view,
+            group,
+            watchers,
+            wait: None,
+            reported,
+            has_started: false,
+            ended: false,
+        }
     }
 
     async fn changes(&mut self) -> Option<Result<Changes, RequestError>> {
         while !self.ended {
-            self.subscription.mark_seen();
+            if let Some(wait) = &mut self.wait {
+                let quiet_until = wait.woken().await;
+                self.wait = None;
+                self.ended = quiet_until.is_none();
+                self.watch.after = self.watch.after.max(Some(quiet_until?));
+            }
+
+            let wait = self.watchers.wait(self.group, &self.watch);
             let view = (self.view)();
             let found = view.kv_changes(&self.watch, BATCH_MAX);
             let changes = match found {
@@ -56,7 +75,7 @@ impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
                 self.reported = Some(changes.seen);
                 return Some(Ok(changes));
             }
-            self.ended = !self.subscription.changed().await;
+            self.wait = Some(wait);
         }
         None
     }
@@ -89,24 +108,25 @@ impl<F: Fn() -> Arc<Ledger> + Send> Source<Result<Changes, RequestError>> for Kv
 #[cfg(test)]
 mod tests {
     use std::future::Future as _;
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Context, Poll, Waker};
 
     use parking_lot::Mutex;
     use quorate_ledger::{Command, ShardCommand};
     use quorate_types::kv::{KvOperation, KvRequest, Op, WatchTarget};
-    use quorate_types::{Faults, GroupId, Index, Time};
+    use quorate_types::{Faults, Index, Time};
 
     use super::*;
 
     struct Node {
         ledger: Arc<Mutex<Arc<Ledger>>>,
-        notifier: Notifier,
+        notifier: KeyWatchers,
     }
 
     impl Node {
         fn new() -> Self {
             let ledger = Arc::new(Ledger::new(&Faults::none()));
-            Self { ledger: Arc::new(Mutex::new(ledger)), notifier: Notifier::default() }
+            Self { ledger: Arc::new(Mutex::new(ledger)), notifier: KeyWatchers::default() }
         }
 
         fn put(&self, index: u64, key: &str) {
@@ -119,7 +139,7 @@ mod tests {
             let entry = Command::from(ShardCommand::Kv(vec![request])).encode(Time(1));
             ledger.apply(Index(index), &entry).expect("a valid entry");
             *held = Arc::new(ledger);
-            self.notifier.notify(GroupId::SYSTEM, held.kv_newest());
+            self.notifier.notify(GroupId::SYSTEM, &held);
         }
 
         fn watch(
@@ -130,7 +150,7 @@ mod tests {
             let subject = WatchTarget::Prefix("app/".to_owned());
             let watch = KvWatch { namespace: "default".to_owned(), subject, after };
             let view = move || Arc::clone(&ledger.lock());
-            KvWatchStream::new(watch, self.notifier.clone(), view)
+            KvWatchStream::new(watch, GroupId::SYSTEM, self.notifier.clone(), view)
         }
     }
 
@@ -165,6 +185,50 @@ mod tests {
         behind.put(3, "other/a");
         behind.put(4, "app/c");
         assert_eq!(count(poll(&mut resumed)), 1);
+    }
+
+    #[test]
+    fn change_makes_only_its_own_watches_read() {
+        let node = Node::new();
+        let reads = AtomicUsize::new(0);
+        let view = || {
+            reads.fetch_add(1, Ordering::Relaxed);
+            Arc::clone(&node.ledger.lock())
+        };
+        let open = |prefix| {
+            let subject = WatchTarget::Prefix(prefix);
+            let watch = KvWatch {
+                namespace: "default".to_owned(),
+                subject,
+                after: Some(Revision::default()),
+            };
+            KvWatchStream::new(watch, GroupId::SYSTEM, node.notifier.clone(), view)
+        };
+        let prefixes = (0..1000).map(|user| format!("app/{user}/")).chain(["app/".to_owned()]);
+        let mut watches: Vec<_> = prefixes.map(open).collect();
+        assert!(watches.iter_mut().all(|watch| poll(watch).is_pending()));
+
+        reads.store(0, Ordering::Relaxed);
+        node.put(1, "app/77/name");
+        let told: Vec<_> = (0..=1000).filter(|nth| poll(&mut watches[*nth]).is_ready()).collect();
+        assert_eq!(told, [77, 1000]);
+        assert_eq!(reads.load(Ordering::Relaxed), 2);
+    }
+
+    #[test]
+    fn idle_watch_outlives_the_erasure_of_changes_that_it_has_not_read() {
+        let node = Node::new();
+        let mut watch = node.watch(Some(Revision::default()));
+        assert!(poll(&mut watch).is_pending());
+        node.put(1, "other/a");
+        node.put(2, "other/b");
+        {
+            let mut held = node.ledger.lock();
+            *held = Arc::new(Ledger::clone(&held).with_change_log_limit(1));
+        }
+
+        node.put(3, "app/a");
+        assert_eq!(count(poll(&mut watch)), 1);
     }
 
     #[test]

@@ -4,15 +4,16 @@
 //! a watcher can resume on any node. Watchers read from the shared history at their own pace, so a
 //! slow one costs no memory.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_types::revision::EventPosition;
 use quorate_types::service::{BorrowedFuture, Source};
-use quorate_types::{Event, EventKind, EventRevision, GroupId, Index, RequestError};
+use quorate_types::{Event, EventKind, EventRevision, GroupId, Index, RequestError, TaskId};
 
 use super::notify::{Notifier, Subscription};
+use super::task_watchers::{TaskWatch, TaskWatchers};
 
 /// Events retained, rounded up to whole entries: 64 MiB at 1 KiB each, or a few seconds at peak
 /// load. A watcher that lags by more must list again.
@@ -64,6 +65,7 @@ impl History {
 pub struct EventLog {
     history: Arc<Mutex<History>>,
     changed: Notifier,
+    tasks: TaskWatchers,
 }
 
 impl std::fmt::Debug for EventLog {
@@ -79,6 +81,7 @@ impl EventLog {
         let Some(ordinal) = kinds.len().checked_sub(1) else { return };
         let last = (index, u32::try_from(ordinal).unwrap_or(u32::MAX));
         let mut history = self.history.lock();
+        self.tasks.deliver(&history.newest, group, index, kinds);
         history.last_sequence += 1;
         history.events += kinds.len();
         history.newest.advance(group, last);
@@ -97,6 +100,7 @@ impl EventLog {
         history.events = history.retained.iter().map(|retained| retained.kinds.len()).sum();
         history.newest.advance(group, position);
         history.compacted.advance(group, position);
+        self.tasks.on_snapshot();
         drop(history);
         self.changed.wake();
     }
@@ -109,6 +113,12 @@ impl EventLog {
     /// Drops the events of the entries up to this one, because they have results and labels.
     pub(crate) fn erase_upto(&self, entry: u64) {
         self.history.lock().trim(entry);
+    }
+
+    /// Watches some tasks from now on. Also returns the current revision.
+    pub(crate) fn watch_tasks(&self, tasks: &BTreeSet<TaskId>) -> (TaskWatch, EventRevision) {
+        let history = self.history.lock();
+        (self.tasks.watch(tasks), history.newest.clone())
     }
 
     /// Watches the events after a revision, or from now on if it is `None`.

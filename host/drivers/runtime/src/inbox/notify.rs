@@ -6,13 +6,9 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_types::GroupId;
-use quorate_types::kv::Revision;
 
 #[derive(Default)]
 struct NotifierState {
-    /// Tracked per group, because different groups can have equal revisions.
-    newest: BTreeMap<GroupId, Revision>,
     version: u64,
     closed: bool,
     next: u64,
@@ -30,16 +26,7 @@ impl std::fmt::Debug for Notifier {
 }
 
 impl Notifier {
-    /// Publishes a group's newest revision, and wakes the watchers if it has changed.
-    pub(crate) fn notify(&self, group: GroupId, newest: Option<Revision>) {
-        let Some(newest) = newest else { return };
-        let mut state = self.lock();
-        if state.newest.insert(group, newest) != Some(newest) {
-            wake(state);
-        }
-    }
-
-    /// Wakes the watchers unconditionally.
+    /// Wakes the watchers.
     pub(crate) fn wake(&self) {
         wake(self.lock());
     }
@@ -101,25 +88,5 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.notifier.lock().waiters.remove(&self.id);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_types::Index;
-
-    use super::*;
-
-    #[test]
-    fn groups_at_equal_revisions_notify_separately() {
-        let notifier = Notifier::default();
-        let newest = Some(Revision::end_of(Index(41)));
-        let mut subscription = notifier.subscribe();
-        let mut notifies = |group| {
-            subscription.mark_seen();
-            notifier.notify(GroupId(group), newest);
-            notifier.lock().version != subscription.seen
-        };
-        assert_eq!([1, 1, 2, 2, 1].map(&mut notifies), [true, false, true, false, false]);
     }
 }

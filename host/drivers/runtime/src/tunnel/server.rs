@@ -13,12 +13,12 @@ use quorate_types::kv::Changes;
 use quorate_types::restriction::Restriction;
 use quorate_types::service::{ReplyFuture, Source};
 use quorate_types::{
-    EventKind, Network, NodeId, NodeService, RequestError, SendError, TaskId, cbor,
+    Event, EventKind, Network, NodeId, NodeService, RequestError, SendError, TaskId, cbor,
 };
 
 use super::message::{Message, Open, WireEvent, revision};
 use super::{Frame, Part, Tunnel, send};
-use crate::inbox::events::{EventLog, Watch};
+use crate::inbox::events::EventLog;
 use crate::queue::Queue;
 
 const PART_BYTES: usize = 256 << 10;
@@ -45,7 +45,7 @@ impl Selection {
 }
 
 enum Producer {
-    Events(Watch, Selection),
+    Events(Items<Event>, Selection),
     Keys(Items<Changes>),
     Backup(Items<Bytes>),
     Council(ReplyFuture<Result<CouncilReply, RequestError>>),
@@ -69,10 +69,16 @@ impl Producer {
         events: &EventLog,
     ) -> (Self, Option<Message>) {
         match open {
+            Open::Events { after: None, task: Some(task) } => {
+                let (watch, position) = events.watch_tasks(&[task].into());
+                let start = Message::Opened(position.positions().collect());
+                let selection = Selection { task: Some(task), restriction };
+                (Self::Events(Box::new(watch), selection), Some(start))
+            }
             Open::Events { after, task } => {
                 let watch = events.watch(after.map(revision));
                 let start = Message::Opened(watch.position().positions().collect());
-                (Self::Events(watch, Selection { task, restriction }), Some(start))
+                (Self::Events(Box::new(watch), Selection { task, restriction }), Some(start))
             }
             Open::Keys(watch) => {
                 let mut source = service.kv_watch(watch);
@@ -109,7 +115,7 @@ impl Producer {
 
 /// Waits for an event, and adds those that are ready. Also returns the stream's end, if it came.
 async fn events(
-    watch: &mut Watch,
+    watch: &mut Items<Event>,
     selection: &Selection,
 ) -> (Vec<WireEvent>, Option<Option<RequestError>>) {
     let (mut batch, mut bytes) = (Vec::new(), 0);

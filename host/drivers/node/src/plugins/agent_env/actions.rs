@@ -76,7 +76,7 @@ impl AgentEnvironment {
     /// Waits until a task has finished. Subscribes before each read, so that no change is missed.
     async fn finished_task(&self, id: TaskId) -> Result<TaskInfo, RequestError> {
         loop {
-            let mut events = self.shared_env.service()?.task_events(id);
+            let mut events = self.shared_env.service()?.task_events(&[id].into());
             events.opened().await;
             let task = self.own_task(id).await?;
             if task.state.is_final() {
