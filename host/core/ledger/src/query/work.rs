@@ -8,6 +8,7 @@ use imbl::OrdMap;
 use quorate_types::view::LeaseView;
 use quorate_types::{AgentId, Requirements, TaskId, TaskState, Time};
 
+use super::served::{Offered, served};
 use crate::command::{AgentAdoption, LostAttempt};
 use crate::ledger::Ledger;
 use crate::shard::eviction::Eviction;
@@ -105,6 +106,30 @@ impl Ledger {
         ready
             .map(|(wanted, _queue)| wanted)
             .chain(self.shard.fairness().keys().wanted().filter(is_new))
+    }
+
+    /// Like [`Self::ready_queues`], but skips the namespaces and first capabilities that no agent of
+    /// `system` has.
+    pub fn served_queues<'a>(
+        &'a self,
+        system: &'a Self,
+        now: Time,
+    ) -> impl Iterator<Item = &'a Arc<Requirements>> {
+        self.ready_queues_for(system, now)
+    }
+
+    fn ready_queues_for<'a>(
+        &'a self,
+        offered: &'a dyn Offered,
+        now: Time,
+    ) -> impl Iterator<Item = &'a Arc<Requirements>> {
+        let queues = self.shard.queues().by_requirements();
+        let ready = served(queues, offered).filter(move |(_wanted, queue)| queue.is_ready(now));
+        let keyed = served(self.shard.fairness().keys().by_requirements(), offered)
+            .map(|(wanted, _parts)| wanted);
+        let is_new =
+            move |it: &&Arc<Requirements>| queues.get(*it).is_none_or(|it| !it.is_ready(now));
+        ready.map(|(wanted, _queue)| wanted).chain(keyed.filter(is_new))
     }
 
     /// The queues that have waiting tasks with these requirements, and that an agent of `system`
@@ -217,7 +242,7 @@ impl Ledger {
         agent: &'a Agent,
         now: Time,
     ) -> impl Iterator<Item = ReadyTask> + use<'a> {
-        let kinds = self.ready_queues(now).filter(|wanted| agent.spec.satisfies(wanted));
+        let kinds = self.ready_queues_for(agent, now).filter(|wanted| agent.spec.satisfies(wanted));
         kinds.flat_map(move |wanted| {
             let named = agent.options.queues.iter().map(|name| Some(name.as_str()));
             let queues = named.chain(agent.options.queues.is_empty().then_some(None));

@@ -34,17 +34,20 @@ impl<'a> Round<'a> {
             if has_fairness {
                 self.claims.insert(shard.group(), self.placement.claims(shard));
             }
-            for wanted in shard.ready_queues(cx.ledger_time(shard.group())) {
-                if !std::mem::replace(&mut is_any_ready, true) {
-                    self.placement.vacancies.catch_up(view);
-                }
+
+            let now = cx.ledger_time(shard.group());
+            if !is_any_ready && shard.ready_queues(now).next().is_some() {
+                is_any_ready = true;
+                self.placement.vacancies.catch_up(view);
+            }
+            for wanted in shard.served_queues(view.system(), now) {
                 self.collect_kinds(cx, shard, wanted, None);
             }
         }
         if !self.queues.is_empty() && !others.is_empty() {
             let vacant = self.found.vacant();
             for shard in others {
-                for wanted in shard.ready_queues(cx.ledger_time(shard.group())) {
+                for wanted in shard.served_queues(view.system(), cx.ledger_time(shard.group())) {
                     self.collect_kinds(cx, shard, wanted, Some(&vacant));
                 }
             }

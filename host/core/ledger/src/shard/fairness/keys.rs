@@ -146,6 +146,11 @@ impl KeyIndex {
         self.parts.keys()
     }
 
+    /// The same requirements, as the keys of a map that can be searched.
+    pub(crate) fn by_requirements(&self) -> &OrdMap<Arc<Requirements>, impl Sized> {
+        &self.parts
+    }
+
     /// The queues in which tasks with these requirements wait.
     pub(crate) fn queues(&self, wanted: &Requirements) -> impl Iterator<Item = &str> + use<'_> {
         self.parts.get(wanted).into_iter().flat_map(|queues| queues.keys().map(|name| &**name))
