@@ -19,6 +19,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::atomic_file::{CHUNK_BYTES, TemporaryFile, make_dir, open_if_exists};
 use crate::disk_error::{DiskError, failed};
+use crate::unused_blobs::{self, BlobAges};
 use crate::upload_marks::UploadMarks;
 
 /// The directory of the blob store, within the data directory.
@@ -114,6 +115,8 @@ struct BlobsState {
     folders: Mutex<BTreeSet<String>>,
     /// Bytes of in-flight writes, which the disk may not count as used yet.
     in_flight: AtomicU64,
+    /// The ages that earlier processes have saved, until the collector takes them.
+    saved_ages: Mutex<BlobAges>,
 }
 
 /// A reservation of disk space, released on drop.
@@ -146,7 +149,12 @@ impl<D: Disk> Blobs<D> {
             disk.remove(&path).await.map_err(failed("remove", &path))?;
         }
         let marks = UploadMarks::open(disk.clone()).await?;
-        Ok(Self { disk, shared: Arc::default(), marks })
+        let saved_ages = Mutex::new(unused_blobs::read_all(&disk).await?);
+        Ok(Self {
+            disk,
+            shared: Arc::new(BlobsState { saved_ages, ..BlobsState::default() }),
+            marks,
+        })
     }
 
     /// Opens the store for inspection, without creating or removing anything.
@@ -157,6 +165,16 @@ impl<D: Disk> Blobs<D> {
     /// The marks of the uploads that no record has referred to yet.
     pub const fn marks(&self) -> &UploadMarks<D> {
         &self.marks
+    }
+
+    /// Returns, once, the ages of the unreferenced blobs that earlier processes have saved.
+    pub fn take_saved_ages(&self) -> BlobAges {
+        std::mem::take(&mut self.shared.saved_ages.lock())
+    }
+
+    /// Durably replaces the saved ages of one folder. Calls must not overlap.
+    pub async fn save_ages(&self, folder: u8, ages: &BlobAges) -> Result<(), BlobError> {
+        Ok(unused_blobs::write(&self.disk, folder, ages).await?)
     }
 
     /// Stores `content` durably. Keeps a valid existing copy and replaces a corrupt one.

@@ -25,6 +25,7 @@ mod snapshots;
 mod subdir;
 #[cfg(test)]
 mod tests;
+mod unused_blobs;
 mod upload_marks;
 mod voter_directories;
 
@@ -51,5 +52,6 @@ pub use rejected_generations::{reject_generation, rejected_generations};
 pub use snapshots::{
     CorruptSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
+pub use unused_blobs::BlobAges;
 pub use upload_marks::{UploadMark, UploadMarks, UploadStamp};
 pub use voter_directories::{ClaimVerdict, VoterClaim, VoterDirectories, VoterDirectoriesError};

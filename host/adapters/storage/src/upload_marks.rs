@@ -17,7 +17,7 @@ use quorate_types::{Digest, Disk, DiskFile, Index, OpenMode, Time};
 use crate::atomic_file::{make_dir, open_if_exists};
 use crate::disk_error::{DiskError, failed};
 
-const DIR: &str = "uploads";
+pub(crate) const DIR: &str = "uploads";
 const COMPLETE: &str = "uploads/complete";
 /// Enough for 3,000 groups.
 const CONTENT_BYTES_MAX: usize = 64 << 10;

@@ -46,7 +46,7 @@ use self::holds::Holds;
 pub(crate) use self::keeper::keep;
 use self::marks::Marks;
 use self::peers::Peers;
-use self::pending::Tracker;
+use self::pending::MarkingState;
 use self::server::Load;
 use self::steps::{STEP_REQUESTS_MAX, StepRequest};
 pub(crate) use self::sweep::Sweep;
@@ -74,6 +74,8 @@ struct ExchangeShared<RT: AsyncRuntime, D: Disk, W: Network> {
     /// Wakes the keeper before its next step is due.
     wake: Queue<()>,
     step_requests: Queue<StepRequest>,
+    /// Held while the saved ages of unreferenced blobs change.
+    ages_writer: futures::lock::Mutex<()>,
     state: Mutex<ExchangeState<RT, D>>,
 }
 
@@ -93,7 +95,7 @@ struct ExchangeState<RT: AsyncRuntime, D: Disk> {
     syncs_ended: u64,
     candidates: Candidates<RT::Instant>,
     marks: Marks<RT::Instant>,
-    tracker: Tracker,
+    marking: MarkingState,
     holds: Holds<RT::Instant>,
     /// The blobs that each running sweep may delete.
     selections: BTreeMap<u64, BTreeSet<Digest>>,
@@ -150,9 +152,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             runs: SyncRuns::default(),
             syncs_begun: 0,
             syncs_ended: 0,
-            candidates: Candidates::default(),
+            candidates: Candidates::new(&store.take_saved_ages()),
             marks: Marks::default(),
-            tracker: Tracker::default(),
+            marking: MarkingState::default(),
             holds: Holds::default(),
             selections: BTreeMap::new(),
             suspects: BTreeSet::new(),
@@ -160,8 +162,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         };
         let wake = Queue::new(1);
         let step_requests = Queue::new(STEP_REQUESTS_MAX);
+        let ages_writer = futures::lock::Mutex::new(());
         let state = Mutex::new(state);
-        Self(Arc::new(ExchangeShared { node, store, network, wake, step_requests, state }))
+        Self(Arc::new(ExchangeShared {
+            node,
+            store,
+            network,
+            wake,
+            step_requests,
+            ages_writer,
+            state,
+        }))
     }
 
     /// Uploads are possible from this call until the result is dropped.
@@ -283,7 +294,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
     /// Like `store_local`, but leaves it to the caller to sync the blob's folder.
     async fn write_local(&self, blob: &VerifiedBlob) -> Result<(), BlobError> {
-        self.clear(blob.digest()).await;
+        self.clear(blob.digest()).await?;
         self.0.store.write(blob).await?;
         self.lock().corrupt.remove(&blob.digest());
         Ok(())

@@ -20,6 +20,7 @@ use quorate_kernel::{
     Effect, Kernel, LogFailure, Now, Preparation, PreparationError, Ticket, WorkId, WorkOrder,
 };
 use quorate_raft::{ProposeError, Raft, ReadError};
+use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
 use quorate_types::progress::ReadPosition;
 use quorate_types::span::SpanId;
 use quorate_types::{Disk, GroupId, Lane, Network, Time};
@@ -412,7 +413,8 @@ async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Network>(
     parts: Parts<RT, D, W>,
     mut ended: impl Future + Send + Unpin,
 ) {
-    let mut folder = 0_u8;
+    // A node that restarts often would otherwise never reach its last folders.
+    let mut folder = (parts.wall)().as_millis().to_le_bytes()[0];
     loop {
         let step = RT::select2(&mut ended, RT::sleep(GC_SCAN_INTERVAL)).await;
         let inputs = &parts.mailbox.inputs;
@@ -421,6 +423,10 @@ async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Network>(
         }
         let view = parts.groups.views();
         let expired = parts.blobs.expired(folder, |blob| view.refers_to(blob)).await;
+        if view.system().feature_level() >= FEATURE_LEVEL_BLOBS {
+            parts.blobs.save_ages(folder).await;
+        }
+
         folder = folder.wrapping_add(1);
         if !expired.is_empty() && inputs.push(Input::UnusedBlobs(expired)).is_err() {
             tracing::debug!("kernel mailbox full; unreferenced blobs stay until the next pass");

@@ -34,7 +34,7 @@ pub(super) type Marked = BTreeMap<Digest, Vec<u64>>;
 
 /// The state of the task that maintains the marks.
 #[derive(Default)]
-pub(super) struct Tracker {
+pub(super) struct MarkingState {
     /// The entry of each group up to which the uses of blobs were read. `None` until the files are.
     seen: Option<Vec<Index>>,
     /// The cluster's civil time, once the node runs.
@@ -98,7 +98,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         upload: u64,
         positions: Vec<Index>,
     ) -> Result<(), BlobError> {
-        let Some(clock) = self.lock().tracker.clock.clone() else { return Ok(()) };
+        let Some(clock) = self.lock().marking.clock.clone() else { return Ok(()) };
         let Some(age) = self.lock().marks.age(now::<RT>(), &blob, upload) else { return Ok(()) };
         let age_us = u64::try_from(age.as_micros()).unwrap_or(0);
         let stamp = UploadStamp { time: Time(clock().0.saturating_sub(age_us)), positions };
@@ -141,7 +141,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
     /// Maintains a server's marks. It runs until it is dropped.
     pub(crate) async fn track_uploads(self, groups: Groups<RT, D>, clock: WallClock) {
-        self.lock().tracker.clock = Some(clock);
+        self.lock().marking.clock = Some(clock);
         let mut is_complete = false;
         let mut has_failed = false;
         for step in 0_u64.. {
@@ -163,7 +163,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         groups: &Groups<RT, D>,
         is_complete: &mut bool,
     ) -> Result<(), BlobError> {
-        if self.lock().tracker.seen.is_none() {
+        if self.lock().marking.seen.is_none() {
             self.load_marks(groups).await?;
         }
         // Below this level, an earlier release may still run on this directory.
@@ -200,7 +200,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
                 .await?;
         }
 
-        self.lock().tracker.seen = Some(views.ledgers().map(|_ledger| Index(0)).collect());
+        self.lock().marking.seen = Some(views.ledgers().map(|_ledger| Index(0)).collect());
         Ok(())
     }
 
@@ -212,7 +212,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     fn unmark_used(&self) {
         let Some(views) = self.groups().map(|groups| groups.views()) else { return };
         let state = &mut *self.lock();
-        let seen = state.tracker.seen.iter_mut().flatten();
+        let seen = state.marking.seen.iter_mut().flatten();
         for (group, (ledger, seen)) in views.ledgers().zip(seen).enumerate() {
             ledger.blob_uses(*seen).for_each(|used| state.marks.note_use(group, used));
             // Another thread may have had newer views, and no reference may count twice.
@@ -223,7 +223,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Waits until the marks of earlier processes are loaded.
     async fn await_marks(&self, timeout: Duration) -> Option<()> {
         let loaded = async {
-            while self.lock().tracker.seen.is_none() {
+            while self.lock().marking.seen.is_none() {
                 RT::sleep(STEP_INTERVAL / 20).await;
             }
         };

@@ -18,11 +18,13 @@ impl Network for NullNetwork {
 
 type Exchange = BlobExchange<SimRuntime, MemoryDisk, NullNetwork>;
 
+async fn open(disk: &MemoryDisk) -> Exchange {
+    let store = Blobs::open(disk.clone()).await.expect("opens");
+    Exchange::new(NodeId(1), [NodeId(1)].into(), store, NullNetwork)
+}
+
 fn alone(scenario: impl AsyncFnOnce(Exchange)) {
-    SimRuntime::with_seed(3).block_on(async {
-        let store = Blobs::open(MemoryDisk::new()).await.expect("opens");
-        scenario(Exchange::new(NodeId(1), [NodeId(1)].into(), store, NullNetwork)).await;
-    });
+    SimRuntime::with_seed(3).block_on(async { scenario(open(&MemoryDisk::new()).await).await });
 }
 
 async fn put(exchange: &Exchange, text: &'static str) -> Digest {
@@ -102,11 +104,10 @@ fn upload_during_deletion_survives() {
 #[test]
 fn scan_reports_bounded_batch() {
     alone(async |exchange| {
-        let many: BTreeSet<Digest> = (0..=u8::MAX)
-            .flat_map(|second| [0, 1].map(|third| (second, third)))
-            .map(|(second, third)| {
+        let many: BTreeSet<Digest> = (0..70_000_u32)
+            .map(|number| {
                 let mut blob = [7; 32];
-                (blob[1], blob[2]) = (second, third);
+                blob[1..5].copy_from_slice(&number.to_be_bytes());
                 Digest(blob)
             })
             .collect();
@@ -116,6 +117,44 @@ fn scan_reports_bounded_batch() {
         let expired = exchange.lock().candidates.seen(before + GRACE, 7, &many);
         assert_eq!(expired.len(), EXPIRED_MAX);
         let other_folder = exchange.lock().candidates.seen(before + GRACE, 8, &BTreeSet::new());
-        assert_eq!((other_folder.len(), exchange.lock().candidates.since.len()), (0, many.len()));
+        assert_eq!((other_folder.len(), exchange.lock().candidates.expires.len()), (0, many.len()));
     });
+}
+
+#[test]
+fn grace_period_continues_after_each_crash() {
+    SimRuntime::with_seed(3).block_on(async {
+        let mut disk = MemoryDisk::new();
+        let blob = put(&open(&disk).await, "unused").await;
+
+        let mut expired = Vec::new();
+        for _restart in 0..4 {
+            disk = disk.crash();
+            let exchange = open(&disk).await;
+            SimRuntime::sleep(GRACE / 3 + Duration::from_secs(5)).await;
+            expired.push(scan(&exchange, blob, &[]).await.len());
+            exchange.save_ages(blob.0[0]).await;
+        }
+        assert_eq!(expired, [0, 0, 0, 1]);
+    });
+}
+
+#[test]
+fn upload_before_a_crash_restarts_the_saved_grace_period() {
+    for is_deleted_first in [false, true] {
+        SimRuntime::with_seed(3).block_on(async {
+            let disk = MemoryDisk::new();
+            let exchange = open(&disk).await;
+            let blob = put(&exchange, "again").await;
+            scan(&exchange, blob, &[]).await;
+            SimRuntime::sleep(GRACE).await;
+            exchange.save_ages(blob.0[0]).await;
+            if is_deleted_first {
+                exchange.delete_expired(vec![blob]).await;
+            }
+
+            put(&exchange, "again").await;
+            assert_eq!(scan(&open(&disk.crash()).await, blob, &[]).await, []);
+        });
+    }
 }
