@@ -47,6 +47,9 @@ async fn numbered_write_applies_once_at_any_node() {
     send(put(1, "3.3"), 409).await;
     assert_eq!(answer(put(0, "5.5"), 200).await["put"]["version"], 4);
 
+    // The clone of a process uses the same number for another write.
+    send(put(1, "5.5").body("other"), 409).await;
+
     // Another namespace does not see the recorded answer.
     assert_eq!(answer(put(0, "5.5&namespace=other"), 200).await["put"]["version"], 1);
 

@@ -263,7 +263,8 @@ impl Kv {
     fn request(&mut self, batch: &mut Batch, request: KvRequest) -> KvResponse {
         let KvRequest { namespace, request_id: nonce, operations } = request;
         let of_key = nonce.is_some_and(|nonce| nonce.is_keyed());
-        let body = of_key.then(|| dedup::body_digest(&operations));
+        let is_compared = of_key || nonce.is_some_and(|nonce| nonce.client.is_compared());
+        let body = is_compared.then(|| dedup::body_digest(&operations));
         let is_capped = of_key && self.caps.of(&namespace).idempotency_keys.is_some();
         let owner = is_capped.then(|| KeyOwner::of(&namespace));
         if let Some(nonce) = &nonce

@@ -122,6 +122,24 @@ impl FromStr for LeaseId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u128);
 
+impl ClientId {
+    /// The first 48 bits of an id whose repeated requests are compared. A random id lacks them.
+    const COMPARED: u128 = 0x636f_6d70_6172;
+
+    /// The form of this id for which the ledger refuses a number that returns with other operations,
+    /// as from the clone of a process. Needs feature level 26.
+    #[doc(hidden)]
+    pub const fn compared(self) -> Self {
+        Self(Self::COMPARED << 80 | self.0 >> 48)
+    }
+
+    /// Whether the id comes from [`Self::compared`].
+    #[doc(hidden)]
+    pub const fn is_compared(self) -> bool {
+        self.0 >> 80 == Self::COMPARED
+    }
+}
+
 impl Serialize for ClientId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serde_bytes::ByteArray::new(self.0.to_be_bytes()).serialize(serializer)
