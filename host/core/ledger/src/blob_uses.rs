@@ -5,9 +5,7 @@ use imbl::Vector;
 
 use quorate_types::{Digest, Index, Time};
 
-use crate::ScheduleCommand;
 use crate::clock::ApplyAt;
-use crate::command::ShardOperation;
 
 /// A server reads the uses every second, and stores far fewer blobs in that time. An upload whose
 /// use is dropped unread stays pending until it expires.
@@ -64,55 +62,5 @@ impl BlobUses {
     /// The uses by later entries, newest first.
     pub(crate) fn after(&self, seen: Index) -> impl Iterator<Item = BlobUse> {
         self.uses.iter().rev().copied().take_while(move |used| used.entry > seen)
-    }
-}
-
-/// Whether an operation brings references from outside the state. The others can only copy some,
-/// as a schedule does each time that it fires.
-pub(crate) fn brings_references(operation: &ShardOperation) -> bool {
-    use ShardOperation as Op;
-    match operation {
-        Op::Submit(_)
-        | Op::SubmitBatches(_)
-        | Op::SubmitTasks(_)
-        | Op::SubmitGraph(_)
-        | Op::Finish { .. }
-        | Op::FinishOne(..)
-        | Op::WriteJournal(_)
-        | Op::WriteWithNotes(_)
-        | Op::Signal(_)
-        | Op::ArchiveWithFilter(..)
-        | Op::Kv(_)
-        | Op::AgentKv { .. } => true,
-        Op::Schedule(command) => {
-            matches!(command, ScheduleCommand::Add(_) | ScheduleCommand::Replace(_))
-        }
-        Op::Assign(_)
-        | Op::AssignIf(..)
-        | Op::Revoke(_)
-        | Op::Defer(_)
-        | Op::AdoptAgents { .. }
-        | Op::AdoptPolicy(_)
-        | Op::AdoptScopes { .. }
-        | Op::SkipTime(..)
-        | Op::ConfigureSession(..)
-        | Op::RemoveSession(..)
-        | Op::Deliver(_)
-        | Op::Delivered(..)
-        | Op::Cancel(_)
-        | Op::CancelTasks(..)
-        | Op::RetryTasks(_)
-        | Op::RetryFrom(..)
-        | Op::RemoveTasks(_)
-        | Op::RemoveSubtrees(_)
-        | Op::RemoveListed { .. }
-        | Op::Sweep
-        | Op::SweepByNamespace
-        | Op::TrimArchive(_)
-        | Op::PauseQueue(..)
-        | Op::ChangeQuota(..)
-        | Op::SetLimits(_)
-        | Op::KvExpire(_)
-        | Op::RecordBlobs(_) => false,
     }
 }

@@ -11,9 +11,8 @@ use super::journals::Notes;
 use super::submit::{self, GraphKeys};
 use super::task::{Phase, Task};
 use super::{Lent, Shard, attempts, select, turns};
-use crate::blob_uses::brings_references;
 use crate::clock::{ApplyAt, CLOCK_STEP_MIN, CivilClock, ClockOffset};
-use crate::command::ShardOperation;
+use crate::command::{ScheduleCommand, ShardOperation};
 use crate::outcome::{Events, Outcome, StepResult};
 
 impl Shard {
@@ -219,5 +218,55 @@ impl Shard {
             }
             self.store().put(task);
         }
+    }
+}
+
+/// Whether an operation brings references from outside the state. The others can only copy some,
+/// as a schedule does each time that it fires.
+fn brings_references(operation: &ShardOperation) -> bool {
+    use ShardOperation as Op;
+    match operation {
+        Op::Submit(_)
+        | Op::SubmitBatches(_)
+        | Op::SubmitTasks(_)
+        | Op::SubmitGraph(_)
+        | Op::Finish { .. }
+        | Op::FinishOne(..)
+        | Op::WriteJournal(_)
+        | Op::WriteWithNotes(_)
+        | Op::Signal(_)
+        | Op::ArchiveWithFilter(..)
+        | Op::Kv(_)
+        | Op::AgentKv { .. } => true,
+        Op::Schedule(command) => {
+            matches!(command, ScheduleCommand::Add(_) | ScheduleCommand::Replace(_))
+        }
+        Op::Assign(_)
+        | Op::AssignIf(..)
+        | Op::Revoke(_)
+        | Op::Defer(_)
+        | Op::AdoptAgents { .. }
+        | Op::AdoptPolicy(_)
+        | Op::AdoptScopes { .. }
+        | Op::SkipTime(..)
+        | Op::ConfigureSession(..)
+        | Op::RemoveSession(..)
+        | Op::Deliver(_)
+        | Op::Delivered(..)
+        | Op::Cancel(_)
+        | Op::CancelTasks(..)
+        | Op::RetryTasks(_)
+        | Op::RetryFrom(..)
+        | Op::RemoveTasks(_)
+        | Op::RemoveSubtrees(_)
+        | Op::RemoveListed { .. }
+        | Op::Sweep
+        | Op::SweepByNamespace
+        | Op::TrimArchive(_)
+        | Op::PauseQueue(..)
+        | Op::ChangeQuota(..)
+        | Op::SetLimits(_)
+        | Op::KvExpire(_)
+        | Op::RecordBlobs(_) => false,
     }
 }

@@ -4,6 +4,7 @@
 mod access;
 mod attempt;
 mod blobs;
+mod defaults;
 mod exchange;
 mod gossip;
 mod names;
@@ -25,6 +26,7 @@ pub use self::attempt::{
     ReplyEnd, ReportProgress, TaskOutput,
 };
 pub use self::blobs::{BlobStatus, ServerBlobs};
+use self::defaults::{one, yes};
 pub use self::exchange::{
     CallAnswer, CallReport, Exchange, Exchanged, HEADER_PUSH_MS, PUSH_MS_MAX, PushEnd, Receipt,
     TaskReport,
@@ -196,14 +198,6 @@ pub struct Take {
     /// of the worker, which recovers from a lost response.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub holding: Option<Vec<Token>>,
-}
-
-const fn one() -> u32 {
-    1
-}
-
-const fn yes() -> bool {
-    true
 }
 
 /// The response to [`Take`]; empty if the wait timed out.
