@@ -188,7 +188,8 @@ impl Attempts {
         let mode = served.map_or(Mode::Lenient, |(_capability, served)| served.mode);
         let LeaseView { task, token, attempt: number, .. } = *lease;
         let turn = TurnState::of_lease(leased, claim.map(|claim| claim.presence.clone()));
-        Run::open(&self.link, Attempt { task, spec, token, number, mode, turn })
+        let is_replay = number > 1 || leased.is_repeat;
+        Run::open(&self.link, Attempt { task, spec, token, is_replay, mode, turn })
     }
 
     async fn run_task(

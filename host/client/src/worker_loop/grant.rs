@@ -25,6 +25,8 @@ pub(super) struct Leased {
     pub(super) state: Option<BTreeMap<String, Payload>>,
     /// The task's whole journal, unless the worker must read it.
     pub(super) journal: Option<Vec<JournalEntry>>,
+    /// Whether this worker has started the attempt before, and may have recorded steps.
+    pub(super) is_repeat: bool,
 }
 
 #[derive(Deserialize)]
@@ -48,6 +50,6 @@ impl From<LeaseBody> for Leased {
         let SpecBody { spec, session } = spec;
         let capability = spec.capabilities.first().map_or("", String::as_str);
         let session = session.map(|name| SessionId::new(&spec.namespace, capability, &name));
-        Self { grant: LeaseGrant { lease, spec }, session, state, journal }
+        Self { grant: LeaseGrant { lease, spec }, session, state, journal, is_repeat: false }
     }
 }

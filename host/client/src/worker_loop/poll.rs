@@ -192,6 +192,7 @@ impl Poller {
             }
             if self.abandoned.contains(&key) {
                 leased.journal = None;
+                leased.is_repeat = true;
             }
 
             let attempts = Arc::clone(&self.attempts);

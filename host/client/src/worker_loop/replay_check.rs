@@ -135,7 +135,8 @@ async fn replay(
     let token = Token(0);
     let number = task.attempts.saturating_add(1);
     let turn = labelled_session(spec).and_then(TurnState::without_lease);
-    let attempt = Attempt { task: task.id, spec, token, number, mode: Mode::Check, turn };
+    let attempt =
+        Attempt { task: task.id, spec, token, is_replay: number > 1, mode: Mode::Check, turn };
     let open = Run::open(link, attempt);
     let OpenRun(run) = &open;
 

@@ -30,7 +30,8 @@ pub(in crate::worker_loop) struct Attempt<'a> {
     pub(in crate::worker_loop) task: TaskId,
     pub(in crate::worker_loop) spec: &'a TaskSpec,
     pub(in crate::worker_loop) token: Token,
-    pub(in crate::worker_loop) number: u32,
+    /// Whether the function may have run before.
+    pub(in crate::worker_loop) is_replay: bool,
     pub(in crate::worker_loop) mode: Mode,
     pub(in crate::worker_loop) turn: Option<TurnState>,
 }
@@ -94,7 +95,7 @@ impl fmt::Debug for Run {
 
 impl Run {
     pub(in crate::worker_loop) fn open(link: &Arc<Link>, attempt: Attempt<'_>) -> OpenRun {
-        let Attempt { task, spec, token, number, mode, turn } = attempt;
+        let Attempt { task, spec, token, is_replay, mode, turn } = attempt;
         let inherited = TaskSpec {
             namespace: spec.namespace.clone(),
             queue: spec.queue.clone(),
@@ -102,10 +103,10 @@ impl Run {
             trace: spec.trace,
             ..TaskSpec::default()
         };
-        let scheduler = Scheduler::new(task, mode, number > 1);
+        let scheduler = Scheduler::new(task, mode, is_replay);
         // A checked replay leaves out every event.
         let stored_events =
-            if mode == Mode::Check { Some(u64::MAX) } else { (number <= 1).then_some(0) };
+            if mode == Mode::Check { Some(u64::MAX) } else { (!is_replay).then_some(0) };
 
         OpenRun(Arc::new(Self {
             link: Arc::clone(link),
