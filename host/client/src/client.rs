@@ -16,6 +16,7 @@ use crate::error::ClientError;
 use crate::http::connector::Connector;
 use crate::http::leader::LeaderHint;
 use crate::http::merge::Merger;
+use crate::tasks::shared_waits::SharedWaits;
 
 /// Names the file with the token of a client whose options have none.
 const TOKEN_FILE_VARIABLE: &str = "QUORATE_TOKEN_FILE";
@@ -61,6 +62,7 @@ pub(crate) struct Shared {
     preferred: AtomicUsize,
     pub(crate) leader: LeaderHint,
     pub(crate) submissions: Merger<Submitted>,
+    pub(crate) waits: SharedWaits,
     /// A random value that is unique to this client.
     origin: u128,
     count: AtomicU64,
@@ -185,6 +187,7 @@ impl Client {
             preferred: AtomicUsize::new(0),
             leader: LeaderHint::default(),
             submissions: Merger::new(SUBMIT_BATCH_MAX),
+            waits: SharedWaits::new(),
             origin: u128::from_ne_bytes(origin),
             count: AtomicU64::new(1),
         })))

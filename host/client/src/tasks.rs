@@ -7,6 +7,7 @@ mod quotas;
 pub(crate) mod routing;
 mod schedules;
 pub(crate) mod sessions;
+pub(crate) mod shared_waits;
 mod submit;
 pub(crate) mod watch;
 pub(crate) mod workflows;

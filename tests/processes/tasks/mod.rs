@@ -7,3 +7,4 @@ mod fairness;
 mod queues;
 mod submissions;
 mod trees;
+mod waits;

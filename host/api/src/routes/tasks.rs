@@ -13,6 +13,7 @@ pub(super) mod sessions;
 pub(super) mod submit;
 pub(super) mod task_events;
 pub(super) mod task_output;
+pub(super) mod task_wait;
 pub(super) mod task_watch;
 
 use quorate_types::http::{

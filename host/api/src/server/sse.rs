@@ -48,7 +48,21 @@ pub(crate) struct Events<E>(Response, PhantomData<fn() -> E>);
 
 /// Wraps `stream` in an uncached SSE response with keepalives.
 pub(crate) fn sse<E: EventData>(stream: impl Stream<Item = Item<E>> + Send + 'static) -> Events<E> {
-    let events = Sse::new(stream.map(encode::<E>)).keep_alive(KeepAlive::new().interval(KEEPALIVE));
+    respond(stream.map(encode::<E>))
+}
+
+/// Like [`sse`], and starts with a keepalive. Clients give up only on nodes that send none.
+pub(crate) fn sse_with_greeting<E: EventData>(
+    stream: impl Stream<Item = Item<E>> + Send + 'static,
+) -> Events<E> {
+    let greeting = futures::stream::iter([Ok(SseEvent::default().comment(""))]);
+    respond(greeting.chain(stream.map(encode::<E>)))
+}
+
+fn respond<E>(
+    events: impl Stream<Item = Result<SseEvent, axum::Error>> + Send + 'static,
+) -> Events<E> {
+    let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEPALIVE));
     Events(events.into_response(), PhantomData)
 }
 

@@ -145,7 +145,7 @@ async fn table_gives_no_role_too_much() {
                 Some(Role::Admin)
             } else if has(&["/healthz", "/readyz"]) {
                 None
-            } else if route.method == "GET" || checks_frames {
+            } else if route.method == "GET" || checks_frames || route.path == "/v1/tasks:wait" {
                 Some(Role::Viewer)
             } else if has(&["/members"]) && !has(&["drain"]) {
                 Some(Role::Admin)
@@ -187,8 +187,8 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
             (_, "GET /v1/agents" | "GET /v1/events" | "GET /v1/deployments" | "GET /v1/swarms") => {
                 &["namespace=team"]
             }
-            // Each write of the batch gets its own 403, which is checked below.
-            (_, "POST /v1/tasks:journal") => &["namespace=team"],
+            // Each task of the batch gets its own 403, which is checked below.
+            (_, "POST /v1/tasks:journal" | "POST /v1/tasks:wait") => &["namespace=team"],
             ("namespace", _) => &["", "namespace=team"],
             _id => &["", "namespace=team", "namespace=other"],
         };
@@ -201,6 +201,12 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
             assert!(asked.is_empty() || asked.ends_with("Stale)]"), "{line}: {asked}");
         }
     }
+    let wait = routes.iter().find(|route| route.path == "/v1/tasks:wait").expect("a route");
+    let (line, body) = wait.sample("");
+    let events = server.send_as(&outsider, &line, &[], &body).await.text().await.expect("a body");
+    assert!(events.contains(r#""status":403"#) && !events.contains("team"), "{events}");
+    assert!(seen(&server).contains("Task("));
+
     let batch = routes.iter().find(|route| route.path == "/v1/tasks:journal").expect("a route");
     for query in ["", "namespace=other"] {
         let (line, body) = batch.sample(query);

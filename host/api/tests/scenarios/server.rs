@@ -85,7 +85,17 @@ impl Server {
             .bearer_auth(token)
             .body(body.to_owned());
         let request = headers.iter().fold(request, |all, (name, value)| all.header(*name, *value));
-        request.send().await.expect("response")
+        let response = request.send().await.expect("response");
+        if !path.starts_with("/v1/tasks:wait") {
+            return response;
+        }
+
+        // A wait asks the node after its headers, so only its end shows all of its requests.
+        let mut whole = axum::http::Response::new(Vec::new());
+        *whole.status_mut() = response.status();
+        *whole.headers_mut() = response.headers().clone();
+        *whole.body_mut() = response.bytes().await.expect("a body").into();
+        whole.into()
     }
 
     pub(crate) async fn close(mut self) {

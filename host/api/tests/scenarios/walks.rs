@@ -32,6 +32,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
         "",
         r#"{"token": 1, "entries": [{"name": "a", "value": "r"}]}"#,
     ),
+    ("POST /v1/tasks:wait", "", r#"{"ids": ["TASK"], "wait_ms": 0}"#),
     ("POST /v1/tasks:journal", "", r#"{"writes": [{"task": "TASK", "token": 1}]}"#),
     ("PUT /v1/tasks/{id}/signals/{name}", "", r#"{"value": "r"}"#),
     ("POST /v1/tasks:graph", "", r#"{"tasks": [{"name": "a", "task": {"capabilities": ["a"]}}]}"#),
@@ -226,8 +227,8 @@ async fn every_route_honours_or_rejects_a_namespace() {
             }
             // The server itself filters the events: see `events_are_filtered_by_namespace`.
             "namespace" if route.path == "/v1/events" => {}
-            // Each write of the batch gets its own answer.
-            "namespace" if route.path == "/v1/tasks:journal" => {
+            // Each task of the batch gets its own answer.
+            "namespace" if ["/v1/tasks:journal", "/v1/tasks:wait"].contains(&&*route.path) => {
                 let answer = other.text().await.expect("a body");
                 assert!(answer.contains("not in namespace `other`, but in `team`"), "{answer}");
                 assert!(!asked.contains("Write"), "{asked}");

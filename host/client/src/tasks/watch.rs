@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::reconnect::ReconnectingReader;
 use crate::http::retry::HttpRequest;
-use crate::tasks::sessions::check_awaitable;
+use crate::tasks::sessions::{OWN_SESSION, check_awaitable};
 
 /// A task's current state, then its state after each change until it finishes. The stream
 /// reconnects by itself, and each connection starts with the current state.
@@ -28,8 +28,18 @@ impl Client {
     }
 
     /// Waits until a task reaches a final state. Fails if a turn waits for a later turn of its own
-    /// session, which could never start.
+    /// session, which could never start. Concurrent waits share a few connections.
     pub async fn wait(&self, id: TaskId) -> Result<TaskView, ClientError> {
+        // A turn must see the unfinished task, to detect a deadlock.
+        let is_turn = OWN_SESSION.try_with(Option::is_some).unwrap_or(false);
+        let unshared = self.0.waits.unshared.try_acquire();
+        if unshared.is_err()
+            && !is_turn
+            && let Some(task) = self.wait_shared(id).await
+        {
+            return Ok(task);
+        }
+
         let mut stream = self.watch(id).await?;
         loop {
             match stream.next().await {

@@ -7,13 +7,15 @@ use quorate_types::view::Submitted;
 use quorate_types::workflow::{GraphSubmitted, GraphTask};
 use quorate_types::{Digest, Submission, TraceId};
 use schemars::JsonSchema;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 
+use super::task_wait::{finished, wait_time};
 use crate::routes::blobs::check_payload;
 use crate::server::answer::{Created, CreatedOrFound, Either, Json};
 use crate::server::idempotency::agreed_key;
 use crate::server::input::Warned;
+use crate::server::wire::TaskBody;
 use crate::server::{ApiError, ApiResult, Input, body, only};
 
 /// The longest key of a task, bytes.
@@ -63,7 +65,18 @@ impl SubmitBody {
     }
 }
 
-type One = CreatedOrFound<Warned<Submitted>>;
+/// An accepted submission.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Submitted")]
+pub(crate) struct Accepted {
+    #[serde(flatten)]
+    submitted: Submitted,
+    /// The finished task, if the request has `wait_ms` and the task has ended in that time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    task: Option<TaskBody>,
+}
+
+type One = CreatedOrFound<Warned<Accepted>>;
 type Many = Json<Warned<SubmittedMany>>;
 
 pub(crate) async fn submit(input: &Input) -> ApiResult<Either<One, Many>> {
@@ -80,16 +93,28 @@ pub(crate) async fn turn(input: &Input, task: TaskInput) -> ApiResult<One> {
 }
 
 async fn submit_one(input: &Input, task: TaskInput) -> ApiResult<One> {
+    let wait = input.params.one("wait_ms")?.map(wait_time).transpose()?;
     input.count_tasks(1);
     let submission = submission(input, task)?;
     let submission = checked(input, submission, input.key.as_deref()).await?;
     let submitted = only(input.request(op::submit(vec![submission])).await?)??;
-    let (existed, location) = (submitted.existed, format!("/v1/tasks/{}", submitted.id));
-    let Json(body) = input.with_warnings(submitted);
+    input.leave_gate();
+
+    let task = match wait {
+        Some(time) => Box::pin(finished(input, &submitted, time)).await,
+        None => None,
+    };
+    let existed = submitted.existed;
+    let location = format!("/v1/tasks/{}", submitted.id);
+    let Json(body) = input.with_warnings(Accepted { submitted, task });
     Ok(CreatedOrFound { existed, created: Created { location, body } })
 }
 
 async fn submit_many(input: &Input, tasks: Vec<TaskInput>) -> ApiResult<Many> {
+    if input.params.text("wait_ms").is_some() {
+        let next = "remove it, and pass the ids to POST /v1/tasks:wait";
+        return Err(ApiError::invalid("a batch cannot have `wait_ms`", next));
+    }
     if tasks.len() > SUBMIT_BATCH_MAX {
         return Err(ApiError::invalid(
             format!("{} tasks in one request; the limit is {SUBMIT_BATCH_MAX}", tasks.len()),
