@@ -52,6 +52,7 @@ MODULES = (
 # A run with pushed work repeats these short cases with polling.
 POLL_SAMPLE = (
     "blocking.cancellation_reaches_the_handler",
+    "signals.draining_worker_attracts_no_calls",
     "signals.idle_worker_exits_and_deregisters",
     "workflows.race_keeps_its_first_winner",
 )

@@ -7,7 +7,7 @@ use quorate_client::{Job, Worker};
 use quorate_types::problem::ProblemKind;
 use quorate_types::{TaskId, TaskSpec, TaskState};
 
-use crate::harness::{TestCluster, create_sharded_cluster, worker};
+use crate::harness::{TestCluster, create_sharded_cluster, until_async, worker};
 
 fn spec() -> TaskSpec {
     TaskSpec { capabilities: vec!["work".into()], ..TaskSpec::default() }
@@ -53,7 +53,7 @@ async fn concurrent_waits_share_requests_at_servers_and_worker_nodes() {
         assert_eq!(watches, 9, "the first eight waits, and the missing task");
     };
     start_worker(&cluster);
-    join_all([0, 1].map(|node| wait_at(node))).await;
+    join_all([0, 1].map(wait_at)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,4 +67,32 @@ async fn submission_of_a_finished_task_needs_no_further_request() {
     let watches = requests(&cluster, 0, "/v1/tasks/{id}/watch").await;
     assert_eq!(cluster.client.submit_and_wait(keyed).await.expect("finished"), task);
     assert_eq!(requests(&cluster, 0, "/v1/tasks/{id}/watch").await, watches);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shared_wait_outlasts_a_lost_quorum() {
+    let mut cluster = TestCluster::of(3).await;
+    let id = cluster.client.submit(spec()).await.expect("accepted").id;
+    let client = cluster.at(0);
+    let start_wait = || {
+        let client = client.clone();
+        tokio::spawn(async move { client.wait(id).await })
+    };
+
+    // The first eight waits have watches of their own.
+    let mut waits: Vec<_> = (0..8).map(|_nth| start_wait()).collect();
+    let are_open =
+        async || (requests(&cluster, 0, "/v1/tasks/{id}/watch").await >= 8).then_some(());
+    until_async("eight watches", are_open).await;
+
+    (1..3).for_each(|node| _ = cluster.kill_node(node).expect("killed"));
+    waits.push(start_wait());
+    let is_repeated = async || (requests(&cluster, 0, "/v1/tasks:wait").await >= 2).then_some(());
+    until_async("a repeated wait", is_repeated).await;
+
+    cluster.start_node(1).expect("started");
+    start_worker(&cluster);
+    for end in join_all(waits).await {
+        assert_eq!(end.expect("no panic").expect("finished").state, TaskState::Completed);
+    }
 }

@@ -22,7 +22,7 @@ pub(crate) struct KvWatchStream<F> {
     view: F,
     group: GroupId,
     watchers: KeyWatchers,
-    /// It outlives a cancelled read, because it knows which changes can be skipped.
+    /// Kept across a cancelled read, because its result tells which changes can be skipped.
     wait: Option<Wait>,
     reported: Option<Revision>,
     /// Whether the start revision was found to be retained.
