@@ -393,3 +393,80 @@ is<Error>(new q.StepFailedError(text, text, { cause: input }));
 const childFailed = new q.ChildFailedError(text, text, text);
 is<q.PermanentError & { child: string; id: string; reason: string }>(childFailed);
 is<q.PermanentError>(new q.CancelledError(text));
+is<string>(error.code);
+
+// Sessions.
+options<q.SessionSettings>()({ idleExpiryMs: number, eventRetentionMs: number }, {});
+const session: q.Session = client.session(text, text);
+is<{ capability: string; name: string }>(client.session(text, text, some<q.SessionSettings>()));
+is<q.Session>(new q.Session(client, text, text));
+is<q.Session>(new q.Session(client, text, text, some<q.SessionSettings>()));
+is<AsyncGenerator<q.SessionInfo, void>>(client.sessions());
+is<AsyncGenerator<q.SessionInfo, void>>(client.sessions({ capability: text }));
+is<string>(await session.send());
+is<string>(await session.send(input, { ...some<q.SubmitOptions>(), signal }));
+is<string[]>([await session.signal(text), await session.signal(text, input, { turn: text })]);
+is<Record<string, unknown>>(await session.state());
+is<Date | undefined>(await session.state<Date>(text));
+is<number>(await session.state(text, number));
+is<Promise<void>>(session.configure(some<q.SessionSettings>()));
+is<Promise<void>[]>([session.delete(), session.delete({ force: flag })]);
+const info: q.SessionInfo = await session.info();
+is<{ namespace: string; capability: string; name: string; created: number; active: number }>(info);
+is<{ events_ms: number; state_keys: number; state_bytes: number; offset: number }>(info);
+is<{ ended_turns: number; open_turns: number }>(info);
+is<[number?, string?, string[]?]>([info.idle_ms, info.current, info.awaits]);
+for (const turn of info.turns ?? []) {
+  is<[string, State, number, string?]>([turn.task, turn.state, turn.at, turn.error]);
+}
+
+// The handler of a turn.
+options<q.SessionOptions<Date>>()({ schema, strict: flag, stepRetries: number }, {});
+const handleTurn = some<(job: q.SessionJob, message: Date) => unknown>();
+is<q.Worker>(worker.session(text, handleTurn));
+is<q.Worker>(worker.session(text, handleTurn, some<q.SessionOptions<Date>>()));
+is<q.EmittingJob & { session: string }>(some<q.SessionJob>());
+const state: q.SessionState = some<q.SessionJob>().state;
+is<Date | undefined>(await state.get<Date>(text));
+is<number>(await state.get(text, number));
+is<Date | null>(await state.get(text, null, { schema }));
+is<string[]>(await state.keys());
+state.set(text, input);
+state.delete(text);
+
+// Events, and messages from a task to a session.
+options<q.SendOptions>()({ ...taskOptions, ...routing, fairnessKey: text }, {});
+options<q.EventsOptions>()({ after: number, follow: flag, signal }, {});
+is<q.Worker>(worker.task(text, some<(job: q.EmittingJob) => unknown>()));
+const emitting = some<q.EmittingJob>();
+is<[q.TaskJob, string?]>([emitting, emitting.session]);
+emitting.emit(input);
+is<Promise<void>>(emitting.send(text, text, text));
+is<Promise<void>>(emitting.send(text, text, text, input, some<q.SendOptions>()));
+type Events = AsyncGenerator<q.TaskEvent, void>;
+is<Events[]>([client.events(text), client.events(text, some<q.EventsOptions>())]);
+is<Events[]>([session.events(), session.events(some<q.EventsOptions>())]);
+const event = new q.TaskEvent({ offset: number, kind: some<"data" | "drop" | "end">() });
+is<Payload & { offset: number; kind: string; drops(offset: number): boolean }>(event);
+is<readonly (readonly [number, number])[]>(event.dropped);
+is<[string?, State?, string?]>([event.task, event.state, event.error]);
+
+// Submitting and waiting in one call, and removing a tree.
+is<q.Payload>(await client.run(oneOrMore));
+is<q.Payload>(await client.run(oneOrMore, input, { key: text, timeoutMs: number, signal }));
+options<q.TaskListOptions>()({ waiting: flag }, {});
+options<q.RemoveOptions>()({ tree: flag }, {});
+is<Promise<void>>(client.remove(text, some<q.RemoveOptions>()));
+
+// Token files, caps, and the records of queues, schedules and agents.
+options<q.ClientOptions>()({ tokenFile: text }, {});
+options<q.WorkerOptions>()({ tokenFile: text }, {});
+options<q.StoredAmounts>()({ deployments: number, blob_bytes: number }, {});
+is<[number?, q.Overlap?]>([queue.demand, schedule.overlap]);
+is<q.Metrics>(metrics);
+for (const agent of await client.agents()) {
+  is<{ id: number; status: string; spec: { name: string; namespace: string } }>(agent);
+  is<{ capabilities: string[]; slots: number; hosted: boolean }>(agent.spec);
+  is<[Record<string, string>?, number?]>([agent.labels, agent.weight]);
+  is<[q.Metrics?, number?]>([agent.metrics, agent.metrics_age_ms]);
+}
