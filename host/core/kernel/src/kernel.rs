@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_dispatch::{FailureControl, Failures, PolicySource};
-use quorate_ledger::{ClockOffset, Command, FEATURE_LEVEL_CLOCK, Ledger, Views};
+use quorate_ledger::{
+    ClockOffset, Command, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_CLOCK_CORRECTION, Ledger, Views,
+};
 use quorate_types::access::ValidTokens;
 use quorate_types::policy_slot::PolicyKind;
 use quorate_types::rng::Rng;
@@ -431,7 +433,9 @@ impl Kernel {
             self.run(now, |_s, cx| {
                 let step_ms = ClockOffset::between(cx.civil_time(group), civil).0 / 1_000;
                 tracing::warn!(%group, step_ms, "setting the group's time to the voters' clocks");
-                cx.propose(group, Command::SetClock(civil));
+                let corrects = cx.supports(FEATURE_LEVEL_CLOCK_CORRECTION);
+                let command = if corrects { Command::CorrectClock } else { Command::SetClock };
+                cx.propose(group, command(civil));
             });
         }
     }

@@ -96,7 +96,25 @@ impl CivilClock {
         step.map_or(time, |step| step.offset.apply(time))
     }
 
-    /// Makes `civil` the civil time at ledger time `now`.
+    /// Makes `civil` the civil time at ledger time `now`. No earlier time is then displayed after it.
+    pub(crate) fn correct(&mut self, now: Time, civil: Time) {
+        self.set(now, civil);
+
+        // The first time that is still displayed in the future was wrong, and so were all later ones.
+        let starts = [Step::default()].into_iter().chain(self.steps.iter().copied());
+        let wrong_from = starts.zip(&self.steps).find_map(|(step, next)| {
+            Some(step.offset.undo(civil).max(step.from)).filter(|from| *from < next.from)
+        });
+        let Some(from) = wrong_from else { return };
+
+        let offset = self.offset();
+        self.steps.retain(|step| step.from < from);
+        if offset != self.offset() {
+            self.steps.push(Step { from, offset });
+        }
+    }
+
+    /// The rule of logs below feature level 26, which corrects nothing before the last step it keeps.
     pub(crate) fn set(&mut self, now: Time, civil: Time) {
         let offset = ClockOffset::between(now, civil);
         let mut from = now;
@@ -108,7 +126,7 @@ impl CivilClock {
             }
             from = last.from;
         }
-        // No record may lie in the future.
+        // No record of the last step may lie in the future.
         let last = self.steps.last().copied().unwrap_or_default();
         from = from.min(last.offset.undo(civil)).max(last.from);
         if offset != last.offset {
@@ -156,6 +174,27 @@ mod tests {
         clock.set(at(START + DAY + 100), at(START + 3_700));
         assert_eq!(clock.display(at(START + DAY + 1)), at(START + 1), "a later step forward");
         assert_eq!(clock.display(at(START + DAY + 100)), at(START + 3_700));
+    }
+
+    #[test]
+    fn no_sequence_of_steps_leaves_a_time_in_the_future() {
+        let errors = [-3_600, -5, 0, 5, 100, 3_595, 3_600];
+        for sequence in 0..errors.len().pow(4) {
+            let mut clock = CivilClock::default();
+            for step in 0..4 {
+                let error = errors[sequence / errors.len().pow(step) % errors.len()];
+                let now = START + 60 * u64::from(step);
+                let civil = at(now.saturating_add_signed(error));
+                clock.correct(at(now), civil);
+
+                assert_eq!(clock.display(at(now)), civil);
+                assert!(clock.steps.is_sorted_by_key(|step| step.from));
+                assert!(
+                    (START - 10..now).all(|time| clock.display(at(time)) <= civil),
+                    "{clock:?}"
+                );
+            }
+        }
     }
 
     #[test]

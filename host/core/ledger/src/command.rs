@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::access::AccessChange;
 use quorate_types::feature_level::{
-    FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_COMPACTION,
+    FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CAPS, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_CLOCK_CORRECTION,
+    FEATURE_LEVEL_COMPACTION,
 };
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::PluginOrigin;
@@ -70,6 +71,8 @@ pub enum Command {
     ChangeCaps(Box<QuotaChange>, u16),
     /// Removes copies of deleted data, in any group.
     Erase(Erasure),
+    /// Like `SetClock`, but also undoes each earlier step that would leave times in the future.
+    CorrectClock(Time),
 }
 
 impl Command {
@@ -88,6 +91,7 @@ impl Command {
                 | Self::RecordKey(..)
                 | Self::Batch(_)
                 | Self::SetClock(_)
+                | Self::CorrectClock(_)
                 | Self::Erase(_)
                 | Self::ChangeCaps(..),
             ) => self,
@@ -107,6 +111,7 @@ impl Command {
             | Self::As(..)
             | Self::Batch(_)
             | Self::SetClock(_)
+            | Self::CorrectClock(_)
             | Self::Erase(_)
             | Self::ChangeCaps(..) => self,
         }
@@ -123,6 +128,7 @@ impl Command {
             Self::As(actor, inner) => inner.level().max(actor.level()),
             Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
             Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
+            Self::CorrectClock(_) => FEATURE_LEVEL_CLOCK_CORRECTION,
             Self::Erase(_) => FEATURE_LEVEL_COMPACTION,
         }
     }
@@ -168,6 +174,7 @@ impl Batching {
             | Command::RecordKey(..)
             | Command::Batch(_)
             | Command::SetClock(_)
+            | Command::CorrectClock(_)
             | Command::Erase(_)
             | Command::ChangeCaps(..) => Self::Bypass,
         }

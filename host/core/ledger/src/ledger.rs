@@ -11,7 +11,7 @@ use quorate_types::{
     Digest, Faults, GroupId, GroupRole, Index, RequestError, ShardLayout, Time, cbor,
 };
 
-use crate::clock::{ApplyAt, ClockOffset};
+use crate::clock::{ApplyAt, CivilClock, ClockOffset};
 use crate::command::{Command, DeploymentCommand, SystemCommand};
 use crate::limits::Limits;
 use crate::outcome::{Applied, ApplyError, Events, Outcome, StepResult};
@@ -114,6 +114,7 @@ impl Ledger {
             Command::ClaimKey(_)
             | Command::RecordKey(..)
             | Command::SetClock(_)
+            | Command::CorrectClock(_)
             | Command::Erase(_)
             | Command::ChangeCaps(..) => return Ok(()),
         };
@@ -140,7 +141,11 @@ impl Ledger {
                 outcome
             }
             Command::SetClock(civil) => {
-                self.shard.set_clock(at, civil);
+                self.shard.set_clock(at, civil, CivilClock::set);
+                Ok(Outcome::Done)
+            }
+            Command::CorrectClock(civil) => {
+                self.shard.set_clock(at, civil, CivilClock::correct);
                 Ok(Outcome::Done)
             }
             Command::ChangeCaps(change, shards) => self.shard.change_quota(at, *change, shards),
@@ -341,7 +346,7 @@ impl Ledger {
     fn is_mirrored(&self, command: &Command) -> bool {
         match command {
             Command::System(_) => true,
-            Command::SetClock(_) => self.group() == GroupId::SYSTEM,
+            Command::SetClock(_) | Command::CorrectClock(_) => self.group() == GroupId::SYSTEM,
             Command::Keyed(_, inner) | Command::As(_, inner) => self.is_mirrored(inner),
             Command::Shard(_)
             | Command::Batch(_)

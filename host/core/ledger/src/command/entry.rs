@@ -33,6 +33,7 @@ impl Command {
                 [write(CommandKind::As, at, actor), inner.encode(at)].concat().into()
             }
             Self::SetClock(civil) => write(CommandKind::SetClock, at, civil),
+            Self::CorrectClock(civil) => write(CommandKind::CorrectClock, at, civil),
             Self::ChangeCaps(change, shards) => {
                 write(CommandKind::ChangeCaps, at, &(change, shards))
             }

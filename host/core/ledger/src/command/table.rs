@@ -395,6 +395,7 @@ commands! {
         ChangeCaps = 207,
             |kind, body| read(kind, body).map(|(change, shards)| Command::ChangeCaps(change, shards));
         Erase = 208, |kind, body| read(kind, body).map(Command::Erase);
+        CorrectClock = 209, |kind, body| read(kind, body).map(Command::CorrectClock);
     }
 }
 

@@ -177,7 +177,12 @@ impl Shard {
 /// A step of civil time moves the appointments of tasks and schedules, and no duration.
 impl Shard {
     /// Makes `civil` the current civil time, unless the clock is close to it already.
-    pub(crate) fn set_clock(&mut self, at: ApplyAt, civil: Time) {
+    pub(crate) fn set_clock(
+        &mut self,
+        at: ApplyAt,
+        civil: Time,
+        step: fn(&mut CivilClock, Time, Time),
+    ) {
         if ClockOffset::between(at.now, civil).distance(self.clock.offset()) < CLOCK_STEP_MIN / 2 {
             return;
         }
@@ -187,7 +192,7 @@ impl Shard {
 
         self.blobs.uses.set_copying(true);
         let mut clock = self.clock.clone();
-        clock.set(at.now, civil);
+        step(&mut clock, at.now, civil);
         self.store_clock(clock);
         // Only now, because a forgotten step corrects no task's time.
         self.clock.trim();

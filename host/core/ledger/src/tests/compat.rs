@@ -357,6 +357,7 @@ fn log_commands_match_frozen_samples() {
             ..idempotency()
         }),
         "set-clock" => SetClock(TIME),
+        "correct-clock" => CorrectClock(TIME),
         "erase-history" => Erase(Erasure::History(INDEX)),
         "erase-responses" => Erase(Erasure::Responses(vec![(idempotency().session(), 1)])),
         "erase-pack" => Erase(Erasure::Pack(PackRewrite {

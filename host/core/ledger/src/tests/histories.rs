@@ -137,6 +137,7 @@ impl History {
             | Command::Keyed(..)
             | Command::Batch(_)
             | Command::SetClock(_)
+            | Command::CorrectClock(_)
             | Command::Erase(_)
             | Command::ChangeCaps(..)
             | Command::ClaimKey(_)

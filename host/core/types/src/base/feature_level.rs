@@ -172,4 +172,7 @@ pub const FEATURE_LEVEL_SEQUENCES: u32 = 26;
 /// The level that adds the compaction of deleted data.
 pub const FEATURE_LEVEL_COMPACTION: u32 = 26;
 
+/// The level from which a clock that returns in several steps corrects all times since its jump.
+pub const FEATURE_LEVEL_CLOCK_CORRECTION: u32 = 26;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

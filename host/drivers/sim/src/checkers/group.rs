@@ -148,13 +148,22 @@ impl GroupChecker {
 /// Decodes the kinds of command that a checker reads.
 fn decode_checked(record: Record) -> Option<Command> {
     use CommandKind::{
-        AdoptAgents, AdoptPolicy, AdoptScopes, Assign, Batch, Kv, PauseQueue, SetClock,
+        AdoptAgents, AdoptPolicy, AdoptScopes, Assign, Batch, CorrectClock, Kv, PauseQueue,
+        SetClock,
     };
     let Ok(LogEntry::Command(entry)) = log_entry(record.payload) else { return None };
     let kind = CommandKind::of(&entry)?;
     if !matches!(
         kind,
-        Batch | Assign | AdoptAgents | AdoptPolicy | AdoptScopes | PauseQueue | Kv | SetClock
+        Batch
+            | Assign
+            | AdoptAgents
+            | AdoptPolicy
+            | AdoptScopes
+            | PauseQueue
+            | Kv
+            | SetClock
+            | CorrectClock
     ) {
         return None;
     }

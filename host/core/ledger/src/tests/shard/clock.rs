@@ -19,7 +19,7 @@ fn world() -> World {
 }
 
 fn set_clock(world: &mut World, civil: Time) {
-    world.apply(Command::SetClock(civil));
+    world.apply(Command::CorrectClock(civil));
     assert_eq!(world.ledger.digest(), world.ledger.recompute_digest());
     world.restart();
 }
@@ -92,6 +92,21 @@ fn delay_that_started_under_a_wrong_clock_keeps_its_length_and_its_key() {
     assert_eq!(world.task(id).spec.not_before, Some(now + HOUR));
     assert_eq!(next_start(&world), Some(HOUR));
     assert_eq!(submit_delayed(world.wait(HOUR / 2)), id);
+}
+
+#[test]
+fn delay_keeps_its_length_if_the_clock_returns_in_two_steps() {
+    let wait_after = |command: fn(Time) -> Command| {
+        let mut world = world();
+        world.apply(command(world.now + DAY));
+        submit_delayed(&mut world);
+        world.wait(HOUR / 2);
+        world.apply(command(world.now + DAY - 5 * SECOND));
+        world.apply(command(world.now));
+        next_start(&world)
+    };
+    assert_eq!(wait_after(Command::CorrectClock), Some(HOUR / 2));
+    assert_eq!(wait_after(Command::SetClock), Some(DAY + HOUR / 2), "old logs replay unchanged");
 }
 
 #[test]
