@@ -2,15 +2,16 @@
 //! kernel and the watchers.
 
 pub(crate) mod cluster_events;
+mod early;
 pub mod events;
 pub(crate) mod key_watchers;
 pub(crate) mod notify;
 mod protocol_version;
 mod task_watchers;
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::io::Input;
@@ -28,6 +29,7 @@ use crate::queue::Queue;
 use crate::relay::Routes;
 use crate::tunnel::Tunnel;
 use cluster_events::ClusterEventLog;
+use early::EarlyPeers;
 use events::EventLog;
 use key_watchers::KeyWatchers;
 use protocol_version::VersionFilter;
@@ -137,7 +139,7 @@ struct RouterState<RT: AsyncRuntime, D: Disk, W: Network> {
     groups: OnceLock<Groups<RT, D>>,
     blobs: OnceLock<BlobExchange<RT, D, W>>,
     /// Peers that connected before `open`.
-    early: Mutex<BTreeSet<NodeId>>,
+    early: Mutex<EarlyPeers>,
     version_filter: VersionFilter,
 }
 
@@ -167,16 +169,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Router<RT, D, W> {
 
     /// Attaches the Raft groups and the blob exchange.
     pub fn open(&self, groups: Groups<RT, D>, blobs: BlobExchange<RT, D, W>) {
-        let early = self.early();
-        for peer in early.iter() {
+        let mut early = self.early();
+        let peers = early.take();
+        for peer in peers.keys() {
             groups.peer_up(*peer);
             blobs.peer_up(*peer);
         }
+        for (peer, frames) in peers {
+            frames.iter().for_each(|frame| blobs.deliver(peer, frame));
+        }
+
         let fresh = self.0.groups.set(groups).is_ok() && self.0.blobs.set(blobs).is_ok();
         assert!(fresh, "the router is opened only once");
     }
 
-    fn early(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+    fn early(&self) -> MutexGuard<'_, EarlyPeers> {
         self.0.early.lock()
     }
 
@@ -186,13 +193,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Router<RT, D, W> {
         match self.0.blobs.get() {
             Some(blobs) if up => blobs.peer_up(peer),
             Some(blobs) => blobs.peer_gone(peer),
-            None if up => {
-                early.insert(peer);
-            }
-            None => {
-                early.remove(&peer);
-            }
+            None if up => early.connect(peer),
+            None => early.disconnect(peer),
         }
+    }
+
+    fn deliver_blob_frame(&self, from: NodeId, frame: Bytes) {
+        let mut early = self.early();
+        let Some(blobs) = self.0.blobs.get() else { return early.keep(from, frame) };
+        drop(early);
+        blobs.deliver(from, &frame);
     }
 }
 
@@ -218,11 +228,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Inbox for Router<RT, D, W> {
                     }
                 }
                 Lane::Blob if state.mailbox.tunnel.deliver(from, &frame) => {}
-                Lane::Blob => {
-                    if let Some(blobs) = state.blobs.get() {
-                        blobs.deliver(from, &frame);
-                    }
-                }
+                Lane::Blob => self.deliver_blob_frame(from, frame),
                 Lane::Gossip | Lane::Call | Lane::Control => {
                     let event = NetworkEvent::Frame { from, lane, frame };
                     let inputs = &state.mailbox.inputs;
