@@ -17,7 +17,7 @@ use crate::mounts::need;
 
 /// Unpacks an archive for nodes whose clocks are right, as of just after it was written. Returns
 /// how many seconds these clocks are ahead of this machine's.
-fn unpack(archive: &str) -> Option<(TempDir, Fixture, i64)> {
+pub(super) fn unpack(archive: &str) -> Option<(TempDir, Fixture, i64)> {
     let dir = tempfile::tempdir().expect("a folder");
     let clock = need("libfaketime", FakeClock::new(dir.path(), QUORATE))?;
     let fixture = Fixture::unpack_for(archive, 3, &clock.program);

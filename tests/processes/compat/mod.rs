@@ -14,6 +14,7 @@ mod deferrals;
 mod deployments;
 mod fixture;
 mod large_values;
+mod level26;
 mod plugins;
 mod queues;
 mod quotas;

@@ -4,9 +4,13 @@ use serde_json::json;
 
 use super::fixture::{PLUGINS, assert_contains, path, run_json};
 
-/// `plugin check` instantiates the component and runs the conformance checks of its world.
 fn assert_runs(version: &str, (name, world): (&str, &str)) {
-    let file = path(&format!("{version}/plugins/{world}.wasm"));
+    assert_file_runs(&format!("{version}/plugins/{world}.wasm"), name, world);
+}
+
+/// `plugin check` instantiates the component and runs the conformance checks of its world.
+fn assert_file_runs(file: &str, name: &str, world: &str) {
+    let file = path(file);
     let run = |command: &str| run_json(&format!("plugin {command} {}", file.display()), &[], "");
     let manifest = json!({"name": name, "version": "1.2.3", "world": world});
     assert_contains(&run("inspect"), &json!({"manifest": manifest}), world);
@@ -33,4 +37,21 @@ fn released_failure_policy_runs() {
 #[test]
 fn failure_policy_of_the_frozen_interface_runs() {
     assert_runs("v2", PLUGINS[2]);
+}
+
+#[test]
+fn balancer_of_the_second_interface_runs() {
+    assert_file_runs("v14/plugins/balancer-0.2.0.wasm", "zone", "balancer");
+}
+
+#[test]
+fn agent_that_imports_replay_runs() {
+    assert_file_runs("v14/plugins/replay.wasm", "workflow-probe", "agent");
+}
+
+#[test]
+fn released_agent_reads_its_session() {
+    let file = path("v14/plugins/session.wasm");
+    let command = format!("plugin run {} --session customer --input name", file.display());
+    assert_eq!(run_json(&command, &[], "")["reply"]["text"], "customer");
 }
