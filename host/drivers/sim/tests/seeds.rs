@@ -211,9 +211,7 @@ fn injected_bugs_are_detected(tier: Tier) {
     let failures = Mutex::new(Vec::new());
     // Many bugs share a seed and a plan, and therefore their run without the bug.
     let controls = Mutex::new(BTreeMap::new());
-    // A search can take many minutes, so only the full tier covers a bug without a recorded seed.
-    let bugs: Vec<_> = BUGS.iter().filter(|bug| tier.pick(bug.seed().is_some(), true)).collect();
-    with_each(&bugs, |bug| match detect(bug) {
+    with_each(&BUGS, |bug| match detect(bug) {
         Ok((seed, violation)) => {
             log(&format!("{:<26} seed {seed:>4}: {violation}", bug.name));
             let control = bug.control();

@@ -38,7 +38,8 @@ impl Replay {
         Self { accept_stale, ..Self::default() }
     }
 
-    /// With the injected bug, reads a stale frame from the file's use as an earlier segment.
+    /// With the injected bug, reads a stale frame from the file's use as an earlier segment. New
+    /// frames seldom end where an old one starts, so it skips a few bytes to find one.
     pub(super) fn read_stale<'a>(
         &self,
         options: &LogOptions,
@@ -46,8 +47,15 @@ impl Replay {
         bytes: &'a [u8],
         at: usize,
     ) -> Option<Frame<'a>> {
-        let mut before = (1..number).rev().filter(|_| self.accept_stale);
-        before.find_map(|number| Framing::new(options.directory, number).read(bytes, at).ok())
+        const SKIPPED_BYTES_MAX: usize = 256;
+        if !self.accept_stale {
+            return None;
+        }
+
+        (1..number).rev().find_map(|earlier| {
+            let framing = Framing::new(options.directory, earlier);
+            (at..at + SKIPPED_BYTES_MAX).find_map(|at| framing.read(bytes, at).ok())
+        })
     }
 
     pub(super) fn released(&self) -> u64 {
