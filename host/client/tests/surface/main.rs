@@ -11,10 +11,15 @@ mod macros;
 
 mod attempts;
 mod client;
+mod error_codes;
+mod maintenance;
 mod methods;
 mod operators;
 mod quotas;
+mod routing;
+mod sessions;
 mod shapes;
+mod tasks;
 mod types;
 mod workflows;
 

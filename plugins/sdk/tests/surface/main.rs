@@ -6,8 +6,11 @@
 #![allow(unused_macros, reason = "the macros are shared with the client's record")]
 
 #[macro_use]
-#[path = "../../../tests/fixtures/surface/macros.rs"]
+#[path = "../../../../tests/fixtures/surface/macros.rs"]
 mod macros;
+
+mod routing;
+mod sessions;
 
 use std::error::Error;
 use std::fmt::Debug;
