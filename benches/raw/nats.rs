@@ -14,6 +14,16 @@ use crate::socket::{Socket, decimal, first_line};
 
 pub(crate) const SERVERS: usize = 3;
 
+/// How the servers store messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Storage {
+    None,
+    /// JetStream's default, which fsyncs every two minutes.
+    Files,
+    /// JetStream with `sync_interval: always`, which needs version 2.10.
+    SyncedFiles,
+}
+
 /// The servers, which end when this value is dropped.
 pub(crate) struct Nats {
     servers: Vec<Child>,
@@ -22,13 +32,21 @@ pub(crate) struct Nats {
 }
 
 impl Nats {
-    /// Starts `$NATS_SERVER` or `nats-server`. Returns `None` if that is not installed.
-    pub(crate) fn start(jetstream: bool) -> Option<Self> {
+    /// Starts `$NATS_SERVER` or `nats-server`. Returns `None` if that is not installed, or does not
+    /// have this kind of storage.
+    pub(crate) fn start(storage: Storage) -> Option<Self> {
         let program = std::env::var("NATS_SERVER").unwrap_or_else(|_| "nats-server".to_owned());
         let clients = [(); SERVERS].map(|()| ports::free().unwrap());
         let routes = [(); SERVERS].map(|()| format!("nats://{}", ports::free().unwrap()));
         // Quorate's nodes keep their data on the same disk.
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let config = folder.path().join("synced.conf");
+        if storage == Storage::SyncedFiles {
+            std::fs::write(&config, "jetstream { sync_interval: always }\n").unwrap();
+            let checked = Command::new(&program).args(["-t", "--config"]).arg(&config).output();
+            checked.ok().filter(|output| output.status.success())?;
+        }
+
         let addresses = clients.map(|address| address.to_string());
         let mut nats = Self { servers: Vec::new(), addresses, folder };
         for (client, route) in clients.iter().zip(&routes) {
@@ -36,7 +54,10 @@ impl Nats {
             command.args(["--addr", "127.0.0.1", "--port", &port, "--name", &port]);
             command.args(["--cluster_name", "bench", "--cluster", route]);
             command.args(["--routes", &routes.join(",")]);
-            if jetstream {
+            if storage == Storage::SyncedFiles {
+                command.arg("--config").arg(&config);
+            }
+            if storage != Storage::None {
                 command.args(["--jetstream", "--store_dir"]).arg(nats.folder.path().join(&port));
             }
             nats.servers.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?);

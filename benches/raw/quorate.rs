@@ -3,6 +3,8 @@
 
 #![allow(dead_code, reason = "each benchmark uses a different part")]
 
+#[path = "responder.rs"]
+mod responder;
 #[path = "task_worker.rs"]
 mod task_worker;
 
@@ -25,7 +27,10 @@ use quorate_types::stream_protocol::{
 use quorate_types::view::{CallSpec, Submitted};
 use quorate_types::{TaskId, TraceId};
 use serde::Deserialize;
+use tokio::task::JoinSet;
 
+use self::responder::Responder;
+use self::task_worker::Exchanging;
 pub(crate) use self::task_worker::TaskWorker;
 use crate::cluster::{BenchCluster, TIMEOUT};
 use crate::socket::{Socket, decimal, first_line};
@@ -162,6 +167,32 @@ impl Quorate {
         let load =
             async move |workers: Vec<TaskWorker>| Run::start(plan).tasks(submitters, workers).await;
         self.with_workers(clients, plan.batch, load).await
+    }
+
+    /// The same, with workers that report and poll in one request.
+    pub(crate) async fn run_exchanges(&self, clients: usize, plan: Plan) -> anyhow::Result<Report> {
+        let submitters = self.submitters(clients).await?;
+        let load = async move |workers: Vec<TaskWorker>| {
+            let workers = workers.into_iter().map(Exchanging::new).collect();
+            Run::start(plan).tasks(submitters, workers).await
+        };
+        self.with_workers(clients, plan.batch, load).await
+    }
+
+    /// Runs an external echo worker at each node, until the result is dropped.
+    pub(crate) async fn responders(&self, slots: u32) -> anyhow::Result<JoinSet<()>> {
+        let mut responders = JoinSet::new();
+        let connections = self.connect(NODES).await?.into_iter().zip(self.connect(NODES).await?);
+        for (node, (polling, reporting)) in connections.enumerate() {
+            let mut registration = Registration::new(format!("responder-{node}"), ["echo"], slots);
+            registration.calls = true;
+            let agent = self.client(node).register_worker(&registration).await?;
+            let responder = Responder { polling, reporting, agent, slots };
+            responders.spawn(async move {
+                responder.run().await.expect("the responder keeps running");
+            });
+        }
+        Ok(responders)
     }
 }
 

@@ -11,8 +11,11 @@ SECTIONS = ("nats", "swarms", "workflows", "etcd", "failover", "swaps", "backlog
 NATS_WORKLOADS = {
     "calls": "Calls",
     "remote": "Remote calls",
+    "external": "Calls to external workers",
     "pipelined": "Pipelined calls",
     "tasks": "Single tasks",
+    "exchange": "Tasks through exchanges",
+    "synced": "The same, and NATS fsyncs",
     "library": "Tasks through the client library",
     "batches": "Tasks in batches",
 }

@@ -21,7 +21,7 @@ use crate::Results;
 use crate::cluster::table::note;
 use crate::cluster::{BenchCluster, TIMEOUT, program};
 use crate::harness::{agent, until_async};
-use crate::nats::Nats;
+use crate::nats::{Nats, Storage};
 
 const SUBJECT: &str = "swarm";
 const MEMBERS: u64 = 60;
@@ -65,7 +65,7 @@ impl Deliveries {
 }
 
 async fn nats_rates(time: Duration) -> Option<Vec<f64>> {
-    let (nats, deliveries) = (Nats::start(false)?, Arc::new(Deliveries::default()));
+    let (nats, deliveries) = (Nats::start(Storage::None)?, Arc::new(Deliveries::default()));
     let mut subscribers = JoinSet::new();
     for number in 0..MEMBERS {
         let mut connection = nats.connect(usize::try_from(number).unwrap()).await;

@@ -1,10 +1,10 @@
 //! Calls and tasks on three Quorate nodes beside three NATS servers. Both clusters stay up and take
-//! turns, so that a change in the machine's speed affects both. It takes under three minutes.
+//! turns, so that a change in the machine's speed affects both. It takes about four minutes.
 //!
 //! `benches/peers/nats/run`, or `cargo bench -p quorate-cli --bench nats` if `nats-server` is on the
 //! path or in `NATS_SERVER`.
 //!
-//! Options: `--only calls,remote,pipelined,tasks,library,batches`, `--rounds 5`, `--seconds 2` of each round,
+//! Options: `--only` some of [`WORKLOADS`], `--rounds 5`, `--seconds 2` of each round,
 //! `--clients 64`, `--depth 16` of each pipeline, `--slots 64` of each echo agent, and `--keys` to
 //! give Quorate's tasks idempotency keys. `--before BINARY` adds a cluster of another Quorate binary.
 
@@ -27,12 +27,23 @@ use cluster::args::{list, number, runs_once, size, value};
 use cluster::percentile::median;
 use cluster::table::{Table, digits, note};
 use cluster::usage::Usage;
+use nats::{Nats, Storage};
 use peer::Peer;
 use quorate::{BODY_BYTES, ECHO_SLOTS, Quorate};
 use quorate_cli::load::{Plan, Report, Run};
 use serde_json::Value;
 
-const WORKLOADS: [&str; 6] = ["calls", "remote", "pipelined", "tasks", "library", "batches"];
+const WORKLOADS: [&str; 9] = [
+    "calls",
+    "remote",
+    "external",
+    "pipelined",
+    "tasks",
+    "exchange",
+    "synced",
+    "library",
+    "batches",
+];
 const WARM_UP: Duration = Duration::from_secs(1);
 /// Time for a cluster to finish its background work before the next one is measured.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -42,6 +53,7 @@ enum Kind {
     Calls,
     Pipelined,
     Tasks,
+    Exchanges,
     Library,
 }
 
@@ -67,7 +79,7 @@ impl System {
         let (clients, own) = (size("--clients", 4, 64), [std::process::id()]);
         let before = (cpu(&servers), cpu(&own));
         let report = match (self, kind) {
-            (Self::Nats(peer), Kind::Tasks | Kind::Library) => {
+            (Self::Nats(peer), Kind::Tasks | Kind::Exchanges | Kind::Library) => {
                 peer.run_tasks(clients, plan).await?
             }
             (Self::Nats(peer), _calls) => peer.run_calls(clients, plan).await?,
@@ -80,6 +92,9 @@ impl System {
                 Run::start(plan).requests(callers).await?
             }
             (Self::Quorate(quorate), Kind::Tasks) => quorate.run_tasks(clients, plan).await?,
+            (Self::Quorate(quorate), Kind::Exchanges) => {
+                quorate.run_exchanges(clients, plan).await?
+            }
             (Self::Quorate(quorate), Kind::Library) => library::run(quorate, clients, plan).await?,
         };
         tokio::time::sleep(PAUSE).await;
@@ -91,7 +106,7 @@ impl System {
 }
 
 fn main() -> anyhow::Result<()> {
-    if runs_once() && nats::Nats::start(false).is_none() {
+    if runs_once() && Nats::start(Storage::None).is_none() {
         note("Install nats-server, or set NATS_SERVER, to run this benchmark.");
         return Ok(());
     }
@@ -108,20 +123,32 @@ fn main() -> anyhow::Result<()> {
 }
 
 async fn compare(workload: &str, table: &Table) -> anyhow::Result<()> {
-    let (kind, batch) = match workload {
-        "calls" | "remote" => (Kind::Calls, 1),
-        "pipelined" => (Kind::Pipelined, size("--depth", 16, 16)),
-        "tasks" => (Kind::Tasks, 1),
-        "library" => (Kind::Library, 1),
-        "batches" => (Kind::Tasks, 64),
+    let (kind, batch, storage) = match workload {
+        "calls" | "remote" | "external" => (Kind::Calls, 1, Storage::None),
+        "pipelined" => (Kind::Pipelined, size("--depth", 16, 16), Storage::None),
+        "tasks" => (Kind::Tasks, 1, Storage::Files),
+        "exchange" => (Kind::Exchanges, 1, Storage::Files),
+        "synced" => (Kind::Exchanges, 1, Storage::SyncedFiles),
+        "library" => (Kind::Library, 1, Storage::Files),
+        "batches" => (Kind::Tasks, 64, Storage::Files),
         other => anyhow::bail!("--only {other}: one of {WORKLOADS:?}"),
     };
-    let peer = Peer::start(matches!(kind, Kind::Tasks | Kind::Library)).await?;
+    if storage == Storage::SyncedFiles && Nats::start(storage).is_none() {
+        eprintln!("`{workload}` is left out; set NATS_SERVER to version 2.10 or later");
+        return Ok(());
+    }
+
+    let peer = Peer::start(storage).await?;
     let mut systems = vec![("NATS", System::Nats(Box::new(peer)), Vec::new())];
+    let mut responders = Vec::new();
     let before = value("--before").map(|binary| ("before", binary));
     for (name, program) in before.into_iter().chain([("Quorate", cluster::program())]) {
         let slots = number("--slots", ECHO_SLOTS.into()).try_into()?;
-        let quorate = Quorate::start(&program, &["dev-echo"], slots).await;
+        let hosted = (workload != "external").then_some("dev-echo");
+        let quorate = Quorate::start(&program, hosted.as_slice(), slots).await;
+        if hosted.is_none() {
+            responders.push(quorate.responders(slots).await?);
+        }
         if workload == "remote" {
             // This policy ignores locality, so two of three calls cross to another node.
             let at_once = quorate_types::rollout::Plan { soak_ms: 0, ..Default::default() };

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::TIMEOUT;
-use crate::nats::{Connection, Message, Nats, SERVERS};
+use crate::nats::{Connection, Message, Nats, SERVERS, Storage};
 
 const ECHO: &str = "echo";
 const TASKS: &str = "tasks";
@@ -36,10 +36,10 @@ pub(crate) struct Peer {
 
 impl Peer {
     /// Starts the servers with a work queue, or else with one responder each.
-    pub(crate) async fn start(has_queue: bool) -> anyhow::Result<Self> {
-        let nats = Nats::start(has_queue).context("install nats-server, or set NATS_SERVER")?;
+    pub(crate) async fn start(storage: Storage) -> anyhow::Result<Self> {
+        let nats = Nats::start(storage).context("install nats-server, or set NATS_SERVER")?;
         let mut responders = JoinSet::new();
-        if has_queue {
+        if matches!(storage, Storage::Files | Storage::SyncedFiles) {
             for (subject, body) in WORK_QUEUE {
                 Requester::connect(&nats, 0, subject).await.until_answered(body).await?;
             }
