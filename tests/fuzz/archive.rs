@@ -80,8 +80,8 @@ fn seed() {
     seed(PACK, pack);
     let body = lz4_flex::block::decompress(&pack[PACK_HEADER_BYTES..], 1 << 20);
     seed(PACK_BODY, &body.expect("a valid pack"));
-    for version in ["v1", "v4"] {
-        let path = format!("{}/../fixtures/{version}/backup.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    for name in ["v1/backup", "v4/backup", "v14/level26-backup"] {
+        let path = format!("{}/../fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         let backup = Process::new("tar").args(["-xOzf", &path]).output().expect("tar runs").stdout;
         let (mut reader, _header) = BackupReader::open(&backup[..]).expect("a backup");
         while let Some(item) = reader.next_item().expect("a valid backup") {

@@ -4,95 +4,16 @@
 #![no_main]
 
 mod corpus;
-#[allow(dead_code, reason = "the API's tests use the rest")]
-#[path = "../../host/api/tests/scenarios/toy/mod.rs"]
-mod toy;
+mod server;
 
-use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::StatusCode;
 use libfuzzer_sys::fuzz_target;
-use parking_lot::Mutex;
-use quorate_api::{ApiOptions, serve};
 use quorate_types::TaskId;
 use serde_json::{Map, Value, json};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::{Builder, Runtime};
 
-use self::toy::{FakeNode, FakeState};
-
-const TOKEN: &str = "fuzzed";
-/// Some tools wait for a task or an agent. The target hangs up on those.
-const WAIT_MAX: Duration = Duration::from_millis(20);
-
-static RUNTIME: LazyLock<Runtime> =
-    LazyLock::new(|| Builder::new_current_thread().enable_all().build().expect("a runtime"));
-static SERVER: LazyLock<Mutex<Server>> = LazyLock::new(|| Mutex::new(Server::start()));
-
-struct Server {
-    node: FakeNode,
-    address: SocketAddr,
-    connection: Option<SendRequest<Full<Bytes>>>,
-}
-
-impl Server {
-    fn start() -> Self {
-        let listener = RUNTIME.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
-        let (node, address) = (FakeNode::default(), listener.local_addr().expect("bound"));
-        let (service, never) = (Arc::new(node.clone()), Box::pin(std::future::pending()));
-        RUNTIME.spawn(serve(listener, service, ApiOptions::new(TOKEN), never));
-        Self { node, address, connection: None }
-    }
-
-    async fn connect(&self) -> SendRequest<Full<Bytes>> {
-        let stream = TcpStream::connect(self.address).await.expect("the server listens");
-        stream.set_nodelay(true).expect("a TCP socket");
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.expect("a connection");
-        tokio::spawn(connection);
-        sender
-    }
-
-    /// Returns `None` if the request waits.
-    fn post(&mut self, path: &str, body: &[u8], wait: Duration) -> Option<(StatusCode, Bytes)> {
-        let request = Request::post(path)
-            .header("host", self.address.to_string())
-            .header("authorization", format!("Bearer {TOKEN}"))
-            .header("content-type", "application/json")
-            .body(Full::new(Bytes::copy_from_slice(body)));
-        let exchange = async {
-            let mut sender = match self.connection.take().filter(|it| !it.is_closed()) {
-                Some(sender) => sender,
-                None => self.connect().await,
-            };
-            sender.ready().await.expect("the connection is open");
-            let response = sender.send_request(request.expect("a request")).await;
-            let (head, body) = response.expect("a response").into_parts();
-            let body = body.collect().await.expect("a whole body").to_bytes();
-            self.connection = Some(sender);
-            (head.status, body)
-        };
-        RUNTIME.block_on(async { tokio::time::timeout(wait, exchange).await.ok() })
-    }
-
-    /// Starts from one worker and one task.
-    fn reset(&mut self) {
-        *self.node.inside() = FakeState::default();
-        for (path, body) in [
-            ("/v1/agents", r#"{"name": "w", "capabilities": ["echo"], "slots": 1}"#),
-            ("/v1/tasks", r#"{"capabilities": ["echo"], "input": {"text": "x"}}"#),
-        ] {
-            let (status, answer) =
-                self.post(path, body.as_bytes(), Duration::MAX).expect("no wait");
-            assert!(status.is_success(), "{path}: {answer:?}");
-        }
-    }
-}
+use self::server::{SERVER, WAIT_MAX};
 
 fn message(method: &str, params: Value) -> Vec<u8> {
     json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params }).to_string().into()

@@ -1,0 +1,67 @@
+//! Fuzzes the tar archive of a mount. An accepted archive stays inside its folder, can be written
+//! there, and has the same entries when that folder is packed again.
+
+#![no_main]
+
+// Depending on the crate would take an instrumented build of wasmtime.
+#[allow(dead_code, reason = "the node uses the rest")]
+#[path = "../../host/adapters/wasm/src/files/archive.rs"]
+mod archive;
+mod corpus;
+mod quota {
+    pub const DEPTH_MAX: usize = 64;
+}
+
+use std::path::Component;
+
+use libfuzzer_sys::fuzz_target;
+use tar::{Builder, EntryType, Header};
+
+use self::archive::{Tree, pack};
+
+const BLOCK_BYTES: usize = 512;
+
+fn seed() {
+    let kinds =
+        [EntryType::Regular, EntryType::Directory, EntryType::Symlink, EntryType::GNUSparse];
+    for kind in kinds {
+        for path in ["file", "./folder/file", &"long/".repeat(30)] {
+            let mut header = Header::new_gnu();
+            header.set_entry_type(kind);
+            header.set_size(4);
+
+            let mut builder = Builder::new(Vec::new());
+            builder.append_data(&mut header, path, &b"data"[..]).expect("a valid path");
+            builder.append_pax_extensions([("path", &b"renamed"[..])]).expect("a valid record");
+            builder.append_data(&mut header, "other", &b"data"[..]).expect("a valid path");
+            corpus::seed(&builder.into_inner().expect("an archive"));
+        }
+    }
+}
+
+/// Corrects the checksum of each header, so that mutations reach the code behind it.
+fn with_checksums(bytes: &[u8]) -> Vec<u8> {
+    let mut bytes = bytes.to_vec();
+    for block in bytes.chunks_exact_mut(BLOCK_BYTES) {
+        let mut header = Header::from_byte_slice(block).clone();
+        if header.as_gnu().is_some() || header.as_ustar().is_some() {
+            header.set_cksum();
+            block.copy_from_slice(header.as_bytes());
+        }
+    }
+    bytes
+}
+
+fuzz_target!(init: seed(), |bytes: &[u8]| {
+    let bytes = with_checksums(bytes);
+    let Ok(tree) = Tree::read(&bytes) else { return };
+    for (path, _is_dir) in tree.entries() {
+        assert!(path.components().all(|part| matches!(part, Component::Normal(_))), "{path:?}");
+    }
+
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    tree.write(folder.path()).expect("an accepted archive can be written");
+    let packed = pack(folder.path()).expect("a mount can be packed");
+    let again = Tree::read(&packed).expect("our own archive");
+    assert!(again.entries().eq(tree.entries()) && again.lengths().eq(tree.lengths()));
+});
