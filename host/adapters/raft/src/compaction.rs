@@ -1,7 +1,7 @@
 //! Decides when to take a snapshot and how much of the log to purge.
 //!
 //! A snapshot is due when the entries after the latest one exceed a count or a size, and covered
-//! entries are purged beyond a smaller size. openraft never purges entries that it is still
+//! entries are purged beyond smaller limits. openraft never purges entries that it is still
 //! replicating, so a slow follower could make the log grow without bound; replication to such a
 //! follower is aborted.
 //!
@@ -79,9 +79,10 @@ impl Positions {
     }
 
     /// The index to purge up to, in openraft's zero-based numbering. `beyond` is the last entry
-    /// outside the retention limit.
-    fn purge_target(&self, beyond: Option<Index>) -> Option<u64> {
-        let upto = beyond?.min(self.snapshot);
+    /// outside the limit on bytes.
+    fn purge_target(&self, beyond: Option<Index>, entries_kept: u64) -> Option<u64> {
+        let by_count = Index(self.snapshot.0.saturating_sub(entries_kept));
+        let upto = beyond.map_or(by_count, |beyond| beyond.clamp(by_count, self.snapshot));
         if upto > self.purged { upto.0.checked_sub(1) } else { None }
     }
 }
@@ -128,7 +129,9 @@ pub(crate) async fn check<RT: AsyncRuntime, D: Disk>(
             tracing::debug!(%group, %error, "snapshot skipped: raft has stopped");
         }
     }
-    if let Some(upto) = positions.purge_target(log.last_beyond(size.bytes_kept))
+
+    let beyond = log.last_beyond(size.bytes_kept);
+    if let Some(upto) = positions.purge_target(beyond, compaction.entries_kept)
         && let Err(error) = trigger.purge_log(upto).await
     {
         tracing::debug!(%group, %error, "purge skipped: raft has stopped");
@@ -180,9 +183,16 @@ mod tests {
     }
 
     #[test]
+    fn purge_follows_the_tighter_limit() {
+        let targets = [None, Some(Index(12)), Some(Index(18))]
+            .map(|beyond| POSITIONS.purge_target(beyond, 5));
+        assert_eq!(targets, [Some(14), Some(14), Some(17)]);
+    }
+
+    #[test]
     fn purges_only_covered_entries_once() {
         let purge_target = [None, Some(9), Some(10), Some(11), Some(25)];
-        let purge_target = purge_target.map(|beyond| POSITIONS.purge_target(beyond.map(Index)));
+        let purge_target = purge_target.map(|beyond| POSITIONS.purge_target(beyond.map(Index), 10));
         assert_eq!(purge_target, [None, None, None, Some(10), Some(19)]);
     }
 }

@@ -164,11 +164,11 @@ pub(crate) fn openraft_config(
         max_payload_entries: APPEND_ENTRIES_MAX,
         // `crate::compaction` triggers snapshots, because it also weighs their cost.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: compaction.entries_kept,
+        // It triggers all purges too. openraft's own rule would take back a purge that waits for a
+        // follower, and then fail an assertion in a debug build.
+        max_in_snapshot_log_to_keep: u64::MAX,
         // openraft treats a new learner within this lag as caught up.
         replication_lag_threshold: 2 * compaction.entries_per_snapshot,
-        // Each purge costs a record, but large batches make a small log retain too much.
-        purge_batch_size: compaction.entries_kept.clamp(1, 256),
         install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         ..Config::default()
     };
@@ -205,15 +205,12 @@ mod tests {
 
     #[test]
     fn compaction_limits_reach_openraft() {
-        let kept = |entries_kept| {
-            let compaction = Compaction { entries_per_snapshot: 100, entries_kept };
-            let faults = Faults::none();
-            openraft_config("shard".to_owned(), Profile::Wan, compaction, &faults).unwrap()
-        };
-        let config = kept(10);
+        let compaction = Compaction { entries_per_snapshot: 100, entries_kept: 10 };
+        let config =
+            openraft_config("shard".to_owned(), Profile::Wan, compaction, &Faults::none()).unwrap();
         assert_eq!((&*config.cluster_name, config.max_payload_entries), ("shard", 1_024));
-        assert_eq!((config.replication_lag_threshold, config.purge_batch_size), (200, 10));
-        assert_eq!([0, 9_999].map(|entries| kept(entries).purge_batch_size), [1, 256]);
+        assert_eq!(config.replication_lag_threshold, 200);
+        assert_eq!(config.max_in_snapshot_log_to_keep, u64::MAX, "openraft starts no purge");
         assert_eq!(config.install_snapshot_timeout, 10_000);
         assert_eq!(Profile::Wan.timing().stall(), Duration::from_secs(4));
     }
