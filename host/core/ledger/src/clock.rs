@@ -96,25 +96,22 @@ impl CivilClock {
         step.map_or(time, |step| step.offset.apply(time))
     }
 
-    /// Makes `civil` the civil time at ledger time `now`. No earlier time is then displayed after it.
+    /// Like [`Self::set`], but also recognises the return from a jump that other steps have followed.
     pub(crate) fn correct(&mut self, now: Time, civil: Time) {
-        self.set(now, civil);
+        let offset = ClockOffset::between(now, civil);
+        let size = self.offset().distance(offset);
+        let offset_before =
+            |index: usize| self.steps[..index].last().map(|step| step.offset).unwrap_or_default();
 
-        // The first time that is still displayed in the future was wrong, and so were all later ones.
-        let starts = [Step::default()].into_iter().chain(self.steps.iter().copied());
-        let wrong_from = starts.zip(&self.steps).find_map(|(step, next)| {
-            Some(step.offset.undo(civil).max(step.from)).filter(|from| *from < next.from)
-        });
-        let Some(from) = wrong_from else { return };
-
-        let offset = self.offset();
-        self.steps.retain(|step| step.from < from);
-        if offset != self.offset() {
-            self.steps.push(Step { from, offset });
+        // A step returns from a jump if it ends near the offset from which that jump started.
+        let is_undone = |index: &usize| offset_before(*index).distance(offset) < size / 2;
+        if let Some(jump) = (0..self.steps.len()).rfind(is_undone) {
+            self.steps.truncate(jump + 1);
         }
+        self.set(now, civil);
     }
 
-    /// The rule of logs below feature level 26, which corrects nothing before the last step it keeps.
+    /// Makes `civil` the civil time at ledger time `now`.
     pub(crate) fn set(&mut self, now: Time, civil: Time) {
         let offset = ClockOffset::between(now, civil);
         let mut from = now;
@@ -177,23 +174,30 @@ mod tests {
     }
 
     #[test]
-    fn no_sequence_of_steps_leaves_a_time_in_the_future() {
-        let errors = [-3_600, -5, 0, 5, 100, 3_595, 3_600];
-        for sequence in 0..errors.len().pow(4) {
-            let mut clock = CivilClock::default();
-            for step in 0..4 {
-                let error = errors[sequence / errors.len().pow(step) % errors.len()];
-                let now = START + 60 * u64::from(step);
-                let civil = at(now.saturating_add_signed(error));
-                clock.correct(at(now), civil);
-
-                assert_eq!(clock.display(at(now)), civil);
-                assert!(clock.steps.is_sorted_by_key(|step| step.from));
-                assert!(
-                    (START - 10..now).all(|time| clock.display(at(time)) <= civil),
-                    "{clock:?}"
-                );
+    fn return_in_several_steps_restores_all_times() {
+        for errors in [[3_600, 3_595, 3_590], [3_600, 3_595, 1_700], [-3_600, -3_595, -3_598]] {
+            for pause in [60, DAY] {
+                let mut clock = CivilClock::default();
+                for (step, error) in (0..).zip(errors.into_iter().chain([0])) {
+                    let now = START + step * pause;
+                    clock.correct(at(now), at(now.saturating_add_signed(error)));
+                }
+                assert_eq!(clock, CivilClock::default(), "{errors:?} every {pause} s");
             }
+        }
+    }
+
+    #[test]
+    fn wrong_step_and_its_return_keep_an_earlier_correction() {
+        for wrong in [START - 3_000, 5] {
+            let mut clock = CivilClock::default();
+            clock.correct(at(START + DAY + 60), at(START + 60));
+            let corrected = clock.clone();
+
+            clock.correct(at(START + DAY + 600), at(wrong));
+            assert_eq!(clock.display(at(START - 100)), at(START - 100));
+            clock.correct(at(START + DAY + 700), at(START + 700));
+            assert_eq!(clock, corrected, "from {wrong}");
         }
     }
 

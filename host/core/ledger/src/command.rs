@@ -71,7 +71,7 @@ pub enum Command {
     ChangeCaps(Box<QuotaChange>, u16),
     /// Removes copies of deleted data, in any group.
     Erase(Erasure),
-    /// Like `SetClock`, but also undoes each earlier step that would leave times in the future.
+    /// Like `SetClock`, but also recognises a clock that returns from a jump in several steps.
     CorrectClock(Time),
 }
 
