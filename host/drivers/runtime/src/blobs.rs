@@ -56,7 +56,7 @@ use crate::groups::Groups;
 use crate::queue::Queue;
 
 /// A peer that does not answer a request within this time is skipped.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest blob that travels in one frame. A larger one is pulled in chunks, so that it neither
 /// fills the lane nor delays the lane's other frames.
 const WHOLE_BYTES_MAX: u64 = 256 << 10;

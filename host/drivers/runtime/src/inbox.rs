@@ -12,7 +12,7 @@ mod task_watchers;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use openraft_rt::AsyncRuntime;
+use openraft_rt::{AsyncRuntime, Instant as _};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::io::Input;
 use quorate_ledger::Ledger;
@@ -139,7 +139,7 @@ struct RouterState<RT: AsyncRuntime, D: Disk, W: Network> {
     groups: OnceLock<Groups<RT, D>>,
     blobs: OnceLock<BlobExchange<RT, D, W>>,
     /// Peers that connected before `open`.
-    early: Mutex<EarlyPeers>,
+    early: Mutex<EarlyPeers<RT::Instant>>,
     version_filter: VersionFilter,
 }
 
@@ -162,7 +162,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Router<RT, D, W> {
             mailbox,
             groups: OnceLock::new(),
             blobs: OnceLock::new(),
-            early: Mutex::default(),
+            early: Mutex::new(EarlyPeers::new()),
             version_filter: VersionFilter::default(),
         }))
     }
@@ -170,20 +170,20 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Router<RT, D, W> {
     /// Attaches the Raft groups and the blob exchange.
     pub fn open(&self, groups: Groups<RT, D>, blobs: BlobExchange<RT, D, W>) {
         let mut early = self.early();
-        let peers = early.take();
+        let peers = early.take(RT::Instant::now());
         for peer in peers.keys() {
             groups.peer_up(*peer);
             blobs.peer_up(*peer);
         }
         for (peer, frames) in peers {
-            frames.iter().for_each(|frame| blobs.deliver(peer, frame));
+            frames.iter().for_each(|(_arrived, frame)| blobs.deliver(peer, frame));
         }
 
         let fresh = self.0.groups.set(groups).is_ok() && self.0.blobs.set(blobs).is_ok();
         assert!(fresh, "the router is opened only once");
     }
 
-    fn early(&self) -> MutexGuard<'_, EarlyPeers> {
+    fn early(&self) -> MutexGuard<'_, EarlyPeers<RT::Instant>> {
         self.0.early.lock()
     }
 
@@ -200,7 +200,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Router<RT, D, W> {
 
     fn deliver_blob_frame(&self, from: NodeId, frame: Bytes) {
         let mut early = self.early();
-        let Some(blobs) = self.0.blobs.get() else { return early.keep(from, frame) };
+        let Some(blobs) = self.0.blobs.get() else {
+            return early.keep(RT::Instant::now(), from, frame);
+        };
         drop(early);
         blobs.deliver(from, &frame);
     }

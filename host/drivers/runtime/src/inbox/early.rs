@@ -6,17 +6,23 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use openraft_rt::Instant;
 use quorate_types::NodeId;
+
+use crate::blobs::REQUEST_TIMEOUT;
 
 /// The limits for one peer. Its further requests time out.
 const FRAMES_MAX: usize = 64;
 const BYTES_MAX: usize = 1 << 20;
 
-/// The frames of each connected peer.
-#[derive(Debug, Default)]
-pub(super) struct EarlyPeers(BTreeMap<NodeId, Vec<Bytes>>);
+/// The frames of each connected peer, with the times of their arrival.
+pub(super) struct EarlyPeers<I>(BTreeMap<NodeId, Vec<(I, Bytes)>>);
 
-impl EarlyPeers {
+impl<I: Instant> EarlyPeers<I> {
+    pub(super) const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
     pub(super) fn connect(&mut self, peer: NodeId) {
         self.0.entry(peer).or_default();
     }
@@ -26,35 +32,53 @@ impl EarlyPeers {
         self.0.remove(&peer);
     }
 
-    pub(super) fn keep(&mut self, peer: NodeId, frame: Bytes) {
+    pub(super) fn keep(&mut self, now: I, peer: NodeId, frame: Bytes) {
+        self.expire(now);
         let Some(frames) = self.0.get_mut(&peer) else { return };
-        let bytes: usize = frames.iter().chain([&frame]).map(Bytes::len).sum();
-        if frames.len() < FRAMES_MAX && bytes <= BYTES_MAX {
-            frames.push(frame);
+        let bytes: usize = frames.iter().map(|(_arrived, kept)| kept.len()).sum();
+        if frames.len() < FRAMES_MAX && bytes + frame.len() <= BYTES_MAX {
+            frames.push((now, frame));
         }
     }
 
-    pub(super) fn take(&mut self) -> BTreeMap<NodeId, Vec<Bytes>> {
+    pub(super) fn take(&mut self, now: I) -> BTreeMap<NodeId, Vec<(I, Bytes)>> {
+        self.expire(now);
         std::mem::take(&mut self.0)
+    }
+
+    /// A request that its sender has given up could start work that nobody ends.
+    fn expire(&mut self, now: I) {
+        for frames in self.0.values_mut() {
+            frames.retain(|(arrived, _frame)| now < *arrived + REQUEST_TIMEOUT);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use openraft_rt::AsyncRuntime;
+    use openraft_rt_sim::SimRuntime;
+
     use super::*;
 
     #[test]
-    fn frames_are_bounded_and_end_with_their_connection() {
-        let mut early = EarlyPeers::default();
+    fn frames_are_bounded_and_end_with_their_connection_or_timeout() {
+        let mut early = EarlyPeers::new();
+        let start =
+            SimRuntime::new(1).block_on(async { <SimRuntime as AsyncRuntime>::Instant::now() });
+        early.connect(NodeId(4));
+        early.keep(start, NodeId(4), Bytes::new());
+
+        let now = start + REQUEST_TIMEOUT;
         for (peer, bytes) in [(1, 1), (2, BYTES_MAX / 2), (3, 1)] {
             early.connect(NodeId(peer));
             let frame = Bytes::from(vec![0; bytes]);
-            (0..100).for_each(|_| early.keep(NodeId(peer), frame.clone()));
+            (0..100).for_each(|_| early.keep(now, NodeId(peer), frame.clone()));
         }
         early.disconnect(NodeId(3));
         early.connect(NodeId(3));
 
-        let counts: Vec<_> = early.take().values().map(Vec::len).collect();
-        assert_eq!(counts, [FRAMES_MAX, 2, 0]);
+        let counts: Vec<_> = early.take(now).values().map(Vec::len).collect();
+        assert_eq!(counts, [FRAMES_MAX, 2, 0, 0]);
     }
 }
