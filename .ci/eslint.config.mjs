@@ -15,6 +15,7 @@ export default [
   })),
   {
     files: [
+      "benches/**/*.mjs",
       "plugins/examples/order/js/*",
       "plugins/runtime/js/**",
       "plugins/templates/js/agent/*",
