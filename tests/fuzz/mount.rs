@@ -25,14 +25,21 @@ fn seed() {
     let kinds =
         [EntryType::Regular, EntryType::Directory, EntryType::Symlink, EntryType::GNUSparse];
     for kind in kinds {
-        for path in ["file", "./folder/file", &"long/".repeat(30)] {
+        // The builder refuses a path that leaves the folder, except in an extension record.
+        let long = "long/".repeat(30);
+        for (path, extended) in [
+            ("file", "renamed"),
+            ("./folder/file", "a/../../b"),
+            ("file", "/b"),
+            (&long, "renamed"),
+        ] {
             let mut header = Header::new_gnu();
             header.set_entry_type(kind);
             header.set_size(4);
 
             let mut builder = Builder::new(Vec::new());
             builder.append_data(&mut header, path, &b"data"[..]).expect("a valid path");
-            builder.append_pax_extensions([("path", &b"renamed"[..])]).expect("a valid record");
+            builder.append_pax_extensions([("path", extended.as_bytes())]).expect("a valid record");
             builder.append_data(&mut header, "other", &b"data"[..]).expect("a valid path");
             corpus::seed(&builder.into_inner().expect("an archive"));
         }
