@@ -26,6 +26,8 @@ pub(crate) struct ApplyAt {
     /// Civil time, for appointments and for times that are only displayed.
     pub(crate) civil: Time,
     pub(crate) index: Index,
+    /// Whether the command is new enough for a task's record to say what its `not_before` is.
+    pub(crate) marks_delays: bool,
 }
 
 /// The signed difference of two clocks, in microseconds.

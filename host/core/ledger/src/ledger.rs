@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
+use quorate_types::feature_level::{FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_SUPPORTED};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::quota::StoredAmounts;
 use quorate_types::swarm::SwarmChange;
@@ -102,7 +102,7 @@ impl Ledger {
     }
 
     pub(crate) fn position(&self) -> ApplyAt {
-        ApplyAt { now: self.time, civil: self.civil_time(), index: self.index }
+        ApplyAt { now: self.time, civil: self.civil_time(), index: self.index, marks_delays: false }
     }
 
     /// Checks that this group runs the state machine that the command is for.
@@ -129,7 +129,10 @@ impl Ledger {
     fn execute(&mut self, at: ApplyAt, command: Command, events: &mut Events) -> StepResult {
         match command {
             Command::System(command) => Ok(self.system.apply(at, command.into(), events)),
-            Command::Shard(command) => Ok(self.shard.apply(at, command.into(), events)),
+            Command::Shard(command) => {
+                let marks_delays = command.level() >= FEATURE_LEVEL_CLOCK_CORRECTION;
+                Ok(self.shard.apply(ApplyAt { marks_delays, ..at }, command.into(), events))
+            }
             Command::Keyed(key, inner) => self.execute_once(at, &key, *inner, events),
             Command::Batch(commands) => {
                 let execute = |one| self.execute(at, one, events).unwrap_or_else(Outcome::Rejected);
@@ -145,6 +148,7 @@ impl Ledger {
                 Ok(Outcome::Done)
             }
             Command::CorrectClock(civil) => {
+                let at = ApplyAt { marks_delays: true, ..at };
                 self.shard.set_clock(at, civil, CivilClock::correct);
                 Ok(Outcome::Done)
             }

@@ -2,7 +2,7 @@
 
 use quorate_ledger::{Ledger, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
-use quorate_types::feature_level::FEATURE_LEVEL_REPLAY;
+use quorate_types::feature_level::{FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_REPLAY};
 use quorate_types::queue::TaskSearch;
 use quorate_types::service::{Consistency, LINKS_MAX, LinkQuery, WorkflowRequest};
 use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, WRITE_BYTES_MAX};
@@ -48,6 +48,12 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
             Plan::propose_with(group, move |cx| {
                 if let Some(first) = tasks.first() {
                     check_key(cx, group, &first.submission.spec)?;
+                }
+                let mut submissions = tasks.iter().map(|task| &task.submission);
+                let is_timed =
+                    submissions.any(|one| one.delay_ms > 0 || one.spec.not_before.is_some());
+                if is_timed && cx.supports(FEATURE_LEVEL_CLOCK_CORRECTION) {
+                    return Ok(ShardCommand::SubmitTimedGraph(tasks).into());
                 }
                 Ok(ShardCommand::SubmitGraph(tasks).into())
             })

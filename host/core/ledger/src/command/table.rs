@@ -376,6 +376,9 @@ commands! {
         Deliver(delivery: Delivery) = 143 in Shared, FEATURE_LEVEL_SESSIONS;
         /// Removes the messages for a shard from the outbox, up to this number.
         Delivered(to: GroupId, through: u64) = 144 in Shared, FEATURE_LEVEL_SESSIONS;
+        /// Like `SubmitGraph`, at a level whose records tell a delay from a chosen start time.
+        SubmitTimedGraph(tasks: Vec<GraphTask>) = 146 in Shared, FEATURE_LEVEL_CLOCK_CORRECTION
+            => Self::SubmitGraph(tasks);
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),

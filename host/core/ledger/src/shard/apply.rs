@@ -193,15 +193,20 @@ impl Shard {
         self.blobs.uses.set_copying(true);
         let mut clock = self.clock.clone();
         step(&mut clock, at.now, civil);
-        self.store_clock(clock);
+        self.replace_clock(clock, at.marks_delays);
         // Only now, because a forgotten step corrects no task's time.
         self.clock.trim();
         self.schedules.rewind(at.index, civil, &mut self.blobs);
         self.blobs.uses.set_copying(false);
     }
 
-    /// Replaces the clock. Scans all tasks, and stores those with an appointment again.
+    /// Takes the clock of a snapshot.
     pub(crate) fn store_clock(&mut self, clock: CivilClock) {
+        self.replace_clock(clock, false);
+    }
+
+    /// Scans all tasks, and stores those with an appointment again.
+    fn replace_clock(&mut self, clock: CivilClock, marks_delays: bool) {
         let is_dated =
             |task: &&Arc<Task>| task.spec.not_before().or(task.spec.deadline()).is_some();
         let dated: Vec<_> = self.tasks.records().values().filter(is_dated).cloned().collect();
@@ -213,7 +218,14 @@ impl Shard {
             let mut task = Arc::unwrap_or_clone(task);
             let was_created = before.display(task.created);
             let created = self.clock.display(task.created);
-            task.restart_delay(was_created, created, &mut self.specs);
+            let has_delay = task.has_delay(was_created);
+            if has_delay && created != was_created {
+                task.restart_delay(was_created, created, &mut self.specs);
+            }
+            if marks_delays {
+                task.mark_delay(created, has_delay);
+            }
+
             // An unstarted turn may no longer be due, so its session's timer chooses again.
             let progress = task.progress();
             let is_unstarted = progress.attempts == 0 && progress.stage == Phase::Queued;

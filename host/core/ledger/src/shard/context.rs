@@ -116,11 +116,19 @@ impl Ctx<'_> {
         let spec = self.specs.compact(spec, nonce);
         let mut task = Task::new(self.tasks().next_id(), now, spec, body);
         prepare(&mut task);
-        self.insert_new(task, counts_lost)
+        self.insert_new(task, counts_lost, delay_ms)
     }
 
-    pub(super) fn insert_new(&mut self, mut task: Task, counts_lost: bool) -> TaskId {
+    pub(super) fn insert_new(
+        &mut self,
+        mut task: Task,
+        counts_lost: bool,
+        delay_ms: u64,
+    ) -> TaskId {
         let id = task.id;
+        if self.at.marks_delays {
+            task.mark_delay(self.clock.display(task.created), delay_ms > 0);
+        }
         if counts_lost {
             task.recovery_mut().counts_lost = true;
         }

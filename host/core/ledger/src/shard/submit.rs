@@ -100,7 +100,7 @@ fn submit_like(
 
     let template = template.get_or_insert_with(|| cx.specs.template(spec));
     let task = Task::new(cx.tasks().next_id(), cx.at.now, template.fill(spec, Some(nonce)), body);
-    Ok(Submitted { id: cx.insert_new(task, counts_lost), existed: false })
+    Ok(Submitted { id: cx.insert_new(task, counts_lost, delay_ms), existed: false })
 }
 
 fn prior(

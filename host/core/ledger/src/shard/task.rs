@@ -2,6 +2,7 @@
 
 mod attempt;
 mod attestation;
+mod delay;
 mod recovery;
 
 use std::sync::Arc;
@@ -341,30 +342,6 @@ impl Task {
     pub(super) fn respecify(&mut self, spec: TaskDefinition, specs: &mut SpecCache) {
         self.body = body_digest(&spec);
         self.spec = specs.compact(spec, self.spec.nonce());
-    }
-
-    /// Counts the task's delay from `created`, after its time of submission was corrected.
-    ///
-    /// Records do not say whether `not_before` came from a delay. But a delay is a whole number of
-    /// milliseconds after a time in microseconds, which a time that a client chose hardly ever is.
-    /// A round time counts as chosen.
-    pub(super) fn restart_delay(
-        &mut self,
-        was_created: Time,
-        created: Time,
-        specs: &mut SpecCache,
-    ) {
-        let Some(not_before) = self.spec.not_before().filter(|time| *time > was_created) else {
-            return;
-        };
-        let micros = |time: Time| time.0 % 1_000;
-        let is_delay = micros(not_before) == micros(was_created) && micros(not_before) != 0;
-        if created == was_created || !is_delay {
-            return;
-        }
-
-        let not_before = Some(created + not_before.since(was_created));
-        self.respecify(TaskDefinition { not_before, ..self.spec.expand() }, specs);
     }
 
     /// Appends a routing decision, evicting the oldest at the limit.

@@ -302,6 +302,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         },
         "signal" => Signal(signal()),
         "submit-graph" => SubmitGraph(graph()),
+        "submit-timed-graph" => SubmitTimedGraph(graph()),
         "cancel-tasks" => CancelTasks(TaskSelector::Id(task()), 30_000),
         "defer" => Defer(quorate_types::worker::Deferral {
             task: quorate_types::TaskId(7), token: quorate_types::Token(9),

@@ -147,6 +147,8 @@ fn task_state_and_history_affect_digest() {
             &|task| task.progress_mut().node_failures = vec![NodeFailures { node: N1, times: 2 }],
             &|task| task.recovery = Some(Box::default()),
             &|task| task.recovery.get_or_insert_default().suspected = true,
+            &|task| task.recovery.get_or_insert_default().has_delay = Some(false),
+            &|task| task.recovery.get_or_insert_default().has_delay = Some(true),
         ],
     );
 }

@@ -1,9 +1,13 @@
-//! Tasks that a worker puts off, and polls of a worker whose slots are stuck.
+//! Tasks that are put off, and polls of a worker whose slots are stuck.
 
+use quorate_ledger::CommandKind;
 use quorate_types::Retry;
 use quorate_types::agent::AgentStatus;
+use quorate_types::feature_level::FEATURE_LEVEL_CLOCK_CORRECTION;
+use quorate_types::service::WorkflowRequest;
 use quorate_types::view::LeaseView;
 use quorate_types::worker::{Deferral, FEATURE_LEVEL_HANDLERS, WorkPoll, WorkerRequest};
+use quorate_types::workflow::GraphTask;
 
 use super::*;
 
@@ -100,4 +104,23 @@ fn poll_that_wants_no_lease_gets_none() {
     env.advance(SECOND * 11 / 10);
     assert_eq!((env.leases(poll), env.state(id)), (Vec::new(), TaskState::Queued));
     assert_eq!(lease(&mut env, worker).task, id);
+}
+
+#[test]
+fn delayed_graph_is_logged_as_timed_only_from_its_level() {
+    let logged_at = |level| {
+        let mut env = Harness::at_level(level, &[]);
+        let submission = Submission { delay_ms: 1, ..Submission::new(task("echo"), (1, 1, 1)) };
+        let only = GraphTask { name: "only".to_owned(), after: Vec::new(), submission };
+
+        env.held = Some(Vec::new());
+        env.request(Request::Workflow(WorkflowRequest::SubmitGraph(vec![only])));
+        let Some([Effect::Propose(_ticket, _group, entry)]) = env.held.as_deref() else {
+            panic!("expected one proposal, not {:?}", env.held);
+        };
+        CommandKind::of(entry)
+    };
+
+    assert_eq!(logged_at(FEATURE_LEVEL_CLOCK_CORRECTION - 1), Some(CommandKind::SubmitGraph));
+    assert_eq!(logged_at(FEATURE_LEVEL_CLOCK_CORRECTION), Some(CommandKind::SubmitTimedGraph));
 }

@@ -54,18 +54,32 @@ pub(crate) struct RecoveryState {
     /// runs within its parent's turn, and a session orders its own turns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) inherits_key: bool,
+    /// Whether `not_before` came from a delay, if its value suggests otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) has_delay: Option<bool>,
 }
 
 impl Canonical for RecoveryState {
     fn write(&self, out: &mut HashWriter) {
-        let Self { counts_lost, losses, suspected, shared, retried, decisions, inherits_key } =
-            self;
+        let Self {
+            counts_lost,
+            losses,
+            suspected,
+            shared,
+            retried,
+            decisions,
+            inherits_key,
+            has_delay,
+        } = self;
         (*counts_lost, *losses, *suspected).write(out);
         (*shared, *retried).write(out);
         decisions.write(out);
         // Other tasks add nothing, so the digest matches that of older feature levels.
         if *inherits_key {
             inherits_key.write(out);
+        }
+        if has_delay.is_some() {
+            has_delay.write(out);
         }
     }
 }
@@ -78,6 +92,7 @@ static NO_RECOVERY: RecoveryState = RecoveryState {
     retried: None,
     decisions: Vec::new(),
     inherits_key: false,
+    has_delay: None,
 };
 
 impl Task {

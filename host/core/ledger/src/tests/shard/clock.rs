@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_types::workflow::GraphTask;
 use quorate_types::{Faults, Index, Submission, TaskDefinition, TaskId, TaskState, Time};
 
 use crate::tests::fixture::{World, complete, fail, task};
-use crate::{Command, Ledger, ShardCommand, SystemCommand};
+use crate::{Command, Ledger, ShardCommand, SystemCommand, TaskBatch};
 
 const MOMENT: Duration = Duration::from_micros(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -107,6 +108,54 @@ fn delay_keeps_its_length_if_the_clock_returns_in_two_steps() {
     };
     assert_eq!(wait_after(Command::CorrectClock), Some(HOUR / 2));
     assert_eq!(wait_after(Command::SetClock), Some(DAY + HOUR / 2), "old logs replay unchanged");
+}
+
+/// The wait of a task that is due in an hour, and was submitted while the clock was a day ahead.
+/// `micros` is the part of a millisecond that the clock shows at the submission and at each step.
+fn wait_after_correction(
+    micros: [u64; 3],
+    has_delay: bool,
+    submit: fn(Submission) -> ShardCommand,
+) -> Duration {
+    let mut world = World::newest();
+    let now = world.wait(100 * DAY).now;
+    let [wrong, better, right] = micros.map(|micros| now + Duration::from_micros(micros));
+    set_clock(&mut world, wrong + DAY);
+
+    let mut submission = Submission::new(task(&[]), (1, 1, 0));
+    if has_delay {
+        submission.delay_ms = 3_600_000;
+    } else {
+        submission.spec.not_before = Some(now + DAY + HOUR + Duration::from_micros(7));
+    }
+    world.apply(submit(submission));
+    world.restart();
+
+    set_clock(&mut world, better + HOUR);
+    set_clock(&mut world, right);
+    next_start(&world).expect("a waiting task")
+}
+
+#[test]
+fn correction_tells_a_delay_from_a_chosen_time_at_any_microsecond() {
+    let alone = |submission| ShardCommand::SubmitTasks(TaskBatch::group(vec![submission]));
+    let in_graph = |submission| {
+        let only = GraphTask { name: "only".to_owned(), after: Vec::new(), submission };
+        ShardCommand::SubmitTimedGraph(vec![only])
+    };
+
+    for submit in [alone, in_graph] {
+        for micros in [[0, 5, 7], [5, 0, 7], [7, 5, 7], [5, 7, 7]] {
+            assert_eq!(wait_after_correction(micros, true, submit), HOUR, "{micros:?}");
+            assert_eq!(wait_after_correction(micros, false, submit), DAY + HOUR, "{micros:?}");
+        }
+    }
+}
+
+#[test]
+fn submission_of_an_earlier_level_replays_without_a_mark() {
+    let submit = |submission| ShardCommand::Submit(vec![submission]);
+    assert_eq!(wait_after_correction([0, 0, 0], true, submit), DAY + HOUR);
 }
 
 #[test]
