@@ -68,11 +68,13 @@ fn respond<E>(
 
 fn encode<E: EventData>(item: Item<E>) -> Result<SseEvent, axum::Error> {
     let event = SseEvent::default();
-    match item {
-        Ok((Some(id), data)) => event.id(id).event(data.name()).json_data(data),
-        Ok((None, data)) => event.event(data.name()).json_data(data),
-        Err(error) => event.event(PROBLEM).json_data(error.problem()),
-    }
+    let (event, json) = match item {
+        Ok((Some(id), data)) => (event.id(id).event(data.name()), serde_json::to_string(&data)),
+        Ok((None, data)) => (event.event(data.name()), serde_json::to_string(&data)),
+        Err(error) => (event.event(PROBLEM), serde_json::to_string(&error.problem())),
+    };
+    // `json_data` would search each token for line breaks separately.
+    Ok(event.data(json.map_err(axum::Error::new)?))
 }
 
 impl<E> Events<E> {
