@@ -101,16 +101,30 @@ fn upload_during_deletion_survives() {
     });
 }
 
+fn blobs_in_folder(folder: u8, count: u32) -> BTreeSet<Digest> {
+    let numbered = |number: u32| {
+        let mut blob = [folder; 32];
+        blob[1..5].copy_from_slice(&number.to_be_bytes());
+        Digest(blob)
+    };
+    (0..count).map(numbered).collect()
+}
+
+/// A node scans a folder every four seconds.
+#[test]
+fn scan_keeps_up_with_ten_thousand_uploads_a_second() {
+    alone(async |exchange| {
+        let many = blobs_in_folder(7, 4 * 10_000);
+        let before = <SimRuntime as AsyncRuntime>::Instant::now();
+        exchange.lock().candidates.seen(before, 7, &many);
+        assert_eq!(exchange.lock().candidates.seen(before + GRACE, 7, &many).len(), many.len());
+    });
+}
+
 #[test]
 fn scan_reports_bounded_batch() {
     alone(async |exchange| {
-        let many: BTreeSet<Digest> = (0..70_000_u32)
-            .map(|number| {
-                let mut blob = [7; 32];
-                blob[1..5].copy_from_slice(&number.to_be_bytes());
-                Digest(blob)
-            })
-            .collect();
+        let many = blobs_in_folder(7, 70_000);
         assert!(many.len() > EXPIRED_MAX);
         let before = <SimRuntime as AsyncRuntime>::Instant::now();
         assert_eq!(exchange.lock().candidates.seen(before, 7, &many), []);
