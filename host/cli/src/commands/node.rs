@@ -159,7 +159,7 @@ fn block_on(launch: &Launch, node: impl Future<Output = anyhow::Result<()>>) -> 
         let next = "quorate sim run --seeds 1..1000 --fault NAME";
         return Err(fatal(Exit::Usage, message, next));
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = api_runtime()?;
     quorate_node::defer_huge_pages(runtime.handle());
     let result = runtime.block_on(async {
         // SIGHUP must not end a node that is still starting, or that has no certificate.
@@ -169,6 +169,16 @@ fn block_on(launch: &Launch, node: impl Future<Output = anyhow::Result<()>>) -> 
     // After a second signal, do not wait for a stuck disk.
     runtime.shutdown_background();
     result
+}
+
+/// Leaves a core to the event loop's thread. One more thread here would only add wake-ups.
+fn api_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        builder.worker_threads((cores - 1).max(1));
+    }
+    builder.enable_all().build()
 }
 
 /// Keeps the service manager informed of what the node waits for.
