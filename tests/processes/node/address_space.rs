@@ -8,8 +8,8 @@ use quorate_types::rollout::Plan;
 use crate::harness::{Program, QUORATE, TIMEOUT, agent, client, create_cluster, until_async};
 
 /// Starts a node after the shell command `setup`, and has it compile and run an agent and a policy.
-/// Returns the size of its address space in GiB.
-async fn serves_under(setup: &str, slots: u32) -> u64 {
+/// Returns the description of its memory mappings.
+async fn serves_under(setup: &str, slots: u32) -> String {
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = create_cluster(dir.path(), 1, vec![vec![agent("echo", "dev-echo", slots)]]);
     let file = cluster.dir().join("node-1/node.toml").display().to_string();
@@ -32,15 +32,19 @@ async fn serves_under(setup: &str, slots: u32) -> u64 {
     let metrics = client.metrics().await.expect("a page");
     let mut fallbacks = metrics.lines().filter(|line| line.starts_with("quorate_policy_fallbacks"));
     assert!(fallbacks.all(|line| line.ends_with(" 0")), "{setup}: {metrics}");
-    let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).expect("on Linux");
-    let size = status.lines().find_map(|line| line.strip_prefix("VmSize:")).expect("a size");
-    size.trim_end_matches("kB").trim().parse::<u64>().expect("KiB") >> 20
+    fs::read_to_string(format!("/proc/{}/smaps", node.pid())).expect("on Linux")
 }
 
 #[tokio::test]
-async fn reservation_follows_the_configured_slots() {
-    let gib = serves_under("true", 4).await;
-    assert!(gib < 512, "a node with four slots reserves {gib} GiB");
+async fn reservation_follows_the_configured_slots_and_asks_for_no_huge_pages() {
+    let mappings = serves_under("unset MIMALLOC_ALLOW_THP", 4).await;
+    let field =
+        |name: &'static str| mappings.lines().filter_map(move |line| line.strip_prefix(name));
+
+    let kib = |size: &str| size.trim_end_matches("kB").trim().parse::<u64>().expect("KiB");
+    let gib = field("Size:").map(kib).sum::<u64>() >> 20;
+    assert!((1..512).contains(&gib), "a node with four slots reserves {gib} GiB");
+    assert_eq!(field("VmFlags:").filter(|flags| flags.contains(" hg")).count(), 0);
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Keeps transparent huge pages off while the heap is small.
 //!
-//! The allocator asks Linux for 2 MiB pages, of which an idle node fills few: they double its heap.
-//! A growing heap gains from them, because it takes fewer page faults.
+//! With `MIMALLOC_ALLOW_THP=1`, the allocator asks Linux for 2 MiB pages. An idle node fills few of
+//! them: they double its heap. A growing heap gains from them, because it takes fewer page faults.
 
 use std::time::Duration;
 
