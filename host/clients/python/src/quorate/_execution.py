@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, aclosing, closing
 from typing import Any, Protocol
 
-from . import _loops, _trace
+from . import _handover, _loops, _trace
 from ._failure import Failure
 from ._job import Handler, Job
 from ._values import encode, encode_part
@@ -157,7 +157,7 @@ class InProcess:
             if self._job.cancelled:
                 self._task.cancel()
 
-        self._loop.call_soon_threadsafe(start)
+        _handover.call_soon(self._loop, start)
 
     def _wait_for(self, work: Coroutine[Any, Any, object]) -> object:
         async def contained() -> object:

@@ -5,6 +5,7 @@ import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from . import _handover
 from ._execution import Execution, Outcome
 
 log = logging.getLogger("quorate")
@@ -64,7 +65,7 @@ class Slots:
     async def outcome(self, id: str, execution: Execution, abandon: Callable[[], None]) -> Outcome:
         """A cancellation calls `abandon`, and waits for the handler or a second cancellation."""
         try:
-            return await asyncio.wrap_future(execution.ended)
+            return await _handover.result(execution.ended)
         except asyncio.CancelledError:
             execution.cancel()
             abandon()

@@ -7,10 +7,11 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from . import _loops
+from . import _handover, _loops
 
 log = logging.getLogger("quorate")
 
+# Also the longest that a blocking handler can delay another handler's step or result.
 _TICK = 0.1
 # A pause is a stall from this many seconds, or from a third of the shortest lease.
 _STALL = 2.0
@@ -41,11 +42,12 @@ class Stalls:
         return self._stall_ended > start
 
     async def run(self) -> None:
-        while True:
-            await asyncio.sleep(_TICK)
-            self._check()
-            if self._running and not self._probing:
-                self._probe()
+        with _handover.between(asyncio.get_running_loop(), self._handler_loop):
+            while True:
+                await asyncio.sleep(_TICK)
+                self._check()
+                if self._running and not self._probing:
+                    self._probe()
 
     def _jobs(self) -> str:
         return ", ".join(id for id, _ in self._running.values()) or "none"

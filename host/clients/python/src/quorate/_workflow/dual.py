@@ -11,6 +11,8 @@ from collections.abc import Coroutine
 from concurrent import futures
 from typing import Any, TypeVar
 
+from .. import _handover
+
 T = TypeVar("T")
 
 
@@ -45,7 +47,7 @@ def perform(operation: Coroutine[Any, Any, object]) -> Any:
 
 async def result(future: futures.Future[T]) -> T:
     if running_loop() and not future.done():
-        return await asyncio.wrap_future(future)
+        return await _handover.result(future)
     return future.result()
 
 

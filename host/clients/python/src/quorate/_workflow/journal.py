@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn, TypeVar
 
-from .. import _loops
+from .. import _handover, _loops
 from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
 from .._values import from_inline
 from . import dual
@@ -186,7 +186,9 @@ class Journal:
             self._tick = None
             self._link().remove_tick(tick)
 
-    def start(self, request: Callable[[], Awaitable[T]]) -> Future[T | None]:
+    def start(
+        self, request: Callable[[], Awaitable[T]], *, is_awaited: bool = False
+    ) -> Future[T | None]:
         """Runs a request on the link's loop. Its result is `None` if the journal stops first."""
         done: Future[T | None] = _loops.promise()
 
@@ -210,12 +212,13 @@ class Journal:
                 done.set_result(None)
             else:
                 self._requests[done] = None
-                _loops.post(self._link().loop, begin)
+                post = _handover.post if is_awaited else _loops.post
+                post(self._link().loop, begin)
         return done
 
     async def request(self, request: Callable[[], Awaitable[T]]) -> T | None:
         """Like `start`, for the handler, which waits for the result."""
-        value = await dual.result(self.start(request))
+        value = await dual.result(self.start(request, is_awaited=True))
         self.check()
         return value
 
