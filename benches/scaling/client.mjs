@@ -32,14 +32,21 @@ async function waits(others) {
     idle.push(...(await together(count, () => client.submit("unserved", ""))));
   }
   // A release that polls can overload itself, and then fails some of these.
-  for (const task of idle) client.result(task).catch(() => {});
+  let failed = 0;
+  for (const task of idle) client.result(task).catch(() => failed++);
 
+  // That release may never deliver the result.
+  const delay = await Promise.race([medianDelay(), sleep(MINUTE_MS, Infinity)]);
+  return { delay: String(delay), failed };
+}
+
+async function medianDelay() {
   const delays = [];
   for (let round = 0; round < 3; round++) {
     const result = await client.result(await client.submit("sleep", ""));
     delays.push(performance.now() - Number(result.text));
   }
-  return { delay: delays.sort((a, b) => a - b)[1] };
+  return delays.sort((a, b) => a - b)[1];
 }
 
 async function workflows(count) {
@@ -60,31 +67,6 @@ async function workflows(count) {
   return {};
 }
 
-async function writes(minutes) {
-  const rates = new Array(minutes).fill(0);
-  const started = performance.now();
-  const minute = () => Math.floor((performance.now() - started) / MINUTE_MS);
-
-  void together(64, async (index) => {
-    for (;;) {
-      try {
-        await client.put(`key/${index}`, "x".repeat(256));
-        if (minute() < minutes) rates[minute()] += 1 / 60;
-      } catch (error) {
-        if (error.status !== 429) throw error;
-        await sleep(1_000);
-      }
-    }
-  });
-  await sleep(minutes * MINUTE_MS);
-
-  return {
-    "first minute": rates[0],
-    "slowest minute": Math.min(...rates),
-    [`mean of ${minutes} minutes`]: rates.reduce((sum, rate) => sum + rate) / minutes,
-  };
-}
-
 const [name, size] = process.argv.slice(2);
-console.log(JSON.stringify(await { waits, workflows, writes }[name](Number(size))));
+console.log(JSON.stringify(await { waits, workflows }[name](Number(size))));
 process.exit();

@@ -12,41 +12,45 @@ from operations import OPERATIONS, cpu_micros
 from things import THINGS, is_supported
 
 FACTORS = (1, 10, 100)
-IDLE_SECONDS = 1
+# An idle reader of events repeats its request at this interval.
+IDLE_SECONDS = 3
 TIMEOUT_SECONDS = 1_800
 
 
 class Row:
-    """One binary's cluster and samples, for one thing."""
+    """One binary's samples for one thing, from a cluster of each size."""
 
-    def __init__(self, label: str, thing: str, cluster: Cluster) -> None:
+    def __init__(self, label: str, thing: str, clusters: list[Cluster]) -> None:
         self._label = label
         self._thing = thing
-        self._cluster = cluster
-        self._size = 0
-        # By operation, and then by size.
-        self._micros: dict[str, dict[int, list[float]]] = defaultdict(lambda: defaultdict(list))
+        self._clusters = clusters
+        # By operation, then by round, and then by size.
+        self._micros: dict[str, list[list[float]]] = defaultdict(list)
 
-    async def grow(self, size: int) -> None:
-        with closing(await self._cluster.connect()) as api:
-            await THINGS[self._thing](self._cluster, api, range(self._size, size))
-        self._size = size
+    async def grow(self, base: int) -> None:
+        for cluster, factor in zip(self._clusters, FACTORS, strict=True):
+            with closing(await cluster.connect()) as api:
+                await THINGS[self._thing](cluster, api, range(base * factor))
 
     async def sample(self, clients: int, count: int) -> None:
+        """The sizes take turns, so that a change in the machine's speed affects all of them."""
         for name, operation in OPERATIONS.items():
-            micros = await cpu_micros(self._cluster, operation, clients, count)
-            self._micros[name][self._size].append(micros)
+            by_size = [await cpu_micros(one, operation, clients, count) for one in self._clusters]
+            self._micros[name].append(by_size)
 
     async def finish(self) -> list[str]:
-        """Measures the idle cluster, and returns the cells."""
-        started = self._cluster.cpu_seconds()
+        """Measures the largest cluster while it is idle, and returns the cells."""
+        largest = self._clusters[-1]
+        started = largest.cpu_seconds()
         await asyncio.sleep(IDLE_SECONDS)
-        idle = (self._cluster.cpu_seconds() - started) / IDLE_SECONDS
+        idle = (largest.cpu_seconds() - started) / IDLE_SECONDS
 
         cells = [self._thing, self._label]
-        for by_size in self._micros.values():
-            base, *grown = map(median, by_size.values())
-            cells += [f"{base:,.0f}", " / ".join(f"{micros / base:.2f}" for micros in grown)]
+        for rounds in self._micros.values():
+            grown = range(1, len(FACTORS))
+            ratios = [median(micros[size] / micros[0] for micros in rounds) for size in grown]
+            cells.append(f"{median(micros[0] for micros in rounds):,.0f}")
+            cells.append(" / ".join(f"{ratio:.2f}" for ratio in ratios))
         return [*cells, f"{idle * 100:.1f}"]
 
 
@@ -60,16 +64,16 @@ async def measure(thing: str, options: argparse.Namespace) -> None:
         for label, binary in (("before", options.before), ("current", options.binary)):
             if binary is None:
                 continue
-            cluster = await stack.enter_async_context(start(binary, options.nodes))
-            if await is_supported(cluster, thing):
-                rows.append(Row(label, thing, cluster))
+            clusters = [
+                await stack.enter_async_context(start(binary, options.nodes)) for _ in FACTORS
+            ]
+            if await is_supported(clusters[0], thing):
+                rows.append(Row(label, thing, clusters))
 
-        for factor in FACTORS:
-            for row in rows:
-                await row.grow(options.base * factor)
-            # The binaries take turns, so that a change in the machine's speed affects both.
-            for row in rows * options.rounds:
-                await row.sample(options.clients, options.operations)
+        for row in rows:
+            await row.grow(options.base)
+        for row in rows * options.rounds:
+            await row.sample(options.clients, options.operations)
 
         for row in rows:
             print_row(await row.finish())
@@ -90,8 +94,8 @@ def parse_options() -> argparse.Namespace:
         ("--base", 10, "the first size; at most 10 for quotas and schedules"),
         ("--nodes", 1, "servers in a cluster"),
         ("--clients", 8, "concurrent clients"),
-        ("--operations", 2_000, "operations in a sample"),
-        ("--rounds", 3, "samples, of which the median counts"),
+        ("--operations", 400, "operations in a sample"),
+        ("--rounds", 9, "samples, of which the median counts"),
     ):
         parser.add_argument(flag, type=positive, default=default, help=f"{meaning} ({default})")
 

@@ -46,7 +46,7 @@ class Release:
 
         if node.returncode:
             raise RuntimeError(f"the client of {self.commit} failed in `{case}`")
-        return dict(json.loads(output))
+        return {name: float(value) for name, value in json.loads(output).items()}
 
     def _install_client(self) -> Path:
         folder = ROOT / "target/peers/clients" / self.commit

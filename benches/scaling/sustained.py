@@ -6,21 +6,24 @@ import os
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from hashlib import sha256
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
+from uuid import uuid4
 
 from cluster import Cluster, start
+from connection import RefusedError
 from growth import print_row
 from release import Figures, Release
-from things import submit
+from things import is_supported, submit
 
 WORKFLOWS = 2_000
 ARCHIVED_TASKS = 100_000
 WRITE_MINUTES = 15
 BLOBS = 150_000
 # A blob is kept for an hour, so the node's clock runs faster. Its disk does not.
-CLOCK_SPEED = 20
-TIMEOUT_SECONDS = 1_800
+CLOCK_SPEED = 3
+TIMEOUT_SECONDS = 3_600
 
 
 async def memory(release: Release) -> Figures:
@@ -35,6 +38,7 @@ async def waits(release: Release) -> Figures:
         async with start(release.binary, 1) as cluster:
             measured = await release.run_client(cluster, "waits", others)
         figures[f"delay of a result beside {others:,} other waits, ms"] = measured["delay"]
+    figures[f"failed waits of {others:,}"] = measured["failed"]
     return figures
 
 
@@ -86,9 +90,53 @@ async def search(release: Release) -> Figures:
 
 
 async def writes(release: Release) -> Figures:
+    """Makes writes repeatable as the release's libraries do. One of those is too slow a load."""
+    counts = [0] * (WRITE_MINUTES + 1)
+
+    def minute() -> int:
+        return min(int(time.monotonic() - started) // 60, WRITE_MINUTES)
+
+    async def write(client: str) -> None:
+        with closing(await cluster.connect()) as api:
+            headers = api.headers
+            number = 0
+            while minute() < WRITE_MINUTES:
+                number += 1
+                request = f"PUT /v1/kv/{client}"
+                if is_numbered:
+                    request += f"?sequence={client}.{number}.{number}"
+                else:
+                    api.headers = f"{headers}idempotency-key: {client}-{number}\r\n"
+
+                try:
+                    await api.send(request, b"x" * 256)
+                    counts[minute()] += 1
+                except RefusedError as error:
+                    if error.status != 429:
+                        raise
+                    await asyncio.sleep(1)
+
     async with start(release.binary, 1) as cluster:
-        rates = await release.run_client(cluster, "writes", WRITE_MINUTES)
-    return {f"key writes/s, {period}": rate for period, rate in rates.items()}
+        # Numbered writes came with the same release.
+        is_numbered = await is_supported(cluster, "sessions")
+        started = time.monotonic()
+        await asyncio.gather(*(write(uuid4().hex) for _ in range(64)))
+
+    rates = [count / 60 for count in counts[:WRITE_MINUTES]]
+    return {
+        "key writes/s, first minute": rates[0],
+        "key writes/s, slowest minute": min(rates),
+        f"key writes/s, mean of {WRITE_MINUTES} minutes": mean(rates),
+    }
+
+
+def write_blobs(store: Path) -> None:
+    """Bypasses the API, because so many uploads would outlast the shortened hour."""
+    for number in range(BLOBS):
+        content = b"%1024d" % number
+        digest = sha256(content).hexdigest()
+        (store / digest[:2]).mkdir(exist_ok=True)
+        (store / digest[:2] / digest).write_bytes(content)
 
 
 async def blobs(release: Release) -> Figures:
@@ -98,24 +146,19 @@ async def blobs(release: Release) -> Figures:
 
     clock = {"LD_PRELOAD": str(faketime), "FAKETIME": f"+0 x{CLOCK_SPEED}"}
     async with start(release.binary, 1, **clock) as cluster:
-        numbers = iter(range(BLOBS))
-
-        async def upload() -> None:
-            with closing(await cluster.connect()) as api:
-                for number in numbers:
-                    await api.send("PUT /v1/blobs", b"%1024d" % number)
+        (store,) = cluster.data.glob("**/blobs")
 
         def stored() -> int:
-            return sum(len(os.listdir(folder)) for folder in cluster.data.glob("**/blobs/??"))
+            return sum(len(os.listdir(folder)) for folder in store.glob("??"))
 
-        await asyncio.gather(*(upload() for _ in range(16)))
+        await asyncio.to_thread(write_blobs, store)
         while stored() > BLOBS * 0.9:
-            await asyncio.sleep(2)
+            await asyncio.sleep(15)
 
         started = time.monotonic()
         first = stored()
-        while (last := stored()) > BLOBS * 0.1:
-            await asyncio.sleep(2)
+        while (last := stored()) > BLOBS * 0.5:
+            await asyncio.sleep(15)
         seconds = (time.monotonic() - started) * CLOCK_SPEED
     return {"blobs collected/s": (first - last) / seconds}
 
