@@ -3,7 +3,7 @@
 FROM rust:1.95.0-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked --bin quorate
+RUN cargo build --profile packaged --locked --bin quorate
 
 FROM debian:bookworm-slim
 RUN apt-get update \
@@ -11,7 +11,7 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 65532 --user-group --home-dir /var/lib/quorate --no-create-home quorate \
     && install -d -o quorate -g quorate -m 700 /var/lib/quorate
-COPY --from=build /src/target/release/quorate /usr/bin/quorate
+COPY --from=build /src/target/packaged/quorate /usr/bin/quorate
 USER 65532:65532
 ENV HOME=/var/lib/quorate
 VOLUME /var/lib/quorate
