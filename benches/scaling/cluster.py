@@ -45,7 +45,7 @@ class Cluster:
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._nodes)
 
     def anonymous_mib(self) -> float:
-        """The resident anonymous memory of the largest node."""
+        """The anonymous RSS of the largest node."""
         status = "".join(Path(f"/proc/{pid}/status").read_text() for pid in self._nodes)
         return max(map(int, re.findall(r"RssAnon:\s*(\d+)", status))) / 1_024
 
