@@ -243,6 +243,15 @@ async fn race(settings: &Settings, job: &Job) -> Result<&'static str, JobError> 
     Ok(winner)
 }
 
+async fn skip(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
+    tokio::select! {
+        ended = directed_step(settings, job, "slow") => ended?,
+        signal = job.signal("skip") => drop(signal?),
+    }
+    directed_step(settings, job, "next").await?;
+    Ok("done")
+}
+
 async fn charge_and_ship(settings: &Settings, job: &Job) -> Result<&'static str, JobError> {
     directed_step(settings, job, "charge").await?;
     job.spawn("ship", "plain", "")?.await?;
@@ -266,6 +275,7 @@ async fn upload(settings: &Settings, job: &Job) -> Result<&'static str, JobError
 async fn workflow(settings: Settings, job: Job) -> Result<&'static str, JobError> {
     match job.text()? {
         "race" => race(&settings, &job).await,
+        "skip" => skip(&settings, &job).await,
         "order" => order(&settings, &job).await,
         "upload" => upload(&settings, &job).await,
         other => Err(JobError::permanent(format!("unknown workflow: {other}"))),

@@ -34,6 +34,7 @@ steps connects in the same way, and has the step's name among its facts:
 |--------|----------------------------------------------------------------------------------------|
 | race   | Races the signals `approve` and `reject` natively, runs a step named `on-` and the     |
 |        | winner, waits for the signal `close`, and returns the winner                           |
+| skip   | Races the step `slow` and the signal `skip` natively, and then runs `next`             |
 | order  | Runs `charge`, and then the child `ship`, a `plain` task. A cancel runs `refund`.      |
 | upload | Runs `upload`, and then `tidy`, also if `upload` has failed                            |
 """

@@ -90,7 +90,7 @@ def binding_observations(events: list[Event]) -> list[Event]:
 def changed_minds(run: Run) -> Iterator[str]:
     last = max(run.attempts, default=0)
     for earlier, later in itertools.combinations(sorted(run.attempts), 2):
-        # An attempt that has lost its lease may read on, past what the next one gets to see.
+        # An attempt may end before it has seen all that an earlier one saw.
         bound = binding_observations(run.attempts[earlier])
         seen = binding_observations(run.attempts[later])
         if later == last and run.task["state"] == "completed":

@@ -1,5 +1,7 @@
 """Fixed workflows, which `trial.py` describes. The checker in `replay` runs random ones."""
 
+import time
+
 from ..api import Json, expect
 from ..proxy import Fault, Request, problem
 from ..table import case
@@ -41,6 +43,26 @@ def race_keeps_its_first_winner(t: Trial) -> None:
     signal(t, id, "approve")
     signal(t, id, "close")
     expect(t.result(id, attempts=None), b"reject")
+
+
+@case()
+def attempt_without_a_lease_acts_on_nothing_that_it_reads(t: Trial) -> None:
+    """In the next attempt, the step may win the race."""
+    t.worker()
+    id = t.submit("workflow", b"skip")
+    step(t, id, "slow")
+    # The worker now has nothing to write, and only reads and renews.
+    t.await_requests("read-journal", 2)
+
+    t.proxy.rule = lambda request: problem(503, "unavailable") if request.kind == "renew" else None
+    deferral = {"token": t.task(id)["lease"]["token"], "delay_ms": HOUR_MS, "reason": "a test"}
+    t.api.json("POST", f"/v1/tasks/{id}/defer", deferral)
+    signal(t, id, "skip")
+
+    # The worker reads once a second. No event shows that it has decided to do nothing.
+    deadline = time.monotonic() + 3
+    while time.monotonic() < deadline:
+        assert not t.next_job(), "a step began after the lease had ended"
 
 
 @case()

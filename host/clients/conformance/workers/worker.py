@@ -295,6 +295,13 @@ async def race(job: Job) -> str:
     return winner
 
 
+async def skip(job: Job) -> str:
+    branches = [directed_step(job, "slow"), job.signal("skip")]
+    await asyncio.wait(map(asyncio.create_task, branches), return_when=asyncio.FIRST_COMPLETED)
+    await directed_step(job, "next")
+    return "done"
+
+
 async def order(job: Job) -> str:
     try:
         await directed_step(job, "charge")
@@ -318,7 +325,7 @@ async def directed_step(job: Job, name: str) -> None:
 
 
 async def workflow(job: Job) -> str:
-    return await {"race": race, "order": order, "upload": upload}[job.text](job)
+    return await {"race": race, "skip": skip, "order": order, "upload": upload}[job.text](job)
 
 
 def serve() -> None:

@@ -183,6 +183,12 @@ async function race(job: quorate.TaskJob): Promise<string> {
   return winner;
 }
 
+async function skip(job: quorate.TaskJob): Promise<string> {
+  await Promise.race([directedStep(job, "slow"), job.waitForSignal("skip")]);
+  await directedStep(job, "next");
+  return "done";
+}
+
 async function order(job: quorate.TaskJob): Promise<string> {
   try {
     await directedStep(job, "charge");
@@ -207,7 +213,7 @@ async function directedStep(job: quorate.TaskJob, name: string): Promise<void> {
   await job.step(name, async () => void (await obey(job, name).next()));
 }
 
-const workflows = { race, order, upload };
+const workflows = { race, skip, order, upload };
 
 worker.task("plain", async (job) => (await obey(job, null).next()).value);
 worker.task("generator", async function* (job) {

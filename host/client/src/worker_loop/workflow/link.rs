@@ -95,6 +95,12 @@ impl Link {
         }
     }
 
+    /// Fails if the lease has ended.
+    pub(super) async fn confirm(&self, lease: &LeaseView) -> Result<(), JobError> {
+        let renew = || self.client.renew(lease.task, lease.token);
+        persist("renew a lease", renew).await.map(drop).map_err(refused)
+    }
+
     /// A cluster below feature level 26 refuses notes, so it gets the write without them.
     pub(super) async fn write(
         &self,

@@ -83,11 +83,14 @@ impl Run {
                 Next::Load => {
                     // Any write would have loaded the journal, so the lease's copy lacks none.
                     let leased = live.and_then(|live| live.leased.journal.clone());
-                    self.merge(self.link.load(self.task, leased).await?, None);
+                    let reader = live.filter(|_live| leased.is_none());
+                    let entries = self.link.load(self.task, leased).await?;
+                    self.merge(self.under_lease(reader, entries).await?, None);
                 }
                 Next::Read => {
                     let seq = self.state().scheduler.journal.seq();
-                    self.merge(self.link.changes(self.task, seq).await?, None);
+                    let changed = self.link.changes(self.task, seq).await?;
+                    self.merge(self.under_lease(live, changed).await?, None);
                 }
                 Next::Write => {
                     if self.write(live).await? {
@@ -110,6 +113,21 @@ impl Run {
             }
             pace.answered = Instant::now();
         }
+    }
+
+    /// Passes on what was read if the lease still holds. The next attempt may order later entries
+    /// differently, and may have its own result for a step that has run here.
+    async fn under_lease(
+        &self,
+        live: Option<Live<'_>>,
+        read: Vec<JournalEntry>,
+    ) -> Result<Vec<JournalEntry>, JobError> {
+        if let Some(live) = live
+            && !read.is_empty()
+        {
+            self.link.confirm(&live.leased.grant.lease).await?;
+        }
+        Ok(read)
     }
 
     fn next_request(&self, pace: &mut Pace) -> Next {
@@ -279,7 +297,8 @@ impl Run {
         self.events.on_written();
         if written.more {
             let after = written.entries.last().map_or(seq, |last| last.seq);
-            written.entries.extend(self.link.changes(self.task, after).await?);
+            let rest = self.link.changes(self.task, after).await?;
+            written.entries.extend(self.under_lease(Some(live), rest).await?);
         }
         self.merge(written.entries, Some(taken));
         Ok(false)

@@ -210,14 +210,18 @@ export class Journal {
     this.#failure = { error: isPermanent ? error : new Failure(message, { cause: error }) };
     if (hasEnded(error) && !this.signal.aborted) {
       // A name of another kind is a conflict too. A renewal tells that from a stale token.
-      const [body, { signal }] = [{ token: this.lease.token }, this];
-      await this.link
-        .ask(`${this.#path}/renew`, body, { shape: RENEWED, signal })
-        .catch((refusal: unknown) => hasEnded(refusal) && this.lease.lose(refusal));
+      await this.#renew().catch(
+        (refusal: unknown) => hasEnded(refusal) && this.lease.lose(refusal),
+      );
     }
     this.signal.throwIfAborted();
     this.listener.onFailed(this.#failure.error);
     throw this.#failure.error;
+  }
+
+  #renew(): Promise<unknown> {
+    const body = { token: this.lease.token };
+    return this.link.ask(`${this.#path}/renew`, body, { shape: RENEWED, signal: this.signal });
   }
 
   #persist<T>(action: string, request: () => Promise<T>): Promise<T> {
@@ -243,6 +247,11 @@ export class Journal {
       const page = await this.#persist("read the journal", read);
       entries.push(...page.entries);
       more = page.more;
+    }
+
+    // The next attempt may order what followed this lease differently.
+    if (entries.length > 0 && !this.lease.isCheck) {
+      await this.#persist("renew the lease", () => this.#renew());
     }
     return entries;
   }

@@ -7,10 +7,11 @@ import { cluster, patient, range, scenario, waiting, wake } from "./support.js";
 const STEPS = 70;
 
 /** A proxy that counts the journal entries in the node's responses. */
-async function countingProxy(proxy, { dropsRenewals = false } = {}) {
+async function countingProxy(proxy, { dropsRefusedRenewals = false } = {}) {
   const counted = { entries: 0 };
   const { url } = await proxy(async ({ method, url, headers }, response, body) => {
-    if (!url.includes("/journal")) return dropsRenewals && url.endsWith("/renew");
+    const mayDrop = dropsRefusedRenewals && url.endsWith("/renew");
+    if (!mayDrop && !url.includes("/journal")) return false;
     const { authorization, "content-type": type = "application/json" } = headers;
     const answer = await fetch(cluster.url + url, {
       method,
@@ -18,6 +19,7 @@ async function countingProxy(proxy, { dropsRenewals = false } = {}) {
       body: method === "GET" ? undefined : body,
     });
     const text = await answer.text();
+    if (mayDrop && !answer.ok) return true;
     counted.entries += JSON.parse(text).entries?.length ?? 0;
     return response.writeHead(answer.status, Object.fromEntries(answer.headers)).end(text);
   });
@@ -50,7 +52,7 @@ scenario("300 turns of a loop cost a few entries each", async ({ client, serve, 
 
 scenario("a wake-up reads only the changes of a journal", async ({ client, serve, proxy }) => {
   // A worker caches nothing if a renewal learns of the suspension before the write does.
-  const received = await countingProxy(proxy, { dropsRenewals: true });
+  const received = await countingProxy(proxy, { dropsRefusedRenewals: true });
   async function long(job) {
     received.entries = 0;
     await Promise.all(range(STEPS).map((n) => job.step(`step/${n}`, () => n)));

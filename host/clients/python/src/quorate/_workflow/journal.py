@@ -447,7 +447,12 @@ class Journal:
             page = await self._link().read(self.task, entries[-1]["seq"] if entries else after)
             entries += page["entries"]
             if not page["more"]:
-                return entries
+                break
+
+        # The next attempt may order what followed this lease differently. A checked replay has none.
+        if entries and self._token and not await self._link().holds_lease(self.task, self._token):
+            await self._end_lease()
+        return entries
 
     def _merge(self, entries: list[Json]) -> None:
         with self.lock:
