@@ -13,6 +13,7 @@ Variables:
 
 import argparse
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -81,9 +82,8 @@ def rust_worker(_stage: Path, mutation: Mutation | None) -> Command:
     # another version and another name, its crates and its program would replace the real ones.
     manifest = (tree / "Cargo.toml").read_text()
     version = tomllib.loads(manifest)["workspace"]["package"]["version"]
-    line = f'\nversion = "{version}"\n'
-    assert manifest.count(line) == 1, "the workspace's version is on a line of its own"
-    (tree / "Cargo.toml").write_text(manifest.replace(line, '\nversion = "0.0.0-mutant"\n'))
+    manifest = re.sub(rf'(version = "=?){re.escape(version)}"', r'\g<1>0.0.0-mutant"', manifest)
+    (tree / "Cargo.toml").write_text(manifest)
     examples = tree / "host/client/examples"
     (examples / "replay_worker.rs").rename(examples / "mutant_replay_worker.rs")
 
