@@ -96,7 +96,7 @@ impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
 fn is_nearly_compacted(view: &Ledger, reported: Revision, seen: Revision) -> bool {
     let compacted = view.kv_compacted().index.0;
     let retained = |until: Revision| until.index.0.saturating_sub(compacted);
-    compacted > 0 && 2 * retained(reported) < retained(seen)
+    compacted > 0 && retained(reported).saturating_mul(2) < retained(seen)
 }
 
 impl<F: Fn() -> Arc<Ledger> + Send> Source<Result<Changes, RequestError>> for KvWatchStream<F> {
@@ -127,6 +127,11 @@ mod tests {
         fn new() -> Self {
             let ledger = Arc::new(Ledger::new(&Faults::none()));
             Self { ledger: Arc::new(Mutex::new(ledger)), notifier: KeyWatchers::default() }
+        }
+
+        fn keep_changes(&self, changes_max: usize) {
+            let mut held = self.ledger.lock();
+            *held = Arc::new(Ledger::clone(&held).with_change_log_limit(changes_max));
         }
 
         fn put(&self, index: u64, key: &str) {
@@ -222,10 +227,7 @@ mod tests {
         assert!(poll(&mut watch).is_pending());
         node.put(1, "other/a");
         node.put(2, "other/b");
-        {
-            let mut held = node.ledger.lock();
-            *held = Arc::new(Ledger::clone(&held).with_change_log_limit(1));
-        }
+        node.keep_changes(1);
 
         node.put(3, "app/a");
         assert_eq!(count(poll(&mut watch)), 1);
@@ -234,10 +236,7 @@ mod tests {
     #[test]
     fn idle_watch_gets_progress_before_compaction() {
         let node = Node::new();
-        {
-            let mut held = node.ledger.lock();
-            *held = Arc::new(Ledger::clone(&held).with_change_log_limit(16));
-        }
+        node.keep_changes(16);
         node.put(1, "app/a");
         let mut watch = node.watch(Some(Revision::default()));
         assert_eq!(count(poll(&mut watch)), 1);
@@ -255,12 +254,18 @@ mod tests {
     }
 
     #[test]
+    fn watch_from_a_far_future_revision_waits_after_compaction() {
+        let node = Node::new();
+        node.keep_changes(16);
+        (1..100).for_each(|index| node.put(index, "app/a"));
+        let mut watch = node.watch(Some(Revision::end_of(Index(u64::MAX))));
+        assert!(poll(&mut watch).is_pending());
+    }
+
+    #[test]
     fn slow_reader_is_told_that_it_fell_behind() {
         let node = Node::new();
-        {
-            let mut held = node.ledger.lock();
-            *held = Arc::new(Ledger::clone(&held).with_change_log_limit(16));
-        }
+        node.keep_changes(16);
         node.put(1, "app/a");
         let mut slow = node.watch(Some(Revision::default()));
         assert_eq!(count(poll(&mut slow)), 1);
