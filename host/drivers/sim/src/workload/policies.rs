@@ -53,14 +53,18 @@ pub(super) async fn run(api: Api, mut rng: Rng, (slot, policies): (&str, &[&str]
         if !api.put_blob(&mut rng, &component).await {
             continue;
         }
+        let digest = Digest::of(&component);
+        let force = rng.bernoulli(500_000);
+        let plan = plan(&mut rng);
+        let has_stages = !plan.stages.is_empty();
         let request = Request::ApplyPolicy {
             config: String::new(),
             slot: slot.to_owned(),
             name: name.to_owned(),
-            digest: Digest::of(&component),
-            force: rng.bernoulli(500_000),
+            digest,
+            force,
             allow_slow: false,
-            plan: plan(&mut rng),
+            plan,
         };
         let Some(endpoint) = api.any(&mut rng) else { continue };
         let answer = api.request(&endpoint, "apply policy", request, TIMEOUT_MS).await;
@@ -72,6 +76,10 @@ pub(super) async fn run(api: Api, mut rng: Rng, (slot, policies): (&str, &[&str]
             });
             // A scope that inherits its policy has no epoch for the shards to adopt.
             if is_scoped(slot) && view.digest == Digest::default() {
+                continue;
+            }
+            // A canary is acknowledged when it starts. The epoch is then that of an earlier version.
+            if has_stages && view.digest != digest {
                 continue;
             }
             let layout = endpoint.handle.layout();
