@@ -249,7 +249,8 @@ export class Journal {
       more = page.more;
     }
 
-    // The next attempt may order what followed this lease differently.
+    // Reads are not fenced. Without its lease, the handler could take a branch that the next
+    // attempt does not take.
     if (entries.length > 0 && !this.lease.isCheck) {
       await this.#persist("renew the lease", () => this.#renew());
     }

@@ -449,7 +449,8 @@ class Journal:
             if not page["more"]:
                 break
 
-        # The next attempt may order what followed this lease differently. A checked replay has none.
+        # Reads are not fenced. Without its lease, the handler could take a branch that the next
+        # attempt does not take. A checked replay has no lease, and its token is 0.
         if entries and self._token and not await self._link().holds_lease(self.task, self._token):
             await self._end_lease()
         return entries
