@@ -17,8 +17,8 @@ class Clients {
   #counters;
 
   constructor(counter, length) {
-    this.#counters = Array.from({ length }, () => {
-      return { ...counter(`session-${names++}`), expected: 0 };
+    this.#counters = Array.from({ length }, (_, index) => {
+      return { ...counter(`session-${names++}`, index), expected: 0 };
     });
   }
 
