@@ -15,7 +15,7 @@ NATS_WORKLOADS = {
     "pipelined": "Pipelined calls",
     "tasks": "Single tasks",
     "exchange": "Tasks through exchanges",
-    "synced": "The same, and NATS fsyncs",
+    "synced": "Tasks with fsync on both sides",
     "library": "Tasks through the client library",
     "batches": "Tasks in batches",
 }
