@@ -24,8 +24,9 @@ const LOST: u16 = 100;
 const FILL_BYTES: usize = 1 << 20;
 /// A value that uses up a segment in a few hundred puts, below `KV_VALUE_BYTES_MAX`.
 const LARGE_BYTES: usize = 60 << 10;
-/// The time limit for those puts together. Seven nodes on two slow cores can need more than 10 s.
-const USE_UP_MAX: Duration = Duration::from_secs(30);
+/// The time limit for those puts together. A node with a recycled spare segment takes up to 40 MiB
+/// before it allocates, and seven nodes on two slow cores replicate less than 1 MiB per second.
+const USE_UP_MAX: Duration = Duration::from_secs(90);
 /// The time limit for one of them, which may wait at the full node.
 const LARGE_PUT_MAX: Duration = Duration::from_secs(5);
 /// The log messages for a full disk: one for the Raft log, one for snapshots.

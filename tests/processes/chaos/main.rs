@@ -38,6 +38,7 @@ use history::meter::Meter;
 use history::recorder::{Load, Recorder, Transport};
 use plan::{Plan, Schedule};
 use quorate_client::{Client, ClientOptions};
+use quorate_types::Time;
 use quorate_types::history::History;
 use quorate_types::rng::Rng;
 use report::{Fault, WINDOW};
@@ -47,7 +48,7 @@ use workload::{TaskLog, WORKER, Workers};
 /// The size of the active key set, and how often it rotates.
 const KEYS: u64 = 64;
 const KEY_ROTATION: Duration = Duration::from_secs(3);
-/// The pause between recovery and the next fault. Ten rounds of all kinds fit into ten minutes.
+/// The pause between recovery and the next fault.
 const FAULT_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout after which a client tries another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -98,7 +99,7 @@ async fn run(plan: &Plan, only_partitions: bool) -> bool {
         return true;
     }
     // The margin covers the final checks.
-    let meter = Arc::new(Meter::new(plan.duration + Duration::from_secs(600)));
+    let meter = Arc::new(Meter::new(plan.duration_max + Duration::from_secs(600)));
     let task_log = TaskLog::new(Arc::clone(&meter));
     let recorder = Recorder::new(Arc::clone(&meter));
     let clients = recorder.start(transports(&chaos, plan.clients).await, load(plan));
@@ -136,7 +137,8 @@ async fn run(plan: &Plan, only_partitions: bool) -> bool {
     chaos.cluster.stop(STOP_MAX);
     violations.extend(verify::directories(&chaos));
     violations.extend(verify::panics(&chaos));
-    let coverage = report::coverage(&faults, plan.goal.rate, &meter, &history, recorder.started_at);
+    let is_observed = |at| report::is_in_flight(&history, Time::ZERO + (at - recorder.started_at));
+    let coverage = report::coverage(&faults, plan.goal.rate, &meter, is_observed);
     println!("{}", coverage.table);
     println!(
         "{} faults counted, of {} kinds; {served} operations in {} s, {:.0} a second",
@@ -196,7 +198,7 @@ async fn inject_faults(
     // Measure one window before the first fault.
     sleep(WINDOW).await;
     let started_at = Instant::now();
-    while plan.faults.map_or(started_at.elapsed() < plan.duration, |count| faults.len() < count) {
+    while needs_more(plan, &faults, meter, started_at.elapsed()) {
         let waits = Instant::now() + plan.recovery_max;
         // Each fault needs its own measurement of the load.
         sleep(FAULT_INTERVAL).await;
@@ -224,6 +226,17 @@ async fn inject_faults(
         faults.push(Fault { kind, at });
     }
     faults
+}
+
+/// Whether the run must inject another fault.
+fn needs_more(plan: &Plan, faults: &[Fault], meter: &Meter, elapsed: Duration) -> bool {
+    if let Some(count) = plan.faults {
+        return faults.len() < count;
+    }
+    // Only the final report has the history, which shows the operations in flight.
+    let coverage = report::coverage(faults, plan.goal.rate, meter, |_at| true);
+    let is_short = coverage.shortfall(&plan.goal).is_some();
+    elapsed < if is_short { plan.duration_max } else { plan.duration }
 }
 
 /// Runs the final checks that need live nodes, and returns the violations.

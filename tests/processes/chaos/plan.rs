@@ -8,6 +8,8 @@ use quorate_types::rng::Rng;
 pub(crate) struct Plan {
     /// The duration of fault injection.
     pub(crate) duration: Duration,
+    /// How long a run may go on while it is short of its goal.
+    pub(crate) duration_max: Duration,
     /// A fixed number of faults to inject, however long that takes. It overrides `duration`.
     pub(crate) faults: Option<usize>,
     pub(crate) nodes: u8,
@@ -95,8 +97,10 @@ impl Plan {
             |names| names.split(',').map(|name| Kind::named(name).expect("a kind")).collect(),
         );
         let goal = Goal::new(usize::try_from(minutes).expect("in range"), &kinds);
+        let duration = Duration::from_secs(number("--seconds", seconds));
         Self {
-            duration: Duration::from_secs(number("--seconds", seconds)),
+            duration,
+            duration_max: duration * OVERTIME_FACTOR,
             faults: is_fixed.then_some(kinds.len()),
             nodes: few("--nodes", nodes),
             seed: number("--seed", 1),
@@ -141,6 +145,8 @@ const NAMED: [Kind; 7] = [
     Kind::DiskFull,
     Kind::PowerCut,
 ];
+/// Restarts and full disks take longer on a slow machine, which must still reach the same goal.
+const OVERTIME_FACTOR: u32 = 3;
 const RATE_MIN: u32 = 1_000;
 /// A short run has lower minimums, because it uses unoptimised binaries on a possibly busy
 /// machine (as low as 424 operations per second).

@@ -47,8 +47,8 @@ impl Coverage {
         (self.counted < *faults || enough < *kinds || !few.is_empty()).then(|| {
             format!(
                 "the run injected too few faults: {} of {faults} counted, {enough} of {kinds} \
-                 kinds reached {of_each}, required kinds below that: {few:?}; run longer or on \
-                 an idle machine",
+                 kinds reached {of_each}, required kinds below that: {few:?}; run it on an idle \
+                 machine",
                 self.counted
             )
         })
@@ -60,8 +60,7 @@ pub(crate) fn coverage(
     faults: &[Fault],
     rate_min: u32,
     meter: &Meter,
-    history: &History,
-    started_at: Instant,
+    is_observed: impl Fn(Instant) -> bool,
 ) -> Coverage {
     let mut lines = BTreeMap::<Kind, Row>::new();
     for fault in faults {
@@ -69,9 +68,7 @@ pub(crate) fn coverage(
         match &fault.at {
             Err(reason) => line.not_injected.push(reason.clone()),
             Ok(at) if meter.rate(*at, WINDOW) < f64::from(rate_min) => line.slow += 1,
-            Ok(at) if !is_in_flight(history, Time::ZERO + (*at - started_at)) => {
-                line.unobserved += 1
-            }
+            Ok(at) if !is_observed(*at) => line.unobserved += 1,
             Ok(_at) => line.counted += 1,
         }
     }
@@ -100,7 +97,7 @@ pub(crate) fn coverage(
 }
 
 /// Whether an operation was in flight at `at`. Operations are sorted by call time.
-fn is_in_flight(history: &History, at: Time) -> bool {
+pub(crate) fn is_in_flight(history: &History, at: Time) -> bool {
     let operations = &history.operations;
     let end = operations.partition_point(|one| one.called < at);
     let recent = |called: Time| at.0.saturating_sub(called.0) < nanos(OPERATION_MAX);
