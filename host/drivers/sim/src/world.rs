@@ -321,7 +321,7 @@ impl World {
     }
 
     /// Runs the final checks on a node's state.
-    pub(crate) fn check_final(&self, node: NodeId, views: &Views) {
+    pub(crate) fn check_final(&self, node: NodeId, views: &Views, servers: &[NodeId]) {
         let removed = self.inspect(|checkers| checkers.erasure.removed_tasks(views));
         let counted = removed + views.counts(NAMESPACE_DEFAULT).values().sum::<u64>();
         let state = &mut *self.0.lock();
@@ -331,7 +331,7 @@ impl World {
             state.journal.record_in(*group, verdict);
         }
         let views = &state.checkers.archive.load_all(views);
-        let verdict = state.checkers.tasks.end(|task| views.task(task), counted);
+        let verdict = state.checkers.tasks.end(|task| views.task(task), counted, servers);
         state.journal.record(verdict);
         state.journal.record(state.checkers.workflows.end(views));
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_types::task_info::TaskInfo;
-use quorate_types::{EventKind, Index, Payload, TaskId, TaskState, Token};
+use quorate_types::{EventKind, Index, NodeId, Payload, TaskId, TaskState, Token};
 
 use super::program::Program;
 use super::sessions::script::Script;
@@ -42,6 +42,8 @@ pub(crate) struct Tasks {
     unsuccessful: BTreeMap<TaskId, u32>,
     /// Unfinished tasks that should finish promptly, with the time of their acknowledgement.
     awaited: BTreeMap<TaskId, Duration>,
+    /// The nodes whose hosted agent failed a task and forbade a retry.
+    given_up: BTreeSet<(TaskId, NodeId)>,
 }
 
 const fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
@@ -203,14 +205,36 @@ impl Tasks {
         self.acknowledged.values().all(is_final)
     }
 
-    /// The final check of every task in a node's state. `counted` is that node's total of tasks.
-    pub(crate) fn end(&self, find: impl Fn(TaskId) -> Option<TaskInfo>, counted: u64) -> Verdict {
+    /// Records that a node's hosted agent failed the task and forbade a retry.
+    pub(crate) fn gave_up(&mut self, task: TaskId, node: NodeId) {
+        self.given_up.insert((task, node));
+    }
+
+    /// Whether a task that compares results needs one more node than the cluster has left.
+    fn lacks_node(&self, task: &TaskInfo, servers: &[NodeId]) -> bool {
+        let has_answered = |node: &NodeId| {
+            self.given_up.contains(&(task.id, *node))
+                || task.found.iter().any(|found| found.witness.node == *node)
+        };
+        // With 2N+1 answers, the task must have ended.
+        (1..=2 * usize::from(task.spec.liars_max)).contains(&servers.len())
+            && servers.iter().all(has_answered)
+    }
+
+    /// The final check of every task in a node's state. `counted` is that node's total of tasks,
+    /// and `servers` are those that the cluster has not lost.
+    pub(crate) fn end(
+        &self,
+        find: impl Fn(TaskId) -> Option<TaskInfo>,
+        counted: u64,
+        servers: &[NodeId],
+    ) -> Verdict {
         let distinct: BTreeSet<TaskId> = self.acknowledged.values().copied().collect();
         for id in &distinct {
             let Some(task) = find(*id) else {
                 return Invariant::Conservation.violated(format!("acknowledged task {id} is lost"));
             };
-            if !task.state.is_final() {
+            if !task.state.is_final() && !self.lacks_node(&task, servers) {
                 let message = format!("acknowledged task {id} is still {}", task.state);
                 return Invariant::Liveness.violated(message);
             }

@@ -145,6 +145,9 @@ impl PluginHost for FakeAgents {
             }
             SimRuntime::sleep(Duration::from_millis(duration_ms)).await;
             if fails {
+                if let (Some(task), false) = (order.task, retry) {
+                    world.update(|checkers| checkers.tasks.gave_up(task, node));
+                }
                 let failure = WorkFailure::retryable("drawn to fail".to_owned());
                 return Err(WorkFailure { retry, ..failure });
             }

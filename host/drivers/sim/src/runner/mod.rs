@@ -291,10 +291,13 @@ pub(crate) async fn settle(world: &World, cluster: &Cluster, api: &Api, rng: &mu
         workload::archive::read_packs(world, node, handle).await;
     }
     await_settled(world, cluster, end).await;
-    for (node, handle) in live_members(cluster) {
+    let members = live_members(cluster);
+    let servers: Vec<NodeId> =
+        members.iter().map(|(node, _)| *node).filter(|node| !workers.contains(node)).collect();
+    for (node, handle) in members {
         match handle {
             Some(_partial) if workers.contains(&node) => {}
-            Some(handle) => world.check_final(node, &handle.views()),
+            Some(handle) => world.check_final(node, &handle.views(), &servers),
             None => world.report(Invariant::Liveness, format!("{node} is down")),
         }
     }

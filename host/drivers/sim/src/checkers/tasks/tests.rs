@@ -1,12 +1,14 @@
 //! Hand-written task histories, each with one violation.
 
 use TaskState::{Cancelled, Completed, DeadLetter, Leased, Queued, Retrying};
-use quorate_types::{TaskDefinition, Time};
+use quorate_types::attestation::{Attestation, Attester};
+use quorate_types::{AgentId, Digest, TaskDefinition, Time};
 
 use super::*;
 use crate::invariant::assert_violates;
 
 const T: TaskId = TaskId(7);
+const SERVERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn event(state: TaskState, token: u64) -> EventKind {
     EventKind::Task {
@@ -107,20 +109,45 @@ fn final_check_detects_lost_unfinished_or_wrong_task() {
     let expected = Payload::Inline("right".into());
     assert_eq!(checker.acknowledged("key", T, expected.clone()), Ok(()));
     assert!(!checker.is_settled());
-    assert_violates(checker.end(|_| None, 1), Invariant::Conservation);
-    assert_violates(checker.end(|_| Some(view(Leased, None)), 1), Invariant::Liveness);
+    assert_violates(checker.end(|_| None, 1, &SERVERS), Invariant::Conservation);
+    assert_violates(checker.end(|_| Some(view(Leased, None)), 1, &SERVERS), Invariant::Liveness);
 
     let done = checker.observe(Index(2), &event(Completed, 1), &mut Stats::default());
     assert_eq!(done, Ok(()));
     assert!(checker.is_settled());
     let end = |state, result: &Payload, counted| {
-        let verdict = checker.end(|_| Some(view(state, Some(result.clone()))), counted);
+        let verdict = checker.end(|_| Some(view(state, Some(result.clone()))), counted, &SERVERS);
         verdict.err().map(|error| error.invariant)
     };
     assert_eq!(end(Completed, &expected, 1), None);
     assert_eq!(end(Completed, &Payload::default(), 1), Some(Invariant::Conservation));
     assert_eq!(end(Cancelled, &expected, 1), Some(Invariant::Conservation));
     assert_eq!(end(Completed, &expected, 2), Some(Invariant::Conservation));
+}
+
+#[test]
+fn compared_task_may_wait_only_for_a_lost_node() {
+    let (mut checker, _) = after(&[(Queued, 0)]);
+    assert_eq!(checker.acknowledged("key", T, Payload::default()), Ok(()));
+    let mut task = view(Queued, None);
+    task.spec.liars_max = 1;
+    task.found.push(Attestation {
+        witness: Attester { node: SERVERS[0], key: Digest::default() },
+        agent: AgentId(1),
+        token: Token(1),
+        spec: Digest::default(),
+        result: Digest::default(),
+        signature: [Digest::default(); 2],
+    });
+    let find = |_id| Some(task.clone());
+    assert_violates(checker.end(find, 1, &SERVERS[..2]), Invariant::Liveness);
+
+    checker.gave_up(T, SERVERS[1]);
+    assert_eq!(checker.end(find, 1, &SERVERS[..2]), Ok(()));
+    assert_violates(checker.end(find, 1, &SERVERS), Invariant::Liveness);
+
+    checker.gave_up(T, SERVERS[2]);
+    assert_violates(checker.end(find, 1, &SERVERS), Invariant::Liveness);
 }
 
 #[test]
