@@ -1,4 +1,4 @@
-"""Installs the wheels and npm packages of `.ci/package` outside the checkout, without Rust.
+"""Installs the tarball, wheels and npm packages of `.ci/package` outside the checkout.
 
 usage: tests/package/install.py FOLDER [UNITTEST ARGUMENT]...
 """
@@ -99,6 +99,15 @@ class Installation(unittest.TestCase):
 
     def add_to_path(self, folder: str) -> None:
         self.env["PATH"] += f":{self.home / folder}"
+
+
+class Tarball(Installation):
+    def test_demo_passes(self) -> None:
+        [tarball] = self.dist.glob("*.tar.gz")
+        subprocess.run(["tar", "-xzf", tarball], cwd=self.home, check=True)
+
+        self.add_to_path(tarball.name.removesuffix(".tar.gz"))
+        print(self.output("quorate", "demo"))
 
 
 class Wheels(Installation):
