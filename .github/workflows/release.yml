@@ -33,7 +33,7 @@ jobs:
       # Without an image, the job runs on the runner itself.
       image: ${{ matrix.image }}
       options: --init
-    timeout-minutes: 150
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5
         with:
@@ -62,6 +62,10 @@ jobs:
 
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install --no-self-update
+
+      # Without these tools, .ci/package would only warn, and build a slower binary.
+      - name: Check the tools of profile-guided optimisation
+        run: .ci/build-pgo --check-tools
 
       - name: Check that the tests compile
         run: cargo check --locked --workspace --all-targets

@@ -53,6 +53,8 @@ fn packages() -> impl Iterator<Item = &'static str> {
 }
 
 fn main() -> ExitCode {
+    println!("cargo::rustc-check-cfg=cfg(instrumented)");
+
     match build() {
         Ok(()) => ExitCode::SUCCESS,
         // Returning the error from `main` would print it with escaped newlines.

@@ -151,6 +151,8 @@ fn limit(request: &CompileRequest) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     lower(Resource::Data, MEMORY_BYTES_MAX, MEMORY_BYTES_MAX)?;
     lower(Resource::Core, 0, 0)?;
+    // The first build of `.ci/build-pgo`, which is never shipped, writes its counts at exit.
+    #[cfg(not(instrumented))]
     lower(Resource::Fsize, 0, 0)?;
     nice(NICENESS)?;
     // Ends the compiler if its node is killed. On other systems the CPU limit ends it later.

@@ -1,0 +1,170 @@
+"""Runs the load for which `.ci/build-pgo` optimises the binary.
+
+usage: host/deploy/train.py BINARY
+
+The compiler optimises code that this load never reaches for size. So add each new kind of request
+whose speed matters. The amounts are counts, so that the machine's speed does not change the mix.
+"""
+
+import asyncio
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager
+
+from quorate import AsyncClient, Job, Worker
+
+CLIENTS = 16
+TIMEOUT_SECONDS = 120
+
+BENCHMARKS = [
+    "calls --count 30000",
+    "calls --count 30000 --stream",
+    "calls --count 5000 --capability reply",
+    "tasks --count 8000",
+    "tasks --count 10000 --batch 64 --clients 8",
+    "kv --count 20000",
+]
+
+Operation = Callable[[AsyncClient, str], Awaitable[object]]
+
+
+def make_worker() -> Worker:
+    worker = Worker(concurrency=64, swarms=["all"])
+
+    @worker.task("reply")
+    async def reply(job: Job) -> str:
+        return job.text
+
+    @worker.task("workflow", strict=True)
+    async def workflow(job: Job) -> None:
+        for step in ["first", "second", "third"]:
+            job.emit(await job.step(step, reply, job))
+        await job.spawn("child", "reply", job.text).result()
+
+    @worker.session("chat")
+    async def chat(job: Job, message: str) -> None:
+        job.emit(await job.state.get("latest", ""))
+        job.state.set("latest", message)
+
+    return worker
+
+
+async def run_task(client: AsyncClient, name: str) -> None:
+    await client.run("reply", name)
+
+
+async def run_workflow(client: AsyncClient, name: str) -> None:
+    await client.run("workflow", name)
+
+
+async def take_turn(client: AsyncClient, name: str) -> None:
+    async for _ in client.events(await client.session("chat", name).send(name)):
+        pass
+
+
+async def broadcast(client: AsyncClient, name: str) -> None:
+    await client.broadcast("all", name, capability="reply")
+
+
+async def use_key(client: AsyncClient, name: str) -> None:
+    await client.put(name, name)
+    await client.get(name)
+
+
+async def watch_under_lock(client: AsyncClient, name: str) -> None:
+    async with client.lock(name), aclosing(await client.watch(name)) as changes:
+        await client.put(name, name)
+        await anext(changes)
+
+
+async def use_gossip_key(client: AsyncClient, name: str) -> None:
+    await client.gossip_put(name, name, lww=True)
+    await client.gossip_get(name)
+
+
+async def use_blob(client: AsyncClient, _name: str) -> None:
+    await client.get_blob(await client.put_blob(os.urandom(100_000)))
+
+
+# How often each client repeats each operation.
+OPERATIONS: dict[Operation, int] = {
+    run_task: 100,
+    run_workflow: 30,
+    take_turn: 30,
+    broadcast: 100,
+    use_key: 200,
+    watch_under_lock: 20,
+    use_gossip_key: 50,
+    use_blob: 10,
+}
+
+
+def run(binary: str, arguments: str) -> None:
+    print("quorate", arguments, flush=True)
+    subprocess.run([binary, *arguments.split()], check=True)
+
+
+@contextmanager
+def cluster(binary: str, nodes: int) -> Iterator[None]:
+    """Runs the current context's cluster. Nodes write their counts only if they stop cleanly."""
+    command = [binary, "dev", "--nodes", str(nodes), "--output", "json"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        try:
+            if not (process.stdout and process.stdout.readline()):
+                sys.exit(f"{binary} did not start a cluster")
+            yield
+        finally:
+            process.terminate()
+            process.communicate()
+
+
+async def repeat(operation: Operation, count: int, name: str) -> None:
+    async with AsyncClient(timeout=TIMEOUT_SECONDS) as client:
+        for _ in range(count):
+            await operation(client, name)
+
+
+async def send_load(binary: str) -> None:
+    worker = make_worker()
+    async with asyncio.TaskGroup() as group:
+        group.create_task(worker.serve(handle_signals=False))
+
+        for operation, count in OPERATIONS.items():
+            print(operation.__name__, flush=True)
+            await asyncio.gather(*(repeat(operation, count, f"name-{n}") for n in range(CLIENTS)))
+        for benchmark in BENCHMARKS:
+            await asyncio.to_thread(run, binary, f"bench {benchmark}")
+
+        worker.stop()
+
+
+def train(binary: str) -> None:
+    with cluster(binary, nodes=3):
+        asyncio.run(send_load(binary))
+        # This policy sends calls to other nodes.
+        run(binary, "policy apply round-robin --allow-slow")
+        run(binary, "bench calls --count 15000")
+
+    with cluster(binary, nodes=4):
+        for value in range(20):
+            run(binary, f"decide topic {value}")
+
+    # The simulator reaches the code of elections, snapshots and recovery.
+    run(binary, "sim run --seeds 1..3 --seconds 5")
+
+
+def main() -> None:
+    # Nothing may reach the user's cluster or trace collector, or change their contexts.
+    for name in [name for name in os.environ if name.startswith(("QUORATE_", "OTEL_"))]:
+        del os.environ[name]
+
+    with tempfile.TemporaryDirectory(prefix="quorate-") as home:
+        os.environ.update(dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], home))
+        train(sys.argv[1])
+
+
+if __name__ == "__main__":
+    main()
