@@ -1,6 +1,6 @@
 """Runs the load for which `.ci/build-pgo` optimises the binary.
 
-usage: host/deploy/train.py BINARY
+usage: python3 host/deploy/train.py BINARY
 
 The compiler optimises code that this load never reaches for size. So add each new kind of request
 whose speed matters. The amounts are counts, so that the machine's speed does not change the mix.
@@ -8,6 +8,7 @@ whose speed matters. The amounts are counts, so that the machine's speed does no
 
 import asyncio
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -17,7 +18,8 @@ from contextlib import aclosing, contextmanager
 from quorate import AsyncClient, Job, Worker
 
 CLIENTS = 16
-TIMEOUT_SECONDS = 120
+REQUEST_TIMEOUT_SECONDS = 120
+TOTAL_TIMEOUT_SECONDS = 1800
 
 BENCHMARKS = [
     "calls --count 30000",
@@ -109,7 +111,7 @@ def run(binary: str, arguments: str) -> None:
 
 @contextmanager
 def cluster(binary: str, nodes: int) -> Iterator[None]:
-    """Runs the current context's cluster. Nodes write their counts only if they stop cleanly."""
+    """Starts a temporary cluster, and points the context at it."""
     command = [binary, "dev", "--nodes", str(nodes), "--output", "json"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         try:
@@ -122,7 +124,7 @@ def cluster(binary: str, nodes: int) -> Iterator[None]:
 
 
 async def repeat(operation: Operation, count: int, name: str) -> None:
-    async with AsyncClient(timeout=TIMEOUT_SECONDS) as client:
+    async with AsyncClient(timeout=REQUEST_TIMEOUT_SECONDS) as client:
         for _ in range(count):
             await operation(client, name)
 
@@ -157,6 +159,11 @@ def train(binary: str) -> None:
 
 
 def main() -> None:
+    # Exiting through an exception stops the cluster.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("the training was stopped"))
+    signal.signal(signal.SIGALRM, lambda *_: sys.exit("the training has not ended in time"))
+    signal.alarm(TOTAL_TIMEOUT_SECONDS)
+
     # Nothing may reach the user's cluster or trace collector, or change their contexts.
     for name in [name for name in os.environ if name.startswith(("QUORATE_", "OTEL_"))]:
         del os.environ[name]
