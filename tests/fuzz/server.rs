@@ -86,6 +86,7 @@ impl Server {
     /// Starts from one worker and one task.
     pub fn reset(&mut self) {
         *self.node.inside() = FakeState::default();
+        self.node.inside().backup_fails = false;
         for (path, body) in [
             ("/v1/agents", r#"{"name": "w", "capabilities": ["echo"], "slots": 1}"#),
             ("/v1/tasks", r#"{"capabilities": ["echo"], "input": {"text": "x"}}"#),

@@ -46,6 +46,8 @@ pub(crate) struct FakeState {
     pub(crate) not_ready: Option<String>,
     /// Whether keys under `slow/` block, like those of a group without a leader.
     pub(crate) slow: bool,
+    /// Whether a backup that includes blobs fails midway.
+    pub(crate) backup_fails: bool,
     pub(crate) blobs: BTreeMap<Digest, Bytes>,
     pub(crate) ledger: Ledger,
     pub(crate) api_tokens: BTreeMap<Digest, TokenInfo>,
@@ -70,6 +72,7 @@ impl Default for FakeState {
             errors: VecDeque::new(),
             not_ready: None,
             slow: true,
+            backup_fails: true,
             blobs: BTreeMap::new(),
             ledger: Ledger::new(&Faults::none()),
             api_tokens: BTreeMap::new(),

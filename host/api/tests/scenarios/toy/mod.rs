@@ -114,9 +114,9 @@ impl NodeService for FakeNode {
         let chunks = match inside.errors.pop_front() {
             Some(error) => vec![Err(error)],
             None => {
-                // A backup that includes blobs fails midway.
+                let fails = blobs && inside.backup_fails;
                 let lost = RequestError::Unavailable("the disk".to_owned());
-                let rest = if blobs { Err(lost) } else { Ok(Bytes::from_static(b" and shards")) };
+                let rest = if fails { Err(lost) } else { Ok(Bytes::from_static(b" and shards")) };
                 vec![Ok(Bytes::from_static(b"system")), rest]
             }
         };
