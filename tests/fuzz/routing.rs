@@ -15,6 +15,7 @@ fn seed() {
     for text in [
         "/chat/completions",
         "/a/%2e%2E/b\\..;x/%252e./c",
+        "/%\t2e%2\ne/",
         "balancer/capability=llm",
         "failure/namespace=shop/capability=mail",
         r#"vllm:waiting{model="a\"b\\",gpu="0",}"#,

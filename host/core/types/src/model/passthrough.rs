@@ -159,6 +159,8 @@ pub fn check_path(path: &str) -> Result<(), RequestError> {
             decoded.truncate(decoded.len() - 3);
             decoded.push(byte);
         }
+        // URL parsers drop tabs and line breaks, even from the middle of an escape.
+        decoded.pop_if(|byte| b"\t\n\r".contains(byte));
     }
 
     let is_parent = |segment: &[u8]| {
@@ -185,7 +187,7 @@ mod tests {
 
     #[test]
     fn path_cannot_leave_its_base() {
-        for path in ["", "/", "/v1/chat", "/a..b/..c/...", "/a%2Fb", "/./a", "/100%"] {
+        for path in ["", "/", "/v1/chat", "/a..b/..c/...", "/a%2Fb", "/./a", "/100%", "/a%0Ab"] {
             assert_eq!(check_path(path), Ok(()), "{path}");
         }
         for path in [
@@ -199,6 +201,9 @@ mod tests {
             "/%25%32%65./",
             "/..;x/",
             "/.%09./",
+            "/%\t2e%2\r\ne/",
+            "/%25%092e./",
+            "/..%\n2fb",
             "@other.example/",
         ] {
             assert!(check_path(path).is_err(), "{path}");
