@@ -165,7 +165,8 @@ pub fn check_path(path: &str) -> Result<(), RequestError> {
 
     let is_parent = |segment: &[u8]| {
         let name = segment.split(|byte| b";?#\0".contains(byte)).next().unwrap_or_default();
-        name.iter().filter(|byte| !byte.is_ascii_whitespace()).eq(b"..")
+        // URL parsers trim spaces and control characters.
+        name.iter().filter(|byte| **byte > b' ').eq(b"..")
     };
     let is_rooted = path.is_empty() || path.starts_with('/');
     if is_rooted && !decoded.split(|byte| b"/\\".contains(byte)).any(is_parent) {
@@ -201,6 +202,7 @@ mod tests {
             "/%25%32%65./",
             "/..;x/",
             "/.%09./",
+            "/..%01",
             "/%\t2e%2\r\ne/",
             "/%25%092e./",
             "/..%\n2fb",
