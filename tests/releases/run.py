@@ -25,6 +25,7 @@ RELEASES = {
     "7185d64": [],
     "184f9774": ["python", "typescript"],
     "17d08f67": ["python", "typescript", "conformance", "rust", "suspended"],
+    "b12c7535": ["python", "typescript", "conformance", "rust", "suspended"],
 }
 
 

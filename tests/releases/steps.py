@@ -26,6 +26,9 @@ PIP_INSTALL = ["install", "--quiet", "--disable-pip-version-check"]
 NPM_INSTALL = ["npm", "install", "--silent", "--no-audit", "--no-fund"]
 TSC_OPTIONS = ["--strict", "--module", "nodenext", "--target", "es2022"]
 
+# This release's journals do not record the order of results, so fewer replay checks apply to them.
+RELEASE_WITHOUT_ORDER = "17d08f67"
+
 
 @dataclass(frozen=True)
 class Setup:
@@ -190,7 +193,7 @@ def conformance_cases(setup: Setup, release: str, workers: dict[str, Command]) -
     outcomes: Outcomes = {}
     # A failure's evidence follows its line, up to the next verdict.
     for block in re.split(r"(?m)^(?=(?:ok|FAILED|n/a) )", output):
-        if found := re.match(r"(ok|FAILED) +(\S+) +(\S*)", block):
+        if found := re.match(r"(ok|FAILED) +(\S+(?: \(poll\))?) +(\S*)", block):
             outcomes[f"{found[2]} {found[3]}"] = None if found[1] == "ok" else block
 
     is_empty = setup.pattern and "no case is selected" in output
@@ -204,6 +207,10 @@ def conformance(setup: Setup, release: str) -> Outcomes:
     sources = checkout(setup, release) / "host/clients/conformance/workers"
     folder = node_environment(setup, release)
     shutil.copy(sources / "worker.ts", folder / "otel/conformance.ts")
+    # The modules that the worker imports.
+    for module in sources.glob("*.ts"):
+        shutil.copy(module, folder / "otel")
+
     options = [*TSC_OPTIONS, "--skipLibCheck", "--types", "node", "--outDir", "../plain"]
     prepare("node_modules/.bin/tsc", *options, "conformance.ts", cwd=folder / "otel")
 
@@ -215,8 +222,8 @@ def conformance(setup: Setup, release: str) -> Outcomes:
 
 
 @cache
-def build_rust(setup: Setup, release: str) -> Path:
-    """Builds three programs with the release's client, and returns the folder that has them.
+def build_rust(setup: Setup, release: str) -> dict[str, Path]:
+    """Builds three programs with the release's client, and returns their paths by name.
 
     They share the target folder, and so the dependencies, with today's build. Cargo tells a
     workspace's crates apart by name, version and relative path, and examples only by name. So the
@@ -225,29 +232,37 @@ def build_rust(setup: Setup, release: str) -> Path:
     tree = checkout(setup, release)
     manifest = (tree / "Cargo.toml").read_text()
     version = tomllib.loads(manifest)["workspace"]["package"]["version"]
-    line = f'\nversion = "{version}"\n'
-    assert manifest.count(line) == 1, "the workspace's version is on a line of its own"
-    (tree / "Cargo.toml").write_text(manifest.replace(line, f'\nversion = "0.0.0-r{release}"\n'))
+    # The client may pin `quorate-types` to the same version.
+    pattern = rf'(version = "=?){re.escape(version)}"'
+    manifest, replaced = re.subn(pattern, rf'\g<1>0.0.0-r{release}"', manifest)
+    assert replaced, "the release's crates must not keep today's version"
+    (tree / "Cargo.toml").write_text(manifest)
 
     examples = tree / "host/client/examples"
-    # These copies keep their times of modification, so a second run compiles nothing.
-    shutil.copy2(examples / "conformance_worker.rs", examples / "released_conformance_worker.rs")
-    shutil.copy2(HERE / "tour.rs", examples / "released_tour.rs")
-    interpreter = ROOT / "host/client/examples/replay_worker.rs"
-    shutil.copy2(interpreter, examples / "released_replay_worker.rs")
+    sources = [
+        examples / "conformance_worker.rs",
+        HERE / "tour.rs",
+        ROOT / "host/client/examples/replay_worker.rs",
+    ]
 
     # The new version changes the lock file, which rules out `--locked`. Its other entries stay.
     command: Command = ["cargo", "build", "--target-dir", setup.target, "-p", "quorate-client"]
-    for name in ("conformance_worker", "tour", "replay_worker"):
-        command += ["--example", f"released_{name}"]
+    programs = {}
+    for source in sources:
+        name = f"released_{release}_{source.stem}"
+        # The copy keeps its time of modification, so a second run compiles nothing.
+        shutil.copy2(source, examples / f"{name}.rs")
+        command += ["--example", name]
+        programs[source.stem] = setup.target / "debug/examples" / name
+
     prepare(*command, cwd=tree)
-    return setup.target / "debug/examples"
+    return programs
 
 
 def rust(setup: Setup, release: str) -> Outcomes:
     programs = build_rust(setup, release)
-    tour = as_one_test(setup, "tour", setup.in_cluster(programs / "released_tour"), setup.out)
-    workers: dict[str, Command] = {"rust": [programs / "released_conformance_worker"]}
+    tour = as_one_test(setup, "tour", setup.in_cluster(programs["tour"]), setup.out)
+    workers: dict[str, Command] = {"rust": [programs["conformance_worker"]]}
     return tour | conformance_cases(setup, release, workers)
 
 
@@ -275,7 +290,7 @@ def typescript_interpreters(setup: Setup, release: str) -> tuple[Command, Comman
 
 
 def rust_interpreters(setup: Setup, release: str) -> tuple[Command, Command]:
-    released = build_rust(setup, release) / "released_replay_worker"
+    released = build_rust(setup, release)["replay_worker"]
     return [released], [setup.quorate.parent / "examples/replay_worker"]
 
 
@@ -291,6 +306,8 @@ def suspended(setup: Setup, release: str) -> Outcomes:
         released, today = (shlex.join(map(str, one)) for one in interpreters(setup, release))
         command: Command = [sys.executable, "-m", "replay", setup.quorate, "--programs", "500"]
         command += ["--timeout", "60", f"--from-{language}", released, f"--{language}", today]
+        if release == RELEASE_WITHOUT_ORDER:
+            command.append("--released")
         outcomes |= as_one_test(setup, language, command, CLIENTS)
     return outcomes
 

@@ -37,7 +37,11 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--programs", type=int, default=100)
     parser.add_argument("--first-seed", type=int, default=1)
     parser.add_argument("--timeout", type=float, default=300, help="seconds for one program")
-    parser.add_argument("--released", action="store_true", help="use no newer method")
+    parser.add_argument(
+        "--released",
+        action="store_true",
+        help="use only the methods of release 17d08f67, and expect no order in inherited journals",
+    )
     parser.add_argument("--expect", metavar="KIND", help="run until this violation is found")
     return parser.parse_args()
 
@@ -71,10 +75,10 @@ def describe(trial: Trial) -> str:
     return "\n".join(f"    {line}" for line in lines)
 
 
-def violations_of(trial: Trial) -> list[str]:
+def violations_of(trial: Trial, arguments: argparse.Namespace) -> list[str]:
     if not trial.run:
         return []
-    if trial.inherited is None:
+    if trial.inherited is None or not arguments.released:
         return violations(trial.run)
     return upgrade_violations(trial.run, has_fixed_names=trial.program.has_fixed_names)
 
@@ -87,7 +91,7 @@ async def run_programs(
     language: str, server: Server, log: int, arguments: argparse.Namespace
 ) -> list[Trial]:
     released = getattr(arguments, f"from_{language}")
-    only_released = arguments.released or bool(released)
+    only_released = arguments.released
     seeds = range(arguments.first_seed, arguments.first_seed + arguments.programs)
     trials = [
         Trial.of(one, only_released=only_released, is_upgrade=bool(released)) for one in seeds
@@ -100,7 +104,7 @@ async def run_programs(
 
     command = shlex.split(getattr(arguments, language))
     await driver.finish(
-        command, trials, lambda trial: arguments.expect in kinds_of(violations_of(trial))
+        command, trials, lambda trial: arguments.expect in kinds_of(violations_of(trial, arguments))
     )
     return [trial for trial in trials if trial.run]
 
@@ -115,7 +119,7 @@ def check(language: str, server: Server, home: Path, arguments: argparse.Namespa
             print(log.read()[-4000:])
             raise
 
-    failed = [(trial, found) for trial in trials if (found := violations_of(trial))]
+    failed = [(trial, found) for trial in trials if (found := violations_of(trial, arguments))]
     for number, (trial, found) in enumerate([] if arguments.expect else failed):
         print(f"{language}: seed {trial.seed}", *found, sep="\n  ")
         if number < SHOWN_MAX:

@@ -58,7 +58,7 @@ def violations(run: Run) -> list[str]:
 
 
 def upgrade_violations(run: Run, *, has_fixed_names: bool) -> list[str]:
-    """Checks a run that a released client began. Its journal does not record the order of results.
+    """Checks a run that release 17d08f67 began. Its journal does not record the order of results.
 
     If that order decided the names, the journal may have a name as another kind of entry than a
     replay asks for. No client can go on from there.
