@@ -24,6 +24,8 @@ use crate::lan::Lan;
 use crate::manual::{Host, Running};
 
 const NAMESPACE: &str = "default";
+/// The feature level of the release that `.ci/soak` names.
+const RELEASED_LEVEL: u32 = 26;
 /// The pause after a failed request.
 const BACKOFF: Duration = Duration::from_millis(20);
 /// The pause after each record of large values, which bounds the disk space of a slow run.
@@ -185,7 +187,15 @@ async fn settled_level(client: &Client) -> u32 {
     until_async("every node is at the highest feature level", settled).await
 }
 
+/// The raise succeeds without effect if the current binary adds no level to the release.
 async fn raise_level(client: &Client) {
+    let all_nodes = async || client.cluster().await.ok().filter(|nodes| nodes.len() == 3);
+    for node in until_async("every node answers", all_nodes).await {
+        assert_eq!(node.knows_level, FEATURE_LEVEL_SUPPORTED, "every node is upgraded");
+        // A restarted node reports a lower level until it has replayed its log.
+        assert!(node.feature_level <= RELEASED_LEVEL, "an upgrade alone must not raise the level");
+    }
+
     let raise = async || client.raise_feature_level(None).await.ok();
     until_async("the feature level is raised", raise).await;
     assert_eq!(settled_level(client).await, FEATURE_LEVEL_SUPPORTED);
@@ -221,6 +231,7 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     run(&released, "policy apply load-aware --soak 0");
     let at_any_node = client(urls.clone(), &token);
     let released_level = settled_level(&at_any_node).await;
+    assert_eq!(released_level, RELEASED_LEVEL, "{released} is not the latest release");
     let plugin = Plugin::deploy(&at_any_node).await;
     let large_worker = LargeWorker::start(&at_any_node);
 
@@ -399,6 +410,13 @@ impl Server {
         let store = self.dir.join("data/blobs");
         digests.iter().filter(|digest| !blob_file(&store, digest).exists()).count()
     }
+
+    fn remove_blobs(&self, digests: &BTreeSet<Digest>) {
+        let store = self.dir.join("data/blobs");
+        for digest in digests {
+            fs::remove_file(blob_file(&store, digest)).expect("the server has a copy");
+        }
+    }
 }
 
 fn blob_file(store: &Path, digest: &Digest) -> PathBuf {
@@ -426,7 +444,7 @@ fn wait_until_healed(servers: &[Server], digests: &BTreeSet<Digest>, token: &str
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: upgrade"]
-async fn rolling_upgrade_copies_the_blobs_that_only_the_first_server_had() {
+async fn rolling_upgrade_copies_the_blobs_that_a_server_lacks() {
     let released = released_binary();
     let dir = tempfile::tempdir().expect("a directory");
     let servers = ["first", "second", "third"].map(|name| Server::new(dir.path().join(name)));
@@ -463,10 +481,20 @@ async fn rolling_upgrade_copies_the_blobs_that_only_the_first_server_had() {
         groups.values().all(|voters| voters.len() == 3).then_some(())
     };
     until_async("all three servers vote", have_joined).await;
+    tokio::task::block_in_place(|| {
+        let have_copied = || servers.iter().all(|server| server.missing(&digests) == 0);
+        until("the new voters have every blob", || have_copied().then_some(()));
+    });
 
     for (server, node) in servers.iter().zip(&mut nodes) {
         node.signal("TERM");
         assert!(node.end().success(), "{} shuts down cleanly", server.dir.display());
+
+        // The release copies every blob to a new voter. A cluster that grew at level 25 or lower
+        // lacks those copies, and the current binary must fetch them.
+        if server.dir != first.dir {
+            server.remove_blobs(&digests);
+        }
         *node = server.start(QUORATE, &[]).await;
     }
     raise_level(&first.client(&[first, second, third], token)).await;
