@@ -32,19 +32,19 @@ pub enum DecodeError {
 /// Encodes `value`.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
-    write(value, &mut bytes);
+    write(value, Sink::Vec(&mut bytes));
     bytes
 }
 
 /// Appends the encoding of `value` to `out`.
 pub fn append<T: Serialize>(out: &mut BytesMut, value: &T) {
-    write(value, BufferWriter(out));
+    write(value, Sink::Buffer(out));
 }
 
 /// Returns the encoded length of `value` in bytes, without allocating.
 pub fn length<T: Serialize>(value: &T) -> usize {
     let mut length = 0;
-    write(value, LengthCounter(&mut length));
+    write(value, Sink::Length(&mut length));
     length
 }
 
@@ -114,30 +114,29 @@ pub fn decode_first<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, DecodeEr
     Ok(value)
 }
 
-fn write<T: Serialize, W: Write<Error = Infallible>>(value: &T, out: W) {
-    if let Err(error) = value.serialize(&mut minicbor_serde::Serializer::new(out)) {
+fn write<T: Serialize>(value: &T, sink: Sink<'_>) {
+    if let Err(error) = value.serialize(&mut minicbor_serde::Serializer::new(sink)) {
         unreachable!("encoding to memory cannot fail: {error}");
     }
 }
 
-struct BufferWriter<'a>(&'a mut BytesMut);
-
-impl Write for BufferWriter<'_> {
-    type Error = Infallible;
-
-    fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
+/// The destination of an encoding. It is one type, because every `Serialize` implementation is
+/// compiled once for each type of writer.
+enum Sink<'a> {
+    Vec(&'a mut Vec<u8>),
+    Buffer(&'a mut BytesMut),
+    Length(&'a mut usize),
 }
 
-struct LengthCounter<'a>(&'a mut usize);
-
-impl Write for LengthCounter<'_> {
+impl Write for Sink<'_> {
     type Error = Infallible;
 
     fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
-        *self.0 += bytes.len();
+        match self {
+            Self::Vec(out) => out.extend_from_slice(bytes),
+            Self::Buffer(out) => out.extend_from_slice(bytes),
+            Self::Length(length) => **length += bytes.len(),
+        }
         Ok(())
     }
 }
