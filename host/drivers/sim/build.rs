@@ -10,11 +10,12 @@ use std::path::Path;
 use std::process::Command;
 
 /// The paths that a run depends on, relative to this crate.
-const PARTS: [&str; 6] = [
+const PARTS: [&str; 7] = [
     ".",
     "../runtime",
     "../../core",
     "../../adapters/raft",
+    "../../adapters/sim-runtime",
     "../../adapters/storage",
     "../../../Cargo.lock",
 ];

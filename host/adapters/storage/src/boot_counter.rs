@@ -48,7 +48,7 @@ pub async fn read_boot_count<D: Disk>(disk: &D) -> Result<u64, BootCounterError>
 #[cfg(test)]
 mod tests {
     use openraft_rt::AsyncRuntime;
-    use openraft_rt_sim::SimRuntime;
+    use quorate_sim_runtime::SimRuntime;
 
     use super::*;
     use crate::MemoryDisk;

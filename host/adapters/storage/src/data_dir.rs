@@ -249,7 +249,7 @@ pub(crate) fn directory_id(text: &str) -> Option<DirectoryId> {
 #[cfg(test)]
 mod tests {
     use openraft_rt::AsyncRuntime;
-    use openraft_rt_sim::SimRuntime;
+    use quorate_sim_runtime::SimRuntime;
 
     use super::*;
     use crate::MemoryDisk;

@@ -40,7 +40,7 @@ pub async fn load_members<D: Disk>(disk: &D) -> Result<Option<Bytes>, DiskError>
 #[cfg(test)]
 mod tests {
     use openraft_rt::AsyncRuntime;
-    use openraft_rt_sim::SimRuntime;
+    use quorate_sim_runtime::SimRuntime;
 
     use super::*;
     use crate::MemoryDisk;

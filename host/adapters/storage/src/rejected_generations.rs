@@ -40,7 +40,7 @@ pub async fn rejected_generations<D: Disk>(disk: &D) -> Result<BTreeSet<Generati
 #[cfg(test)]
 mod tests {
     use openraft_rt::AsyncRuntime;
-    use openraft_rt_sim::SimRuntime;
+    use quorate_sim_runtime::SimRuntime;
 
     use super::*;
     use crate::MemoryDisk;

@@ -6,7 +6,7 @@ mod crashes;
 mod formats;
 
 use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
+use quorate_sim_runtime::SimRuntime;
 
 fn sim<T>(scenario: impl Future<Output = T>) -> T {
     SimRuntime::with_seed(9).block_on(scenario)

@@ -192,7 +192,7 @@ fn parse(bytes: &[u8]) -> Result<BTreeMap<NodeId, VoterClaim>, &'static str> {
 #[cfg(test)]
 mod tests {
     use openraft_rt::AsyncRuntime;
-    use openraft_rt_sim::SimRuntime;
+    use quorate_sim_runtime::SimRuntime;
 
     use super::*;
     use crate::MemoryDisk;

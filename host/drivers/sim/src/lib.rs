@@ -27,12 +27,13 @@ mod invariant;
 pub mod linearizability;
 mod network;
 mod runner;
-mod runtime;
 mod scenarios;
 mod stats;
 mod trace;
 mod workload;
 mod world;
+
+use quorate_sim_runtime as runtime;
 
 pub use config::bug_names::{UnknownBug, enabled_bugs, inject_bug};
 pub use config::{NODES_MAX, PROFILES, Plan, WORKERS_MAX};

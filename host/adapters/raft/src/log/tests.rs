@@ -1,8 +1,8 @@
 //! Unit tests of the log store.
 
 use openraft::EntryPayload;
-use openraft_rt_sim::SimRuntime;
 use quorate_ledger::{ClusterMember, Command, SystemCommand};
+use quorate_sim_runtime::SimRuntime;
 use quorate_storage::{DirectoryId, LogOptions, MemoryDisk};
 use quorate_types::{Term, Time};
 

@@ -224,8 +224,8 @@ impl<RT: AsyncRuntime> Drop for PendingReply<RT> {
 
 #[cfg(test)]
 mod tests {
-    use openraft_rt_sim::SimRuntime;
     use openraft_rt_tokio::TokioRuntime;
+    use quorate_sim_runtime::SimRuntime;
 
     use super::*;
     use crate::rpc::message::Appended;

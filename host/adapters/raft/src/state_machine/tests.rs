@@ -1,6 +1,6 @@
 //! Unit tests of the snapshot store.
 
-use openraft_rt_sim::{SimInstant, SimRuntime};
+use quorate_sim_runtime::{SimInstant, SimRuntime};
 use quorate_storage::MemoryDisk;
 use quorate_types::Faults;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use openraft::EntryPayload;
 use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
 use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
+use quorate_sim_runtime::SimRuntime;
 use quorate_types::{Faults, Submission, TaskDefinition, Time};
 
 use super::NoopObserver;

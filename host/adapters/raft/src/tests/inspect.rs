@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
 use quorate_ledger::{Command, ShardCommand};
+use quorate_sim_runtime::SimRuntime;
 use quorate_storage::{DirectoryId, LogOptions, LogReport};
 use quorate_types::{Index, NodeId, Term};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant};
-use openraft_rt_sim::{SimInstant, SimRuntime};
+use quorate_sim_runtime::{SimInstant, SimRuntime};
 use quorate_types::{DisconnectReason, NodeId};
 
 use super::cluster::{Cluster, task_of};

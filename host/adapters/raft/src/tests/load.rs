@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openraft_rt::{AsyncRuntime, Instant};
-use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
+use quorate_sim_runtime::SimRuntime;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{Index, Lane, NodeId};
 

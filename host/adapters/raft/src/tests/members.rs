@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use openraft::EntryPayload;
 use openraft_rt::{AsyncRuntime, Instant};
-use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
 use quorate_ledger::{ClusterMember, Command, Outcome, SystemCommand};
+use quorate_sim_runtime::SimRuntime;
 use quorate_types::quorum::VotersError;
 use quorate_types::{DisconnectReason, GroupId, Index, Lane, NodeId, Time};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
+use quorate_sim_runtime::SimRuntime;
 use quorate_types::Lane;
 
 use super::cluster::Cluster;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant};
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use openraft_rt_tokio::TokioRuntime;
+use quorate_sim_runtime::{SimInstant, SimRuntime};
 use quorate_types::limits::COMMAND_BYTES_MAX;
 use quorate_types::{DisconnectReason, Faults, NodeId};
 

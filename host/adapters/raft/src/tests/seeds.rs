@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant};
-use openraft_rt_sim::{SimInstant, SimRuntime};
+use quorate_sim_runtime::{SimInstant, SimRuntime};
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, DisconnectReason, Index, NodeId};
 
@@ -49,8 +49,7 @@ fn same_seed_gives_same_run() {
     for seed in (1..=sample(1, SEEDS)).step_by(10) {
         let [first, second] = [(); 2].map(|()| {
             let mut runtime = SimRuntime::with_seed(seed);
-            runtime.record_trace(true);
-            (run(&mut runtime, seed), runtime.take_trace())
+            (run(&mut runtime, seed), runtime.hash())
         });
         assert_eq!(first.0, second.0, "seed {seed}");
         assert!(first.1 == second.1, "seed {seed}: other polls, timers or draws");
@@ -83,7 +82,7 @@ fn run(runtime: &mut SimRuntime, seed: u64) -> RunResult {
         }
         cluster.submit(1).await;
         cluster.settle().await;
-        let at = SimInstant::now().elapsed_since_start();
+        let at = quorate_sim_runtime::elapsed();
         let applied = cluster.applied(NodeId(1));
         let digest = cluster.handle(NodeId(1)).view().digest();
         RunResult { at, applied, digest, acked: cluster.acked.len() }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
+use quorate_sim_runtime::SimRuntime;
 use quorate_types::{DisconnectReason, Index, Lane, NodeId};
 
 use super::cluster::{Cluster, Settings};

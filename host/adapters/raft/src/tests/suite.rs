@@ -5,9 +5,9 @@ use std::sync::Arc;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
 use quorate_ledger::Ledger;
+use quorate_sim_runtime::SimRuntime;
 use quorate_storage::{DirectoryId, Log, LogOptions, MemoryDisk, Snapshots};
 use quorate_types::Faults;
 

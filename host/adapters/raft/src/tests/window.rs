@@ -11,8 +11,8 @@ use openraft::EntryPayload;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use openraft_rt::{AsyncRuntime, Instant};
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use parking_lot::Mutex;
+use quorate_sim_runtime::{SimInstant, SimRuntime};
 use quorate_types::{DisconnectReason, GroupId, Lane, Network, NodeId, SendError};
 
 use crate::rpc::message::{Appended, Frame, Message, Received};

@@ -12,7 +12,7 @@ mod repair;
 mod serving;
 
 use openraft_rt::Oneshot;
-use openraft_rt_sim::SimRuntime;
+use quorate_sim_runtime::SimRuntime;
 
 use super::*;
 use crate::MemoryDisk;

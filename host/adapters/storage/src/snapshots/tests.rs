@@ -1,7 +1,7 @@
 //! Tests that snapshots survive crashes, replace older ones and are rejected when corrupt.
 
 use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
+use quorate_sim_runtime::SimRuntime;
 
 use super::*;
 use crate::MemoryDisk;

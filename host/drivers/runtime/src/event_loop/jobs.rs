@@ -159,7 +159,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::Wake;
 
-    use openraft_rt_sim::SimRuntime;
+    use quorate_sim_runtime::SimRuntime;
 
     use super::*;
 

@@ -147,7 +147,7 @@ impl<RT: AsyncRuntime> Waiters<RT> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use openraft_rt_sim::SimRuntime;
+    use quorate_sim_runtime::SimRuntime;
 
     use super::*;
 

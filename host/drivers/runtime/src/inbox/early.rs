@@ -57,7 +57,7 @@ impl<I: Instant> EarlyPeers<I> {
 #[cfg(test)]
 mod tests {
     use openraft_rt::AsyncRuntime;
-    use openraft_rt_sim::SimRuntime;
+    use quorate_sim_runtime::SimRuntime;
 
     use super::*;
 

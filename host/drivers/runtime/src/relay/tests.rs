@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
+use quorate_sim_runtime::SimRuntime;
 
 use super::routes::SILENT_ROUNDS_MAX;
 use super::*;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
+use quorate_sim_runtime::SimRuntime;
 use quorate_types::council::{CouncilReply, CouncilRequest, Decided, Proposal, no_council};
 use quorate_types::kv::{Changes, KvWatch, Revision, Value, WatchTarget};
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};

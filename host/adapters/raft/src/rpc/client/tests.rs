@@ -1,7 +1,7 @@
 //! Tests of sending snapshots in chunks to a scripted peer.
 
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use parking_lot::Mutex;
+use quorate_sim_runtime::{SimInstant, SimRuntime};
 use quorate_types::{GroupId, Network, SendError};
 
 use super::*;

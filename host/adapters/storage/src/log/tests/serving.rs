@@ -76,18 +76,13 @@ fn concurrent_tasks_share_syncs() {
         let disk = MemoryDisk::new();
         let log = open_sized(&disk, 1 << 20).await;
         let before = disk.syncs();
-        let task = |group: u32| {
-            let log = log.clone();
-            SimRuntime::spawn(async move {
-                for index in 1..=ROUNDS {
-                    append(&log, GroupId(group), record(index, 1, "x")).await;
-                }
-            })
+        let task = async |group: u32| {
+            for index in 1..=ROUNDS {
+                append(&log, GroupId(group), record(index, 1, "x")).await;
+            }
         };
-        let tasks: Vec<_> = (0..TASKS).map(task).collect();
-        for task in tasks {
-            task.await.expect("ran");
-        }
+        // Not spawned: a sync takes no time here, so a random schedule would decide the batches.
+        futures::future::join_all((0..TASKS).map(&task)).await;
         let syncs = disk.syncs() - before;
         assert!((ROUNDS..3 * ROUNDS).contains(&syncs), "{syncs} syncs for 2,000 appends");
         let counts = log.counts();

@@ -1,7 +1,7 @@
 //! Garbage collection tests on a single store, in virtual time.
 
 use bytes::Bytes;
-use openraft_rt_sim::SimRuntime;
+use quorate_sim_runtime::SimRuntime;
 use quorate_storage::{Blobs, MemoryDisk, VerifiedBlob};
 use quorate_types::{Lane, NodeId, SendError};
 

@@ -1,6 +1,6 @@
 //! Tests of the rules of a handover. The simulator runs whole ones.
 
-use openraft_rt_sim::SimRuntime;
+use quorate_sim_runtime::SimRuntime;
 
 use super::*;
 

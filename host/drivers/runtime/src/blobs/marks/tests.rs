@@ -1,7 +1,7 @@
 //! The pairing of uploads with references.
 
 use openraft_rt::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
+use quorate_sim_runtime::SimRuntime;
 use quorate_types::{Index, Time};
 
 use super::*;

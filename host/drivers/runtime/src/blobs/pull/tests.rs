@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
+use quorate_sim_runtime::SimRuntime;
 use quorate_storage::{Blobs, MemoryDisk};
 use quorate_types::limits::BLOB_CHUNK_BYTES;
 use quorate_types::{Lane, SendError, cbor};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft_rt_sim::SimRuntime;
+use quorate_sim_runtime::SimRuntime;
 use quorate_storage::MemoryDisk;
 use quorate_types::{Generation, Inbox, NetworkEvent, SendError};
 

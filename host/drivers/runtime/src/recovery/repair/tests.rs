@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex as BlockingMutex;
+use quorate_sim_runtime::SimRuntime;
 use quorate_storage::{DirectoryId, Log, MemoryDisk, Record, SnapshotMeta};
 use quorate_types::{Faults, SendError};
 

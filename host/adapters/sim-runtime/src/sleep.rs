@@ -16,7 +16,7 @@ use super::timers::TimerId;
 /// Completes when the clock of the node that created it reaches the deadline.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless awaited"]
-pub(crate) struct Sleep {
+pub struct Sleep {
     /// The deadline in virtual time. Converting once is enough, because skew is constant.
     at: u64,
     timer: Option<TimerId>,
@@ -75,8 +75,9 @@ impl Drop for Sleep {
     }
 }
 
+/// The error of a [`Timeout`] whose deadline passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Elapsed;
+pub struct Elapsed;
 
 impl fmt::Display for Elapsed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -87,9 +88,10 @@ impl fmt::Display for Elapsed {
 impl std::error::Error for Elapsed {}
 
 pin_project! {
+    /// A future with a deadline.
     #[derive(Debug)]
     #[must_use = "futures do nothing unless awaited"]
-    pub(crate) struct Timeout<F> {
+    pub struct Timeout<F> {
         #[pin]
         future: F,
         #[pin]

@@ -19,7 +19,7 @@ use super::ready::TaskKey;
 use super::state::Core;
 
 /// The start of the panic message for a busy loop or a deadlock.
-pub(crate) const TIME_STALLED: &str = "virtual time is stalled";
+pub const TIME_STALLED: &str = "virtual time is stalled";
 
 thread_local! {
     static CORE: RefCell<Option<Box<Core>>> = const { RefCell::new(None) };

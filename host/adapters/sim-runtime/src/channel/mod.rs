@@ -6,7 +6,7 @@ pub(super) mod mutex;
 pub(super) mod oneshot;
 pub(super) mod watch;
 
-pub(crate) use mpsc::SimMpsc;
+pub use mpsc::SimMpsc;
 pub(crate) use mutex::SimMutex;
 pub(crate) use oneshot::SimOneshot;
 pub(crate) use watch::SimWatch;

@@ -18,16 +18,16 @@ struct Slot<T> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("sender dropped without sending")]
-pub(crate) struct Canceled;
+pub struct Canceled;
 
 #[derive(Debug)]
-pub(crate) struct SimOneshot;
+pub struct SimOneshot;
 
 #[derive(Debug)]
-pub(crate) struct Sender<T>(Arc<Mutex<Slot<T>>>);
+pub struct Sender<T>(Arc<Mutex<Slot<T>>>);
 
 #[derive(Debug)]
-pub(crate) struct Receiver<T>(Arc<Mutex<Slot<T>>>);
+pub struct Receiver<T>(Arc<Mutex<Slot<T>>>);
 
 impl Oneshot for SimOneshot {
     type Sender<T: OptionalSend> = Sender<T>;

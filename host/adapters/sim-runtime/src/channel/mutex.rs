@@ -16,9 +16,9 @@ struct Locked<T> {
     waiters: Waiters,
 }
 
-pub(crate) struct SimMutex<T>(BlockingMutex<Locked<T>>);
+pub struct SimMutex<T>(BlockingMutex<Locked<T>>);
 
-pub(crate) struct Guard<'a, T> {
+pub struct Guard<'a, T> {
     lock: &'a SimMutex<T>,
     value: Option<Box<T>>,
 }

@@ -11,8 +11,10 @@ use pin_project_lite::pin_project;
 
 use super::channel::{SimOneshot, oneshot};
 
+/// Why a task ended without a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum JoinError {
+pub enum JoinError {
+    /// The task panicked with this message.
     Panicked(String),
     /// The task was dropped with its node or the runtime.
     Killed,
@@ -33,7 +35,7 @@ type JoinResult<T> = Result<T, JoinError>;
 
 /// Resolves to a task's result. Dropping the handle detaches the task.
 #[derive(Debug)]
-pub(crate) struct JoinHandle<T>(oneshot::Receiver<JoinResult<T>>);
+pub struct JoinHandle<T>(oneshot::Receiver<JoinResult<T>>);
 
 impl<T: Send> Future for JoinHandle<T> {
     type Output = JoinResult<T>;

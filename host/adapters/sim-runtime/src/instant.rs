@@ -9,7 +9,7 @@ use super::executor::with_core;
 
 /// Nanoseconds on the clock of the calling task's node. Instants of two nodes are not comparable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SimInstant(pub(super) u64);
+pub struct SimInstant(pub(super) u64);
 
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)

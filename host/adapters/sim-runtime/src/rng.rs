@@ -6,7 +6,7 @@ use quorate_types::rng::Rng;
 
 /// An independent random stream, seeded from the run's generator.
 #[derive(Clone, Debug)]
-pub(crate) struct SimRng(Rng);
+pub struct SimRng(Rng);
 
 impl SimRng {
     pub(super) fn new(seed: u64) -> Self {

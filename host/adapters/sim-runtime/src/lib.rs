@@ -1,4 +1,5 @@
-//! A deterministic async runtime: openraft's `AsyncRuntime` on one thread and virtual time.
+//! A deterministic async runtime: openraft's `AsyncRuntime` on one thread and virtual time. The
+//! simulator runs on it, and so do the unit tests of code that is generic over the runtime.
 //!
 //! * **Random scheduling.** The seed picks among ready tasks, so no code can rely on wake order.
 //! * **Per-node clocks.** A task belongs to the node that spawned it and reads that node's clock,
@@ -12,6 +13,8 @@
 //! `now`, `sleep`, `spawn` and the channels are for tasks, and the functions panic outside
 //! [`SimRuntime::block_on`]. Channels wake waiters in arrival order. Nothing reads a real clock,
 //! and `spawn_blocking` returns an error.
+
+#![forbid(unsafe_code)]
 
 mod channel;
 mod clock;
@@ -36,43 +39,45 @@ use std::time::Duration;
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
 use quorate_types::{NodeId, Time};
 
-pub(crate) use self::channel::mpsc::{Receiver as MpscReceiver, Sender as MpscSender};
-pub(crate) use self::channel::{SimMpsc, SimMutex, SimOneshot, SimWatch};
-pub(crate) use self::clock::Clock;
-pub(crate) use self::executor::TIME_STALLED;
-pub(crate) use self::instant::SimInstant;
-pub(crate) use self::join::{JoinError, JoinHandle};
-pub(crate) use self::rng::SimRng;
-pub(crate) use self::sleep::{Elapsed, Sleep, Timeout};
+pub use self::channel::SimMpsc;
+pub use self::channel::mpsc::{Receiver as MpscReceiver, Sender as MpscSender};
+use self::channel::{SimMutex, SimOneshot, SimWatch};
+pub use self::clock::Clock;
+pub use self::executor::TIME_STALLED;
+pub use self::instant::SimInstant;
+pub use self::join::{JoinError, JoinHandle};
+use self::rng::SimRng;
+pub use self::sleep::{Elapsed, Sleep, Timeout};
 use self::state::Core;
 
 /// The pseudo-node that owns the scenario, network and client tasks.
-pub(crate) const WORLD: NodeId = NodeId(0);
+pub const WORLD: NodeId = NodeId(0);
 
 /// The runtime. During `block_on` its core moves into a thread-local.
-pub(crate) struct SimRuntime {
+pub struct SimRuntime {
     core: Option<Box<Core>>,
 }
 
 impl SimRuntime {
-    pub(crate) fn with_seed(seed: u64) -> Self {
+    /// Creates a runtime whose scheduling and random numbers are determined by `seed`.
+    pub fn with_seed(seed: u64) -> Self {
         Self { core: Some(Box::new(Core::new(seed))) }
     }
 
     /// Starts recording the last steps, for [`Self::take_steps`].
-    pub(crate) fn keep_steps(&mut self) {
+    pub fn keep_steps(&mut self) {
         if let Some(core) = &mut self.core {
             core.steps.keep();
         }
     }
 
     /// The last steps, oldest first.
-    pub(crate) fn take_steps(&mut self) -> Vec<String> {
+    pub fn take_steps(&mut self) -> Vec<String> {
         self.core.as_mut().map(|core| core.steps.take()).unwrap_or_default()
     }
 
     /// The hash of all scheduling choices so far.
-    pub(crate) fn hash(&self) -> u64 {
+    pub fn hash(&self) -> u64 {
         self.core.as_ref().map_or(0, |core| core.steps.hash())
     }
 }
@@ -93,7 +98,7 @@ impl Drop for SimRuntime {
 
 /// Spawns a task on `node` instead of the caller's node.
 #[track_caller]
-pub(crate) fn spawn_at<T>(node: NodeId, future: T) -> JoinHandle<T::Output>
+pub fn spawn_at<T>(node: NodeId, future: T) -> JoinHandle<T::Output>
 where
     T: Future + OptionalSend + 'static,
     T::Output: OptionalSend + 'static,
@@ -102,45 +107,47 @@ where
 }
 
 /// Drops every task of `node` immediately. The destructors run in that node's context.
-pub(crate) fn kill(node: NodeId) {
+pub fn kill(node: NodeId) {
     executor::kill(node);
 }
 
 /// Suspends the tasks of `node` until [`thaw`]. They can be woken, but do not run.
-pub(crate) fn freeze(node: NodeId) {
+pub fn freeze(node: NodeId) {
     executor::with_core(|core| core.freeze(node));
 }
 
-pub(crate) fn thaw(node: NodeId) {
+/// Resumes the tasks of `node` after [`freeze`].
+pub fn thaw(node: NodeId) {
     executor::with_core(|core| core.thaw(node));
 }
 
 /// How often `node` has been frozen, and whether it is now. A freeze excuses a missed deadline.
-pub(crate) fn freezes(node: NodeId) -> (u64, bool) {
+pub fn freezes(node: NodeId) -> (u64, bool) {
     executor::with_core(|core| core.freezes(node))
 }
 
 /// Sets the clock of `node`. Call this before the node's first task reads the time.
-pub(crate) fn set_clock(node: NodeId, clock: Clock) {
+pub fn set_clock(node: NodeId, clock: Clock) {
     executor::with_core(|core| core.clocks.set(node, clock));
 }
 
 /// Shifts the wall clock of `node`, but not its monotonic clock.
-pub(crate) fn jump(node: NodeId, by_us: i64) {
+pub fn jump(node: NodeId, by_us: i64) {
     executor::with_core(|core| core.clocks.jump(node, by_us));
 }
 
 /// The virtual time since the start of the run, regardless of the caller's clock.
-pub(crate) fn elapsed() -> Duration {
+pub fn elapsed() -> Duration {
     executor::with_core(|core| Duration::from_nanos(core.elapsed()))
 }
 
 /// Sleeps until virtual time `at`, regardless of the caller's clock.
-pub(crate) fn sleep_until(at: Duration) -> Sleep {
+pub fn sleep_until(at: Duration) -> Sleep {
     Sleep::at(at)
 }
 
-pub(crate) fn wall(node: NodeId) -> Time {
+/// The time on the wall clock of `node`.
+pub fn wall(node: NodeId) -> Time {
     executor::with_core(|core| core.clocks.wall(node, core.now()))
 }
 

@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use super::{Waiters, wake_all};
 
 #[derive(Debug)]
-pub(crate) struct SimWatch;
+pub struct SimWatch;
 
 struct WaitState {
     senders: usize,
@@ -56,9 +56,9 @@ impl<T> Channel<T> {
     }
 }
 
-pub(crate) struct Sender<T>(Arc<Channel<T>>);
+pub struct Sender<T>(Arc<Channel<T>>);
 
-pub(crate) struct Receiver<T> {
+pub struct Receiver<T> {
     channel: Arc<Channel<T>>,
     seen: u64,
 }

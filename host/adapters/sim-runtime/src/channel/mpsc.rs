@@ -11,7 +11,7 @@ use openraft_rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, OptionalSend};
 use parking_lot::Mutex;
 
 use super::{Waiters, wake_all};
-use crate::runtime::sleep::wake_at;
+use crate::sleep::wake_at;
 
 struct Queue<T> {
     queue: VecDeque<T>,
@@ -24,14 +24,17 @@ struct Queue<T> {
 
 type Shared<T> = Arc<Mutex<Queue<T>>>;
 
+/// Creates bounded channels.
 #[derive(Debug)]
-pub(crate) struct SimMpsc;
+pub struct SimMpsc;
 
-pub(crate) struct Sender<T>(Shared<T>);
+/// The sending half of a bounded channel.
+pub struct Sender<T>(Shared<T>);
 
-pub(crate) struct WeakSender<T>(Weak<Mutex<Queue<T>>>);
+pub struct WeakSender<T>(Weak<Mutex<Queue<T>>>);
 
-pub(crate) struct Receiver<T>(Shared<T>);
+/// The receiving half of a bounded channel.
+pub struct Receiver<T>(Shared<T>);
 
 impl Mpsc for SimMpsc {
     type Sender<T: OptionalSend> = Sender<T>;
@@ -75,7 +78,7 @@ impl<T> Drop for Sender<T> {
 impl<T> Sender<T> {
     /// Sends `msg`, or returns it if the channel is full or closed. A waiting receiver is woken at
     /// virtual time `due`, because it would only sleep until then.
-    pub(crate) fn try_send(&self, msg: T, due: Duration) -> Result<(), T> {
+    pub fn try_send(&self, msg: T, due: Duration) -> Result<(), T> {
         let mut state = self.0.lock();
         if !state.has_receiver || state.queue.len() >= state.capacity {
             return Err(msg);

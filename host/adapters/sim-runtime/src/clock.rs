@@ -13,14 +13,15 @@ const MILLION: u64 = 1_000_000;
 /// A larger skew is not realistic, and is clamped.
 const SKEW_PPM_MAX: i32 = 200_000;
 
+/// How a node's clocks differ from virtual time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Clock {
+pub struct Clock {
     /// The monotonic clock's initial offset from virtual time.
-    pub(crate) ahead_ns: u64,
+    pub ahead_ns: u64,
     /// How much faster than virtual time the clock runs, in parts per million.
-    pub(crate) skew_ppm: i32,
+    pub skew_ppm: i32,
     /// The wall clock's offset from true time.
-    pub(crate) wall_off_us: i64,
+    pub wall_off_us: i64,
 }
 
 impl Clock {
