@@ -294,8 +294,9 @@ impl<RT: AsyncRuntime, D: Disk> RaftSnapshotBuilder<Tc<RT>> for Builder<RT, D> {
             self.store.write_parts(&meta, (parts.total_bytes(), parts), is_wanted).await?;
         }
         // openraft purges the log when this returns, so wait for transfers of older snapshots.
+        // A build that returns its body replaces a snapshot that the caller itself may still hold.
         let must_wait = self.store.sends.supersede();
-        while must_wait() && is_wanted() {
+        while !self.returns_body && must_wait() && is_wanted() {
             RT::sleep(POLL_INTERVAL).await;
         }
         Ok(Snapshot { meta, snapshot: body })
