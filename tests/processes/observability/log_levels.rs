@@ -11,10 +11,9 @@ use quorate_types::service::Consistency;
 use crate::harness::{Program, client, create_cluster, log_lines, log_lines_with, quorate, until};
 
 /// Warnings about a lost quorum, and about the stalls that a busy machine causes at any time.
-const REAL_PROBLEMS: [&str; 5] = [
+const REAL_PROBLEMS: [&str; 4] = [
     "partition-detected",
     "leader lost its quorum; restarting raft",
-    "leadership transfer failed; restarting raft",
     "disk stalled; transferring leadership",
     "this node was declared down; registering again",
 ];

@@ -15,20 +15,19 @@ use openraft::base::BoxFuture;
 use openraft::raft::{
     AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteRequest,
 };
-use openraft_rt::{AsyncRuntime, Instant, Mpsc, MpscReceiver, MpscSender, Select2};
+use openraft_rt::{AsyncRuntime, Mpsc, MpscReceiver, MpscSender, Select2};
 use parking_lot::Mutex;
 use quorate_ledger::Command;
 use quorate_types::{Disk, Lane, NodeId};
 
 use crate::allow_list::AllowList;
 use crate::instance::{Instance, InstanceSlot};
-use crate::leadership::clock::TickPause;
 use crate::leadership::successor;
 use crate::log::LogStore;
 use crate::rpc::message::{
     Append, Appended, Ballot, Chunk, Frame, FrameError, Message, Transfer, Transferred, Voted,
 };
-use crate::rpc::outbox::Outbox;
+use crate::rpc::outbox::{NO_REPLY_ID, Outbox};
 use crate::rpc::pipeline::appended;
 use crate::settings::Timing;
 use crate::snapshot::receive::{SnapshotReceiver, Step};
@@ -70,7 +69,7 @@ pub(crate) struct Inbound<RT: AsyncRuntime, D: Disk> {
     appends: MpscTx<RT, Queued<RT>>,
     urgent: Arc<AtomicUsize>,
     receiver: Arc<Mutex<SnapshotReceiver>>,
-    tick_pause: Arc<TickPause<RT, D>>,
+    timing: Timing,
 }
 
 impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
@@ -83,12 +82,9 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         timing: Timing,
     ) -> Self {
         let (appends, queue) = RT::Mpsc::channel(APPENDS_QUEUED_MAX);
-        let tick_pause = TickPause::new(Arc::clone(&slot), timing.tick_pause());
-        let (task_slot, task_outbox, task_pause) =
-            (Arc::clone(&slot), Arc::clone(&outbox), Arc::clone(&tick_pause));
-        drop(RT::spawn(take_appends(task_slot, task_outbox, task_pause, queue)));
+        drop(RT::spawn(take_appends(Arc::clone(&slot), Arc::clone(&outbox), queue)));
         let (urgent, receiver) = (Arc::default(), Arc::default());
-        Self { slot, outbox, allow_list, log, appends, urgent, receiver, tick_pause }
+        Self { slot, outbox, allow_list, log, appends, urgent, receiver, timing }
     }
 
     /// Handles one frame. Waits only while the append queue is full.
@@ -102,6 +98,8 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         if group != self.outbox.group() {
             return Err(FrameError::Group { got: group, own: self.outbox.group() });
         }
+
+        let id = if self.withholds_reply(&message) { NO_REPLY_ID } else { id };
         match message {
             // The leader resends an unacknowledged append. Accepting it would block openraft,
             // including votes and heartbeats, until the disk has space.
@@ -130,6 +128,13 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
             }
         }
         Ok(())
+    }
+
+    /// Whether `message` is a heartbeat and the local disk hangs. openraft would answer it,
+    /// and the leader would then count on this node for a transfer or a new voter set.
+    fn withholds_reply(&self, message: &Message) -> bool {
+        matches!(message, Message::Append(append) if append.entries.is_empty())
+            && self.log.unsynced_for().is_some_and(|age| age > self.timing.election_max())
     }
 
     /// Truncates `append` at the first entry that names a voter which was never a member. The local
@@ -170,9 +175,9 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
             tracing::warn!(%from, "too many concurrent votes and heartbeats; dropping one");
             return;
         };
-        let (outbox, tick_pause) = (Arc::clone(&self.outbox), Arc::clone(&self.tick_pause));
+        let outbox = Arc::clone(&self.outbox);
         drop(RT::spawn(async move {
-            if let Some(reply) = answer(&raft, &tick_pause, message).await {
+            if let Some(reply) = answer(&raft, message).await {
                 outbox.reply(from, lane, id, &reply);
             }
             drop(permit);
@@ -230,7 +235,6 @@ type AddressedReply = Option<(NodeId, Lane, u64, Message)>;
 async fn take_appends<RT: AsyncRuntime, D: Disk>(
     slot: Arc<InstanceSlot<RT, D>>,
     outbox: Arc<Outbox<RT>>,
-    tick_pause: Arc<TickPause<RT, D>>,
     mut queue: MpscRx<RT, Queued<RT>>,
 ) {
     let mut taken: FuturesOrdered<BoxFuture<'static, AddressedReply>> = FuturesOrdered::new();
@@ -246,10 +250,9 @@ async fn take_appends<RT: AsyncRuntime, D: Disk>(
             Select2::First(None) => return,
             Select2::First(Some(queued)) => {
                 if let Some(raft) = slot.current() {
-                    let tick_pause = Arc::clone(&tick_pause);
                     taken.push_back(Box::pin(async move {
                         let Queued { from, lane, id, request, cut } = queued;
-                        let answer = append(&raft, &tick_pause, request).await?;
+                        let answer = append(&raft, request).await?;
                         let appended = match (answer, cut) {
                             (Appended::Whole, Truncation::After(end)) => Appended::Upto(Some(end)),
                             // Withholding the reply makes the sender back off.
@@ -271,36 +274,26 @@ async fn take_appends<RT: AsyncRuntime, D: Disk>(
     }
 }
 
-/// Submits an append, and pauses the ticker if its sender leads. `None` if openraft has stopped.
+/// Submits an append; `None` if openraft has stopped.
 async fn append<RT: AsyncRuntime, D: Disk>(
     raft: &Instance<RT, D>,
-    tick_pause: &Arc<TickPause<RT, D>>,
     request: AppendEntriesRequest<Tc<RT>>,
 ) -> Option<Appended> {
-    let received_at = <RT::Instant as Instant>::now();
-    let appended = appended::<RT>(raft.append_entries(request).await.ok()?);
-    match &appended {
-        Appended::Whole | Appended::Upto(_) | Appended::Conflict => tick_pause.start(received_at),
-        Appended::Higher(_vote) => {}
-    }
-    Some(appended)
+    raft.append_entries(request).await.ok().map(appended::<RT>)
 }
 
 /// openraft's reply; `None` if it has stopped, which looks like a lost frame to the requester.
 async fn answer<RT: AsyncRuntime, D: Disk>(
     raft: &Instance<RT, D>,
-    tick_pause: &Arc<TickPause<RT, D>>,
     message: Message,
 ) -> Option<Message> {
     match message {
-        Message::Append(heartbeat) => {
-            append(raft, tick_pause, request(heartbeat)).await.map(Message::Appended)
-        }
+        Message::Append(heartbeat) => append(raft, request(heartbeat)).await.map(Message::Appended),
         Message::Vote(ballot) => {
-            raft.vote(vote_request(ballot)).await.ok().map(|response| voted::<RT>(response))
+            raft.vote(vote_request(raft, ballot).await?).await.ok().map(voted::<RT>)
         }
         Message::PreVote(ballot) => {
-            raft.pre_vote(vote_request(ballot)).await.ok().map(|response| voted::<RT>(response))
+            raft.pre_vote(vote_request(raft, ballot).await?).await.ok().map(voted::<RT>)
         }
         Message::Transfer(Transfer { from, to, last }) => {
             let request = TransferLeaderRequest::new(from, to, last);
@@ -330,9 +323,22 @@ fn request<RT: AsyncRuntime>(append: Append) -> AppendEntriesRequest<Tc<RT>> {
     AppendEntriesRequest { vote, prev_log_id: prev, entries, leader_commit: commit }
 }
 
-fn vote_request<RT: AsyncRuntime>(ballot: Ballot) -> VoteRequest<Tc<RT>> {
-    let Ballot { vote, last, transfer } = ballot;
-    VoteRequest { vote, last_log_id: last, leadership_transfer: transfer }
+/// Converts a ballot; `None` if openraft has stopped.
+///
+/// openraft lets a transfer override the lease of the leader that the request names. A ballot only
+/// has a flag, so it overrides the lease of whichever leader this node follows. That is safe
+/// because reads never rely on leases.
+async fn vote_request<RT: AsyncRuntime, D: Disk>(
+    raft: &Instance<RT, D>,
+    ballot: Ballot,
+) -> Option<VoteRequest<Tc<RT>>> {
+    let mut request = VoteRequest::new(ballot.vote, ballot.last);
+    if ballot.transfer {
+        // The vote in the metrics lags until it is flushed.
+        let followed = raft.with_raft_state(|state| *state.vote_ref()).await.ok()?;
+        request.leadership_transfer_from = Some(followed);
+    }
+    Some(request)
 }
 
 fn voted<RT: AsyncRuntime>(response: openraft::raft::VoteResponse<Tc<RT>>) -> Message {

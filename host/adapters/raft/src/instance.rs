@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
-use openraft::errors::Fatal;
 use openraft::{Config, ServerState};
 use openraft_rt::{AsyncRuntime, WatchReceiver};
 use quorate_types::{Disk, NodeId};
@@ -123,8 +122,8 @@ impl<RT: AsyncRuntime, D: Disk> InstanceFactory<RT, D> {
             ClientFactory { outbox: Arc::clone(&self.outbox), timing, snapshot_bytes_per_s };
         let (config, log) = (Arc::clone(&self.config), self.log.clone());
         let started = Instance::new(self.node.0, config, network, log, state_machine).await;
-        started.map_err(|fatal: Fatal<Tc<RT>>| {
-            OpenError::Raft(self.applier.failure().unwrap_or_else(|| fatal.to_string()))
+        started.map_err(|error| {
+            OpenError::Raft(self.applier.failure().unwrap_or_else(|| error.to_string()))
         })
     }
 }
@@ -161,7 +160,7 @@ impl MemberConfig {
         let sets = membership.get_joint_config().iter();
         Self {
             sets: sets.map(|set| set.iter().copied().map(NodeId).collect()).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
         }
     }
 

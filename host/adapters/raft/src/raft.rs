@@ -8,7 +8,7 @@ pub(crate) mod transfer;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,7 +29,7 @@ use crate::inbound::Inbound;
 use crate::instance::{Instance, InstanceFactory, InstanceSlot, OpenError};
 use crate::leadership::fast_failover;
 use crate::leadership::successor;
-use crate::leadership::supervisor::{Flags, Supervisor};
+use crate::leadership::supervisor::Supervisor;
 use crate::log::LogStore;
 use crate::observer::Observer;
 use crate::raft::reads::Reads;
@@ -166,7 +166,8 @@ pub(crate) struct Inner<RT: AsyncRuntime, D: Disk> {
     pub(crate) waiting: Arc<AtomicUsize>,
     pub(crate) reads: Reads<RT>,
     pub(crate) allow_list: AllowList,
-    pub(crate) flags: Flags,
+    /// Whether a membership change is in progress on this node.
+    pub(crate) changing_members: Arc<AtomicBool>,
     pub(crate) faults: Faults,
     stop: Mutex<Option<OneshotTx<RT, ()>>>,
     ended: <RT::Watch as Watch>::Receiver<bool>,
@@ -189,7 +190,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     ) -> Result<Self, StartError> {
         let RaftOptions { node, group, layout, voters, profile, compaction, faults, .. } = options;
         let RaftOptions { log_size, snapshot_bytes_per_s, allow_list, changes_kept, .. } = options;
-        let config = openraft_config(format!("{group}"), profile, compaction, &faults)
+        let config = openraft_config(format!("{group}"), profile, compaction)
             .map_err(|error| StartError::Settings(error.to_string()))?;
         let outbox = Outbox::new(group, network, RT::thread_rng().next_u64());
         let unconfirmed = faults.injected().read_unconfirmed;
@@ -226,12 +227,17 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let (out, admitted) = (Arc::clone(&outbox), allow_list.clone());
         let timing = profile.timing();
         let inbound = Inbound::new(Arc::clone(&slot), out, admitted, log.clone(), timing);
-        let reads = Reads::start(Arc::clone(&slot), Arc::clone(&outbox), unconfirmed);
-        let flags = Flags::default();
+        let reads = Reads::start(Arc::clone(&slot), unconfirmed);
+        let changing_members = Arc::<AtomicBool>::default();
         let (stop, stopped) = RT::Oneshot::channel();
         let (ended_tx, ended) = RT::Watch::channel(false);
-        let supervisor =
-            Supervisor::new(group, factory, Arc::clone(&slot), observer, flags.clone());
+        let supervisor = Supervisor::new(
+            group,
+            factory,
+            Arc::clone(&slot),
+            observer,
+            Arc::clone(&changing_members),
+        );
         drop(RT::spawn(supervisor.run(stopped, ended_tx)));
         let (waiting, stop) = (Arc::default(), Mutex::new(Some(stop)));
         let inner = Inner {
@@ -246,7 +252,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             waiting,
             reads,
             allow_list,
-            flags,
+            changing_members,
             faults,
             stop,
             ended,
@@ -335,7 +341,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         status.purged = index_or_none(metrics.purged.as_ref());
         let membership = metrics.membership_config.membership();
         status.voters = membership.voter_ids().map(NodeId).collect();
-        status.learners = membership.learner_ids().map(NodeId).collect();
+        status.learners = membership.non_write_voter_ids().map(NodeId).collect();
         status.joint = membership.get_joint_config().len() > 1;
         status.quorum_ack_age = metrics
             .last_quorum_acked

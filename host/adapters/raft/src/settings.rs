@@ -1,13 +1,12 @@
 //! Timing, compaction and the openraft settings that safety and liveness depend on.
 //!
-//! Some openraft defaults are unsafe here: an unset `enable_leader_restore` means *on*, which can
-//! break log matching. Every relevant setting is therefore explicit, asserted and tested.
+//! openraft's defaults may change with a release, so every relevant setting is explicit, asserted
+//! and tested.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
-use quorate_types::Faults;
 
 /// Trades failure detection speed against tolerance of network jitter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,8 +23,6 @@ pub enum Profile {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     heartbeat_ms: u64,
-    /// Later heartbeat replies are ignored. openraft calls this its heartbeat interval, but
-    /// [`crate::leadership::clock`] decides when heartbeats are sent.
     reply_timeout_ms: u64,
     election_min_ms: u64,
     election_max_ms: u64,
@@ -61,10 +58,10 @@ impl Timing {
         Duration::from_millis(self.heartbeat_ms)
     }
 
-    /// How long a follower's ticker pauses after contact with the leader. The next tick comes up to
-    /// a fifth of openraft's interval later, and must not be after the minimum election timeout.
-    pub(crate) const fn tick_pause(self) -> Duration {
-        Duration::from_millis(self.election_min_ms - self.reply_timeout_ms / 4)
+    /// Timeout for a heartbeat. openraft sends a follower one heartbeat at a time, so a lost one
+    /// delays the next by this long.
+    pub(crate) const fn reply_timeout(self) -> Duration {
+        Duration::from_millis(self.reply_timeout_ms)
     }
 
     pub(crate) const fn election_max(self) -> Duration {
@@ -75,7 +72,7 @@ impl Timing {
 impl Profile {
     pub(crate) const fn timing(self) -> Timing {
         const DEFAULT: Timing = Timing::new(50, 150, 300);
-        // A busy machine can be late by more than a heartbeat. openraft allows about 36 ms at most.
+        // A busy machine can be late by more than a heartbeat.
         const LAN: Timing = Timing { reply_timeout_ms: 36, ..Timing::new(20, 60, 120) };
         const WAN: Timing = Timing::new(300, 1_000, 2_000);
         match self {
@@ -145,27 +142,25 @@ pub(crate) fn openraft_config(
     name: String,
     profile: Profile,
     compaction: Compaction,
-    faults: &Faults,
 ) -> Result<Arc<Config>, openraft::ConfigError> {
     let timing = profile.timing();
     let config = Config {
         cluster_name: name,
-        heartbeat_interval: timing.reply_timeout_ms,
+        heartbeat_interval: timing.heartbeat_ms,
         // An acknowledged append also serves as a heartbeat.
         heartbeat_min_interval: Some(timing.heartbeat_ms * 3 / 4),
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
-        // Always off in production: a leader that crashed with an unflushed entry would resume the
-        // same term and write a different entry at the same (term, index).
-        enable_leader_restore: Some(faults.injected().leader_restore),
+        // A restarted leader would campaign at once and without a pre-vote, which could depose its
+        // successor. The watchdog also restarts a leader so that another node can lead.
+        enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: Some(2 * timing.election_max_ms),
         allow_log_reversion: Some(false),
         max_payload_entries: APPEND_ENTRIES_MAX,
         // `crate::compaction` triggers snapshots, because it also weighs their cost.
         snapshot_policy: SnapshotPolicy::Never,
-        // It triggers all purges too. openraft's own rule would take back a purge that waits for a
-        // follower, and then fail an assertion in a debug build.
+        // It triggers all purges too, by size as well as by count.
         max_in_snapshot_log_to_keep: u64::MAX,
         // openraft treats a new learner within this lag as caught up.
         replication_lag_threshold: 2 * compaction.entries_per_snapshot,
@@ -179,14 +174,14 @@ pub(crate) fn openraft_config(
 mod tests {
     use super::*;
 
-    fn config(profile: Profile, faults: &Faults) -> Arc<Config> {
-        openraft_config("test".to_owned(), profile, Compaction::default(), faults).unwrap()
+    fn config(profile: Profile) -> Arc<Config> {
+        openraft_config("test".to_owned(), profile, Compaction::default()).unwrap()
     }
 
     #[test]
     fn production_config_never_restores_a_leader() {
         for profile in [Profile::Default, Profile::Lan, Profile::Wan] {
-            let config = config(profile, &Faults::none());
+            let config = config(profile);
             assert_eq!(config.enable_leader_restore, Some(false));
             assert_eq!(config.enable_pre_vote, Some(true));
             assert_eq!(config.allow_log_reversion, Some(false));
@@ -206,18 +201,11 @@ mod tests {
     #[test]
     fn compaction_limits_reach_openraft() {
         let compaction = Compaction { entries_per_snapshot: 100, entries_kept: 10 };
-        let config =
-            openraft_config("shard".to_owned(), Profile::Wan, compaction, &Faults::none()).unwrap();
+        let config = openraft_config("shard".to_owned(), Profile::Wan, compaction).unwrap();
         assert_eq!((&*config.cluster_name, config.max_payload_entries), ("shard", 1_024));
         assert_eq!(config.replication_lag_threshold, 200);
         assert_eq!(config.max_in_snapshot_log_to_keep, u64::MAX, "openraft starts no purge");
         assert_eq!(config.install_snapshot_timeout, 10_000);
         assert_eq!(Profile::Wan.timing().stall(), Duration::from_secs(4));
-    }
-
-    #[test]
-    fn injected_leader_restore_reaches_config() {
-        let faults = Faults::none().with(|bugs| bugs.leader_restore = true);
-        assert_eq!(config(Profile::Default, &faults).enable_leader_restore, Some(true));
     }
 }

@@ -20,6 +20,16 @@ impl Instant for SimInstant {
     fn now() -> Self {
         Self(with_core(|core| core.local_now()))
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        let nanos = u64::try_from(duration.as_nanos()).ok()?;
+        self.0.checked_add(nanos).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        let nanos = u64::try_from(duration.as_nanos()).ok()?;
+        self.0.checked_sub(nanos).map(Self)
+    }
 }
 
 impl Add<Duration> for SimInstant {

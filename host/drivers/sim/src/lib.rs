@@ -8,7 +8,8 @@
 //! Finally all faults are healed: every acknowledged task must finish, and every acknowledged blob
 //! must be readable.
 //!
-//! * `runtime`, `disk`, `network`: the simulated environment. `cluster`: the nodes in it.
+//! * `disk`, `network` and the crate `quorate-sim-runtime`: the simulated environment. `cluster`:
+//!   the nodes in it.
 //! * `config`: the parameters of a run. `chaos`: its faults. `workload`: its clients.
 //! * `world`: routes observations to the `trace` and the `checkers`.
 //! * `runner`: [`run_seed`] and [`run_batch`]. A seed that violates an invariant, panics or hangs

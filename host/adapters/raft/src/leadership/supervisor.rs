@@ -6,31 +6,23 @@
 //! therefore stops its instance and starts a new one, as a follower, over the same log.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use openraft::metrics::RaftServerMetrics;
 use openraft::{ChangeMembers, ServerState};
 use openraft_rt::{AsyncRuntime, Instant, Select3, WatchReceiver, WatchSender};
 use quorate_types::{Disk, GroupId, NodeId, Term};
 
 use crate::compaction;
 use crate::instance::{BusyGuard, Instance, InstanceFactory, InstanceSlot, MemberConfig, leads};
-use crate::leadership::clock;
 use crate::leadership::successor::best_successor;
 use crate::observer::Observer;
-use crate::types::{OneshotRx, leader_of};
+use crate::types::{OneshotRx, Tc, leader_of};
 
 const CHECKS_PER_LIMIT: u32 = 4;
 
 type WatchTx<RT, T> = <<RT as AsyncRuntime>::Watch as openraft_rt::Watch>::Sender<T>;
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Flags {
-    /// A membership change is in progress on this node.
-    pub(crate) changing: Arc<AtomicBool>,
-    /// The current instance leads but rejects proposals, and must be restarted.
-    pub(crate) restart: Arc<AtomicBool>,
-}
 
 enum WatchExit {
     /// Shutdown was requested, or the last handle was dropped.
@@ -39,8 +31,6 @@ enum WatchExit {
     Failed(String),
     /// This node leads, but no quorum has replied for this long.
     QuorumLost(Duration),
-    /// A leadership transfer started and did not complete.
-    TransferStuck,
 }
 
 pub(crate) struct Supervisor<RT: AsyncRuntime, D: Disk> {
@@ -51,12 +41,11 @@ pub(crate) struct Supervisor<RT: AsyncRuntime, D: Disk> {
     /// The leader and term last reported to the observer.
     reported: (Option<NodeId>, Term),
     reported_members: MemberConfig,
-    flags: Flags,
+    changing_members: Arc<AtomicBool>,
     last_stall_transfer: Option<RT::Instant>,
     /// The term that this node leads, and its start. The watchdog counts from here until the first
     /// quorum acknowledgement.
     leads_since: Option<(u64, RT::Instant)>,
-    heartbeating: Arc<AtomicBool>,
 }
 
 impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
@@ -65,7 +54,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         factory: InstanceFactory<RT, D>,
         slot: Arc<InstanceSlot<RT, D>>,
         observer: Arc<dyn Observer>,
-        flags: Flags,
+        changing_members: Arc<AtomicBool>,
     ) -> Self {
         Self {
             group,
@@ -74,10 +63,9 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
             observer,
             reported: (None, Term(0)),
             reported_members: MemberConfig::default(),
-            flags,
+            changing_members,
             last_stall_transfer: None,
             leads_since: None,
-            heartbeating: Arc::default(),
         }
     }
 
@@ -96,10 +84,6 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
                 }
                 WatchExit::QuorumLost(age) => {
                     tracing::warn!(group = %self.group, ?age, "leader lost its quorum; restarting raft");
-                    self.restart(&instance).await;
-                }
-                WatchExit::TransferStuck => {
-                    tracing::warn!(group = %self.group, "leadership transfer failed; restarting raft");
                     self.restart(&instance).await;
                 }
             }
@@ -130,7 +114,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         let limit = self.factory.timing.watchdog();
         let interval = limit.min(self.factory.timing.stall()) / CHECKS_PER_LIMIT;
         loop {
-            self.start_heartbeats(instance);
+            let checked = server.borrow_watched().clone();
             self.notify(instance);
             if let Err(fatal) = &instance.metrics().borrow_watched().running_state {
                 return self.failed(fatal.to_string());
@@ -138,30 +122,17 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
             if let Some(age) = self.time_without_quorum(instance).filter(|age| *age > limit) {
                 return WatchExit::QuorumLost(age);
             }
-            if self.flags.restart.swap(false, Ordering::AcqRel) && leads(instance) {
-                return WatchExit::TransferStuck;
-            }
             self.transfer_if_stalled(instance).await;
             self.finish_joint_step(instance);
             compaction::check(&self.factory, instance).await;
-            match RT::select3(&mut *stop, server.changed(), RT::sleep(interval)).await {
+
+            let changed = server.wait_until(|latest| needs_check(&checked, latest));
+            match RT::select3(&mut *stop, changed, RT::sleep(interval)).await {
                 Select3::First(_stopped_or_dropped) => return WatchExit::Stopped,
                 Select3::Second(Err(_gone)) => return self.failed("openraft ended".to_owned()),
-                Select3::Second(Ok(())) | Select3::Third(()) => {}
+                Select3::Second(Ok(_)) | Select3::Third(()) => {}
             }
         }
-    }
-
-    fn start_heartbeats(&self, instance: &Instance<RT, D>) {
-        let Some(guard) = BusyGuard::take(&self.heartbeating).filter(|_guard| leads(instance))
-        else {
-            return;
-        };
-        let heartbeats = clock::send_heartbeats(instance.clone(), self.factory.timing.heartbeat());
-        drop(RT::spawn(async move {
-            heartbeats.await;
-            drop(guard);
-        }));
     }
 
     fn failed(&self, fallback: String) -> WatchExit {
@@ -202,15 +173,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         tracing::warn!(group = %self.group, ?age, %next, "disk stalled; transferring leadership");
         if let Err(error) = instance.trigger().transfer_leader(next.0).await {
             tracing::debug!(group = %self.group, %error, "transfer skipped: raft has stopped");
-            return;
         }
-        let (flags, instance) = (self.flags.clone(), instance.clone());
-        drop(RT::spawn(async move {
-            RT::sleep(limit).await;
-            if leads(&instance) {
-                flags.restart.store(true, Ordering::Release);
-            }
-        }));
     }
 
     /// Completes a joint consensus left by an earlier leader, unless a local change is in progress.
@@ -218,7 +181,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         if !leads(instance) || !MemberConfig::of(instance).is_joint() {
             return;
         }
-        let Some(guard) = BusyGuard::take(&self.flags.changing) else { return };
+        let Some(guard) = BusyGuard::take(&self.changing_members) else { return };
         let (group, instance) = (self.group, instance.clone());
         drop(RT::spawn(async move {
             let finish = ChangeMembers::AddVoterIds(std::collections::BTreeSet::new());
@@ -255,7 +218,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
     async fn finish(&mut self, instance: &Instance<RT, D>) {
         self.leads_since = None;
         self.notify_leader(None, self.reported.1);
-        if let Err(error) = instance.shutdown().await {
+        if let Err(error) = instance.try_shutdown().await {
             tracing::warn!(group = %self.group, %error, "openraft did not shut down cleanly");
         }
     }
@@ -264,6 +227,19 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         tracing::error!(group = %self.group, %reason, "the group has failed on this node");
         self.observer.failed(self.group, reason);
     }
+}
+
+/// Whether leadership or membership has changed. The metrics also hold the time of the last contact
+/// with the leader, which changes with every append.
+fn needs_check<RT: AsyncRuntime>(
+    checked: &RaftServerMetrics<Tc<RT>>,
+    latest: &RaftServerMetrics<Tc<RT>>,
+) -> bool {
+    latest.vote != checked.vote
+        || latest.state != checked.state
+        || latest.current_leader != checked.current_leader
+        || latest.membership_config != checked.membership_config
+        || latest.committed_membership_config != checked.committed_membership_config
 }
 
 /// The leader and its term; `None` while the metrics are inconsistent, until their next update.

@@ -109,6 +109,10 @@ impl MembershipBody {
         if self.voters.is_empty() && self.nodes.is_empty() {
             return Ok(Membership::default());
         }
+        if self.voters.iter().any(BTreeSet::is_empty) {
+            return Err("a voter set is empty".to_owned());
+        }
+
         let nodes: BTreeMap<u64, ()> = self.nodes.into_iter().map(|node| (node, ())).collect();
         Membership::new(self.voters, nodes).map_err(|error| error.to_string())
     }
@@ -259,6 +263,13 @@ mod tests {
         {
             assert_eq!(decode_membership(&encode_membership(&stored)), Ok(stored));
         }
+    }
+
+    #[test]
+    fn empty_voter_set_is_rejected() {
+        let body = MembershipBody { voters: vec![[1].into(), [].into()], nodes: [1].into() };
+        let decoded = decode_payload(write(kind::MEMBERSHIP, &body));
+        assert!(matches!(decoded, Err(RecordError::Body { .. })), "{decoded:?}");
     }
 
     #[test]

@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, ServerState};
+use openraft::raft::ClientWriteResponse;
+use openraft::{ChangeMembers, EntryPayload, Precondition, ServerState};
 use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
 use quorate_types::quorum::{VotersError, check_voter_change, fault_tolerance};
 use quorate_types::{Disk, NodeId};
@@ -20,7 +21,9 @@ use quorate_types::{Disk, NodeId};
 use crate::instance::{BusyGuard, Instance, MemberConfig};
 use crate::raft::Raft;
 use crate::raft::transfer::TransferError;
-use crate::types::Tc;
+use crate::types::{Membership, Tc};
+
+type Written<RT> = Result<ClientWriteResponse<Tc<RT>>, RaftError<Tc<RT>, ClientWriteError<Tc<RT>>>>;
 
 /// Maximum lag of a learner that becomes a voter: 20 ms at 50,000 entries per second.
 const LAG_ENTRIES_MAX: u64 = 1_024;
@@ -151,7 +154,32 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         }
         let stay = old.iter().filter(|_| self.inner.faults.injected().removed_voter_kept);
         let ids = voters.iter().chain(stay).map(|voter| voter.0).collect();
-        self.change(&instance, ChangeMembers::ReplaceAllVoters(ids)).await
+        self.enter_joint(&instance, ids).await?;
+
+        // An edit of the voters keeps only the last set, so an empty edit ends joint consensus.
+        self.change(&instance, ChangeMembers::AddVoterIds(BTreeSet::new())).await
+    }
+
+    /// Commits the joint configuration of the current voters and `voters`. openraft's own change
+    /// skips this step where the quorums overlap anyway, as when one voter leaves.
+    async fn enter_joint(
+        &self,
+        instance: &Instance<RT, D>,
+        voters: BTreeSet<u64>,
+    ) -> Result<(), MembersError> {
+        let current = instance.server_metrics().borrow_watched().membership_config.clone();
+        let [old] = current.membership().get_joint_config().as_slice() else {
+            return Err(MembersError::InProgress);
+        };
+        let nodes = current.membership().nodes().map(|(node, ())| *node);
+        let joint = Membership::new_with_defaults(vec![old.clone(), voters], nodes);
+
+        let last_membership_log_id = *current.log_id();
+        self.commit_membership(|| {
+            let unchanged = Precondition::LastMembershipLogId { last_membership_log_id };
+            instance.append_membership(joint.clone(), EntryPayload::Blank, [unchanged])
+        })
+        .await
     }
 
     fn lock_membership(&self) -> Result<(Instance<RT, D>, BusyGuard), MembersError> {
@@ -166,7 +194,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         if !status.is_leader {
             return Err(MembersError::NotLeader { leader: status.leader });
         }
-        let guard = BusyGuard::take(&self.inner.flags.changing).ok_or(MembersError::InProgress)?;
+        let guard =
+            BusyGuard::take(&self.inner.changing_members).ok_or(MembersError::InProgress)?;
         Ok((instance, guard))
     }
 
@@ -175,7 +204,26 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         instance: &Instance<RT, D>,
         change: ChangeMembers<u64, ()>,
     ) -> Result<(), MembersError> {
-        match RT::timeout(COMMIT, instance.change_membership(change, true)).await {
+        self.commit_membership(|| instance.change_membership(change.clone(), true)).await
+    }
+
+    async fn commit_membership<F>(&self, propose: impl Fn() -> F + Sync) -> Result<(), MembersError>
+    where
+        F: Future<Output = Written<RT>> + Send,
+    {
+        let committed = async {
+            loop {
+                match propose().await {
+                    // A new leader must first commit an entry of its own term, and soon will.
+                    Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                        ChangeMembershipError::UncommittedLeaderLog(_),
+                    ))) => RT::sleep(self.inner.profile.timing().heartbeat()).await,
+                    result => return result,
+                }
+            }
+        };
+
+        match RT::timeout(COMMIT, committed).await {
             Err(_elapsed) => Err(MembersError::NoQuorum),
             Ok(Ok(_committed)) => Ok(()),
             Ok(Err(RaftError::APIError(error))) => Err(refused(error)),
@@ -271,12 +319,15 @@ fn refused<RT: AsyncRuntime>(error: ClientWriteError<Tc<RT>>) -> MembersError {
             ChangeMembershipError::InProgress(_) => MembersError::InProgress,
             ChangeMembershipError::EmptyMembership(_) => VotersError::Empty.into(),
             ChangeMembershipError::LearnerNotFound(e) => MembersError::Unknown(NodeId(e.node_id)),
-            // A leader that has not committed an entry in its term yet soon will.
+            // The first is retried. The others need node metadata or custom quorums.
             ChangeMembershipError::UncommittedLeaderLog(_)
             | ChangeMembershipError::NodeMetadataChanged(_)
+            | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+            | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+            | ChangeMembershipError::UserDefined(_)
             | ChangeMembershipError::UnsupportedMembershipTransition(_) => MembersError::InProgress,
         },
-        // The leader changed between the two steps; the next leader completes the change.
+        // The leader changed meanwhile. Its successor completes a joint consensus that it finds.
         ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::PreconditionFailed(_) => {
             MembersError::NoQuorum
         }

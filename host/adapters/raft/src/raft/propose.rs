@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use openraft::errors::{ClientWriteError, ForwardToLeader, RaftError};
+use openraft::raft::WriteOption;
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::Outcome;
 use quorate_types::limits::COMMAND_BYTES_MAX;
@@ -95,7 +96,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let permits = Permits::take(&self.inner.waiting, commands.len());
         let _permits = permits.map_err(ProposeError::Busy)?;
         let mut answers = Vec::with_capacity(framed.len());
-        if let Ok(mut written) = instance.client_write_many(framed).await {
+        if let Ok(mut written) = instance.client_write_many(framed, WriteOption::default()).await {
             while let Some(Ok(answer)) = written.next().await {
                 answers.push(match answer {
                     Ok(response) => proposed(&response.log_id, response.response),

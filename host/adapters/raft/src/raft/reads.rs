@@ -15,7 +15,6 @@ use quorate_types::{Disk, Index, NodeId};
 
 use crate::instance::InstanceSlot;
 use crate::raft::propose::{ReadError, WAITING_MAX};
-use crate::rpc::outbox::Outbox;
 use crate::types::{MpscRx, MpscTx, OneshotTx, index_of};
 
 type ReadResult = Result<Index, ReadError>;
@@ -25,14 +24,10 @@ pub(crate) struct Reads<RT: AsyncRuntime>(MpscTx<RT, OneshotTx<RT, ReadResult>>)
 
 impl<RT: AsyncRuntime> Reads<RT> {
     /// Spawns the confirmation task. The injected bug `unconfirmed` skips the quorum check.
-    pub(crate) fn start<D: Disk>(
-        slot: Arc<InstanceSlot<RT, D>>,
-        outbox: Arc<Outbox<RT>>,
-        unconfirmed: bool,
-    ) -> Self {
+    pub(crate) fn start<D: Disk>(slot: Arc<InstanceSlot<RT, D>>, unconfirmed: bool) -> Self {
         // Each reader already holds a permit, so this queue never fills.
         let (readers, queue) = RT::Mpsc::channel(WAITING_MAX);
-        drop(RT::spawn(serve(slot, outbox, queue, unconfirmed)));
+        drop(RT::spawn(serve(slot, queue, unconfirmed)));
         Self(readers)
     }
 
@@ -46,7 +41,6 @@ impl<RT: AsyncRuntime> Reads<RT> {
 
 async fn serve<RT: AsyncRuntime, D: Disk>(
     slot: Arc<InstanceSlot<RT, D>>,
-    outbox: Arc<Outbox<RT>>,
     mut queue: MpscRx<RT, OneshotTx<RT, ReadResult>>,
     unconfirmed: bool,
 ) {
@@ -56,9 +50,7 @@ async fn serve<RT: AsyncRuntime, D: Disk>(
         while let Ok(next) = queue.try_recv() {
             readers.push(next);
         }
-        outbox.set_read_pending(true);
         let answer = if unconfirmed { unconfirmed_read(&slot) } else { confirm(&slot).await };
-        outbox.set_read_pending(false);
         for reader in readers.drain(..) {
             // The reader may have stopped waiting.
             drop(reader.send(answer.clone()));

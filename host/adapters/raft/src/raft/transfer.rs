@@ -1,7 +1,5 @@
 //! Planned leadership transfer: the leader asks a voter to campaign, and waits until it leads.
 
-use std::sync::atomic::Ordering;
-
 use openraft::ServerState;
 use openraft_rt::{AsyncRuntime, Instant, WatchReceiver};
 use quorate_types::{Disk, NodeId};
@@ -64,7 +62,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     }
 
     /// Transfers leadership to `to` only if it is responsive and caught up. The check matters
-    /// because a failed transfer blocks all proposals for two election timeouts.
+    /// because a failed transfer blocks all proposals until the next election.
     pub async fn transfer_if_ready(&self, to: NodeId) -> Result<(), TransferError> {
         let instance = self.inner.slot.current().ok_or(TransferError::Stopped)?;
         let is_ready = {
@@ -113,12 +111,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         match RT::timeout(timeout, moved).await {
             Ok(Ok(_leads)) => Ok(()),
             Ok(Err(_ended)) => Err(TransferError::Stopped),
-            Err(_late) => {
-                // openraft rejects proposals once a transfer starts, even if the transfer fails.
-                // Only a new instance can lead again.
-                self.inner.flags.restart.store(true, Ordering::Release);
-                Err(TransferError::Timeout(to))
-            }
+            // openraft ends a failed transfer by campaigning again.
+            Err(_late) => Err(TransferError::Timeout(to)),
         }
     }
 }

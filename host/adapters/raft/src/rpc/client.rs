@@ -12,8 +12,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use openraft_rt::{AsyncRuntime, Instant, Select2};
@@ -56,7 +56,7 @@ impl<RT: AsyncRuntime> RaftNetworkFactory<Tc<RT>> for ClientFactory<RT> {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, _node: &()) -> Client<RT> {
-        self.client(target, Lane::Vote, self.timing.append_timeout())
+        self.client(target, Lane::Vote, self.timing.reply_timeout())
     }
 }
 
@@ -220,7 +220,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
         &mut self,
         _request: AppendEntriesRequest<Tc<RT>>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Tc<RT>>, RPCError<Tc<RT>>> {
+    ) -> Result<AppendResult<Tc<RT>>, RPCError<Tc<RT>>> {
         Err(unreachable(RequestError::UnexpectedReply))
     }
 
@@ -230,10 +230,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
         _option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<Tc<RT>>, RPCError<Tc<RT>>>>,
-            RPCError<Tc<RT>>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult<Tc<RT>>, RPCError<Tc<RT>>>>, RPCError<Tc<RT>>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<Tc<RT>>> + OptionalSend + Unpin + 'static,
@@ -294,8 +291,8 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
 }
 
 fn ballot<RT: AsyncRuntime>(request: VoteRequest<Tc<RT>>) -> Ballot {
-    let VoteRequest { vote, last_log_id, leadership_transfer } = request;
-    Ballot { vote, last: last_log_id, transfer: leadership_transfer }
+    let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+    Ballot { vote, last: last_log_id, transfer: leadership_transfer_from.is_some() }
 }
 
 fn outcome<RT: AsyncRuntime>(transferred: Transferred) -> TransferLeaderResponse<Tc<RT>> {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::types::{OneshotRx, OneshotTx};
 type SendFrame = Box<dyn Fn(NodeId, Lane, Bytes) -> Result<(), SendError> + Send + Sync>;
 
 /// The id of a request that needs no reply. Older binaries reply anyway, which is ignored.
-const NO_REPLY_ID: u64 = 0;
+pub(crate) const NO_REPLY_ID: u64 = 0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RequestError {
@@ -69,7 +69,6 @@ pub(crate) struct Outbox<RT: AsyncRuntime> {
     send: SendFrame,
     next_id: AtomicU64,
     peers: Mutex<BTreeMap<NodeId, PeerState<RT>>>,
-    read_pending: AtomicBool,
 }
 
 impl<RT: AsyncRuntime> Outbox<RT> {
@@ -77,8 +76,7 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     pub(crate) fn new<W: Network>(group: GroupId, network: W, first_id: u64) -> Arc<Self> {
         let send = Box::new(move |to, lane, frame| network.send(to, lane, frame));
         let next_id = AtomicU64::new(first_id);
-        let (peers, read_pending) = (Mutex::default(), AtomicBool::new(false));
-        Arc::new(Self { group, send, next_id, peers, read_pending })
+        Arc::new(Self { group, send, next_id, peers: Mutex::default() })
     }
 
     pub(crate) const fn group(&self) -> GroupId {
@@ -126,15 +124,6 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         if id != NO_REPLY_ID {
             self.send_once(peer, lane, id, message);
         }
-    }
-
-    /// Records whether a read is waiting for replies. Only one confirmation runs at a time.
-    pub(crate) fn set_read_pending(&self, read_pending: bool) {
-        self.read_pending.store(read_pending, Ordering::SeqCst);
-    }
-
-    pub(crate) fn read_pending(&self) -> bool {
-        self.read_pending.load(Ordering::SeqCst)
     }
 
     fn send_once(&self, peer: NodeId, lane: Lane, id: u64, message: &Message) {

@@ -1,17 +1,15 @@
 //! Pipelined log replication to one follower.
 //!
-//! The stream owns its input, so openraft drops both together. A separate task would block the next
-//! stream, because the input holds a lock while it waits for entries. The stream ends at the first
-//! error and openraft starts another.
+//! The stream owns its input, so openraft drops both together. The stream ends at the first error
+//! and openraft starts another. openraft sets no deadline: it polls a stream to its end, even after
+//! it has closed the input.
 //!
 //! Lanes and replies are ordered, so a reply to the second append reveals that the first was lost,
 //! long before its deadline.
 //!
 //! An empty append after others is a *commit notice*. A notice needs no reply: the next append or
 //! heartbeat repeats the commit index, and openraft counts one reply for all requests that end at
-//! the same entry. That rule would also let a reply from before a read confirm the read, through a
-//! later notice that may never arrive. So while a read is pending, the pipeline waits for the
-//! notice's own reply instead of the preceding append's.
+//! the same entry. It dates that reply by the earliest of them, so a notice never confirms a read.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -21,9 +19,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft_rt::{AsyncRuntime, Instant};
 use quorate_types::limits::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX, LANE_BYTES_MAX};
 use quorate_types::{Lane, NodeId, SendError};
@@ -45,7 +41,7 @@ const _: () = assert!(WINDOW_BYTES + COMMAND_BYTES_MAX + (1 << 20) < LANE_BYTES_
 const FULL_RETRY: Duration = Duration::from_millis(2);
 
 type Timer<RT> = Pin<Box<<RT as AsyncRuntime>::Sleep>>;
-type AppendResult<RT> = Result<StreamAppendResult<Tc<RT>>, RPCError<Tc<RT>>>;
+type Reply<RT> = Result<AppendResult<Tc<RT>>, RPCError<Tc<RT>>>;
 
 struct InFlight<RT: AsyncRuntime> {
     pending: PendingReply<RT>,
@@ -133,14 +129,11 @@ where
 
     fn take(&mut self, append: Append, context: &mut Context<'_>) {
         let follows = std::mem::replace(&mut self.started, true);
-        let mut bytes = append.bytes();
         if follows && append.entries.is_empty() && self.lane == Lane::Append {
-            let Some(before) = self.sent.pop_back_if(|_before| self.outbox.read_pending()) else {
-                return self.outbox.notify(self.peer, self.lane, &Message::Append(append));
-            };
-            self.sent_bytes -= before.bytes;
-            bytes = before.bytes;
+            return self.outbox.notify(self.peer, self.lane, &Message::Append(append));
         }
+
+        let bytes = append.bytes();
         self.send(Message::Append(append), bytes, context);
     }
 
@@ -174,7 +167,7 @@ where
         }
     }
 
-    fn poll_oldest(&mut self, context: &mut Context<'_>) -> Poll<AppendResult<RT>> {
+    fn poll_oldest(&mut self, context: &mut Context<'_>) -> Poll<Reply<RT>> {
         let Some(oldest) = self.sent.front_mut() else { return Poll::Pending };
         if let Poll::Ready(reply) = Pin::new(&mut oldest.pending).poll(context) {
             let (prev, last) = (oldest.prev, oldest.last);
@@ -209,12 +202,9 @@ where
     RT: AsyncRuntime,
     S: Stream<Item = AppendEntriesRequest<Tc<RT>>> + Unpin,
 {
-    type Item = AppendResult<RT>;
+    type Item = Reply<RT>;
 
-    fn poll_next(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<AppendResult<RT>>> {
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Reply<RT>>> {
         let this = self.get_mut();
         if this.ended {
             return Poll::Ready(None);
@@ -249,34 +239,30 @@ impl<RT: AsyncRuntime, S> Unpin for Pipeline<RT, S> {}
 
 /// Reports a lost request as *unreachable* so that openraft backs off. A leader that receives no
 /// replies then stays silent long enough for the others to hold an election.
-fn unreachable<RT: AsyncRuntime>(error: RequestError) -> AppendResult<RT> {
+fn unreachable<RT: AsyncRuntime>(error: RequestError) -> Reply<RT> {
     Err(RPCError::Unreachable(Unreachable::from_string(error)))
 }
 
-fn accept<RT: AsyncRuntime>(
-    reply: Message,
-    prev: Option<LogId>,
-    last: Option<LogId>,
-) -> AppendResult<RT> {
+fn accept<RT: AsyncRuntime>(reply: Message, prev: Option<LogId>, last: Option<LogId>) -> Reply<RT> {
     let Message::Appended(appended) = reply else {
         return unreachable(RequestError::UnexpectedReply);
     };
     Ok(match (appended, prev) {
         (Appended::Whole, _) => Ok(last),
         (Appended::Upto(upto), _) => Ok(upto),
-        (Appended::Conflict, Some(prev)) => Err(StreamAppendError::Conflict(prev)),
+        // Frames carry no hint, so the leader finds the last common entry by binary search.
+        (Appended::Conflict, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
         // Nothing precedes the first entry, so nothing can conflict with it.
         (Appended::Conflict, None) => return unreachable(RequestError::UnexpectedReply),
-        (Appended::Higher(vote), _) => Err(StreamAppendError::HigherVote(vote)),
+        (Appended::Higher(vote), _) => Err(AppendError::HigherVote(vote)),
     })
 }
 
-pub(crate) fn appended<RT: AsyncRuntime>(response: AppendEntriesResponse<Tc<RT>>) -> Appended {
+pub(crate) fn appended<RT: AsyncRuntime>(response: AppendResult<Tc<RT>>) -> Appended {
     match response {
-        AppendEntriesResponse::Success => Appended::Whole,
-        AppendEntriesResponse::PartialSuccess(upto) => Appended::Upto(upto),
-        AppendEntriesResponse::Conflict => Appended::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => Appended::Higher(vote),
+        Ok(_last) => Appended::Whole,
+        Err(AppendError::Conflict { .. }) => Appended::Conflict,
+        Err(AppendError::HigherVote(vote)) => Appended::Higher(vote),
     }
 }
 
@@ -318,25 +304,6 @@ mod tests {
     ) -> AppendEntriesRequest<Tc<TokioRuntime>> {
         let vote = Vote::new_committed(1, 1);
         AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None }
-    }
-
-    #[test]
-    fn notice_inherits_window_bytes_of_replaced_append() {
-        TokioRuntime::run(async {
-            let outbox = Outbox::<TokioRuntime>::new(GroupId(0), Sink(Arc::default()), 1);
-            outbox.set_read_pending(true);
-            let (requests, input) = futures::channel::mpsc::unbounded();
-            let timeout = Duration::from_secs(60);
-            let mut pipeline = Pipeline::new(outbox, NodeId(2), Lane::Append, timeout, input);
-            let mut windows = Vec::new();
-            for next in [request(None, vec![entry(0), entry(1)]), request(Some(id(1)), Vec::new())]
-            {
-                requests.unbounded_send(next).expect("open");
-                assert!(futures::poll!(pipeline.next()).is_pending());
-                windows.push((pipeline.sent.len(), pipeline.sent_bytes));
-            }
-            assert!(windows[0].1 > 0 && windows[0] == windows[1], "{windows:?}");
-        });
     }
 
     #[test]

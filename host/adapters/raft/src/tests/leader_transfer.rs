@@ -79,6 +79,35 @@ fn transfer_to_lagging_voter_is_rejected() {
     });
 }
 
+#[test]
+fn transfer_to_voter_with_hung_disk_is_rejected() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = cluster(3).await;
+        let (leader, hung) = (cluster.leader().await, cluster.follower().await);
+        cluster.disk(hung).set_stalled(true);
+        cluster.submit(1).await;
+        SimRuntime::sleep(Duration::from_secs(1)).await;
+
+        let refused = cluster.handle(leader).transfer_if_ready(hung).await;
+        assert_eq!(refused, Err(TransferError::Unresponsive(hung)));
+    });
+}
+
+/// Only the successor learns of the death, so the other survivor still holds the leader's lease.
+#[test]
+fn failover_ballot_overrides_lease() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = cluster(3).await;
+        let ring = ring(&cluster).await;
+        let since = SimInstant::now();
+        cluster.kill(ring[0], None);
+        cluster.handle(ring[1]).peer_gone(ring[0], DisconnectReason::Refused);
+
+        assert_eq!(cluster.leader().await, ring[1]);
+        assert!(since.elapsed() < Duration::from_millis(50), "{:?}", since.elapsed());
+    });
+}
+
 /// All nodes in ring order, starting with the leader.
 async fn ring(cluster: &Cluster<SimRuntime>) -> Vec<NodeId> {
     let (leader, mut ids) = (cluster.leader().await, cluster.ids());

@@ -201,6 +201,22 @@ async fn voter_set_without_live_quorum_is_rejected<RT: AsyncRuntime>() {
 }
 
 #[test]
+fn removal_of_one_voter_uses_joint_consensus() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = Cluster::<SimRuntime>::settled(3, 1).await;
+        cluster.lose_follower().await;
+        let leader = cluster.leader().await;
+        let before = cluster.status(leader).last_log;
+
+        cluster.handle(leader).change_voters(cluster.live().into_iter().collect()).await.unwrap();
+
+        let after = cluster.status(leader);
+        assert_eq!((after.voters, after.joint), (cluster.live(), false));
+        assert_eq!(after.last_log.0, before.0 + 2, "the joint entry, then the new voters");
+    });
+}
+
+#[test]
 fn partitioned_leader_reports_not_leader_for_voter_change() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;

@@ -8,7 +8,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_tokio::TokioRuntime;
 use quorate_sim_runtime::{SimInstant, SimRuntime};
 use quorate_types::limits::COMMAND_BYTES_MAX;
-use quorate_types::{DisconnectReason, Faults, NodeId};
+use quorate_types::{DisconnectReason, NodeId};
 
 use super::cluster::{Cluster, Settings, task_of};
 use super::mesh::Conditions;
@@ -388,23 +388,18 @@ fn wan_profile_keeps_leader_under_high_latency() {
     }
 }
 
-/// The injected bug must reach openraft, so that the simulator can enable it.
+/// A leader that resumed its term could write a second entry at the index of one lost in the crash.
 #[test]
-fn injected_leader_restore_resumes_old_term() {
+fn restarted_leader_does_not_resume_its_term() {
     SimRuntime::with_seed(3).block_on(async {
-        let faults = Faults::none().with(|bugs| bugs.leader_restore = true);
-        let settings = Settings { faults, ..Settings::default() };
-        let mut cluster = Cluster::<SimRuntime>::start(3, 3, settings).await;
-        cluster.submit(3).await;
+        let mut cluster = Cluster::<SimRuntime>::settled(3, 3).await;
         let leader = cluster.leader().await;
         let term = cluster.status(leader).term;
+
         cluster.kill(leader, None);
         cluster.boot(leader).await;
-        cluster
-            .until("it leads its old term", |c| {
-                let status = c.status(leader);
-                (status.is_leader, status.term) == (true, term)
-            })
-            .await;
+        cluster.submit(1).await;
+
+        assert!(cluster.status(cluster.leader().await).term > term);
     });
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use openraft::EntryPayload;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 use quorate_sim_runtime::{SimInstant, SimRuntime};
@@ -205,10 +205,13 @@ fn rejections_propagate_and_unexpected_replies_are_unreachable() {
         };
         let conflict = || Message::Appended(Appended::Conflict);
         let answer = refused(5, conflict()).await;
-        assert!(matches!(answer, Ok(Err(StreamAppendError::Conflict(at))) if at == id(4)));
+        assert!(matches!(
+            answer,
+            Ok(Err(AppendError::Conflict { log_id: at, hint: None })) if at == id(4)
+        ));
         let vote = Vote::new_committed(9, 3);
         let answer = refused(5, Message::Appended(Appended::Higher(vote))).await;
-        assert!(matches!(answer, Ok(Err(StreamAppendError::HigherVote(higher))) if higher == vote));
+        assert!(matches!(answer, Ok(Err(AppendError::HigherVote(higher))) if higher == vote));
         for unexpected in [refused(0, conflict()), refused(5, Message::Received(Received::Refused))]
         {
             assert!(matches!(unexpected.await, Err(RPCError::Unreachable(_))));

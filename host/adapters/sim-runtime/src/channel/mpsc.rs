@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -52,6 +53,10 @@ impl Mpsc for SimMpsc {
             writers: Waiters::default(),
         }));
         (Sender(Arc::clone(&shared)), Receiver(shared))
+    }
+
+    fn buffer_size_range() -> RangeInclusive<usize> {
+        1..=usize::MAX
     }
 }
 

@@ -55,8 +55,6 @@ pub struct Bugs {
     pub uncommitted_applied: bool,
     /// raft: a removed voter keeps its vote.
     pub removed_voter_kept: bool,
-    /// raft: openraft's `enable_leader_restore` is on.
-    pub leader_restore: bool,
     /// bft-runtime: this validator shows the given Byzantine behaviour.
     pub byzantine: Option<ByzantineBehaviour>,
     /// node: the results of its agents' tasks are falsified.
