@@ -22,6 +22,7 @@ use self::samples::{Samples, all, check, variants, wrap};
 use self::session_values::*;
 use self::values::*;
 use self::workflow_values::*;
+use crate::shard::task::RecoveryState;
 use crate::{
     Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterCommand,
     ClusterMember, Command, LostAttempt, NodeDown, NodeUp, Offer, Outcome, PolicyAdoption,
@@ -408,4 +409,14 @@ fn outcomes_match_frozen_samples() {
     );
     let decode = |bytes: &[u8]| cbor::decode(bytes, bytes.len()).expect("an outcome");
     check("outcomes", &outcomes, cbor::encode, decode);
+}
+
+/// Snapshots hold this mark for about one delayed task in 1,000, and no fixture has such a task.
+#[test]
+fn delay_marks_match_frozen_samples() {
+    let states = [("delay", true), ("start-time", false)].map(|(name, has_delay)| {
+        (name.to_owned(), RecoveryState { has_delay: Some(has_delay), ..RecoveryState::default() })
+    });
+    let decode = |bytes: &[u8]| cbor::decode(bytes, bytes.len()).expect("a recovery state");
+    check("delay-marks", &states, cbor::encode, decode);
 }
