@@ -14,8 +14,8 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
-use openraft::{LogState, OptionalSend};
+use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftLogStorageExt as _};
+use openraft::{EntryPayload, LogState, OptionalSend};
 use openraft_rt::{AsyncRuntime, Instant as _, Oneshot, OneshotSender};
 use parking_lot::Mutex;
 use quorate_storage::{Log, LogError, Record, SnapshotMeta, SubmitError};
@@ -23,7 +23,7 @@ use quorate_types::limits::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};
 use quorate_types::{Disk, Faults, GroupId, Index, NodeId};
 
 use crate::log::size::{EntrySizes, Unsynced};
-use crate::types::{Entry, LogId, Tc, Vote, index_of, index_or_none, log_id, term_of};
+use crate::types::{Entry, LogId, Tc, Vote, index_of, index_or_none, leader_of, log_id, term_of};
 
 /// Maximum bytes of commands in one append to a follower. A larger command is sent alone.
 const APPEND_BYTES_MAX: usize = 1 << 20;
@@ -93,6 +93,20 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
             Some(vote) => self.save_vote(&vote).await,
             None => Ok(()),
         }
+    }
+
+    /// The injected bug `leader_restore`. If `node` led and lost an unflushed entry in a crash,
+    /// followers can have another entry with the same term and index.
+    pub(crate) async fn append_in_old_term(&mut self, node: NodeId) -> io::Result<()> {
+        let Some(vote) = self.read_vote().await? else { return Ok(()) };
+        let Some(last) = self.last() else { return Ok(()) };
+        if leader_of(&vote) != Some(node) || term_of(&last).0 != vote.leader_id.term {
+            return Ok(());
+        }
+
+        let log_id = LogId { index: last.index + 1, ..last };
+        let entry = Entry { log_id, payload: EntryPayload::Blank };
+        self.blocking_append([entry]).await.map_err(io::Error::other)
     }
 
     /// Whether the disk is full, in which case replicated entries are rejected too.

@@ -217,6 +217,10 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             applier: Arc::clone(&applier),
             store: Arc::new(SnapshotStore::new(group, snapshots)),
         };
+        if faults.injected().leader_restore {
+            let appended = factory.log.clone().append_in_old_term(node).await;
+            appended.map_err(|error| StartError::Open { group, source: OpenError::Log(error) })?;
+        }
         let opened = factory.open().await;
         let instance = opened.map_err(|source| StartError::Open { group, source })?;
         let initialized = initialize(&instance, node, &voters).await;

@@ -55,6 +55,8 @@ pub struct Bugs {
     pub uncommitted_applied: bool,
     /// raft: a removed voter keeps its vote.
     pub removed_voter_kept: bool,
+    /// raft: a restarted leader appends an entry in its old term.
+    pub leader_restore: bool,
     /// bft-runtime: this validator shows the given Byzantine behaviour.
     pub byzantine: Option<ByzantineBehaviour>,
     /// node: the results of its agents' tasks are falsified.

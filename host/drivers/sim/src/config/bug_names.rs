@@ -12,10 +12,11 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 66] = [
+pub(crate) const FLAGS: [(&str, Flag); 67] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
+    ("leader-restore", |faults| &mut faults.inject().leader_restore),
     ("dropped-vote", |faults| &mut faults.inject().vote_dropped),
     ("vote-not-carried", |faults| &mut faults.inject().vote_not_carried),
     ("mixed-groups", |faults| &mut faults.inject().groups_mixed),

@@ -174,10 +174,11 @@ const fn in_compaction(name: &'static str, invariants: &'static [Invariant]) -> 
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 68] = [
+pub const BUGS: [Bug; 69] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
+    busy("leader-restore", &[LogMatching]),
     bug("dropped-vote", &[DurableVote, ElectionSafety]),
     busy("vote-not-carried", &[DurableVote, Recovery]),
     bug("mixed-groups", &[DurableVote, ElectionSafety]),
