@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_client::{Job, JobError, Worker};
 use quorate_types::service::Consistency::Linearizable;
 
-use super::flow::{DAY, Effects, Setup, spec};
+use super::flow::{DAY, Effects, Setup};
 use crate::harness::finished;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -49,7 +49,9 @@ async fn check_reports_the_deploy_that_would_send_21_mails_until_it_is_patched()
     let check = async |release: Release| {
         let effects = setup.effects.clone();
         let flow = move |job: Job| inbox(job, effects.clone(), release);
-        let worker = Worker::new(setup.cluster.connect()).task("flow", flow);
+        let worker = Worker::new(setup.namespace.connect())
+            .namespace(&setup.namespace.name)
+            .task("flow", flow);
         worker.check_replay().await.expect("checked")
     };
     let [problem] = &check(Release::Careless).await[..] else { panic!("one problem") };
@@ -77,13 +79,13 @@ async fn divergence_is_a_warning_and_stops_a_strict_task_before_its_new_work() {
     .await;
     let reason = "it began `pay` without asking for the recorded `decline`";
 
-    let strict = setup.client.submit(spec("strict", "")).await.expect("submitted").id;
+    let strict = setup.client.submit(setup.spec("strict", "")).await.expect("submitted").id;
     setup.dead(strict, reason).await;
     assert_eq!(setup.effects.list(), "decline");
 
     let lenient = setup.submit("").await;
     setup.completed(lenient, "pay").await;
-    setup.cluster.exits(&format!("task why {lenient}"), 0, &["warning", reason]);
+    setup.namespace.exits(&format!("task why {lenient}"), 0, &["warning", reason]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,7 +100,7 @@ async fn divergence_leaves_the_compensation_to_a_later_attempt() {
         Err(cancelled)
     })
     .await;
-    let id = setup.client.submit(spec("strict", "")).await.expect("submitted").id;
+    let id = setup.client.submit(setup.spec("strict", "")).await.expect("submitted").id;
     setup.suspended_on(id, "go").await;
 
     setup.client.cancel_within(id, DAY).await.expect("cancelling");

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::harness::{TIMEOUT, TestCluster, assert_mentions, finished, until_async};
+use crate::harness::{TIMEOUT, TestNamespace, assert_mentions, finished, until_async};
 
 pub(super) const DAY: Duration = Duration::from_secs(86_400);
 
@@ -63,12 +63,12 @@ impl Effects {
     }
 }
 
-/// A node, and a worker with one slot that serves `flow`, also as `strict`, and the children.
+/// A namespace, and a worker with one slot that serves `flow`, also as `strict`, and the children.
 pub(super) struct Setup {
     pub(super) client: Client,
     pub(super) effects: Effects,
     _worker: JoinSet<()>,
-    pub(super) cluster: TestCluster,
+    pub(super) namespace: TestNamespace,
 }
 
 impl Setup {
@@ -76,9 +76,17 @@ impl Setup {
     where
         F: Future<Output = Result<String, JobError>> + Send + 'static,
     {
-        let (cluster, effects) = (TestCluster::of(1).await, Effects::default());
+        Self::start_in(TestNamespace::shared().await, flow)
+    }
+
+    pub(super) fn start_in<F>(namespace: TestNamespace, flow: fn(Job, Effects) -> F) -> Self
+    where
+        F: Future<Output = Result<String, JobError>> + Send + 'static,
+    {
+        let effects = Effects::default();
         let (of_flow, of_strict, of_child) = (effects.clone(), effects.clone(), effects.clone());
-        let worker = Worker::new(cluster.connect())
+        let worker = Worker::new(namespace.connect())
+            .namespace(&namespace.name)
             .task("flow", move |job: Job| flow(job, of_flow.clone()))
             .strict_task("strict", move |job: Job| flow(job, of_strict.clone()))
             .task("copy", |job: Job| async move { Ok(job.data) })
@@ -93,11 +101,15 @@ impl Setup {
             });
         let mut running = JoinSet::new();
         running.spawn(async { worker.run_until(pending()).await.expect("a valid token") });
-        Self { client: cluster.connect(), effects, _worker: running, cluster }
+        Self { client: namespace.connect(), effects, _worker: running, namespace }
+    }
+
+    pub(super) fn spec(&self, capability: &str, input: &'static str) -> TaskSpec {
+        TaskSpec { namespace: self.namespace.name.clone(), ..spec(capability, input) }
     }
 
     pub(super) async fn submit(&self, input: &'static str) -> TaskId {
-        self.client.submit(spec("flow", input)).await.expect("submitted").id
+        self.client.submit(self.spec("flow", input)).await.expect("submitted").id
     }
 
     pub(super) async fn suspended_on(&self, id: TaskId, name: &str) {

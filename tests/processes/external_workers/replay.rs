@@ -234,7 +234,7 @@ async fn signal_with_the_name_of_a_later_step_breaks_nothing() {
 
     setup.completed(id, "refund").await;
     assert_eq!(setup.effects.list(), "refund");
-    setup.cluster.exits(&format!("task why {id}"), 0, &["`refund`"]);
+    setup.namespace.exits(&format!("task why {id}"), 0, &["`refund`"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

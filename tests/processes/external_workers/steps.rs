@@ -8,7 +8,7 @@ use quorate_client::{JobError, StepOptions};
 use quorate_types::service::Consistency::Linearizable;
 
 use super::flow::{DAY, Setup};
-use crate::harness::until_async;
+use crate::harness::{TestNamespace, until_async};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn running_step_is_recorded_before_a_failure_beside_it_ends_the_attempt() {
@@ -52,8 +52,8 @@ async fn deferral_runs_no_cleanup_and_a_recorded_failure_says_how_to_retry() {
     setup.dead(id, "use `quorate task retry ID --from upload`").await;
     assert_eq!(setup.effects.list(), "prepare upload upload tidy");
 
-    setup.cluster.exits(&format!("task retry {id} --from uplaod"), 2, &["no step `uplaod`"]);
-    setup.cluster.run(&format!("task retry {id} --from upload"));
+    setup.namespace.exits(&format!("task retry {id} --from uplaod"), 2, &["no step `uplaod`"]);
+    setup.namespace.run(&format!("task retry {id} --from upload"));
     setup.completed(id, "uploaded").await;
     assert_eq!(setup.effects.list(), "prepare upload upload tidy upload tidy");
 }
@@ -72,7 +72,7 @@ async fn retry_from_a_step_is_not_answered_from_the_cached_journal() {
     let id = setup.submit("").await;
     setup.suspended_on(id, "go").await;
 
-    setup.cluster.run(&format!("task cancel {id}"));
+    setup.namespace.run(&format!("task cancel {id}"));
     setup.client.retry_task_from(id, "quote").await.expect("retried");
     setup.signal(id, "go", "").await;
     setup.completed(id, "2").await;
@@ -93,7 +93,7 @@ async fn retry_drops_a_cached_child_that_it_spawns_again() {
     let child = setup.client.tree(id, 2, Linearizable).await.expect("the tree").tasks[1].id;
 
     for command in [format!("cancel {id}"), format!("rm {child}"), format!("retry {id}")] {
-        setup.cluster.run(&format!("task {command}"));
+        setup.namespace.run(&format!("task {command}"));
     }
     setup.completed(id, "again").await;
 }
@@ -112,7 +112,8 @@ async fn result_that_cannot_be_stored_is_not_a_failed_step() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn try_that_times_out_is_repeated_and_a_long_pause_holds_no_slot() {
-    let setup = Setup::start(|job, effects| async move {
+    // Skipping time would fire the timers of other tests.
+    let setup = Setup::start_in(TestNamespace::alone().await, |job, effects| async move {
         if job.text()? == "other" {
             return effects.step(&job, "other").await;
         }
@@ -124,15 +125,14 @@ async fn try_that_times_out_is_repeated_and_a_long_pause_holds_no_slot() {
             Ok("answered".to_owned())
         };
         job.step_with("call", options.timeout(Duration::from_millis(10)), call).await
-    })
-    .await;
+    });
     let id = setup.submit("").await;
 
     setup.suspended_on(id, "$retry/0/call").await;
-    setup.cluster.exits(&format!("task why {id}"), 0, &["the next try of step `call`"]);
+    setup.namespace.exits(&format!("task why {id}"), 0, &["the next try of step `call`"]);
     setup.completed(setup.submit("other").await, "other").await;
 
-    setup.client.skip_time("default", 2 * DAY).await.expect("skipped");
+    setup.client.skip_time(&setup.namespace.name, 2 * DAY).await.expect("skipped");
     let task = setup.completed(id, "answered").await;
     assert_eq!((task.failures, setup.effects.list().as_str()), (0, "call other call call"));
 }
@@ -149,7 +149,7 @@ async fn explanation_names_a_step_that_is_still_running() {
     .await;
     let id = setup.submit("").await;
 
-    let why = || setup.cluster.run(&format!("task why {id}"));
+    let why = || setup.namespace.run(&format!("task why {id}"));
     until_async("the note", async || why().find("step `render` has been running for")).await;
     setup.effects.note("explained");
 

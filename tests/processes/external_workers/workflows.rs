@@ -9,7 +9,7 @@ use quorate_client::{CallRequest, GraphTask, JobError, WorkflowFailure};
 use quorate_types::TaskState;
 use quorate_types::service::Consistency::Linearizable;
 
-use super::flow::{DAY, Setup, spec};
+use super::flow::{DAY, Setup};
 use crate::harness::{TIMEOUT, assert_mentions, finished};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,8 +165,8 @@ async fn large_values_and_dependencies_reach_the_function() {
         Ok(format!("{} {} {}", copy.data.len(), signal.data.len(), earlier.text()?))
     })
     .await;
-    let earlier = GraphTask::new("earlier", spec("copy", "first"));
-    let later = GraphTask::new("later", spec("flow", "")).after("earlier");
+    let earlier = GraphTask::new("earlier", setup.spec("copy", "first"));
+    let later = GraphTask::new("later", setup.spec("flow", "")).after("earlier");
     let id = setup.client.submit_graph(vec![later, earlier]).await.expect("a graph").tasks["later"];
     setup.client.signal(id, "upload", Bytes::from(vec![0; 70_000])).await.expect("signalled");
     setup.completed(id, "100000 70000 first").await;
@@ -199,7 +199,11 @@ async fn misuse_fails_permanently_and_names_the_cause() {
     ] {
         setup.dead(setup.submit(input).await, reason).await;
     }
-    let call = CallRequest { deadline: TIMEOUT, ..CallRequest::new("flow", "twice") };
+    let call = CallRequest {
+        namespace: setup.namespace.name.clone(),
+        deadline: TIMEOUT,
+        ..CallRequest::new("flow", "twice")
+    };
     let error = setup.client.call(&call).await.expect_err("a call has no journal");
     assert_mentions(&error.to_string(), &["only a task has a journal"]);
 }

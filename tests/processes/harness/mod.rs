@@ -5,6 +5,7 @@
 
 mod binary;
 mod cluster;
+mod namespace;
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -24,7 +25,7 @@ use serde_json::Value;
 
 pub(crate) use self::binary::QUORATE;
 #[allow(unused_imports, reason = "each test uses its own part of the harness")]
-pub(crate) use self::cluster::*;
+pub(crate) use self::{cluster::*, namespace::TestNamespace};
 
 /// A generous timeout, which only a failing test reaches.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
