@@ -622,12 +622,16 @@ fn no_placeholders_remain() {
     assert_none("leftovers", &lines_with(&leftovers));
 }
 
-/// A test may leave the default tier only for a suite that `.ci/soak` runs.
+/// A test may leave the default tier only if `.ci/run` or a suite of `.ci/soak` runs it.
 #[test]
-fn every_ignored_test_belongs_to_a_soak_suite() {
+fn every_ignored_test_runs_in_ci_or_in_a_soak_suite() {
     let soak = fs::read_to_string(root().join(".ci/soak")).expect("the soak script");
     let mut violations = lines_with(&[concat!("#[ig", "nore")]);
     violations.retain(|line| {
+        if line.ends_with("\"runs optimised in .ci/run\"]") {
+            return !line.starts_with("host/drivers/sim/tests/seeds");
+        }
+
         let Some((_, suite)) = line.split_once("\"soak suite: ") else { return true };
         let suite = suite.trim_end_matches("\"]");
         // Each suite selects its ignored tests by test program, and then by module.
@@ -640,7 +644,7 @@ fn every_ignored_test_belongs_to_a_soak_suite() {
         };
         !line.starts_with(location) || !soak.contains(&format!("suite_{suite}()"))
     });
-    assert_none("ignored tests that no soak suite runs", &violations);
+    assert_none("ignored tests that no script runs", &violations);
 }
 
 /// Assertions must hold in production, and test builds omit debug assertions too.

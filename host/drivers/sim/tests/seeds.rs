@@ -1,7 +1,8 @@
 //! Simulation sweeps: no acknowledged write is lost, and every injected bug is found.
 //!
-//! Each sweep runs as a fixed sample in the default tier (`sample::`) and in full in
-//! `.ci/soak seeds` (`full::`). The tests run one at a time, because each uses every core.
+//! Each sweep runs as a fixed sample in `.ci/run` (`sample::`) and in full in `.ci/soak seeds`
+//! (`full::`). Both scripts optimise the simulator. The default tier does not, so it runs only a few
+//! seeds. The tests run one at a time, because each uses every core.
 
 #![expect(clippy::print_stdout, reason = "failing seeds are printed for replay")]
 
@@ -46,6 +47,26 @@ impl Tier {
             Self::Full => full,
         }
     }
+
+    /// The size of a sweep. A shortened full sweep is never smaller than the sample.
+    fn count(self, sample: u64, full: u64) -> u64 {
+        self.pick(sample, (full * percent()).div_ceil(100).max(sample))
+    }
+
+    /// The seeds of a sweep. A shortened full sweep runs its first seeds.
+    fn seeds(self, sample: Range<u64>, full: Range<u64>) -> Range<u64> {
+        let first = self.pick(sample.start, full.start);
+        first..first + self.count(sample.end - sample.start, full.end - full.start)
+    }
+}
+
+/// The percentage of each full sweep to run. `.ci/soak --short seeds` lowers it.
+fn percent() -> u64 {
+    let Ok(text) = std::env::var("QUORATE_SEEDS_PERCENT") else { return 100 };
+    match text.parse() {
+        Ok(percent @ 1..=100) => percent,
+        _ => panic!("QUORATE_SEEDS_PERCENT must be a number from 1 to 100, but is `{text}`"),
+    }
 }
 
 /// Declares the tests `sample::NAME` and `full::NAME` for each sweep.
@@ -53,6 +74,7 @@ macro_rules! sweeps {
     ($($name:ident,)*) => {
         mod sample {
             $(#[test]
+            #[ignore = "runs optimised in .ci/run"]
             fn $name() {
                 super::$name(super::Tier::Sample);
             })*
@@ -119,8 +141,9 @@ fn run(seeds: Range<u64>, plan: &Plan) -> Summary {
 /// Three kinds of seeds that take about equally long: all workloads, busy keys and quiet keys.
 fn no_seed_breaks_an_invariant(tier: Tier) {
     let _serial = serialize();
-    // Every range holds a multiple of 20, a seed that runs twice to check determinism.
-    let mixed = run(tier.pick(17..21, 1..221), &Plan::default());
+    // Every range holds a multiple of 20, a seed that runs twice to check determinism. A shortened
+    // sweep can end before it.
+    let mixed = run(tier.seeds(17..21, 1..221), &Plan::default());
     for (name, count) in mixed.stats.counts() {
         if WORKFLOW_COUNTERS.contains(&name)
             || SESSION_COUNTERS.contains(&name)
@@ -135,11 +158,11 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
         assert!(enough, "too few {name} to mean anything: {mixed}");
     }
     let keys = Plan { store_only: true, ..Plan::default() };
-    let busy = run(tier.pick(17..21, 1..581), &Plan { rate: Some(10), ..keys.clone() });
+    let busy = run(tier.seeds(17..21, 1..581), &Plan { rate: Some(10), ..keys.clone() });
     // The same fault rate with a tenth of the requests: these seeds exercise recovery.
     let (nodes, shards, profile) = (Some(3), Some(1), Some(Profile::Wan));
     let quiet = Plan { rate: Some(1), seconds: 150, nodes, shards, profile, ..keys };
-    let quiet = run(tier.pick(597..601, 581..1_321), &quiet);
+    let quiet = run(tier.seeds(597..601, 581..1_321), &quiet);
     for store in [&busy, &quiet] {
         assert!(store.stats.keys > 100 * store.seeds, "too few key operations: {store}");
     }
@@ -154,6 +177,16 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
 fn assert_clean(summary: &Summary) {
     summary.failed.iter().for_each(|failure| println!("{failure}"));
     assert!(summary.failed.is_empty(), "{} seeds failed", summary.failed.len());
+}
+
+#[test]
+fn short_runs_break_no_invariant() {
+    let _serial = serialize();
+    let full = Plan { workflows: true, sessions: true, ..Plan::default() };
+    let plan = Plan { seconds: 10, rate: Some(1), nodes: Some(3), workers: Some(0), ..full };
+
+    let summary = run(1..3, &plan);
+    assert!(summary.faults > 0 && summary.stats.keys > 0, "{summary}");
 }
 
 #[test]
@@ -248,8 +281,8 @@ fn no_partition_leaves_a_connected_quorum_without_a_leader(tier: Tier) {
         }
     }
     // Each partition has 24 scenarios. A step coprime to 24 samples different ones for each.
-    let scenarios: Vec<PartitionScenario> =
-        scenarios.into_iter().step_by(tier.pick(19, 1)).collect();
+    let step = tier.pick(19, if percent() < 100 { 7 } else { 1 });
+    let scenarios: Vec<PartitionScenario> = scenarios.into_iter().step_by(step).collect();
     let worst = Mutex::new(BTreeMap::new());
     with_each(&scenarios, |scenario| {
         let PartitionReport { leaderless, unserved, violations } = run_partition(*scenario);
@@ -276,7 +309,7 @@ fn gaps(
 ) -> [Duration; 2] {
     let scenarios = clusters.iter().flat_map(|&(nodes, down, seeds)| {
         let scenario = move |seed| Failover { exit, nodes, down, profile, seed };
-        (1..=tier.pick(seeds / 4, seeds)).map(scenario)
+        (1..=tier.count(seeds / 4, seeds)).map(scenario)
     });
     let gaps = Mutex::new(Vec::new());
     with_each(&Vec::from_iter(scenarios), |scenario| {
@@ -317,7 +350,7 @@ fn silent_leader_is_replaced_after_one_election(tier: Tier) {
 
 fn jitter_causes_no_election_in_an_idle_cluster(tier: Tier) {
     let _serial = serialize();
-    let (time, jitter_ms) = (Duration::from_secs(tier.pick(60, 3_600)), 20);
+    let (time, jitter_ms) = (Duration::from_secs(tier.count(60, 3_600)), 20);
     std::thread::scope(|scope| {
         for profile in PROFILES {
             scope.spawn(move || {
@@ -332,6 +365,7 @@ fn jitter_causes_no_election_in_an_idle_cluster(tier: Tier) {
 }
 
 #[test]
+#[ignore = "runs optimised in .ci/run"]
 fn shrinking_keeps_few_faults() {
     let _serial = serialize();
     let Some(bug) = BUGS.iter().find(|bug| bug.name == "ignored-fence") else {
@@ -363,14 +397,14 @@ fn rolling_upgrade_keeps_state_and_raises_feature_level() {
 fn five_nodes_break_no_invariant(tier: Tier) {
     let _serial = serialize();
     let plan = Plan { nodes: Some(5), seconds: 30, ..Plan::default() };
-    let seeds = tier.pick(2, 8);
+    let seeds = tier.count(2, 8);
     assert_eq!(run(1..seeds + 1, &plan).seeds, seeds);
 }
 
 fn workers_and_deployments_break_no_invariant(tier: Tier) {
     let _serial = serialize();
     let plan = Plan { workers: Some(2), seconds: tier.pick(40, 72), ..Plan::default() };
-    let summary = run(tier.pick(20..24, 1..121), &plan);
+    let summary = run(tier.seeds(20..24, 1..121), &plan);
     for (name, count) in summary.stats.counts() {
         assert!(count > 0 || !WORKER_COUNTERS.contains(&name), "no {name}: {summary}");
     }
@@ -380,7 +414,7 @@ fn workflows_break_no_invariant(tier: Tier) {
     let _serial = serialize();
     let full = Plan { workflows: true, ..Plan::default() };
     let sample = Plan { rate: Some(1), seconds: 30, workers: Some(0), ..full.clone() };
-    let summary = run(tier.pick(19..21, 1..121), &tier.pick(sample, full));
+    let summary = run(tier.seeds(19..21, 1..121), &tier.pick(sample, full));
     for (name, count) in summary.stats.counts() {
         let is_enough = count >= summary.seeds || !WORKFLOW_COUNTERS.contains(&name);
         assert!(is_enough, "too few {name} to mean anything: {summary}");
@@ -392,9 +426,9 @@ fn sessions_break_no_invariant(tier: Tier) {
     let full = Plan { sessions: true, ..Plan::default() };
     let sample = Plan { rate: Some(1), seconds: 15, workers: Some(0), ..full.clone() };
     let plan = tier.pick(sample, full);
-    run(tier.pick(20..21, 1..81), &Plan { shards: Some(1), ..plan.clone() });
+    run(tier.seeds(20..21, 1..81), &Plan { shards: Some(1), ..plan.clone() });
 
-    let summary = run(tier.pick(1..2, 81..141), &Plan { shards: Some(3), ..plan });
+    let summary = run(tier.seeds(1..2, 81..141), &Plan { shards: Some(3), ..plan });
     for (name, count) in summary.stats.counts() {
         let is_enough = count >= summary.seeds || !SESSION_COUNTERS.contains(&name);
         assert!(is_enough, "too few {name} to mean anything: {summary}");
@@ -405,7 +439,7 @@ fn archive_breaks_no_invariant(tier: Tier) {
     let _serial = serialize();
     let full = Plan { archive: true, ..Plan::default() };
     let sample = Plan { seconds: 30, rate: Some(5), ..full.clone() };
-    let summary = run(tier.pick(1..4, 1..201), &tier.pick(sample, full));
+    let summary = run(tier.seeds(1..4, 1..201), &tier.pick(sample, full));
     let reads = summary.stats.counts().into_iter().find(|(name, _count)| *name == ARCHIVE_COUNTER);
     assert!(reads.is_some_and(|(_name, count)| count >= 20 * summary.seeds), "{summary}");
 }
@@ -414,7 +448,7 @@ fn compaction_breaks_no_invariant(tier: Tier) {
     let _serial = serialize();
     let full = Plan { compaction: true, ..Plan::default() };
     let sample = Plan { seconds: 20, rate: Some(1), workers: Some(0), ..full.clone() };
-    let summary = run(tier.pick(2..4, 1..61), &tier.pick(sample, full));
+    let summary = run(tier.seeds(2..4, 1..61), &tier.pick(sample, full));
     for (name, count) in summary.stats.counts() {
         assert!(count > 0 || !COMPACTION_COUNTERS.contains(&name), "no {name}: {summary}");
     }
@@ -424,7 +458,7 @@ fn quotas_break_no_invariant(tier: Tier) {
     let _serial = serialize();
     let full = Plan { quotas: true, rate: Some(1), ..Plan::default() };
     let sample = Plan { seconds: 20, workers: Some(0), ..full.clone() };
-    let summary = run(tier.pick(19..21, 1..81), &tier.pick(sample, full));
+    let summary = run(tier.seeds(19..21, 1..81), &tier.pick(sample, full));
     let leases = summary.stats.counts().into_iter().find(|(name, _count)| *name == QUOTA_COUNTER);
     assert!(leases.is_some_and(|(_name, count)| count >= 100 * summary.seeds), "{summary}");
 }
@@ -434,12 +468,12 @@ fn all_workloads_together_break_no_invariant(tier: Tier) {
     let full =
         Plan { workflows: true, sessions: true, quotas: true, archive: true, ..Plan::default() };
     let sample = Plan { seconds: 20, rate: Some(1), workers: Some(0), ..full.clone() };
-    run(tier.pick(22..24, 1..21), &tier.pick(sample, full));
+    run(tier.seeds(22..24, 1..21), &tier.pick(sample, full));
 }
 
 fn backlog_is_leased_in_priority_order_across_shards(tier: Tier) {
     let _serial = serialize();
-    for (seed, shards) in (1..=tier.pick(3, 60)).zip([1, 2, 3].into_iter().cycle()) {
+    for (seed, shards) in (1..=tier.count(3, 60)).zip([1, 2, 3].into_iter().cycle()) {
         let outcome = run_backlog(seed, shards);
         assert_eq!((outcome.violations, outcome.stats.ordered), (vec![], 12), "seed {seed}");
     }
@@ -447,21 +481,21 @@ fn backlog_is_leased_in_priority_order_across_shards(tier: Tier) {
 
 fn leader_transfers_do_not_extend_leases(tier: Tier) {
     let _serial = serialize();
-    for (seed, shards) in (1..=tier.pick(2, 40)).zip([1, 3].into_iter().cycle()) {
+    for (seed, shards) in (1..=tier.count(2, 40)).zip([1, 3].into_iter().cycle()) {
         assert_eq!(run_transfers(seed, shards).violations, [], "seed {seed}");
     }
 }
 
 fn time_follows_the_majority_of_the_clocks(tier: Tier) {
     let _serial = serialize();
-    for (seed, shards) in (1..=tier.pick(2, 20)).zip([1, 2].into_iter().cycle()) {
+    for (seed, shards) in (1..=tier.count(2, 20)).zip([1, 2].into_iter().cycle()) {
         assert_eq!(run_wrong_clocks(seed, shards).violations, [], "seed {seed}");
     }
 }
 
 fn full_or_hung_disk_of_the_leader_stops_no_work(tier: Tier) {
     let _serial = serialize();
-    for (seed, shards) in (1..=tier.pick(2, 30)).zip([1, 3].into_iter().cycle()) {
+    for (seed, shards) in (1..=tier.count(2, 30)).zip([1, 3].into_iter().cycle()) {
         assert_eq!(run_full_disk(seed, shards).violations, [], "full, seed {seed}");
         assert_eq!(run_hung_disk(seed, shards).violations, [], "hung, seed {seed}");
     }
@@ -469,7 +503,7 @@ fn full_or_hung_disk_of_the_leader_stops_no_work(tier: Tier) {
 
 fn invited_nodes_become_voters_and_a_drained_node_stays_idle(tier: Tier) {
     let _serial = serialize();
-    for (seed, shards) in (1..=tier.pick(2, 30)).zip([1, 2].into_iter().cycle()) {
+    for (seed, shards) in (1..=tier.count(2, 30)).zip([1, 2].into_iter().cycle()) {
         assert_eq!(run_growth(seed, shards).violations, [], "seed {seed}");
     }
 }
@@ -477,7 +511,7 @@ fn invited_nodes_become_voters_and_a_drained_node_stays_idle(tier: Tier) {
 fn blobs_survive_a_minority_after_any_change_of_voters(tier: Tier) {
     let _serial = serialize();
     for voters in [3, 5] {
-        let seeds: Vec<u64> = (1..=tier.pick(2, 150)).collect();
+        let seeds: Vec<u64> = (1..=tier.count(2, 150)).collect();
         let changes = Mutex::new(0);
         with_each(&seeds, |seed| {
             let outcome = run_blob_churn(*seed, voters, &Faults::none());
@@ -492,6 +526,7 @@ fn blobs_survive_a_minority_after_any_change_of_voters(tier: Tier) {
 }
 
 #[test]
+#[ignore = "runs optimised in .ci/run"]
 fn blob_churn_detects_too_few_copies() {
     let _serial = serialize();
     for (bug, voters) in [("two-blob-copies", 5), ("votes-without-blobs", 3)] {
@@ -539,7 +574,7 @@ fn sample_frames() -> Vec<(Lane, Bytes)> {
 
 fn restricted_worker_gains_nothing_by_arbitrary_frames(tier: Tier) {
     let (_serial, frames) = (serialize(), sample_frames());
-    for (seed, shards) in (1..=tier.pick(2, 40)).zip([1, 3].into_iter().cycle()) {
+    for (seed, shards) in (1..=tier.count(2, 40)).zip([1, 3].into_iter().cycle()) {
         let outcome = run_rogue_worker(seed, shards, &Faults::none(), &frames);
         assert_eq!(outcome.violations, [], "seed {seed}");
     }
