@@ -19,15 +19,12 @@ fn tour(readme: &str) -> Vec<&str> {
 }
 
 #[test]
-fn first_commands_run_the_demo_and_the_tests_before_installing() {
+fn first_commands_run_the_demo_the_tests_and_the_tour_from_one_build() {
     let readme = std::fs::read_to_string(repository().join("README.md")).expect("a README");
     let blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("\n```").next());
 
-    let expected = [
-        "cargo run --release -- demo",
-        "cargo test --workspace",
-        "cargo install --locked --path host/cli",
-    ];
+    let expected =
+        ["cargo run -- demo", "cargo test --workspace", r#"export PATH="$PWD/target/debug:$PATH""#];
     assert_eq!(Vec::from_iter(blocks.take(3)), expected);
 }
 

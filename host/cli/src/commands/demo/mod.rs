@@ -42,7 +42,7 @@ use crate::args::run::{Chaos, DemoArgs};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::local::{LocalAgent, LocalCluster, LocalClusterSpec};
-use crate::output::Output;
+use crate::output::{Output, notice};
 use crate::signals::Signals;
 
 const QUERIES: usize = 1_000;
@@ -66,6 +66,9 @@ pub(crate) fn run(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
         }
     })?;
     output.item(&summary, Summary::table)?;
+    if cfg!(debug_assertions) {
+        notice("note: this is a debug build; to measure speed, use `cargo run --release -- demo`");
+    }
     if summary.is_clean() {
         return Ok(());
     }
