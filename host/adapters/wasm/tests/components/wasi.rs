@@ -150,8 +150,13 @@ async fn ordinary_code_sees_the_node_and_not_the_machine() {
 async fn standard_output_is_the_result_of_a_command_and_otherwise_logged() {
     let (out, err) = ((Level::Info, "out a".to_owned()), (Level::Warn, "err a".to_owned()));
     for probe in SHAPES {
-        let mut guest = Guest::start(probe, Grants::ALL);
-        let found = (guest.answer("print a").await, guest.node.lines.lock().clone());
+        let settings = Arc::new(AgentSettings::default());
+        let mut guest = Guest::start(probe, Grants::ALL).with(Arc::clone(&settings));
+        let answer = guest.answer("print a").await;
+
+        // A handler can outlast its response, and a line without a newline is logged when it ends.
+        settings.background_ended().await;
+        let found = (answer, guest.node.lines.lock().clone());
         match probe {
             Module | Command => assert_eq!(found, ("out a\n".into(), vec![err.clone()])),
             Handler | Agent | Probe::Policy | Probe::Balancer | Probe::Standard => {
