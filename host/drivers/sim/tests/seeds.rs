@@ -154,7 +154,12 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
             continue;
         }
         let rare = RARE_COUNTERS.contains(&name) || WORKER_COUNTERS.contains(&name);
-        let enough = tier.pick(rare || count > 0, count > mixed.seeds / if rare { 50 } else { 4 });
+        let enough = if rare {
+            // Only one seed in 50 has to raise these counters, so a shorter sweep may miss them.
+            mixed.seeds < 50 || count > mixed.seeds / 50
+        } else {
+            count > tier.pick(0, mixed.seeds / 4)
+        };
         assert!(enough, "too few {name} to mean anything: {mixed}");
     }
     let keys = Plan { store_only: true, ..Plan::default() };
