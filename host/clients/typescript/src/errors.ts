@@ -1,5 +1,11 @@
+import { identify } from "./copies.js";
+
 /** A failed request. `kind` is the API's problem kind, such as `invalid` or `forbidden`. */
 export class QuorateError extends Error {
+  static {
+    identify(this, "QuorateError");
+  }
+
   /** The API's stable code, which refines `kind`. It is `kind` if the node has sent none. */
   code: string;
   /** @internal */
@@ -27,25 +33,49 @@ export class QuorateError extends Error {
 }
 
 /** The resource does not exist. */
-export class NotFoundError extends QuorateError {}
+export class NotFoundError extends QuorateError {
+  static {
+    identify(this, "NotFoundError");
+  }
+}
 
 /** A condition is false, a lease has ended or an idempotency key was reused. */
-export class ConflictError extends QuorateError {}
+export class ConflictError extends QuorateError {
+  static {
+    identify(this, "ConflictError");
+  }
+}
 
 /** No node could serve the request. A write may or may not have been applied. */
-export class UnavailableError extends QuorateError {}
+export class UnavailableError extends QuorateError {
+  static {
+    identify(this, "UnavailableError");
+  }
+}
 
 /** The time limit passed. A write may or may not have been applied. */
-export class TimedOutError extends QuorateError {}
+export class TimedOutError extends QuorateError {
+  static {
+    identify(this, "TimedOutError");
+  }
+}
 
 /** The awaited task ended without a result. `kind` is `dead-letter` or `cancelled`. */
-export class TaskFailedError extends QuorateError {}
+export class TaskFailedError extends QuorateError {
+  static {
+    identify(this, "TaskFailedError");
+  }
+}
 
 /**
  * `submitMany` stopped early. `kind` is that of its `cause`. To submit the rest and nothing twice,
  * call it again with the same inputs and options, and with this `key`.
  */
 export class SubmitManyError extends QuorateError {
+  static {
+    identify(this, "SubmitManyError");
+  }
+
   constructor(
     cause: QuorateError,
     /** For each input, its task's id, or `undefined` if it is not known to be accepted. */
@@ -63,5 +93,9 @@ export class SubmitManyError extends QuorateError {
 
 /** Throw this in a handler to fail the task or call without another attempt. */
 export class PermanentError extends Error {
+  static {
+    identify(this, "PermanentError");
+  }
+
   override name = "PermanentError";
 }

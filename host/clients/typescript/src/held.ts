@@ -3,9 +3,9 @@
  * `finally` block would, and the next attempt would wait for its own lock.
  */
 
-import { AsyncLocalStorage } from "node:async_hooks";
+import { sharedContext } from "./copies.js";
 
-const releases = new AsyncLocalStorage<readonly (() => Promise<void>)[]>();
+const releases = sharedContext<readonly (() => Promise<void>)[]>("releases");
 
 /** Runs `body`, and calls `release` if a wait within it is left for good. */
 export function holding<T>(release: () => Promise<void>, body: () => T): T {

@@ -1,4 +1,5 @@
 import { duration, invalid } from "./checks.js";
+import { identify } from "./copies.js";
 import { LABEL_FAIRNESS_KEY } from "./labels.js";
 import { Payload } from "./values.js";
 
@@ -68,6 +69,10 @@ export type Handler = (job: Job) => unknown;
  * uses none of the task's attempts and does not count against the worker. A deadline still binds.
  */
 export class RetryLater extends Error {
+  static {
+    identify(this, "RetryLater");
+  }
+
   override name = "RetryLater";
   readonly delayMs: number;
 

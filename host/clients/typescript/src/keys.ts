@@ -46,8 +46,9 @@ export async function txn(
   const json = stringify(body, warnOnce);
   // A range delete can be refused as busy, and under a number each retry would get that answer.
   const needsKey = json.includes('"delete-range":');
+  const reads = json.includes('"get":');
   const request = { method: "POST", path: "/v1/kv:txn", data: Buffer.from(json) };
-  return writer.send({ ...request, shape: { held: "boolean" } }, { needsKey });
+  return writer.send({ ...request, shape: { held: "boolean" } }, { needsKey, reads });
 }
 
 export async function list(http: Transport, prefix: string): Promise<Listing> {

@@ -28,10 +28,14 @@ const CLASSES = new Map<string, typeof QuorateError>([
   ["timeout", TimedOutError],
 ]);
 
+export function classOf(kind: string): typeof QuorateError {
+  return CLASSES.get(kind) ?? QuorateError;
+}
+
 export function fromProblem(problem: Problem): QuorateError {
   const kind = problem.type.slice(TYPE_PREFIX.length);
   const message = [problem.detail, problem.next].filter(Boolean).join("; ");
-  const Class = CLASSES.get(kind) ?? QuorateError;
+  const Class = classOf(kind);
   const error = new Class(message, kind, problem.status, problem.trace);
   error.retryAfterMs = Number(problem.retry_after_ms) || 0;
   if (typeof problem.code === "string") error.code = problem.code;

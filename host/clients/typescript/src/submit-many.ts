@@ -1,6 +1,6 @@
 /** Submits any number of tasks in batches. */
 
-import { createHash, randomUUID } from "node:crypto";
+import { createHash } from "node:crypto";
 
 import { invalid } from "./checks.js";
 import type { Client } from "./client.js";
@@ -12,6 +12,7 @@ import { foreignAnswer, fromProblem, type Problem } from "./problems.js";
 import { checkSubmitOptions, taskFields } from "./submit.js";
 import { sleep } from "./time.js";
 import type { Transport } from "./transport.js";
+import { uniqueKey } from "./unique.js";
 import { encode } from "./values.js";
 
 // The API's limit on a task's idempotency key, less the space for an index.
@@ -36,7 +37,7 @@ export async function submitMany(
   if ("idempotency_key" in fields) {
     throw new QuorateError("`submitMany` takes `key`, not `fields.idempotency_key`", "invalid");
   }
-  const key = settings.key ?? randomUUID();
+  const key = settings.key ?? uniqueKey();
   const isLong = Buffer.byteLength(key) > KEY_BYTES_MAX;
   const prefix = isLong ? createHash("sha256").update(key).digest("hex") : key;
 

@@ -1,10 +1,9 @@
 /** Turns a submission's options into the API's task fields. */
 
-import { randomUUID } from "node:crypto";
-
 import { duration, ignored, instant, noOtherOptions } from "./checks.js";
 import type { SubmitOptions } from "./options.js";
 import { workFields } from "./routing.js";
+import { uniqueKey } from "./unique.js";
 
 // The API's default for the longest wait between attempts, which would cut a longer `backoffMs`.
 const BACKOFF_MAX_DEFAULT_MS = 30_000;
@@ -50,7 +49,7 @@ export function submissionFields(
 ): object {
   return {
     content_type: contentType,
-    idempotency_key: settings.key ?? randomUUID(),
+    idempotency_key: settings.key ?? uniqueKey(),
     ...taskFields(capability, settings),
   };
 }

@@ -1,15 +1,15 @@
 /** W3C trace context. Uses OpenTelemetry if the application has installed it. */
 
-import { AsyncLocalStorage } from "node:async_hooks";
 import { createHash } from "node:crypto";
 import { createRequire } from "node:module";
 
 import type * as OpenTelemetry from "@opentelemetry/api";
 
+import { sharedContext } from "./copies.js";
 import type { Job } from "./job.js";
 import { describe } from "./problems.js";
 
-const storage = new AsyncLocalStorage<string | undefined>();
+const storage = sharedContext<string | undefined>("traceparent");
 const otel = load();
 
 function load(): typeof OpenTelemetry | undefined {

@@ -1,6 +1,5 @@
 /** HTTP requests and streams that fail over between nodes. */
 
-import { randomUUID } from "node:crypto";
 import * as http from "node:http";
 import * as https from "node:https";
 
@@ -13,6 +12,7 @@ import { RoundTrip, type ServerEvent, STREAM_SILENCE_MS } from "./round-trip.js"
 import { hasShape, type Shape } from "./shape.js";
 import { sleep } from "./time.js";
 import { currentTraceparent } from "./trace.js";
+import { uniqueKey } from "./unique.js";
 import { emitWarning, type Warn } from "./warnings.js";
 
 // Nodes close a connection after 30 idle seconds, so the pool drops it well before that. Node.js 18
@@ -57,11 +57,15 @@ export interface Request {
   outagesMax?: number;
   /** The error of an earlier request for the same write, which may have had an effect. */
   uncertain?: QuorateError;
+  /** Called after each failed attempt that may have had an effect. */
+  onUncertain?(): void;
   /** Tries the shard's leader first, if a node has named it. */
   toLeader?: boolean;
   /** Sends no `traceparent`, because the request serves several callers. */
   untraced?: boolean;
   signal?: AbortSignal;
+  /** Ends the retries, but unlike `signal`, lets an open attempt finish. */
+  retrySignal?: AbortSignal;
   /** The JSON that a node answers with. */
   shape?: Shape;
   /** Receives the node's remarks on a request that is valid but probably mistaken. */
@@ -98,7 +102,11 @@ interface Target {
 /** Escapes a name for a path. URL parsers would remove the names `.` and `..`. */
 export function segment(name: string): string {
   if (!name) throw new QuorateError("a name or key cannot be empty", "invalid");
-  return encodeURIComponent(name === "." || name === ".." ? `/${name}` : name);
+  if (/^\/\.\.?$/.test(name)) {
+    const cause = `in a URL, "${name}" stands for the name without its slash`;
+    throw new QuorateError(`${cause}; use another name`, "invalid");
+  }
+  return encodeURIComponent(/^\.\.?$/.test(name) ? `/${name}` : name);
 }
 
 /** Reads all pages of a listing. */
@@ -131,8 +139,8 @@ export class Transport {
     return { namespace: this.#config.namespace, ...query };
   }
 
-  sharesNodeWith(other: Transport): boolean {
-    return this.#config.urls.some((url) => other.#config.urls.includes(url));
+  get urls(): readonly string[] {
+    return this.#config.urls;
   }
 
   /** Fails over after a failure that a node has reported inside a successful response. */
@@ -219,7 +227,7 @@ export class Transport {
     const { waitMs = 0, graceMs = 0, call, repeatable = true, signal } = request;
     const deadline = performance.now() + waitMs + (request.timeoutMs ?? this.timeoutMs);
     const headers = headersOf(request);
-    if (request.once) headers["idempotency-key"] = randomUUID();
+    if (request.once) headers["idempotency-key"] = uniqueKey();
     // The error of an attempt that may have had an effect, which a later `busy` must not deny.
     let { uncertain } = request;
     let previous: QuorateError | undefined;
@@ -265,12 +273,15 @@ export class Transport {
       const pause = this.#failOver(node, failures, error);
       if (isOutage(error) && ++outages === request.outagesMax) throw error;
       const hadNoEffect = !trip.connected || error.kind === "busy";
-      if (!hadNoEffect) uncertain = error;
+      if (!hadNoEffect) {
+        uncertain = error;
+        request.onUncertain?.();
+      }
       const mayRepeat = !request.singleAttempt && (repeatable || hadNoEffect);
       if (!mayRepeat || performance.now() + pause >= deadline) {
         throw uncertain && error.kind === "busy" ? uncertain : error;
       }
-      await sleep(pause, signal);
+      await sleep(pause, request.retrySignal ?? signal);
     }
   }
 

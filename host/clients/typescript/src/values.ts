@@ -2,6 +2,7 @@
 
 import { types } from "node:util";
 
+import { identify } from "./copies.js";
 import { parse, stringify } from "./json.js";
 import type { Warn } from "./warnings.js";
 
@@ -10,6 +11,10 @@ export const INLINE_BYTES_MAX = 64 << 10;
 
 /** An input, a result or a value. */
 export class Payload {
+  static {
+    identify(this, "Payload");
+  }
+
   constructor(readonly data: Uint8Array) {}
 
   /** The content, decoded as UTF-8. Throws if it is not valid. */

@@ -1,6 +1,5 @@
 /** The worker's public face: its settings and its handlers. */
 
-import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 
 import { invalid, noOtherOptions, timeLimit } from "./checks.js";
@@ -12,6 +11,7 @@ import { type Profile, profileOf } from "./routing.js";
 import { checkSchema } from "./schema.js";
 import type { EmittingJob, SessionJob } from "./session/api.js";
 import { turnHandler } from "./session/message.js";
+import { uniqueId } from "./unique.js";
 import type { Registered } from "./worker/handlers.js";
 import { MetricsSource } from "./worker/metrics.js";
 import { checkReplay } from "./worker/replay-check.js";
@@ -21,23 +21,33 @@ import type { ReplayProblem } from "./workflow/api.js";
 
 /** An agent that serves tasks, calls and broadcasts with the functions given to `task`. */
 export class Worker {
-  readonly name: string;
+  readonly #givenName?: string;
   readonly #options: WorkerOptions;
   readonly #profile: Profile;
   readonly #metrics: MetricsSource;
   readonly #handlers = new Map<string, Registered>();
+  #defaultName?: { pid: number; name: string };
   #runner?: Runner;
 
   constructor(options: WorkerOptions = {}) {
-    const { name, concurrency = 1 } = options;
+    const { concurrency = 1 } = options;
     if (!Number.isInteger(concurrency) || concurrency < 1) {
       throw new QuorateError("`concurrency` must be a whole number of at least 1", "invalid");
     }
-    this.name =
-      name ?? `${hostname().slice(0, 40)}-${process.pid}-${randomBytes(2).toString("hex")}`;
+    this.#givenName = options.name;
     this.#options = options;
     this.#profile = profileOf(options);
     this.#metrics = new MetricsSource(options.metrics);
+  }
+
+  /** The agent's name. A default one is made on first use, so that clones of a process differ. */
+  get name(): string {
+    const { pid } = process;
+    if (this.#defaultName?.pid !== pid) {
+      const name = `${hostname().slice(0, 40)}-${pid}-${uniqueId().slice(0, 8)}`;
+      this.#defaultName = { pid, name };
+    }
+    return this.#givenName ?? this.#defaultName.name;
   }
 
   /** Makes a function the handler of a capability. The type `Handler` says what it may return. */

@@ -22,6 +22,8 @@ import "./local/workflow-waits.js";
 import "./local/workflow-cancels.js";
 import "./local/workflow-deploys.js";
 import "./local/workflow-cache.js";
+import "./local/drains.js";
+import "./local/copies.js";
 import "./local/sessions.js";
 import "./local/session-state.js";
 import "./local/events.js";

@@ -1,7 +1,6 @@
 /** Refuses a turn's wait for a later turn of its own session, which could never start. */
 
-import { AsyncLocalStorage } from "node:async_hooks";
-
+import { sharedContext } from "../copies.js";
 import { PermanentError } from "../errors.js";
 import type { Transport } from "../transport.js";
 import type { Task } from "../values.js";
@@ -12,7 +11,13 @@ interface Spec {
   session?: string;
 }
 
-const currentTurn = new AsyncLocalStorage<{ http: Transport; session: string; isOver: boolean }>();
+interface RunningTurn {
+  urls: readonly string[];
+  session: string;
+  isOver: boolean;
+}
+
+const currentTurn = sharedContext<RunningTurn>("turn");
 
 /** Identifies the session of a turn within its cluster. */
 export function sessionOf({ namespace, capabilities, session }: Spec): string | undefined {
@@ -24,7 +29,7 @@ export async function asTurn<T>(
   session: string,
   body: () => Promise<T>,
 ): Promise<T> {
-  const turn = { http, session, isOver: false };
+  const turn = { urls: http.urls, session, isOver: false };
   try {
     return await currentTurn.run(turn, body);
   } finally {
@@ -41,7 +46,7 @@ export function checkMayAwait(http: Transport, task: Task): void {
   const turn = currentTurn.getStore();
   if (!turn || turn.isOver || turn.session !== sessionOf(task.spec)) return;
   // Another cluster may have a session of the same name.
-  if (!http.sharesNodeWith(turn.http)) return;
+  if (!http.urls.some((url) => turn.urls.includes(url))) return;
 
   throw new PermanentError(
     `a turn cannot wait for task ${task.id} of its own session, because turns run one at a time; ` +

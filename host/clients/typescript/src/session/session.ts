@@ -22,7 +22,6 @@ export const SESSION: Shape = { capability: "string", name: "string" };
 /** A name, some state and an ordered line of turns. A session exists from its first message. */
 export class Session {
   readonly #client: Client;
-  readonly #path: string;
   readonly #settings: Record<string, number>;
 
   /** The same as `client.session`. */
@@ -34,7 +33,6 @@ export class Session {
   ) {
     checkSession(capability, name);
     this.#client = client;
-    this.#path = sessionPath(capability, name);
     this.#settings = encodeSettings("session", settings);
   }
 
@@ -91,7 +89,7 @@ export class Session {
   }
 
   /** Reads the settings, sizes and turns. Throws `NotFoundError` before the first message. */
-  info(): Promise<SessionInfo> {
+  async info(): Promise<SessionInfo> {
     return this.#client.http.json({ ...this.#request("GET", ""), shape: SESSION });
   }
 
@@ -111,6 +109,10 @@ export class Session {
     const { force, ...others } = options;
     noOtherOptions("delete", others);
     await this.#client.http.command(this.#request("DELETE", "", { force }));
+  }
+
+  get #path(): string {
+    return sessionPath(this.capability, this.name);
   }
 
   #request(method: string, route: string, query?: Query): Request {

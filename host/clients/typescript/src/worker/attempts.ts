@@ -9,6 +9,7 @@ import { sleep, waitAtMost } from "../time.js";
 import { ofTask, ofUnrecordedCall } from "../trace.js";
 import { toInline } from "../values.js";
 import { Suspended } from "../workflow/scope.js";
+import type { Drain } from "./drain.js";
 import { type Failure, failureOf, summaryOf } from "./failure.js";
 import type { Handlers, Outcome } from "./handlers.js";
 import { type Link, throwSizeLimitAsFinal } from "./link.js";
@@ -39,6 +40,7 @@ export class Attempts {
   constructor(
     private readonly link: Link,
     private readonly handlers: Handlers,
+    private readonly drain: Drain,
     concurrency: number,
   ) {
     this.taskSlots = new Slots(concurrency);
@@ -162,6 +164,7 @@ export class Attempts {
         trace: grant.spec.trace,
         lose: (reason: unknown) => job.abort(reason),
         flush: () => waitAtMost(FLUSH_MS, Promise.all([reporter.flush(), output.flush()])),
+        handsOver: (longestStepMs: number) => this.drain.handsOver(grant.spec, longestStepMs),
         runTimeoutMs: grant.spec.timeouts?.run_ms,
         turn: turnOf(grant),
         journal: grant.isRepeat ? undefined : grant.journal,

@@ -6,6 +6,7 @@ import { PermanentError } from "../errors.js";
 import { RetryLater } from "../job.js";
 import { describe } from "../problems.js";
 import { StepFailedError } from "../workflow/api.js";
+import { HandedOver } from "./drain.js";
 
 /** The API's limit on the reason of a failure. */
 export const REASON_BYTES_MAX = 4_096;
@@ -37,7 +38,7 @@ export function failureOf(thrown: unknown): Failure {
     failure.retry = !(isRecorded || original instanceof PermanentError);
     if (original instanceof RetryLater) {
       // To a node, a delay of 0 means that the worker could not start the job.
-      const delay_ms = Math.max(original.delayMs, 1);
+      const delay_ms = original instanceof HandedOver ? 0 : Math.max(original.delayMs, 1);
       failure.later = { delay_ms, reason: clip(original.reason, REASON_BYTES_MAX) };
     }
 

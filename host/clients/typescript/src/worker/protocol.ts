@@ -25,6 +25,7 @@ export interface Grant {
   spec: Input & {
     labels?: Record<string, string>;
     namespace?: string;
+    queue?: string;
     session?: string;
     fairness_key?: string;
     timeouts?: { run_ms?: number };

@@ -1,5 +1,7 @@
 /** The worker loop: register, poll, start jobs and drain. */
 
+import { once } from "node:events";
+
 import { looseTimeLimit } from "../checks.js";
 import type { Client } from "../client.js";
 import type { WorkerOptions } from "../options.js";
@@ -7,6 +9,7 @@ import { describe, hasEnded, hasKind } from "../problems.js";
 import type { Profile } from "../routing.js";
 import { sleep } from "../time.js";
 import { Attempts } from "./attempts.js";
+import { Drain } from "./drain.js";
 import { Handlers, type Registered } from "./handlers.js";
 import { Link } from "./link.js";
 import { MetricsReporter, type MetricsSource } from "./metrics.js";
@@ -21,6 +24,10 @@ const POLL_WAIT_MS = 5_000;
 const POLL_TIMEOUT_MS = 5_000;
 // A poll that asks for less than the concurrency is short, because a slot may become free.
 const LIMITED_POLL_WAIT_MS = 250;
+// A poll for nothing ends the worker's other polls. It is repeated, because it may overtake one.
+const PAUSING_POLL_WAIT_MS = 100;
+// A node of an earlier release ends no poll, so an idle worker waits only this long for that.
+const LAST_POLL_MS = 1_000;
 // Most cancelled handlers stop within this time, so the next poll need not ask for less.
 const CANCEL_GRACE_MS = 20;
 // The longest pause between registrations that end before their first poll is answered.
@@ -35,7 +42,7 @@ const DEFAULT_TERM_MS = 10_000;
 
 export class Runner {
   readonly #slots: number;
-  readonly #drainTimeoutMs: number;
+  readonly #drain: Drain;
   readonly #link: Link;
   readonly #attempts: Attempts;
   readonly #poller: Poller;
@@ -47,6 +54,9 @@ export class Runner {
   // Leases that ended here without a result. A node that lags may deliver them with an old journal.
   readonly #abandoned = new Set<string>();
   readonly #stopping = new AbortController();
+  readonly #done = new AbortController();
+  // Whether the loop that asks for work still runs. A drain lets its last poll end.
+  #isPolling = true;
   #aborting = false;
   #cancelledAt = -Infinity;
   // Whether a node has refused `max_leases` and `max_calls` since the last poll that needed neither.
@@ -62,10 +72,12 @@ export class Runner {
     private readonly metrics: MetricsSource,
   ) {
     this.#slots = options.concurrency ?? 1;
-    this.#drainTimeoutMs = looseTimeLimit("drainTimeoutMs", options.drainTimeoutMs) ?? 25_000;
+    const drainTimeoutMs = looseTimeLimit("drainTimeoutMs", options.drainTimeoutMs) ?? 25_000;
+    this.#drain = new Drain(client.http, drainTimeoutMs, () => this.#agent);
     const stalls = new Stalls((ms) => this.#reportStall(ms));
     this.#link = new Link(client, stalls, options.logger ?? console, () => this.#agent);
-    this.#attempts = new Attempts(this.#link, new Handlers(this.#link, handlers), this.#slots);
+    const registered = new Handlers(this.#link, handlers);
+    this.#attempts = new Attempts(this.#link, registered, this.#drain, this.#slots);
     this.#poller = new Poller(client.http);
   }
 
@@ -75,23 +87,25 @@ export class Runner {
 
   stop(): void {
     this.#aborting = this.#stopping.signal.aborted;
+    this.#drain.begin();
     this.#stopping.abort();
   }
 
   async run(): Promise<void> {
-    const done = new AbortController();
+    const done = this.#done;
     const stopContaining = containStrays();
     this.#beat(done.signal).catch(() => undefined);
     const reporter = new MetricsReporter(this.#link, this.metrics);
     reporter.run(() => this.#agent, done.signal).catch(() => undefined);
     try {
-      await this.#poll(this.#stopping.signal).catch((error: unknown) => {
-        if (!this.#stopping.signal.aborted) throw error;
-      });
-      // The jobs handle an ended registration themselves.
-      if (this.busy) this.#pollForNothing(done.signal).catch(() => undefined);
-      const deadline = performance.now() + this.#drainTimeoutMs;
-      while (this.busy && !this.#aborting && performance.now() < deadline) await sleep(20);
+      const { signal } = this.#stopping;
+      const polling = this.#poll(signal)
+        .catch((error: unknown) => {
+          if (!signal.aborted) throw error;
+        })
+        .finally(() => (this.#isPolling = false));
+      await Promise.race([polling, once(signal, "abort")]);
+      await this.#finishJobs();
     } finally {
       done.abort();
       this.#cancelAll(new Error("the worker is stopping"));
@@ -99,6 +113,17 @@ export class Runner {
       this.#link.stalls.close();
       stopContaining();
     }
+  }
+
+  /** Waits for the running jobs, and for those that the last poll for work still delivers. */
+  async #finishJobs(): Promise<void> {
+    let pollDeadline = performance.now() + 2 * LAST_POLL_MS;
+    const onPaused = () => (pollDeadline = Math.min(pollDeadline, performance.now() + LAST_POLL_MS));
+    // The jobs handle an ended registration themselves.
+    this.#pollForNothing(this.#done.signal, onPaused).catch(() => undefined);
+
+    const mayGetWork = () => this.#isPolling && performance.now() < pollDeadline;
+    while (!this.#aborting && this.#drain.leftMs > 0 && (this.busy || mayGetWork())) await sleep(20);
   }
 
   #cancelAll(reason: Error): void {
@@ -137,11 +162,14 @@ export class Runner {
   }
 
   /** Tells the cluster to route no calls here, and learns which running ones are cancelled. */
-  async #pollForNothing(signal: AbortSignal): Promise<void> {
+  async #pollForNothing(signal: AbortSignal, onPaused: () => void): Promise<void> {
     const agent = this.#agent;
     if (!agent) return;
 
-    for (;;) await this.#link.persist("poll", signal, () => this.#exchange(agent, signal));
+    for (;;) {
+      await this.#link.persist("poll", signal, () => this.#exchange(agent, signal));
+      onPaused();
+    }
   }
 
   #register(signal: AbortSignal): Promise<Agent> {
@@ -169,7 +197,9 @@ export class Runner {
     const max = sendsLimits ? all : Math.min(max_leases ?? all, max_calls ?? all);
     // An exchange that asks for nothing is a heartbeat, and would renew a lease that was given up.
     if (max === 0) return sleep(LIMITED_POLL_WAIT_MS, signal);
-    const waitMs = isLimited() && !isDraining ? LIMITED_POLL_WAIT_MS : POLL_WAIT_MS;
+
+    let waitMs = isLimited() && !isDraining ? LIMITED_POLL_WAIT_MS : POLL_WAIT_MS;
+    if (isDraining && this.#isPolling) waitMs = PAUSING_POLL_WAIT_MS;
     const body = {
       incarnation,
       max,
@@ -179,10 +209,12 @@ export class Runner {
       running: [...this.#calls.keys()].slice(0, EXCHANGE_ITEMS_MAX),
     };
     const path = `/v1/agents/${id}/exchange`;
-    const request = { method: "POST", path, waitMs, timeoutMs: POLL_TIMEOUT_MS, signal };
+    // A call is delivered once, so a drain must not close a response that may carry one.
+    const signals = { signal: this.#done.signal, retrySignal: signal };
+    const request = { method: "POST", path, waitMs, timeoutMs: POLL_TIMEOUT_MS, ...signals };
     const accept = (work: Work) => {
       // Jobs that start after the end of a drain would outlive the worker.
-      if (!(isDraining && signal.aborted)) this.#accept(work);
+      if (!this.#done.signal.aborted) this.#accept(work);
     };
     try {
       await this.#poller.poll(request, body, accept, { mayPush: !isLimited() });

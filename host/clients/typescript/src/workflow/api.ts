@@ -1,5 +1,6 @@
 /** The workflow methods of a job, and the values and errors that they give. */
 
+import { identify } from "../copies.js";
 import { PermanentError } from "../errors.js";
 import type { RunningJob } from "../job.js";
 import type { SpawnOptions, StepOptions } from "../options.js";
@@ -136,6 +137,10 @@ export class ChildResult extends Payload {
  * with its name, message and plain fields, which is no instance of the program's own classes.
  */
 export class StepFailedError extends Error {
+  static {
+    identify(this, "StepFailedError");
+  }
+
   override name = "StepFailedError";
 
   constructor(
@@ -149,6 +154,10 @@ export class StepFailedError extends Error {
 
 /** The child task `id`, which was spawned as `child`, has ended without a result. */
 export class ChildFailedError extends PermanentError {
+  static {
+    identify(this, "ChildFailedError");
+  }
+
   override name = "ChildFailedError";
 
   constructor(
@@ -162,5 +171,9 @@ export class ChildFailedError extends PermanentError {
 
 /** The task is being cancelled with a grace period. Compensate, and then throw this again. */
 export class CancelledError extends PermanentError {
+  static {
+    identify(this, "CancelledError");
+  }
+
   override name = "CancelledError";
 }

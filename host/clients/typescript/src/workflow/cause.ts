@@ -4,15 +4,19 @@ import { types } from "node:util";
 
 import * as errors from "../errors.js";
 import { stringify } from "../json.js";
+import { classOf } from "../problems.js";
 import type { JournalEntry } from "../records.js";
 import { fromInline } from "../values.js";
 import { clip } from "../worker/failure.js";
+import { CancelledError, ChildFailedError } from "./api.js";
+
+type ErrorClass = new (message: string, kind: never) => Error;
 
 // With the message, the fields stay below the API's limit of 16 KiB.
 const FIELDS_BYTES_MAX = 8 << 10;
 const MESSAGE_BYTES_MAX = 1 << 10;
 // The journal names a class, but only these are ever constructed. Each precedes its base class.
-const CLASSES: (new (message: string, kind: never) => Error)[] = [
+const CLASSES: ErrorClass[] = [
   errors.ConflictError,
   errors.NotFoundError,
   errors.TaskFailedError,
@@ -27,6 +31,9 @@ const CLASSES: (new (message: string, kind: never) => Error)[] = [
   TypeError,
   URIError,
 ];
+
+// These are recorded under their base class, which workers of every release know.
+const SUBCLASSES = [errors.SubmitManyError, CancelledError, ChildFailedError];
 
 export type Facts = Record<string, unknown>;
 
@@ -78,16 +85,32 @@ export function factsOf({ value }: JournalEntry): Facts {
   }
 }
 
+function baseOf({ base, fields }: Facts): ErrorClass {
+  const named = CLASSES.find(({ name }) => name === base);
+  if (named || typeof base !== "string") return named ?? Error;
+
+  // An earlier release recorded whatever name a bundler had given to one of this library's classes.
+  const { kind, name } = Object(fields) as Facts;
+  if (typeof kind !== "string") return name === undefined ? Error : errors.PermanentError;
+  return kind === "dead-letter" || kind === "cancelled" ? errors.TaskFailedError : classOf(kind);
+}
+
 export function restoreCause(facts: Facts): unknown {
   if (typeof facts.type !== "string") return facts.thrown;
 
   const className = String(facts.class ?? facts.type);
-  const Base = CLASSES.find(({ name }) => name === facts.base) ?? Error;
+  const Base = baseOf(facts);
   const Class =
     Base.name === className
       ? Base
       : Object.defineProperty(class extends Base {}, "name", { value: className });
   const error = new Class(String(facts.message), undefined as never);
+
+  const Subclass = SUBCLASSES.find(({ name }) => name === className);
+  if (Subclass && Object.getPrototypeOf(Subclass) === Base) {
+    Object.setPrototypeOf(error, Subclass.prototype);
+  }
+
   const fields = { name: facts.type, ...(facts.fields as Facts | undefined) };
   return Object.defineProperties(error, Object.getOwnPropertyDescriptors(fields));
 }

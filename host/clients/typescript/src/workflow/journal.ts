@@ -35,6 +35,8 @@ export interface HeldLease {
   lose(reason: unknown): void;
   /** Sends the pending progress and output, which readers see during a suspension. */
   flush?(): Promise<unknown>;
+  /** Whether another worker should run the next step. Returns `undefined` before a drain. */
+  handsOver?(longestStepMs: number): Promise<boolean> | undefined;
   turn?: Turn;
   /** The whole journal, if it came with the lease. */
   journal?: readonly JournalEntry[];
@@ -161,6 +163,11 @@ export class Journal {
   /** Stores events from outside steps, until the rest fits into any other write. */
   async storeBacklog(): Promise<void> {
     while (this.emitter.hasBacklog) await this.#send(() => this.#write());
+  }
+
+  /** Stores what a suspension would, because the task is about to be deferred. */
+  async storeAll(): Promise<void> {
+    while (this.holdsSteps || this.emitter.due > 0) await this.#send(() => this.#write());
   }
 
   /** Reads the journal, unless this attempt has already. */

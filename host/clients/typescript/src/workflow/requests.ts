@@ -1,7 +1,5 @@
 /** A client's requests about workflows. */
 
-import { randomUUID } from "node:crypto";
-
 import { invalid, isPlainObject, noOtherOptions } from "../checks.js";
 import type { Client } from "../client.js";
 import type { GraphTask } from "../options.js";
@@ -9,6 +7,7 @@ import type { JournalEntry, TaskTree } from "../records.js";
 import type { Shape } from "../shape.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
 import { segment, type Transport } from "../transport.js";
+import { uniqueKey } from "../unique.js";
 import { encode } from "../values.js";
 import { emitWarning } from "../warnings.js";
 
@@ -63,7 +62,7 @@ export async function signal(client: Client, id: string, name: string, value: un
 export async function submitGraph(
   client: Client,
   graph: Record<string, GraphTask>,
-  { key = randomUUID(), ...others }: { key?: string },
+  { key = uniqueKey(), ...others }: { key?: string },
 ): Promise<Record<string, string>> {
   noOtherOptions("submitGraph", others);
   if (!isPlainObject(graph as unknown)) {

@@ -5,7 +5,7 @@
  *
  * 1. It delivers the outcome with the lowest position among those that the handler waits for.
  * 2. It interrupts the handler, if a graceful cancel is pending.
- * 3. It begins the entries that the journal lacks, unless the handler has diverged.
+ * 3. It begins the entries that the journal lacks, unless the handler has diverged or is handed over.
  * 4. It suspends the task.
  *
  * A first run follows the same rules, so a replay is only a run that finds more in its journal.
@@ -16,10 +16,12 @@ import type { Emitter } from "../events/emitter.js";
 import type { JournalEntry } from "../records.js";
 import { TIMER_MS_MAX } from "../time.js";
 import { fromInline, type Inline, type Stored } from "../values.js";
+import { HandedOver } from "../worker/drain.js";
 import { BlobUnavailable } from "../worker/link.js";
 import { ChildFailedError } from "./api.js";
 import { Cancellation } from "./cancellation.js";
 import { Failures } from "./failures.js";
+import { Handover } from "./handover.js";
 import { RETRY, retryOf } from "./history.js";
 import type { HeldLease, Journal } from "./journal.js";
 import { DOUBT_STRICT_MS, DivergenceCheck } from "./divergence.js";
@@ -46,6 +48,7 @@ export class Scheduler {
   hasEnded = false;
   readonly #waits = new Waits();
   readonly #native = new NativeEvents();
+  readonly #handover: Handover;
   readonly #steps: Steps;
   readonly #failures: Failures;
   readonly #divergence: DivergenceCheck;
@@ -73,7 +76,8 @@ export class Scheduler {
   ) {
     this.cancellation = new Cancellation(journal);
     this.needsJournal = lease.attempt > 1 || lease.isRepeat === true;
-    this.#steps = new Steps(journal, emitter, this);
+    this.#handover = new Handover(lease);
+    this.#steps = new Steps(journal, emitter, this.#handover, this);
     this.#failures = new Failures(journal);
     this.#divergence = new DivergenceCheck(journal, lease, this.#native, {
       holdsFor: (ms) => this.#holdsUntil(this.#activeAt + ms),
@@ -120,6 +124,7 @@ export class Scheduler {
 
   onChanged(entries: readonly JournalEntry[]): void {
     this.cancellation.refresh();
+    this.#handover.onChanged(entries);
     for (const entry of entries) {
       const operation = this.#operations.get(retryOf(entry.name)?.[1] ?? entry.name);
       if (!operation || entry.settled === undefined) continue;
@@ -437,6 +442,7 @@ export class Scheduler {
     const [next] = this.#new;
     if (!this.#divergence.mayBegin(next?.name)) return false;
     if (!next) return true;
+    if (this.#holdsForHandover()) return false;
 
     // A graceful cancel must not interrupt a send that a replay would find recorded.
     const sends = [...this.#new].some(({ addition }) => addition?.isSend);
@@ -446,6 +452,24 @@ export class Scheduler {
     if (mustCommit) this.#pauseFor(this.journal.flush());
     else this.#startSteps();
     return true;
+  }
+
+  /** Running steps still deliver their outcomes, so the handler may deal with a failure, or end. */
+  #holdsForHandover(): boolean {
+    if (![...this.#new].some(({ kind }) => kind === "step")) return false;
+
+    const asking = this.#handover.beforeSteps();
+    if (asking) {
+      this.#pauseFor(asking);
+    } else if (this.#handover.isDue && !this.#steps.areRunning) {
+      this.#failures.keep();
+      this.emitter.seal({ hasFailed: false });
+      this.#freeze();
+      this.#isStopped = true;
+      const report = () => this.ends.onStopped(new HandedOver());
+      this.journal.storeAll().then(report, report);
+    }
+    return this.#isPaused || this.#handover.isDue;
   }
 
   /** Adds the new children, sends and waits to the next write. */

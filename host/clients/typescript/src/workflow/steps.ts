@@ -7,6 +7,7 @@ import { sleep, TIMER_MS_MAX } from "../time.js";
 import { summaryOf } from "../worker/failure.js";
 import { StepFailedError } from "./api.js";
 import { describeCause } from "./cause.js";
+import type { Handover } from "./handover.js";
 import { note, RETRY } from "./history.js";
 import { type Addition, CANCEL, INTERRUPTED, type Journal } from "./journal.js";
 import type { Operation, StepPlan } from "./operation.js";
@@ -45,6 +46,7 @@ export class Steps {
   constructor(
     private readonly journal: Journal,
     private readonly emitter: Emitter,
+    private readonly handover: Handover,
     private readonly listener: StepListener,
   ) {}
 
@@ -95,6 +97,7 @@ export class Steps {
     const plan = operation.plan as StepPlan;
     for (;;) {
       const events = this.emitter.beginTry();
+      const started = performance.now();
       let value;
       try {
         value = await call(plan, events);
@@ -105,11 +108,14 @@ export class Steps {
         if (pauseMs === undefined || error instanceof PermanentError) {
           return this.#fail(operation, step, error);
         }
+
+        const isLong = pauseMs > PAUSE_IN_SLOT_MS_MAX;
+        if (!isLong) await this.handover.beforeRetry(performance.now() - started + pauseMs);
         // A step that backs off is interrupted by a graceful cancel, and gets no further try.
         const { entries } = this.journal;
         const isCancelled = entries.has(CANCEL) && !entries.has(INTERRUPTED);
-        const backsOff = pauseMs > PAUSE_IN_SLOT_MS_MAX || isCancelled;
-        if (backsOff && (await this.#handOver(operation, pauseMs))) return;
+        const backsOff = isLong || isCancelled || this.handover.isDue;
+        if (backsOff && (await this.#backOff(operation, pauseMs))) return;
         await sleep(Math.min(pauseMs, TIMER_MS_MAX), this.#draining.signal);
         this.journal.check();
         continue;
@@ -121,7 +127,7 @@ export class Steps {
   }
 
   /** Leaves the pause to the cluster. Returns false if the cluster is too old for that. */
-  async #handOver(operation: Operation, pauseMs: number): Promise<boolean> {
+  async #backOff(operation: Operation, pauseMs: number): Promise<boolean> {
     const timer = timerOf(operation, pauseMs);
     await this.journal.record(timer);
     if (!this.journal.entry(timer.name, "sleep")) return false;

@@ -1,8 +1,10 @@
 // Key writes are numbered, so that they leave no idempotency keys behind.
 import assert from "node:assert/strict";
+import crypto from "node:crypto";
+import { syncBuiltinESMExports } from "node:module";
 import { mock } from "node:test";
 
-import { ConflictError } from "quorate";
+import { ConflictError, Worker } from "quorate";
 
 import { buffered, gate, range, refuse, scenario } from "./support.js";
 
@@ -99,4 +101,48 @@ scenario("a stuck write does not exhaust the window of numbers", async ({ proxy 
   await stuck;
   assert.deepEqual([sent.includes("4096.1"), sent.includes("4097.1")], [true, false]);
   assert.equal(senders.size, 2);
+});
+
+scenario("a write whose number a clone has used is applied once", async ({ proxy }) => {
+  const { client, sent, senders } = await recording(proxy, async (request) => {
+    if (sent.length === 2) await buffered(request, "clone");
+  });
+
+  for (const value of ["first", "other", "third"]) await client.put("a", value);
+  assert.equal((await client.get("a")).version, 4);
+  assert.deepEqual([sent, senders.size], [["key", "1.1", "key", "1.1"], 2]);
+});
+
+scenario("a conflict after a lost answer does not repeat the write", async ({ proxy }) => {
+  const { client, sent } = await recording(proxy, (request, response) => {
+    if (sent.length === 2) return response.destroy();
+    return sent.length === 3 && refuse(response, "conflict", 409);
+  });
+
+  await client.put("a", "");
+  await assert.rejects(client.put("a", ""), ConflictError);
+  assert.deepEqual(sent, ["key", "1.1", "1.1"]);
+});
+
+scenario("a clone has its own worker name, write numbers and keys", async ({ proxy }) => {
+  const { client, senders } = await recording(proxy);
+  const worker = new Worker();
+  const { pid } = process;
+  const identities = new Set();
+
+  const random = mock.method(crypto, "randomUUID", () => "the same in every clone");
+  syncBuiltinESMExports();
+  try {
+    await client.put("a", "");
+    for (const clone of range(3)) {
+      Object.defineProperty(process, "pid", { value: pid + clone });
+      await client.put("a", "");
+      identities.add(worker.name).add(await client.submit("work"));
+    }
+  } finally {
+    Object.defineProperty(process, "pid", { value: pid });
+    random.mock.restore();
+    syncBuiltinESMExports();
+  }
+  assert.deepEqual([identities.size, senders.size], [6, 3]);
 });

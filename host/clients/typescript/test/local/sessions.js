@@ -178,3 +178,18 @@ scenario("a turn cannot await a later turn of its session", async ({ client, ser
   assert.equal((await client.result(await session.send("a"))).text, "refused");
   assert.equal((await client.result(await session.send("b"))).text, "answered");
 });
+
+scenario("a name with dots never reaches another session or key", async ({ client }) => {
+  const names = [".", "..", "//.", "a/..", "%2e", "%2F.", "\\.."];
+  for (const name of names) await client.session("chat", name).send("hello");
+
+  for (const name of [".", ".."]) {
+    await client.put(name, "kept");
+    const other = client.session("chat", `/${name}`);
+    await other.send("hello");
+    await assert.rejects(other.delete({ force: true }), { kind: "invalid" });
+    await assert.rejects(client.delete(`/${name}`), { kind: "invalid" });
+    assert.equal((await client.get(name)).text, "kept");
+  }
+  for (const name of names) assert.equal((await client.session("chat", name).info()).name, name);
+});
