@@ -11,7 +11,15 @@ import unittest
 from pathlib import Path
 
 import pytest
-from pydantic_ai import Agent, FunctionToolset, ModelHTTPError, ModelRetry, UsageLimitExceeded
+from pydantic_ai import (
+    Agent,
+    BinaryContent,
+    FunctionToolset,
+    ModelHTTPError,
+    ModelMessage,
+    ModelRetry,
+    UsageLimitExceeded,
+)
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.exceptions import UserError
 from pydantic_ai.external_events import wait_for_external_event
@@ -418,3 +426,17 @@ def test_the_guide(cluster):
 class TestSurface(unittest.TestCase):
     def test_released_names_and_signatures_remain(self):
         check(self, "python-pydantic-ai.txt", [quorate.pydantic_ai])
+
+
+def test_state_holds_messages_in_the_form_of_the_library(chat):
+    result = Agent("test").run_sync(["hi", BinaryContent(b"\xff", media_type="audio/wav")])
+
+    async def run(job, _):
+        job.state.set("history", result.all_messages())
+        job.state.set("usage", result.usage)
+        return await job.state.get("history", returns=list[ModelMessage])
+
+    chat.start_with(run)
+    assert chat.finish()[-1] == result.all_messages()[-1]
+    assert chat.session.state("history") == json.loads(result.all_messages_json())
+    assert chat.session.state("usage")["requests"] == 1

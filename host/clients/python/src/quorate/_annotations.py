@@ -19,6 +19,18 @@ def is_pydantic(cls: object) -> bool:
     return isinstance(cls, type) and hasattr(cls, "__pydantic_serializer__")
 
 
+def messages_adapter(cls: object) -> Any:
+    """Returns Pydantic AI's adapter for lists of messages, if `cls` is one of its messages.
+
+    They are plain dataclasses, but only that adapter knows their stored form.
+    """
+    module = sys.modules.get("pydantic_ai.messages")
+    is_message = any(
+        cls is getattr(module, name, None) for name in ("ModelRequest", "ModelResponse")
+    )
+    return getattr(module, "ModelMessagesTypeAdapter", None) if is_message else None
+
+
 def return_type(function: Any) -> tuple[Any, LocalTypes]:
     """Returns what awaiting or calling `function` gives, or `Any` if it does not say.
 

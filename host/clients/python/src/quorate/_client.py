@@ -18,8 +18,8 @@ class AsyncClient(
 ):
     """A connection to a cluster that fails over between its nodes.
 
-    A duration is a number of seconds or a `timedelta`, and a time is a `datetime`. An input or
-    value is bytes, text, or anything else that `json.dumps` accepts.
+    A duration is a number of seconds, a `timedelta` or text such as `"1h30m"`, and a time is a
+    `datetime`. An input or value is bytes, text, or anything else that `json.dumps` accepts.
 
     Use `async for` directly on `tasks`, `sessions`, `stream`, `follow` and `events`. Await a watch
     first: it has begun when that returns.

@@ -2,16 +2,39 @@
 
 import logging
 import math
+import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from fractions import Fraction
 from numbers import Real
 from typing import Any
 
 from ._errors import QuorateError
 
-# A number is in seconds.
-Duration = float | timedelta
+# A number is in seconds. Text has the command line's spellings, such as `500ms` or `1h30m`.
+Duration = float | timedelta | str
+DURATION = 'a number of seconds, a timedelta or text such as "1h30m"'
+
+_SECOND = 10**9
+# In nanoseconds.
+_UNITS = {
+    name: nanos
+    for names, nanos in (
+        ("ns nsec nanos nanosecond nanoseconds", 1),
+        ("us \u00b5s \u03bcs usec micros microsecond microseconds", 10**3),
+        ("ms msec msecs millis millisecond milliseconds", 10**6),
+        ("s sec secs second seconds", _SECOND),
+        ("m min mins minute minutes", 60 * _SECOND),
+        ("h hr hrs hour hours", 3600 * _SECOND),
+        ("d day days", 86_400 * _SECOND),
+        ("w wk wks week weeks", 7 * 86_400 * _SECOND),
+        ("month months", 2_630_016 * _SECOND),
+        ("y yr yrs year years", 31_557_600 * _SECOND),
+    )
+    for name in names.split()
+}
+_PART = re.compile(r"([0-9][0-9_]*(?:\.[0-9_]*)?|\.[0-9][0-9_]*)\s*([^\W\d_]+)\s*")
 
 log = logging.getLogger("quorate")
 
@@ -40,26 +63,45 @@ def number(value: object) -> float:
     return float(value) if is_number else math.nan  # type: ignore[arg-type]
 
 
+def _with_units(text: str) -> float:
+    """Returns the seconds of text such as `1h30m`, or NaN."""
+    rest = text.lstrip("\ufeff").strip().removeprefix("+")
+    counts: dict[int, Fraction] = {}
+    while part := _PART.match(rest):
+        count, unit = part.groups()
+        nanos = _UNITS.get(unit.lower())
+        # `M` could mean minutes or months.
+        if nanos is None or nanos in counts or unit == "M":
+            return math.nan
+        counts[nanos] = Fraction(count.replace("_", ""))
+        rest = rest[part.end() :]
+
+    total = sum(nanos * count for nanos, count in counts.items()) / _SECOND
+    return float(total) if counts and not rest and total < 2**64 else math.nan
+
+
 def seconds(option: str, value: object) -> float:
     """Converts a time limit, which may be infinite or have passed already."""
-    converted = value.total_seconds() if isinstance(value, timedelta) else number(value)
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+
+    converted = _with_units(value) if isinstance(value, str) else number(value)
     if not math.isnan(converted):
         return converted
 
-    expected = "a number of seconds or a timedelta"
     # Such as `False`, `"25"` from an environment variable, or an array of one element.
     with suppress(TypeError, ValueError):
         converted = float(value)  # type: ignore[arg-type]
     if math.isnan(converted):
-        raise invalid(option, expected, value)
-    warn_of_type(option, expected, value, f"{converted:g} s")
+        raise invalid(option, DURATION, value)
+    warn_of_type(option, DURATION, value, f"{converted:g} s")
     return converted
 
 
 def seconds_or(option: str, value: object, default: float) -> float:
     """Converts a time limit that cannot be absent, and reads `None` as the default."""
     if value is None:
-        warn_of_type(option, "a number of seconds or a timedelta", value, f"{default:g} s")
+        warn_of_type(option, DURATION, value, f"{default:g} s")
         return default
     return seconds(option, value)
 

@@ -10,7 +10,7 @@ from enum import Enum
 from typing import Any
 from uuid import UUID
 
-from ._annotations import field_types, is_pydantic, mentions_set
+from ._annotations import field_types, is_pydantic, mentions_set, messages_adapter
 
 
 class Opaque:
@@ -64,6 +64,9 @@ def _compound_form(value: Any, path: str, ancestors: set[int], *, sets: bool) ->
     if isinstance(value, Enum):
         return _form(value.value, path, ancestors, sets=False)
 
+    if adapter := messages_adapter(cls):
+        return json.loads(adapter.dump_json([value]))[0]
+
     if is_pydantic(cls):
         return _form(_dump_model(value, path), path, ancestors, sets=False)
 
@@ -111,9 +114,9 @@ def _dump_model(model: Any, path: str) -> object:
     options = {"mode": "json", "round_trip": True, "by_alias": _reads_its_aliases(cls)}
 
     try:
-        if dataclasses.is_dataclass(cls):
-            return model.__pydantic_serializer__.to_python(model, **options)
-        return model.model_dump(**options)
+        if hasattr(cls, "model_dump") and not dataclasses.is_dataclass(cls):
+            return model.model_dump(**options)
+        return model.__pydantic_serializer__.to_python(model, **options)
     except (TypeError, ValueError) as error:
         raise TypeError(f"the {cls.__name__} at {path} is not JSON serializable: {error}") from None
 
@@ -121,7 +124,8 @@ def _dump_model(model: Any, path: str) -> object:
 @functools.lru_cache(maxsize=512)
 def _reads_its_aliases(cls: Any) -> bool:
     """False if the model, or one inside it, would write an alias that it does not validate."""
-    pending: list[Any] = [dict(cls.__pydantic_core_schema__)]
+    # A plain dataclass may have a serializer of its own, but no schema.
+    pending: list[Any] = [dict(getattr(cls, "__pydantic_core_schema__", {}))]
     seen = set()
 
     while pending:

@@ -19,7 +19,15 @@ from enum import Enum
 from typing import Any, get_args, get_origin
 from uuid import UUID
 
-from ._annotations import LocalTypes, alias_target, field_types, is_alias, is_pydantic, return_type
+from ._annotations import (
+    LocalTypes,
+    alias_target,
+    field_types,
+    is_alias,
+    is_pydantic,
+    messages_adapter,
+    return_type,
+)
 from ._json_form import Opaque, json_form
 
 Decoder = Callable[[Any], Any]
@@ -137,6 +145,9 @@ class _Builder:
 
         if issubclass(cls, Enum):
             return self._enum(cls)
+        if adapter := messages_adapter(cls):
+            self.beyond_json = True
+            return _scalar(f"a {cls.__name__}", functools.partial(_parse_message, cls, adapter))
         if is_pydantic(cls):
             self.beyond_json = True
             return _model(annotation)
@@ -427,6 +438,10 @@ def _parse_duration(cls: Any, value: Any) -> Any:
     whole = cls(days=int(days), hours=int(hours), minutes=int(minutes))
     duration = whole + cls(microseconds=round(Decimal(seconds) * 1_000_000))
     return -duration if sign else duration
+
+
+def _parse_message(cls: Any, adapter: Any, value: Any) -> Any:
+    return _only(adapter.validate_json(json.dumps([value]))[0], cls)
 
 
 def _parse_iso(cls: Any, value: Any) -> Any:

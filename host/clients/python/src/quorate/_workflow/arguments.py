@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from .. import _typed
-from .._durations import Duration, invalid, milliseconds
+from .._durations import DURATION, Duration, invalid, milliseconds
 from .._errors import PermanentError, QuorateError
 from .._task_fields import task_fields
 from .._values import encode, without_none
@@ -80,7 +80,7 @@ def signal(name: str, timeout: Duration | None) -> Operation:
 def sleep(name: str, duration: Duration) -> Operation:
     with _permanent("sleep", name):
         if (sleep_ms := milliseconds("duration", duration)) is None:
-            raise invalid("duration", "a number of seconds or a timedelta", duration)
+            raise invalid("duration", DURATION, duration)
     return Operation(name, "sleep", Addition(name, "sleep", {"sleep_ms": sleep_ms}))
 
 
