@@ -1,6 +1,8 @@
 """Key writes carry numbers instead of idempotency keys, once a node has offered that."""
 
 import asyncio
+import copy
+import time
 import unittest
 from unittest import mock
 
@@ -8,7 +10,7 @@ from aiohttp import web
 from test_merging import Case
 from waiting import WAIT
 
-from quorate import QuorateError, Stored, _numbering
+from quorate import ConflictError, QuorateError, Stored, _numbering
 from quorate._transport import Transport
 from quorate.testing import LocalCluster
 
@@ -73,6 +75,20 @@ class Numbers(Case):
             await refused
         self.assertIsNone(await self.finish(self.put()))
 
+    async def test_resumed_snapshot_starts_another_sequence(self):
+        await self.finish(self.put())
+        with mock.patch("time.time", return_value=time.time() + 30):
+            self.assertIsNone(await self.finish(self.put()))
+
+    async def test_conflict_after_an_uncertain_attempt_is_not_repeated(self):
+        await self.finish(self.put())
+        put = self.put()
+        (await self.next()).refuse("unavailable")
+        (await self.next()).refuse("conflict")
+        with self.assertRaises(ConflictError):
+            await put
+        self.assertIsNone(await self.finish(self.put()))
+
     async def test_range_delete_keeps_its_key(self):
         await self.finish(self.put())
         txn = self.client.txn([], [], [{"delete-range": {"prefix": "a/"}}])
@@ -80,6 +96,20 @@ class Numbers(Case):
 
 
 class RealCluster(unittest.TestCase):
+    def test_clones_that_share_their_numbers_both_write(self):
+        cluster = self.enterContext(LocalCluster(timeout=WAIT))
+        self.enterContext(mock.patch("aiohttp.helpers.TimeoutHandle.start", return_value=None))
+        original, clone = (cluster.client(timeout=WAIT) for _ in range(2))
+        original.put("a/first", "")
+
+        for lead in (1, 3):
+            sequences = original._client._numbering._sequences.items()
+            clone._client._numbering._sequences = {loop: copy.copy(it) for loop, it in sequences}
+            for _ in range(lead):
+                original.put("a/counted", "original")
+            clone.put("a/counted", "clone")
+        self.assertEqual(original.get("a/counted").version, 6)
+
     def test_writes_take_no_keys_and_apply_once(self):
         client = self.enterContext(LocalCluster(timeout=WAIT)).client(timeout=WAIT)
         client.set_quota("few", stored=Stored(idempotency_keys=5))

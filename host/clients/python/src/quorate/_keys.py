@@ -47,10 +47,8 @@ class Keys(Connection):
             f"/v1/kv/{segment(key)}",
             from_json(lambda done: str(done["put"]["revision"])),
         )
-        with self._numbering.write(query) as options:
-            return await self._http.fetch(
-                "PUT", path, parse, data, content_type=content_type, **options
-            )
+        send = partial(self._http.fetch, "PUT", path, parse, data, content_type=content_type)
+        return await self._numbering.write(send, query)
 
     async def delete(
         self, key: str, *, if_version: int | None = None, if_modified: str | None = None
@@ -58,10 +56,8 @@ class Keys(Connection):
         """Deletes a key, and returns whether it existed."""
         query = self._scope(version=if_version, modified=if_modified)
         path = f"/v1/kv/{segment(key)}"
-        with self._numbering.write(query) as options:
-            return await self._http.json(
-                "DELETE", path, lambda done: bool(done["deleted"]["count"]), **options
-            )
+        send = partial(self._http.json, "DELETE", path, lambda done: bool(done["deleted"]["count"]))
+        return await self._numbering.write(send, query)
 
     async def keys(self, prefix: str = "") -> Listing:
         """Lists all keys under a prefix, in order."""
@@ -88,10 +84,11 @@ class Keys(Connection):
         send = partial(self._http.json, "POST", "/v1/kv:txn", parse, body)
 
         # A range delete can be refused as busy, and a number would make that answer final.
-        if _deletes_range(then) or _deletes_range(otherwise):
+        if _has(then, "delete-range") or _has(otherwise, "delete-range"):
             return await send(query=self._scope(), once=True)
-        with self._numbering.write(self._scope()) as options:
-            return await send(**options)
+
+        reads = _has(then, "get") or _has(otherwise, "get")
+        return await self._numbering.write(send, self._scope(), reads=reads)
 
     async def watch(
         self, key: str, *, prefix: bool = False, after: str | None = None
@@ -129,8 +126,8 @@ class Keys(Connection):
         return _lease.lock(self._http, name, ttl, timeout)
 
 
-def _deletes_range(operations: object) -> bool:
+def _has(operations: object, kind: str) -> bool:
     """Leaves it to the node to refuse malformed operations."""
     return isinstance(operations, Sequence) and any(
-        isinstance(operation, Mapping) and "delete-range" in operation for operation in operations
+        isinstance(operation, Mapping) and kind in operation for operation in operations
     )

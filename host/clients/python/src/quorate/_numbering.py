@@ -8,17 +8,26 @@ import asyncio
 import os
 import secrets
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from ._errors import QuorateError
+from ._transport import RetryErrors
+
+T = TypeVar("T")
 
 # The API's limit on the distance from the oldest write in flight.
 _WINDOW = 4096
 # Seconds after which an unused sequence is dropped, because a VM's snapshot may have cloned it.
 _IDLE_MAX = 60.0
+# The wall clock gains on the monotonic one when a snapshot is resumed.
+_CLOCK_JUMP = 0.25
+
+
+def _clock_offset() -> float:
+    return time.time() - time.monotonic()
 
 
 @dataclass
@@ -26,6 +35,7 @@ class _Sequence:
     client: str = field(default_factory=lambda: secrets.token_hex(16))
     pid: int = field(default_factory=os.getpid)
     used: float = field(default_factory=time.time)
+    clock_offset: float = field(default_factory=_clock_offset)
     next_number: int = 1
     # A dictionary keeps the order, so the first number is the oldest.
     in_flight: dict[int, None] = field(default_factory=dict)
@@ -37,7 +47,9 @@ class _Sequence:
     @property
     def may_be_shared(self) -> bool:
         """Two processes that used the same numbers would lose writes."""
-        return self.pid != os.getpid() or abs(time.time() - self.used) >= _IDLE_MAX
+        was_idle = abs(time.time() - self.used) >= _IDLE_MAX
+        was_resumed = abs(_clock_offset() - self.clock_offset) > _CLOCK_JUMP
+        return self.pid != os.getpid() or was_idle or was_resumed
 
 
 class Numbering:
@@ -45,15 +57,16 @@ class Numbering:
         # An event loop gets a sequence once a node has offered that. Threads thus share none.
         self._sequences: dict[asyncio.AbstractEventLoop, _Sequence] = {}
 
-    @contextmanager
-    def write(self, query: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Yields the options of `Transport` with which all attempts of one write apply it once."""
+    async def write(
+        self, send: Callable[..., Awaitable[T]], query: dict[str, Any], *, reads: bool = False
+    ) -> T:
+        """Calls `send` with the options of `Transport` with which all attempts apply a write once."""
+        send_with_key = partial(send, query=query, once=True, on_headers=self._take_offer)
         loop = asyncio.get_running_loop()
         sequence = self._sequences.get(loop)
         if sequence is None or sequence.may_be_shared:
             self._sequences.pop(loop, None)
-            yield {"query": query, "once": True, "on_headers": self._take_offer}
-            return
+            return await send_with_key()
 
         if sequence.next_number - sequence.oldest >= _WINDOW:
             sequence = self._sequences[loop] = _Sequence()
@@ -62,16 +75,24 @@ class Numbering:
         sequence.in_flight[number] = None
         sequence.used = time.time()
 
+        errors = RetryErrors()
+        numbered = query | {"sequence": f"{sequence.client}.{number}.{sequence.oldest}"}
         try:
-            yield {"query": query | {"sequence": f"{sequence.client}.{number}.{sequence.oldest}"}}
+            return await send(query=numbered, errors=errors)
         except QuorateError as error:
-            # The cluster may have been replaced by an older one. An earlier attempt may have been
-            # applied, so only later writes go back to keys.
-            if error.status == 400:
+            # A clone of this process may have used the number. A false condition has another code.
+            may_be_taken = error.code == "conflict"
+            # After a 400, the cluster may have been replaced by an older one.
+            if may_be_taken or error.status == 400:
                 self._sequences.pop(loop, None)
-            raise
+
+            # A proxy's repeat is a conflict too, if the values that it read were too large to cache.
+            may_be_applied = reads or errors.uncertain is not None
+            if may_be_applied or not may_be_taken:
+                raise
         finally:
             del sequence.in_flight[number]
+        return await send_with_key()
 
     def _take_offer(self, headers: Mapping[str, str]) -> None:
         if headers.get("quorate-sequence") != "1":
