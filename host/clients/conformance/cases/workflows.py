@@ -1,6 +1,7 @@
 """Fixed workflows, which `trial.py` describes. The checker in `replay` runs random ones."""
 
 import time
+from signal import SIGTERM
 
 from ..api import Json, expect
 from ..proxy import Fault, Request, problem
@@ -99,6 +100,38 @@ def retry_later_defers_without_running_the_cleanup(t: Trial) -> None:
     step(t, id, "upload").finish()
     t.complete(step(t, id, "tidy"), attempts=2)
     expect(t.task(id)["failures"], 0)
+
+
+@case()
+def draining_worker_hands_over_between_steps(t: Trial) -> None:
+    draining = t.worker()
+    id = t.submit("workflow", b"upload", retry={"attempts_max": 1})
+    upload = step(t, id, "upload")
+    successor = t.worker()
+    t.until("the successor", lambda: [one["status"] for one in t.agents()] == ["up", "up"])
+
+    draining.signal(SIGTERM)
+    t.await_requests("renew", 4)
+    upload.finish()
+
+    tidy = step(t, id, "tidy")
+    # A lookup that times out finds no successor.
+    assert tidy.worker == successor.name or t.proxy.saw_slow_node, "a step began during the drain"
+    t.complete(tidy, attempts=None)
+    expect((t.exit_status(draining), t.task(id)["failures"]), (0, 0))
+
+
+@case()
+def draining_worker_without_a_successor_finishes_a_short_run(t: Trial) -> None:
+    worker = t.worker()
+    id = t.submit("workflow", b"upload")
+    upload = step(t, id, "upload")
+    worker.signal(SIGTERM)
+    t.await_requests("renew", 2)
+
+    upload.finish()
+    t.complete(step(t, id, "tidy"))
+    expect(t.exit_status(worker), 0)
 
 
 @case()

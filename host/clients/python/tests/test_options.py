@@ -28,7 +28,7 @@ class Options(unittest.TestCase):
 
     def test_wrong_duration_names_its_option(self):
         client, job = self.client, Job(b"", "id", "a", "", 1, None)
-        for wrong in ("10s", math.nan, datetime.now(UTC)):
+        for wrong in ("soon", math.nan, datetime.now(UTC)):
             for name in DURATIONS:
                 self.assert_named(client.submit, "a", **{name: wrong})
             for method in (client.wait, client.result, client.call, client.stream, client.lock):
@@ -49,6 +49,22 @@ class Options(unittest.TestCase):
         self.assert_named(RetryLater, delay=timedelta(days=31))
         self.assertEqual(RetryLater(timedelta(minutes=2)).delay, 120)
         self.assertFalse(job.wait_cancelled(timedelta(0)))
+
+    def test_duration_takes_the_spellings_of_the_command_line(self):
+        for seconds, spellings in (
+            (90, ["90s", "+90 s", " 90S\n", "1.5m", "1m30s", "1 min 30 secs"]),
+            (0.5, [".5s", "500MS", "500 milliseconds", "500_000us", "500000\u00b5s"]),
+            (14 * 86_400, ["14d", "2 weeks", "13 days 24h"]),
+        ):
+            self.assertEqual({RetryLater(text).delay for text in spellings}, {seconds})
+        for wrong in ("", "s", "-1s", "1h-5m", "1.2.3s", "1 5s", "1,5s", "1h30", "1M", "1m1min"):
+            self.assert_named(RetryLater, delay=wrong)
+
+    def test_name_that_a_url_would_change_is_refused(self):
+        client = self.client
+        for name in ("/.", "/.."):
+            for method in (client.delete, client.remove_quota, client.pause_queue, client.call):
+                self.assertRaisesRegex(QuorateError, "a URL cannot name", method, name)
 
     def test_call_needs_a_finite_timeout(self):
         client = self.client

@@ -372,3 +372,32 @@ class Management(Case):
         with self.assertRaises(QuorateError) as raised:
             next(chat.events(after=end.offset))
         self.assertEqual((raised.exception.status, raised.exception.kind), (410, "compacted"))
+
+
+class NamesAndDurations(test_workflows.Case):
+    def test_deleting_a_session_never_deletes_another(self):
+        names = [".", "..", "/.", "/..", "//.", "./", "a/..", "%2F.", "a?b#c"]
+        for name in names:
+            self.client.session("chat", name).send()
+
+        for name in reversed(names.copy()):
+            session = self.client.session("chat", name)
+            if name in ("/.", "/.."):
+                self.assertRaises(QuorateError, session.delete, force=True)
+            else:
+                session.delete(force=True)
+                names.remove(name)
+            self.assertCountEqual([one.name for one in self.client.sessions()], names)
+
+    def test_durations_may_be_text(self):
+        def cart(job):
+            job.sleep("pause", "1ms")
+            job.send("remind", "cart", job.session, delay="1h")
+
+        self.serve(cart)
+        session = self.client.session("cart", "one", idle_expiry="30d")
+        self.client.result(session.send(), timeout="2m")
+
+        info = session.info()
+        self.assertEqual(info.idle_expiry, timedelta(days=30))
+        self.assertGreaterEqual(info.turns[-1].at - info.created, timedelta(hours=1))

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from . import _trace
 from ._blobs import load_or_defer
 from ._client import AsyncClient
+from ._drain import Drain
 from ._effects import Effects
 from ._errors import Cancelled, ConflictError, NotFoundError, QuorateError
 from ._execution import Executor, Outcome
@@ -49,10 +50,12 @@ class Attempts:
         settings: Mapping[str, Settings],
         slots: int,
         stalls: Stalls,
+        drain: Drain,
     ) -> None:
         self._client, self._http = client, client._http
         self._executors, self._stalls = executors, stalls
         self._settings = settings
+        self._drain = drain
         self._turns = RunningTurns()
         # The jobs of calls that only have their reply left to send.
         self.replying: set[asyncio.Task[object]] = set()
@@ -100,7 +103,8 @@ class Attempts:
         if settings.entries is not None:
             link.cache.take(id)
         journal = Journal(id, token, lambda: link, lost, flush_reports, settings.entries)
-        run = Run(journal, settings)
+        gate = self._drain.add_task(self._capability_of(spec) or "", spec)
+        run = Run(journal, settings, gate)
         renewing = asyncio.create_task(self._renew(id, token, term, lost))
         try:
             with self._stalls.watching(id, term), closing(progress), closing(output), closing(run):
@@ -137,6 +141,7 @@ class Attempts:
             return False
         finally:
             renewing.cancel()
+            self._drain.remove_task(gate)
 
     async def _complete(
         self, reports: Reports, id: str, token: int, result: bytes, effects: Effects | None

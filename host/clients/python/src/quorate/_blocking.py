@@ -32,6 +32,16 @@ def _loop() -> asyncio.AbstractEventLoop:
         return _loops[os.getpid()]
 
 
+def _reset_in_child() -> None:
+    """Another thread may have held the lock at the fork."""
+    global _starting
+    _starting = threading.Lock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_in_child)
+
+
 def _run(awaitable: Awaitable[T]) -> T:
     async def run() -> T:
         return await awaitable

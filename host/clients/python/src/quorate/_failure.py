@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from ._errors import Cancelled, PermanentError, StepFailed
-from ._retry_later import RetryLater
+from ._retry_later import HandedOver, RetryLater
 from ._values import clip
 
 # The API's limit on a reason.
@@ -41,7 +41,8 @@ class Failure:
         sole = _unwrapped(error)
         deferral = None
         if isinstance(sole, RetryLater) and hasattr(sole, "delay"):
-            deferral = max(sole.delay, _DELAY_MIN), clip(sole.reason, _REASON_BYTES_MAX)
+            delay = 0 if isinstance(sole, HandedOver) else max(sole.delay, _DELAY_MIN)
+            deferral = delay, clip(sole.reason, _REASON_BYTES_MAX)
         member = _sole_member(error)
         summary = summarize(member if isinstance(member, StepFailed | Cancelled) else error)
         if isinstance(sole, StepFailed) and sole._is_recorded:

@@ -72,6 +72,10 @@ class InChild:
                 case "flush", _ if job._run:
                     job._run.flush_reports()
                     channel.send(None)
+                case "step", seconds if job._run:
+                    job._run.gate.on_step(seconds)
+                case "gate", _ if job._run:
+                    channel.send(job._run.gate.is_closed())
                 case "effects", effects if job._run:
                     job._run.effects = effects
                 case "released", _ if job._run:
@@ -102,16 +106,39 @@ def _crash(code: int | None) -> Failure:
     return Failure.of(ChildProcessError(f"the handler's process {how}"))
 
 
+class _Parent:
+    """The worker as any thread of the child sees it. This is also the child's `Gate`."""
+
+    def __init__(self, channel: Connection) -> None:
+        self._channel = channel
+        self._sending = threading.Lock()
+        self._asking = threading.Lock()
+
+    def send(self, kind: str, content: object) -> None:
+        with self._sending:
+            self._channel.send((kind, content))
+
+    def ask(self, kind: str) -> object:
+        with self._asking:
+            self.send(kind, None)
+            return self._channel.recv()
+
+    def on_step(self, seconds: float) -> None:
+        self.send("step", seconds)
+
+    def is_closed(self) -> bool:
+        return bool(self.ask("gate"))
+
+
 def run_child(
     handlers: Mapping[str, Handler], client: AsyncClient, connection: socket.socket
 ) -> None:
     """The child's end: reads one job, and runs its handler on the main thread."""
     connection.setblocking(True)
-    channel, sending, child = Connection(connection.detach()), threading.Lock(), os.getpid()
-
-    def send(kind: str, content: object) -> None:
-        with sending:
-            channel.send((kind, content))
+    channel = Connection(connection.detach())
+    child = os.getpid()
+    parent = _Parent(channel)
+    send = parent.send
 
     def report(done_ppm: int, note: str) -> None:
         # A background thread could not send this while the handler holds the GIL.
@@ -127,12 +154,7 @@ def run_child(
 
     async def flush_reports() -> None:
         """The worker answers once the cluster has the progress and output."""
-
-        def ask() -> None:
-            send("flush", None)
-            channel.recv()
-
-        await asyncio.to_thread(ask)
+        await asyncio.to_thread(parent.ask, "flush")
 
     def release() -> None:
         """The worker answers by killing this process."""
@@ -147,7 +169,7 @@ def run_child(
             journal = Journal(
                 facts["id"], facts["token"], link, release, flush_reports, settings.entries
             )
-            run = Run(journal, settings)
+            run = Run(journal, settings, parent)
             facts |= {"_report": report, "_run": run}
         job = Job(**facts)
         handler = handlers[job.capability]

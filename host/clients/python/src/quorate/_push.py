@@ -58,17 +58,33 @@ class PushPeriod:
             self._next_polling = min(4 * self._next_polling, _POLLING_MAX)
 
 
+class Withdrawn(Exception):
+    """An exchange was not sent, or not repeated, because the worker no longer wants its work."""
+
+
 class Receiver:
     def __init__(self, http: Transport) -> None:
         self._http = http
         self._period = PushPeriod()
 
-    async def exchange(self, path: str, body: Json, accept: Callable[[Json], None]) -> None:
+    async def exchange(
+        self,
+        path: str,
+        body: Json,
+        accept: Callable[[Json], None],
+        is_wanted: Callable[[], bool] = lambda: True,
+    ) -> None:
         """Calls `accept` for each batch of work. An older node ignores the header, and sends one."""
+
+        def wanted_body() -> Json:
+            if not is_wanted():
+                raise Withdrawn
+            return body
+
         period = self._period.at(time.monotonic())
         await self._http.post(
             path,
-            body,
+            wanted_body,
             partial(self._read, accept),
             headers={"quorate-push-ms": str(round(period * 1000))} if period else None,
             wait=body["wait_ms"] / 1000,

@@ -32,7 +32,7 @@ class Queue:
 
     @property
     def demand(self) -> int | None:
-        """The running tasks, plus those that could start now. None from an older server."""
+        """The running tasks, plus those that could start soon. None from an older server."""
         demand: int | None = self.record.get("demand")
         return demand
 

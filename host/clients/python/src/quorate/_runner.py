@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import InvalidStateError
@@ -13,10 +12,11 @@ from typing import Any, TypeVar
 from . import _loops
 from ._attempts import Attempts, Json
 from ._client import AsyncClient
+from ._drain import Drain
 from ._errors import ConflictError, NotFoundError, QuorateError
 from ._execution import Executor
 from ._metrics import MetricsReporter, MetricsSource
-from ._push import Receiver
+from ._push import Receiver, Withdrawn
 from ._reports import Reports
 from ._stalls import Stalls
 from ._values import shaped
@@ -31,6 +31,12 @@ _BEAT = 1.0
 _POLL_WAIT = 5.0
 # A poll that leaves out tasks or calls is short, because a slot may become free meanwhile.
 _LIMITED_POLL_WAIT = 0.25
+# A paused poll ends the worker's open poll. The two may cross, so it is repeated this often.
+_CROSSING_POLL_WAIT = 0.1
+# Seconds for which a drain waits for the answer to its first paused poll, and then for the end of
+# the open poll, which an older node does not end.
+_PAUSE_WAIT = 2.0
+_LAST_POLL_WAIT = 1.0
 # The longest pause between registrations that end before their first poll is answered.
 _REGISTER_PAUSE_MAX = 8.0
 # The API's limit on the lists of an exchange.
@@ -57,11 +63,12 @@ class Runner:
     ) -> None:
         self._client, self._http = client, client._http
         self._registration = {**registration, "capabilities": list(executors)}
-        self._drain_timeout = drain_timeout
-        self._drain_started: float | None = None
+        self._drain = Drain(client, drain_timeout)
         self._slots: int = registration["slots"]
         self._stalls = Stalls(handler_loop)
-        self._attempts = Attempts(client, executors, settings, self._slots, self._stalls)
+        self._attempts = Attempts(
+            client, executors, settings, self._slots, self._stalls, self._drain
+        )
         self._metrics = MetricsReporter(self._http, metrics, handler_loop)
         self._agent: Json | None = None
         self._jobs: set[asyncio.Task[object]] = set()
@@ -88,11 +95,7 @@ class Runner:
 
     def drain_left(self) -> float:
         """The seconds that remain of the drain timeout. An abort leaves none."""
-        if self._aborting.done():
-            return 0
-        if self._drain_started is None:
-            return self._drain_timeout
-        return self._drain_started + self._drain_timeout - time.monotonic()
+        return 0 if self._aborting.done() else self._drain.seconds_left
 
     async def run(self, registered: Callable[[], None]) -> None:
         stopping, aborting = map(asyncio.wrap_future, (self._stopping, self._aborting))
@@ -103,15 +106,18 @@ class Runner:
             await asyncio.wait([polling, stopping], return_when=asyncio.FIRST_COMPLETED)
             if polling.done():
                 polling.result()
-            polling.cancel()
-            self._drain_started = time.monotonic()
-            chores.append(asyncio.create_task(self._poll_for_nothing()))
+
+            self._drain.begin()
             log.info("draining %d jobs", len(self._jobs))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._drain_timeout):
-                    while self._jobs and not aborting.done():
-                        either = [*self._jobs, aborting]
-                        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+            paused = asyncio.get_running_loop().create_future()
+            if agent := self._agent:
+                chores.append(asyncio.create_task(self._poll_for_nothing(agent, polling, paused)))
+                chores.append(asyncio.create_task(self._drain.find_successors(agent["id"])))
+            else:
+                polling.cancel()
+
+            chores.append(finishing := asyncio.create_task(self._finish_jobs(polling, paused)))
+            await _first_of(finishing, aborting, timeout=self._drain.seconds_left)
         finally:
             for task in chores:
                 task.cancel()
@@ -122,6 +128,14 @@ class Runner:
             await self._attempts.link.aclose()
             async with self._client:
                 await self._deregister()
+
+    async def _finish_jobs(self, polling: asyncio.Task[None], paused: asyncio.Future[None]) -> None:
+        # The open poll may be carrying a call, which the node does not deliver a second time.
+        await _first_of(polling, paused, timeout=_PAUSE_WAIT)
+        await asyncio.wait([polling], timeout=_LAST_POLL_WAIT)
+
+        while self._jobs:
+            await asyncio.wait(self._jobs)
 
     async def _deregister(self) -> None:
         """Hands the unfinished tasks to other agents at once."""
@@ -134,7 +148,7 @@ class Runner:
 
     async def _poll(self, registered: Callable[[], None]) -> None:
         pause = _BEAT / 4
-        while True:
+        while not self._drain.has_begun:
             agent = self._agent = await self._attempts.persist("register", self._register)
             log.info("registered %s as agent a%s", self._registration["name"], agent["id"])
             registered()
@@ -146,22 +160,30 @@ class Runner:
                         await asyncio.wait(self._jobs, return_when=asyncio.FIRST_COMPLETED)
                     await self._attempts.persist("poll", exchange)
                     pause = _BEAT / 4
-            except (NotFoundError, ConflictError) as error:
+            except Withdrawn:
+                return
+            except QuorateError as error:
+                if self._drain.has_begun:  # the jobs handle an ended registration themselves
+                    return
+                if not isinstance(error, NotFoundError | ConflictError):
+                    raise
                 log.warning("registering again: %s", error)
             self._agent = None
             _cancel_all(self._leases, self._calls)
             await asyncio.sleep(pause)
             pause = min(pause * 2, _REGISTER_PAUSE_MAX)
 
-    async def _poll_for_nothing(self) -> None:
+    async def _poll_for_nothing(
+        self, agent: Json, polling: asyncio.Task[None], paused: asyncio.Future[None]
+    ) -> None:
         """Tells the cluster to route no calls here, and learns which running ones are cancelled."""
-        if not (agent := self._agent):
-            return
-
-        exchange = partial(self._exchange, agent, Reports(self._http, agent), is_draining=True)
+        reports = Reports(self._http, agent)
         with suppress(QuorateError):  # the jobs handle an ended registration themselves
             while True:
-                await self._attempts.persist("poll", exchange)
+                wait = _POLL_WAIT if polling.done() else _CROSSING_POLL_WAIT
+                await self._attempts.persist("poll", partial(self._exchange, agent, reports, wait))
+                if not paused.done():
+                    paused.set_result(None)
 
     async def _register(self) -> Json:
         parse, scope = partial(shaped, id=int, incarnation=int), self._client._scope()
@@ -169,12 +191,20 @@ class Runner:
             "POST", "/v1/agents", parse, self._registration, query=scope, once=True
         )
 
-    async def _exchange(self, agent: Json, reports: Reports, is_draining: bool = False) -> None:
+    async def _exchange(
+        self, agent: Json, reports: Reports, paused_wait: float | None = None
+    ) -> None:
+        """With `paused_wait`, the poll asks for no work, and stays open for that many seconds."""
+
+        def is_wanted() -> bool:
+            return paused_wait is not None or not self._drain.has_begun
+
         most = min(self._slots, _EXCHANGE_ITEMS_MAX)
         kinds = {"max_leases": self._attempts.task_slots, "max_calls": self._attempts.call_slots}
         limits = {name: min(it.limit, most) for name, it in kinds.items() if it.limit is not None}
         wait = _LIMITED_POLL_WAIT if 0 in limits.values() else _POLL_WAIT
-        if is_draining:
+        if paused_wait is not None:
+            wait = paused_wait
             limits = dict.fromkeys(kinds, 0)
         if not limits:
             self._node_takes_limits = True  # it may have been upgraded by the next time
@@ -192,7 +222,9 @@ class Runner:
         }
         path = f"/v1/agents/{agent['id']}/exchange"
         try:
-            await self._receiver.exchange(path, body, partial(self._accept, reports=reports))
+            await self._receiver.exchange(
+                path, body, partial(self._accept, reports=reports), is_wanted
+            )
         except QuorateError as error:
             if not (limits and error.kind == "invalid"):
                 raise
@@ -253,6 +285,10 @@ class Runner:
         job.add_done_callback(self._jobs.discard)
         job.add_done_callback(partial(_forget, index, key))
         return job
+
+
+async def _first_of(*futures: asyncio.Future[Any], timeout: float) -> None:
+    await asyncio.wait(futures, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
 
 
 def _forget(index: dict[K, asyncio.Task[object]], key: K, job: asyncio.Task[object]) -> None:

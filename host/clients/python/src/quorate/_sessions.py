@@ -13,7 +13,7 @@ from ._errors import NotFoundError, QuorateError, TimedOutError
 from ._events import Event, read_events
 from ._submissions import Submissions
 from ._task_fields import SubmitOptions, task_fields
-from ._turn import session_path
+from ._transport import segment
 from ._typed import decoder
 from ._values import encode, shaped, without_none
 
@@ -93,7 +93,11 @@ class AsyncSession:
         self._client = _client
         self._http = _client._http
         self._settings = _settings
-        self._path = session_path(_capability, _name)
+
+    @property
+    def _path(self) -> str:
+        """Raises for a name that no URL can hold. `send` needs no path."""
+        return f"/v1/sessions/{segment(self.capability)}/{segment(self.name)}"
 
     async def send(
         self, message: object = None, *, key: str | None = None, **options: Unpack[SubmitOptions]
@@ -215,6 +219,8 @@ class Sessions(Submissions):
             raise invalid("capability", "a string", capability)
         if not isinstance(name, str):
             raise invalid("name", "a string", name)
+        if not (capability and name):
+            raise QuorateError("a name or key cannot be empty", "invalid")
         return AsyncSession(self, capability, name, _settings(idle_expiry, event_retention))
 
     def sessions(self, capability: str | None = None) -> AsyncGenerator[SessionInfo, None]:

@@ -10,13 +10,12 @@ from functools import cached_property, partial
 from typing import Any, Self, Unpack
 
 from ._durations import Duration, invalid, limit, milliseconds
-from ._errors import PermanentError, QuorateError, TaskFailedError, TimedOutError
+from ._errors import NotFoundError, PermanentError, QuorateError, TaskFailedError, TimedOutError
 from ._events import Event, read_events
-from ._sessions import SessionInfo
 from ._submissions import Submissions
 from ._task_fields import SubmitOptions, names, task_fields
 from ._transport import segment
-from ._turn import SessionId, current_turn, session_path
+from ._turn import SessionId, current_turn
 from ._values import Payload, Task, from_inline, shaped
 from ._waits import Waits, finished_task
 
@@ -113,10 +112,11 @@ class Tasks(Submissions):
             return
 
         # The caller may have outlived its turn.
-        path = session_path(session.capability, session.name)
-        scope = {"namespace": session.namespace}
-        info = await self._http.json("GET", path, SessionInfo.parse, query=scope)
-        if info.current == turn.task:
+        try:
+            own = await self.task(turn.task)
+        except NotFoundError:
+            return
+        if not own.finished:
             raise PermanentError(
                 f"turn {turn.task} would wait for ever for {id}, a later turn of its own session;"
                 " use `job.spawn` for work whose result it needs"

@@ -3,10 +3,12 @@
 import asyncio
 import json
 import logging
+import os
 import random
 import ssl
 import time
 import uuid
+import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar
@@ -55,6 +57,9 @@ def segment(name: str) -> str:
     """Escapes a name for a path. URL parsers would remove the names `.` and `..`."""
     if not name:
         raise QuorateError("a name or key cannot be empty", "invalid")
+    if name in ("/.", "/.."):
+        detail = f"a URL cannot name {name!r}, which a node reads as {name[1:]!r}; use another name"
+        raise QuorateError(detail, "invalid")
     return quote(f"/{name}" if name in (".", "..") else name, safe="")
 
 
@@ -81,6 +86,32 @@ class _Credentials:
 
     token: str | None
     tls: ssl.SSLContext | None
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Leaves its connections alone in a forked child, where closing them would break the parent's."""
+
+    def __init__(self) -> None:
+        self._owner = os.getpid()
+        # No connection limit: a heartbeat must never queue behind long polls and streams.
+        super().__init__(limit=0)
+
+    # The interpreter's exit may clear this module's globals first.
+    def __del__(self, _getpid: Any = os.getpid) -> None:
+        if _getpid() == self._owner:
+            super().__del__()
+
+
+_all_sessions: weakref.WeakSet[aiohttp.ClientSession] = weakref.WeakSet()
+
+
+def _detach_inherited_sessions() -> None:
+    for session in _all_sessions:
+        session.detach()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_detach_inherited_sessions)
 
 
 class Transport:
@@ -163,12 +194,12 @@ class Transport:
     async def post(
         self,
         path: str,
-        body: object,
+        body: Callable[[], object],
         read: Callable[[int, aiohttp.ClientResponse], Awaitable[T]],
         **options: Any,
     ) -> T:
-        """Expects a response that `read` accepts, which also gets the node."""
-        return await self._send("POST", path, _encode(body), read, **options)
+        """Expects a response that `read` accepts, which also gets the node. Each try calls `body`."""
+        return await self._send("POST", path, lambda: json.dumps(body()).encode(), read, **options)
 
     async def call(self, path: str, data: bytes, **options: Any) -> bytes:
         """Expects an agent's reply."""
@@ -401,12 +432,11 @@ class Transport:
         data: bytes | None = None,
     ) -> Awaitable[aiohttp.ClientResponse]:
         loop = asyncio.get_running_loop()
-        if loop not in self._sessions:
+        if loop not in self._sessions or self._sessions[loop].closed:
             for ended in [other for other in self._sessions if other.is_closed()]:
                 del self._sessions[ended]
-            # No connection limit: a heartbeat must never queue behind long polls and streams.
-            connector = aiohttp.TCPConnector(limit=0)
-            self._sessions[loop] = aiohttp.ClientSession(connector=connector)
+            self._sessions[loop] = aiohttp.ClientSession(connector=_Connector())
+            _all_sessions.add(self._sessions[loop])
         pairs = {
             name: str(value).lower() if isinstance(value, bool) else value
             for name, value in (query or {}).items()

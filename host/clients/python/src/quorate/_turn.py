@@ -4,8 +4,6 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Self
 
-from ._transport import segment
-
 
 @dataclass(frozen=True)
 class SessionId:
@@ -31,7 +29,3 @@ class Turn:
 
 # The turn whose handler the caller is part of.
 current_turn: ContextVar[Turn | None] = ContextVar("quorate_turn", default=None)
-
-
-def session_path(capability: str, name: str) -> str:
-    return f"/v1/sessions/{segment(capability)}/{segment(name)}"

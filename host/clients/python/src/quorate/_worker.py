@@ -61,7 +61,9 @@ class Worker:
         """
         if not isinstance(concurrency, int) or concurrency < 1:
             raise invalid("concurrency", "an integer of at least 1", concurrency)
-        self.name = name or f"{socket.gethostname()[:40]}-{os.getpid()}-{secrets.token_hex(2)}"
+        self.name = name or _default_name()
+        # The process for which the default name was made.
+        self._named_in = None if name else os.getpid()
         self._connect = partial(
             AsyncClient,
             url,
@@ -216,6 +218,12 @@ class Worker:
         """Like `run`, in a running event loop. Only the main thread can handle signals."""
         if not self._handlers:
             raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
+
+        # Forks that shared a name would keep replacing each other's registration.
+        if self._named_in not in (None, os.getpid()):
+            self._named_in = os.getpid()
+            self.name = self._registration["name"] = _default_name()
+
         loop = asyncio.get_running_loop()
         is_main = threading.current_thread() is threading.main_thread()
         async with AsyncExitStack() as stack:
@@ -267,3 +275,7 @@ class Worker:
         self._stop_requested = True
         if stop_runner := self._stop_runner:
             stop_runner()
+
+
+def _default_name() -> str:
+    return f"{socket.gethostname()[:40]}-{os.getpid()}-{secrets.token_hex(2)}"

@@ -48,6 +48,8 @@ class History:
         self._unasked = {one["name"]: None for one in own if one["kind"] in ("step", "child")}
         # Those, and the signals and sleeps.
         self._ahead = {one["name"]: None for one in own}
+        # The seconds of the longest recorded step.
+        self.longest_step = max((_seconds(one) for one in own if one["kind"] == "step"), default=0)
         self._patches: Counter[str] = Counter()
         self._tries: dict[str, int] = {}
         self._marks: dict[str, _Mark] = {}
@@ -138,6 +140,10 @@ class History:
     def warning(self, divergence: Diverged) -> Addition | None:
         """The note for `task why`, unless an earlier attempt has written one."""
         return None if _DIVERGED in self._notes else note(_DIVERGED, str(divergence))
+
+
+def _seconds(step: Json) -> float:
+    return float(step.get("settled", step["created"]) - step["created"]) / 1e6
 
 
 def _is_from_handler(entry: Json) -> bool:

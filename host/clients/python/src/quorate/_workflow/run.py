@@ -14,6 +14,7 @@ from .._errors import Cancelled, ChildFailed, PermanentError, QuorateError, Step
 from .._turn import current_turn
 from . import dual, quiet, steps
 from .events import StepTry
+from .gate import Gate, OpenGate
 from .journal import AttemptEnded, Journal
 from .operations import Operation, State, Wait
 from .publisher import Publisher
@@ -25,10 +26,11 @@ from .state import SessionState, StoredState
 class Run:
     """Any thread or task of the handler may call the methods. See `dual` for their form."""
 
-    def __init__(self, journal: Journal, settings: Settings) -> None:
+    def __init__(self, journal: Journal, settings: Settings, gate: Gate | None = None) -> None:
         self._journal = journal
         self._lock = journal.lock
         self.settings = settings
+        self.gate = gate or OpenGate()
         # Created by the first workflow method, so that other tasks pay nothing for it.
         self._scheduler: Scheduler | None = None
         # The branch in which the handler started.
@@ -283,7 +285,7 @@ class Run:
 
     def _started(self) -> Scheduler:
         self._scheduler = self._scheduler or Scheduler(
-            self._journal, self._publisher, self.settings
+            self._journal, self._publisher, self.settings, self.gate
         )
         return self._scheduler
 

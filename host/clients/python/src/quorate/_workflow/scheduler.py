@@ -4,7 +4,8 @@ Whenever the handler is quiet, the scheduler does the first of these that applie
 
 1. It delivers the outcome with the lowest position among those that the handler waits for.
 2. It interrupts the handler, if a graceful cancel is pending.
-3. It begins the entries that the journal lacks, unless the handler has diverged.
+3. It begins the entries that the journal lacks, unless the handler has diverged or the worker
+   hands the task over.
 
 A first run follows the same rules, so a replay is a run that happens to find more in its journal.
 """
@@ -21,12 +22,13 @@ from dataclasses import dataclass
 from .. import _loops
 from .._blobs import BlobUnavailable
 from .._errors import ChildFailed, PermanentError
-from .._retry_later import RetryLater
+from .._retry_later import HandedOver, RetryLater
 from .._turn import Turn
 from .._values import from_inline
 from . import dual, quiet
 from .cancels import Cancellation
 from .failures import Failures
+from .gate import Gate
 from .history import RETRY, Diverged, History
 from .journal import AttemptEnded, Journal
 from .link import Json
@@ -68,11 +70,14 @@ class Replayed(Exception):
 class Scheduler:
     """Any thread may call the methods, under the journal's lock."""
 
-    def __init__(self, journal: Journal, publisher: Publisher, settings: Settings) -> None:
+    def __init__(
+        self, journal: Journal, publisher: Publisher, settings: Settings, gate: Gate
+    ) -> None:
         self._journal = journal
         self._settings = settings
+        self._gate = gate
         self.history = History()
-        self.steps = Steps(journal, publisher, self)
+        self.steps = Steps(journal, publisher, self, gate)
         self.cancellation = Cancellation(journal)
         self.failures = Failures(journal)
         self.native = NativeEvents()
@@ -85,6 +90,8 @@ class Scheduler:
         # The error that ends the attempt, whatever the handler makes of it.
         self.ending: Exception | None = None
         self.has_ended = False
+        # Set while new work is held back. It ends the attempt once the running steps are recorded.
+        self._deferral: RetryLater | None = None
         self.needs_journal = settings.is_replay or settings.is_repeat
 
         self._operations: dict[str, Operation] = {}
@@ -142,6 +149,11 @@ class Scheduler:
         self._end_wait(wait)
         self.native.on_abandoned(wait)
         self._abandoned += [one for one in wait.operations if one.state is State.RUNNING]
+
+        # A native timer must not take work that was only held back for work that is too slow.
+        is_held_back = any(one.state is not State.RUNNING for one in wait.pending)
+        if self._deferral and is_held_back and not self.native.is_reacting:
+            self.stop(self._deferral)
         self.poke()
 
     def end(self, error: BaseException | None) -> None:
@@ -351,6 +363,7 @@ class Scheduler:
         if not self._is_loaded:
             self._is_loaded = True
             self.history = History(self._journal.entries.values())
+            self._gate.on_step(self.history.longest_step)
 
         unresolved = self._unresolved
         self._unresolved = []
@@ -579,6 +592,13 @@ class Scheduler:
     def _begin(self) -> None:
         if any(operation.loop for operation in self._new):
             self.failures.keep_all()
+
+        if any(operation.kind == "step" for operation in self._new) and self._gate.is_closed():
+            self._deferral = self._deferral or HandedOver()
+        if self._deferral:
+            # Unwinding the handler any earlier could close resources that the running steps use.
+            return None if self.steps.are_running else self.stop(self._deferral)
+
         staged = [operation for operation in self._new if operation.addition]
         for operation in staged:
             self.stage(operation)

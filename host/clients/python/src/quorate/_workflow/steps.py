@@ -21,6 +21,7 @@ from .._retry_later import RetryLater
 from .._values import to_json
 from . import causes, dual, quiet
 from .events import StepTry
+from .gate import Gate
 from .history import RETRY, note
 from .journal import Addition, Journal
 from .operations import Operation, State, StepPlan
@@ -75,10 +76,13 @@ class _Running:
 class Steps:
     """The running steps. All methods but `execute` need the journal's lock."""
 
-    def __init__(self, journal: Journal, publisher: Publisher, listener: Listener) -> None:
+    def __init__(
+        self, journal: Journal, publisher: Publisher, listener: Listener, gate: Gate
+    ) -> None:
         self._publisher = publisher
         self._journal = journal
         self._listener = listener
+        self._gate = gate
         self._running: dict[Operation, _Running] = {}
         self._is_draining = False
 
@@ -147,6 +151,7 @@ class Steps:
         now = time.monotonic()
         has_notes = False
         for operation, step in self._running.items():
+            self._gate.on_step(now - step.started)
             if now >= step.given_up_at and not step.is_on_thread:
                 _cancel(step)
             elif now - step.started >= _NOTICE_AFTER and not (step.is_noted or step.is_recording):
@@ -202,7 +207,7 @@ class Steps:
 
             # A step that backs off is interrupted by a graceful cancel, and gets no further try.
             backs_off = pause > _PAUSE_IN_SLOT_MAX or self._journal.awaits_interruption
-            if backs_off and await self._hand_over(operation, pause):
+            if (backs_off or self._gate.is_closed()) and await self._hand_over(operation, pause):
                 return None
             await dual.pause(pause, self._journal.stopped)
 
@@ -211,6 +216,7 @@ class Steps:
         """Collects the events of one call of a step's function, and drops them if it raises."""
         this_try = self._publisher.begin_try(name)
         outer = current.set((self._journal, this_try))
+        started = time.monotonic()
         has_failed = True
         try:
             yield this_try
@@ -218,6 +224,7 @@ class Steps:
         finally:
             self._publisher.end_try(this_try, has_failed=has_failed)
             current.reset(outer)
+            self._gate.on_step(time.monotonic() - started)
 
     async def _hand_over(self, operation: Operation, pause: float) -> bool:
         """Leaves the pause to the cluster. Returns false if the cluster is too old for that."""

@@ -1,0 +1,23 @@
+"""The way in which a worker stops a workflow between two steps."""
+
+from typing import Protocol
+
+
+class Gate(Protocol):
+    """Any thread may call the methods."""
+
+    def on_step(self, seconds: float) -> None:
+        """Reports how long a step has taken, or has been running."""
+
+    def is_closed(self) -> bool:
+        """Whether the next step has to be left to another worker."""
+
+
+class OpenGate:
+    """For a run that no worker serves."""
+
+    def on_step(self, seconds: float) -> None:
+        pass
+
+    def is_closed(self) -> bool:
+        return False
