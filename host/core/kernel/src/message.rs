@@ -244,6 +244,15 @@ pub(crate) struct Poll {
     pub(crate) catch_up: CatchUp,
     /// Whether the worker's offer outlasts an answer with work.
     pub(crate) is_standing: bool,
+    /// Whether this node polls on the worker's behalf, for a pushed response.
+    pub(crate) is_pushed: bool,
+}
+
+impl Poll {
+    /// Whether the worker asks for no work, as it does while it drains.
+    pub(crate) const fn is_paused(&self) -> bool {
+        self.max_leases == 0 && self.max_calls == 0
+    }
 }
 
 /// The read barrier without which a short poll could end before this node knows of a ready task.

@@ -164,7 +164,7 @@ impl Routing {
         cluster.candidate(agent, self.details.of(cx.view.system(), agent))
     }
 
-    /// The labels and metrics of those of these agents that have any.
+    /// The routing inputs of those of these agents that have any.
     pub(crate) fn describe(
         &self,
         cx: &Ctx<'_>,
@@ -172,7 +172,11 @@ impl Routing {
         agents: &[AgentId],
     ) -> BTreeMap<AgentId, AgentRouting> {
         let agents = agents.iter().filter_map(|id| cx.view.agent(*id));
-        let described = agents.map(|agent| (agent.id, self.details.describe(cx, cluster, agent)));
+        let described = agents.map(|agent| {
+            let mut routing = self.details.describe(cx, cluster, agent);
+            routing.paused = self.paused.contains(&(agent.id, agent.incarnation));
+            (agent.id, routing)
+        });
         described.filter(|(_agent, routing)| *routing != AgentRouting::default()).collect()
     }
 

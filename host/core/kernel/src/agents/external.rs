@@ -15,7 +15,7 @@ use quorate_types::rng::Rng;
 use quorate_types::service::WorkflowRequest;
 use quorate_types::worker::{AttemptEnd, Deferral, PolledWork, WorkerCallId, WorkerRequest};
 use quorate_types::workflow::JournalWrite;
-use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Request, RequestError, Time};
+use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Reply, Request, RequestError, Time};
 
 use self::call_polls::CallPolls;
 use self::calls::WorkerCalls;
@@ -27,7 +27,7 @@ use super::{Starts, attested, unsigned};
 use crate::cluster::Cluster;
 use crate::context::{Ctx, poller_of};
 use crate::frame::{RelayFrame, Sighting};
-use crate::message::{CallReport, PendingId};
+use crate::message::{CallReport, PendingId, Poll};
 
 #[derive(Debug, Default)]
 pub(crate) struct ExternalWorkers {
@@ -60,6 +60,17 @@ impl ExternalWorkers {
         self.tick_polls(cx, starts);
         self.calls.tick(cx, &self.liveness);
         self.tick_liveness(cx);
+    }
+
+    pub(super) fn on_poll(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts, poll: Poll) {
+        if poll.is_pushed && self.liveness.is_paused((poll.agent, poll.incarnation)) {
+            return cx.reply(poll.id, Reply::Work(PolledWork::default()));
+        }
+        // A draining worker waits for its earlier polls, because dropping one could lose a call.
+        if poll.is_paused() {
+            self.end_polls(cx, poll.agent);
+        }
+        self.open_poll(cx, starts, poll);
     }
 
     pub(super) fn on_request_closed(&mut self, cx: &Ctx<'_>, id: PendingId) {

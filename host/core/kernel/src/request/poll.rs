@@ -104,6 +104,7 @@ impl Requests {
                     running: poll.running.clone(),
                     reported: poll.reported.clone(),
                     is_standing,
+                    is_pushed: poll.is_standing,
                     catch_up: if step >= Some(Step::CatchUp) {
                         CatchUp::Done
                     } else if may_put_off {

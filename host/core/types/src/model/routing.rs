@@ -243,6 +243,9 @@ pub struct AgentRouting {
     /// The age of the metrics, milliseconds. They are stale after 10,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics_age_ms: Option<u64>,
+    /// Whether the agent asks for no work, as a worker does while it drains.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 }
 
 /// The facts about one attempt that a policy is shown.

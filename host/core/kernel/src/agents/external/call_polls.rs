@@ -3,8 +3,11 @@
 //! A worker's calls wait at its home, the node that accepted its registration or to which it has
 //! moved. An open poll pulls them from there, also if the home is this node. Calls that arrive after
 //! their poll has closed go back, so no call is lost or runs twice because a poll ended.
+//!
+//! A running call stays at its node when the worker moves. Only that node knows whether the call
+//! was cancelled, so the poll asks there too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
@@ -27,6 +30,16 @@ impl RelayFrame {
     pub(super) fn send(self, cx: &mut Ctx<'_>, to: NodeId) {
         cx.send_call(to, CallFrame::Relay(self));
     }
+}
+
+/// The nodes besides its home that hold a worker's running calls, and can be asked about them.
+fn other_holders(cx: &Ctx<'_>, home: NodeId, pull: &Pull) -> BTreeSet<NodeId> {
+    let nodes = pull.running.iter().map(|id| id.node).filter(|node| *node != home);
+    nodes.filter(|node| *node == cx.config.node || cx.state.connected.contains(node)).collect()
+}
+
+fn withdraw(cx: &mut Ctx<'_>, nodes: impl IntoIterator<Item = NodeId>, pull: &Pull) {
+    nodes.into_iter().for_each(|node| RelayFrame::Withdraw(pull.poll, pull.worker).send(cx, node));
 }
 
 #[derive(Debug, Default)]
@@ -92,13 +105,20 @@ impl CallPolls {
     /// Sends the withdrawals, and the pulls that are due.
     pub(super) fn flush(&mut self, cx: &mut Ctx<'_>) {
         for (home, pull) in self.closed.drain(..) {
-            RelayFrame::Withdraw(pull.poll, pull.worker).send(cx, home);
+            let others = other_holders(cx, home, &pull);
+            withdraw(cx, others.into_iter().chain([home]), &pull);
         }
+
         let now = cx.now.mono;
         for id in self.pull_at.rearm_expired(now, now + PULL_INTERVAL, usize::MAX) {
             if let Some((home, pull)) = self.table.get_mut(&id) {
                 *home = cx.view.agent(pull.worker.0).map_or(*home, |record| record.spec.node);
                 RelayFrame::Pull(pull.clone()).send(cx, *home);
+
+                for node in other_holders(cx, *home, pull) {
+                    RelayFrame::Pull(Pull { max: 0, confirm: false, ..pull.clone() })
+                        .send(cx, node);
+                }
             }
         }
     }
@@ -109,22 +129,32 @@ impl CallPolls {
         cx: &mut Ctx<'_>,
         from: NodeId,
         id: PendingId,
-        work: PolledWork,
+        mut work: PolledWork,
     ) -> bool {
         let calls = &work.calls;
-        let Some((_home, pull)) = self.table.get_mut(&id).filter(|(home, _)| *home == from) else {
+        let open = self.table.get_mut(&id).filter(|(home, _)| *home == from || calls.is_empty());
+        let Some((home, pull)) = open else {
             if !calls.is_empty() {
                 RelayFrame::Return(calls.iter().map(|call| call.id).collect()).send(cx, from);
             }
             return false;
         };
-        if calls.is_empty() && work.cancelled.is_empty() {
+
+        if *home == from {
             pull.confirm = false;
+        } else {
+            work.cancelled.retain(|call| call.node == from && pull.running.contains(call));
+        }
+        if calls.is_empty() && work.cancelled.is_empty() {
             return false;
         }
+
         self.served.set(pull.worker.0, cx.now.mono + RETURN_WAIT);
-        // The home has dropped the pull, so it needs no withdrawal.
+        // The sender has dropped its pull, so it needs no withdrawal.
+        let asked = other_holders(cx, *home, pull).into_iter().chain([*home]);
+        withdraw(cx, asked.filter(|node| *node != from), pull);
         self.table.remove(&id);
+
         let taken: Vec<_> = calls.iter().filter(|call| !call.reply).map(|call| call.id).collect();
         cx.reply(id, Reply::Work(work));
         if !taken.is_empty() {

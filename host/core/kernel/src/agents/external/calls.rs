@@ -8,6 +8,7 @@
 //! when the worker's registration ends, or when the worker falls silent and a repetition is harmless.
 
 mod one_way;
+mod pulls;
 mod reports;
 mod responses;
 mod timeouts;
@@ -16,22 +17,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
-use quorate_types::http::traceparent;
 use quorate_types::rng::Rng;
 use quorate_types::time::micros;
 use quorate_types::view::CallSpec;
-use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
+use quorate_types::worker::EXCHANGE_ITEMS_MAX;
 use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Time};
 
 pub(crate) use self::one_way::{Backlog, OneWay};
 use self::responses::ResponseFlow;
 use self::timeouts::has_other_agents;
-use super::call_polls::PULL_INTERVAL;
 use super::liveness::Liveness;
 use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, RunTime};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
-use crate::frame::{CallUpdate, PendingId, Pull, RelayFrame};
+use crate::frame::{CallUpdate, Pull};
 use crate::message::{Message, ToCluster};
 
 /// A worker that has neither polled nor replied for this long is passed over, if another agent fits.
@@ -40,8 +39,6 @@ const PICKUP_MAX: Duration = Duration::from_secs(1);
 const HELD_BYTES_MAX: usize = 256 << 20;
 /// The size that a call counts with besides its input, which also bounds the number of calls.
 const CALL_OVERHEAD_BYTES: usize = 1 << 10;
-/// A poll takes no further call once it has this much. With the largest call, it still fits a frame.
-const HAND_BYTES_MAX: usize = 1 << 20;
 /// A load sample that the worker sent itself takes precedence for this long.
 const OWN_SAMPLE_TTL: Duration = Duration::from_secs(30);
 
@@ -223,142 +220,6 @@ impl WorkerCalls {
         }
     }
 
-    fn hand_out(&mut self, cx: &mut Ctx<'_>, worker: Worker) {
-        let has_work = |inbox: &Inbox| !inbox.queued.is_empty() || inbox.one_way.oldest().is_some();
-        while self.inboxes.get(&worker).is_some_and(has_work) && self.answer_pull(cx, worker, 0) {}
-    }
-
-    /// Ends a pull with the calls that it can take and those that were cancelled, if there are any.
-    fn answer_pull(&mut self, cx: &mut Ctx<'_>, worker: Worker, at: usize) -> bool {
-        let Some(inbox) = self.inboxes.get_mut(&worker) else { return false };
-        let Some((node, pull, _expires)) = inbox.pulls.get(at) else { return false };
-        let (node, poll, now) = (*node, pull.poll, cx.now.mono);
-        let has_ended = |id: &&WorkerCallId| !inbox.running.contains(&id.nonce);
-        let cancelled: Vec<_> = pull.running.iter().filter(has_ended).copied().collect();
-        let max = usize::try_from(pull.max).unwrap_or(usize::MAX).min(EXCHANGE_ITEMS_MAX);
-        let (mut calls, mut bytes, slots) = (Vec::new(), 0, slots_of(cx, worker));
-        let mut late = Vec::new();
-        let mut heads = Vec::new();
-        let capability =
-            cx.view.agent(worker.0).and_then(|it| it.spec.capabilities.names().first());
-        while calls.len() < max && bytes < HAND_BYTES_MAX {
-            let next = inbox.queued.front().and_then(|it| Some((*it, self.table.get_mut(it)?)));
-            // The two queues are merged in their order of arrival.
-            if let Some(message) = inbox.one_way.oldest()
-                && next
-                    .as_ref()
-                    .is_none_or(|(_nonce, call)| message.received_at <= call.received_at)
-            {
-                let size = message.size();
-                let call = inbox.one_way.hand(cx, &mut self.one_way, (worker.0, capability), node);
-                calls.extend(call.inspect(|_call| bytes += size));
-                continue;
-            }
-            let can_start = |nonce| is_one_way(nonce) || inbox.running.len() < slots;
-            let Some((nonce, call)) = next.filter(|(nonce, _call)| can_start(*nonce)) else {
-                break;
-            };
-            inbox.queued.pop_front();
-            if call.budget.is_some_and(|budget| !inbox.call_time.can_start(now, budget)) {
-                late.push(nonce);
-                continue;
-            }
-            if let Some(budget) = call.budget.filter(|_budget| call.had_to_wait) {
-                call.key.report_delay(cx, budget);
-            }
-            self.start_by.cancel(nonce);
-            inbox.running.extend((!is_one_way(nonce)).then_some(nonce));
-            (call.taken_by, call.taken_at) = (Some(node), now);
-            bytes += held_size(&call.spec);
-            let id = WorkerCallId { node: cx.config.node, agent: worker.0, nonce };
-            heads.extend(call.spec.http.as_ref().map(|http| (id, http.head.clone())));
-            calls.push(WorkerCall {
-                id,
-                input: call.spec.input(),
-                content_type: call.spec.content_type.clone(),
-                capabilities: call.spec.capabilities.clone(),
-                deadline_ms: micros(call.deadline.since(now)) / 1000,
-                attempt: call.key.attempt,
-                trace: call.spec.trace,
-                traceparent: call.spec.parent.map(|span| traceparent(call.spec.trace, span.0)),
-                reply: !is_one_way(nonce),
-                swarm: call.spec.broadcast.as_ref().map(|broadcast| broadcast.swarm.clone()),
-            });
-        }
-        let is_answered = !calls.is_empty() || !cancelled.is_empty();
-        if is_answered {
-            inbox.pulls.remove(at);
-            inbox.active_at = now;
-            RelayFrame::Hand { poll, calls, cancelled, heads }.send(cx, node);
-        }
-        late.into_iter().for_each(|nonce| self.refuse_as_late(cx, nonce));
-        is_answered
-    }
-
-    pub(super) fn on_pull(&mut self, cx: &mut Ctx<'_>, from: NodeId, pull: Pull) {
-        let (now, Pull { poll, worker, confirm, .. }) = (cx.now.mono, &pull);
-        let (poll, worker, confirm) = (*poll, *worker, *confirm);
-        let is_this = |(node, known, _): &(NodeId, Pull, Time)| (*node, known.poll) == (from, poll);
-        if !self.inbox(now, worker).pulls.iter().any(is_this) {
-            self.note_unlisted(now, &pull);
-        }
-        let inbox = self.inbox(now, worker);
-        inbox.pulls.retain(|known| !is_this(known));
-        inbox.pulls.push_back((from, pull, now + 3 * PULL_INTERVAL));
-        inbox.active_at = now;
-        let at = inbox.pulls.len() - 1;
-        if !self.answer_pull(cx, worker, at) && confirm {
-            RelayFrame::Hand { poll, calls: Vec::new(), cancelled: Vec::new(), heads: Vec::new() }
-                .send(cx, from);
-        }
-    }
-
-    pub(super) fn on_withdrawn(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        poll: PendingId,
-        worker: Worker,
-    ) {
-        if let Some(inbox) = self.inboxes.get_mut(&worker) {
-            inbox.pulls.retain(|(node, pull, _)| (*node, pull.poll) != (from, poll));
-            inbox.active_at = now;
-        }
-    }
-
-    /// Ends a call that needs no reply, if it was handed to `from`.
-    pub(super) fn on_taken(&mut self, cx: &mut Ctx<'_>, from: NodeId, id: WorkerCallId) {
-        let mut inboxes = self.inboxes.range_mut(incarnations_of(id.agent));
-        if !inboxes.any(|(_worker, it)| it.one_way.on_taken(&mut self.one_way, from, id.nonce))
-            && self.table.get(&id.nonce).is_some_and(|call| call.taken_by == Some(from))
-        {
-            self.end(cx, id.nonce, Some(CallUpdate::Done(0)));
-        }
-    }
-
-    /// Puts calls back at the front of their queue.
-    pub(super) fn on_returned(&mut self, cx: &mut Ctx<'_>, from: NodeId, ids: &[WorkerCallId]) {
-        let mut returned = None;
-        for id in ids.iter().rev() {
-            if let Some(call) = self.table.get_mut(&id.nonce)
-                && call.taken_by.take_if(|node| *node == from).is_some()
-                && let Some(inbox) = self.inboxes.get_mut(&call.worker)
-            {
-                inbox.running.remove(&id.nonce);
-                inbox.queued.push_front(id.nonce);
-                call.flow.unlisted_since = None;
-                returned = Some(call.worker);
-            }
-            for (worker, inbox) in self.inboxes.range_mut(incarnations_of(id.agent)) {
-                returned =
-                    returned.or(inbox.one_way.on_returned(from, id.nonce).then_some(*worker));
-            }
-        }
-        if let Some(worker) = returned {
-            self.hand_out(cx, worker);
-        }
-    }
-
     /// Publishes each changed load, as for a hosted agent, unless the worker reports its own.
     pub(super) fn publish_loads(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster) {
         for worker in std::mem::take(&mut self.changed) {
@@ -457,10 +318,6 @@ impl WorkerCalls {
         let queued = self.by_key.get(&key).copied().filter(is_queued);
         queued.and_then(|nonce| self.remove(nonce)).is_some()
     }
-}
-
-fn incarnations_of(agent: AgentId) -> std::ops::RangeInclusive<Worker> {
-    (agent, Incarnation(0))..=(agent, Incarnation(u64::MAX))
 }
 
 /// Whether the worker's registration has ended, or has moved to another node.

@@ -116,7 +116,7 @@ impl Liveness {
         self.on_contact(cx, poll.agent, poll.incarnation);
 
         let worker = (poll.agent, poll.incarnation);
-        let is_paused = poll.max_leases == 0 && poll.max_calls == 0;
+        let is_paused = poll.is_paused();
         if is_paused && !self.pauses.contains(worker) {
             self.report_soon(cx.now.mono);
         }

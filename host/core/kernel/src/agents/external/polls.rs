@@ -289,12 +289,7 @@ impl ExternalWorkers {
         Some((poll.id, grants))
     }
 
-    pub(in crate::agents) fn on_poll(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        starts: &mut Starts,
-        mut poll: Poll,
-    ) {
+    pub(super) fn open_poll(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts, mut poll: Poll) {
         let Poll { agent, incarnation, .. } = poll;
         self.liveness.on_poll(cx, &poll);
 
@@ -337,6 +332,13 @@ impl ExternalWorkers {
         let max_leases = poll.max_leases.min(slots_of(cx, agent));
         worker.polls.push_back(Poll { max_leases, until, ..poll });
         self.answer_polls(cx, starts, agent);
+    }
+
+    /// Answers a worker's polls for work without any.
+    pub(super) fn end_polls(&mut self, cx: &mut Ctx<'_>, agent: AgentId) {
+        let polls = self.table.get(&agent).into_iter().flat_map(|worker| &worker.polls);
+        let ids: Vec<_> = polls.filter(|poll| !poll.is_paused()).map(|poll| poll.id).collect();
+        ids.into_iter().for_each(|id| self.answer_poll(cx, id, Vec::new()));
     }
 
     /// Answers a worker's polls, oldest first, while it has undelivered leases.

@@ -430,3 +430,45 @@ fn pause_is_reported_to_peers_and_ends_unless_it_is_repeated() {
     env.advance(SECOND / 20);
     assert!(reports_pause(&mut env));
 }
+
+#[test]
+fn drain_ends_the_polls_that_can_take_calls() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let worker @ (agent, incarnation) = register(&mut env, "w", 4);
+    let earlier = poll(&mut env, worker, &[]);
+
+    let paused = poll_for_nothing(&mut env, worker);
+    assert_eq!(work(&mut env, earlier), PolledWork::default());
+
+    // The node polls for a pushed response by itself, so that poll does not end the pause.
+    let pushed = WorkPoll { is_standing: true, ..WorkPoll::new(agent, incarnation, 4, 500) };
+    let pushed = env.request(Request::Worker(WorkerRequest::Poll(pushed)));
+    start(&mut env, 1, false);
+    assert_eq!(work(&mut env, pushed), PolledWork::default());
+    assert!(env.response(paused).is_none());
+
+    let reply = env.reply(Request::AgentRouting(vec![agent]));
+    assert!(matches!(&reply, Reply::AgentRouting(all) if all[&agent].paused), "{reply:?}");
+}
+
+#[test]
+fn only_the_node_that_holds_a_call_cancels_it() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
+    let worker = register(&mut env, "w", 1);
+    let elsewhere = WorkerCallId { node: PEER, agent: worker.0, nonce: 2 };
+
+    let open = poll(&mut env, worker, &[elsewhere]);
+    start(&mut env, 1, false);
+    assert!(env.response(open).is_none(), "the call runs on, and takes the only slot");
+
+    let (_to, _lane, asked) = env.sent.iter().find(|sent| sent.1 == Lane::Call).expect("a frame");
+    let Ok(CallFrame::Relay(RelayFrame::Pull(Pull { poll, max: 0, .. }))) = frame::decode(asked)
+    else {
+        panic!("the call's node must be asked");
+    };
+    let cancelled = vec![elsewhere];
+    let answer = RelayFrame::Hand { poll, calls: Vec::new(), cancelled, heads: Vec::new() };
+    from_peer(&mut env, &CallFrame::Relay(answer));
+    assert_eq!(work(&mut env, open).cancelled, [elsewhere]);
+}
