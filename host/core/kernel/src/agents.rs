@@ -235,10 +235,7 @@ impl Agents {
     }
 
     fn is_fenced(&self, cx: &Ctx<'_>) -> bool {
-        let Some(own) = self.node_incarnation() else { return false };
-        cx.view.node(cx.config.node).is_some_and(|node| {
-            node.incarnation > own || node.incarnation == own && node.down.is_some()
-        })
+        self.node_incarnation().is_some_and(|own| cx.has_node_ended(cx.config.node, own))
     }
 
     /// Starts and stops work according to the entries that a group applied.

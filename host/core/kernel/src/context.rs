@@ -144,6 +144,13 @@ impl<'a> Ctx<'a> {
         self.view.member_list().is_worker(node) || self.restriction(node).is_some()
     }
 
+    /// Whether the log has ended this incarnation of a node.
+    pub(crate) fn has_node_ended(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.view.node(node).is_some_and(|node| {
+            node.incarnation > incarnation || node.incarnation == incarnation && node.down.is_some()
+        })
+    }
+
     /// A node's restriction, if it has one.
     pub(crate) fn restriction(&self, node: NodeId) -> Option<&'a Restriction> {
         let (state, view) = (self.state, self.view);

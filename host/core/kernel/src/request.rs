@@ -144,6 +144,9 @@ impl Requests {
         };
         match target {
             Ok(target) => self.start(cx, Origin::Client(id), target, request.into(), timeout),
+            Err(error) if route::may_be_stale(&request, &error) => {
+                self.admit_when_current(cx, id, request, timeout);
+            }
             Err(error) => cx.emit(Effect::Respond(id, Err(error))),
         }
     }

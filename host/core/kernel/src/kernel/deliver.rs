@@ -6,7 +6,7 @@ use quorate_dispatch::{CallEffect, FailureEvent, ScopeId};
 use quorate_ledger::{FEATURE_LEVEL_BLOBS, FEATURE_LEVEL_ROUTING, ShardCommand};
 use quorate_types::policy_slot::PolicyKind;
 use quorate_types::view::{CallSpec, NodeView};
-use quorate_types::{CallId, Digest, GroupId, Lane, NodeId, Reply, Request};
+use quorate_types::{CallId, Digest, GroupId, Lane, NodeId, Reply, Request, RequestError};
 
 use super::Subsystems;
 use crate::agents::{CallAttempt, CallKey};
@@ -147,7 +147,12 @@ pub(super) fn on_call(s: &mut Subsystems, cx: &mut Ctx<'_>, id: CallId, spec: Ca
         return cx.emit(Effect::CallEvent(id, Err(error)));
     }
     if spec.http.is_some() && !cx.supports(FEATURE_LEVEL_ROUTING) {
-        return cx.emit(Effect::CallEvent(id, Err(needs_upgrade("HTTP pass-through"))));
+        let error = match s.ready(cx.state) {
+            Ok(()) => needs_upgrade("HTTP pass-through"),
+            // The node may not have applied the cluster's level yet.
+            Err(reason) => RequestError::Unavailable(reason),
+        };
+        return cx.emit(Effect::CallEvent(id, Err(error)));
     }
     s.routing.refresh(cx, &s.cluster);
     s.routing.start(cx, id, spec);

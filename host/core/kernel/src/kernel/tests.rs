@@ -40,6 +40,7 @@ mod schedules;
 mod scopes;
 mod secrets;
 mod shards;
+mod stale_views;
 mod swarms;
 mod task_limits;
 mod weights;

@@ -11,7 +11,7 @@ use quorate_ledger::{
 use quorate_types::agent::AGENT_RETENTION_MS;
 use quorate_types::kv::LeaseId;
 use quorate_types::recovery::Loss;
-use quorate_types::{AgentSpec, GroupId, GroupRole, NodeId, TaskId};
+use quorate_types::{AgentSpec, GroupId, GroupRole, NodeId, RequestError, TaskId};
 
 use super::attempts::Ending;
 use super::placement::{AssignBatch, Placement};
@@ -329,6 +329,12 @@ pub(super) fn register(
     id: PendingId,
     (spec, command): (AgentSpec, Command),
 ) {
+    // The log would answer with a conflict, which a worker takes as final.
+    if !spec.hosted && cx.has_node_ended(spec.node, spec.node_incarnation) {
+        let reason = format!("node {} was declared down, and is catching up; try again", spec.node);
+        return cx.reject(id, RequestError::Unavailable(reason));
+    }
+
     if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)
         && let Some(before) = cx.view.system().agent_named(&spec.namespace, &spec.name)
         && !before.spec.hosted

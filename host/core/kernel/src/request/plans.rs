@@ -78,8 +78,8 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::Cancel(task) => Plan::propose(shard_of(task)?, ShardCommand::Cancel(task)),
         Request::Renew(task, token) => {
             let group = shard_of(task)?;
-            Plan::deliver(move |id| ToLeader::RenewTask(id, group, task, token))
-                .at(Target::Leader(group))
+            let renew = move |id| ToLeader::RenewTask(id, group, task, token);
+            worker::under_lease(cx, task, token, renew)?
         }
         Request::Complete(task, token, result) => {
             Plan::propose(shard_of(task)?, ShardCommand::Complete { task, token, result })

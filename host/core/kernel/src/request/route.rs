@@ -1,18 +1,64 @@
 //! Admits a client's request, and chooses the node that executes it.
 
+use std::time::Duration;
+
 use quorate_ledger::{
     FEATURE_LEVEL_CAPS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
     FEATURE_LEVEL_QUOTAS,
 };
 use quorate_types::member::NodeRequest;
+use quorate_types::service::WorkflowRequest;
 use quorate_types::worker::{WorkPoll, WorkerRequest};
-use quorate_types::{Request, RequestError};
+use quorate_types::{ErrorCode, GroupId, Request, RequestError};
 
+use super::pending::{Origin, Stage};
+use super::plan::Action;
 use super::plans::plan;
-use super::quotas;
-use super::{kv, tasks};
+use super::{PENDING_MAX, Requests, TIMEOUT_MAX, busy, kv, quotas, tasks};
 use crate::context::{Ctx, needs_upgrade};
+use crate::io::{ApiRequestId, Effect};
 use crate::message::Target;
+
+/// Whether [`admit`] may have refused a request only because this node is behind: it may not know of
+/// a higher feature level, or of the new node that holds a worker's call.
+pub(super) fn may_be_stale(request: &Request, error: &RequestError) -> bool {
+    // A stale listing goes on without these fields, and must not wait for a quorum.
+    if matches!(request, Request::Workflow(WorkflowRequest::Fields(_))) {
+        return false;
+    }
+    error.code() == ErrorCode::NeedsUpgrade
+        || matches!((request, error), (Request::Worker(_), RequestError::NotFound(_)))
+}
+
+impl Requests {
+    /// Catches up with the system group, and then admits a client's request or refuses it for good.
+    pub(super) fn admit_when_current(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        client: ApiRequestId,
+        mut request: Request,
+        timeout: Duration,
+    ) {
+        let origin = Origin::Client(client);
+        let local = Target::Node(cx.config.node);
+        let barrier = Request::ReadBarrier(vec![GroupId::SYSTEM]).into();
+        let id = self.pending.insert(cx.now.mono, origin, local, barrier, timeout.min(TIMEOUT_MAX));
+        self.pending.set_stage(id, Stage::Local);
+        if self.pending.len() > PENDING_MAX {
+            return self.finish(cx, id, busy("the node's request table", 100));
+        }
+
+        let again = Action::Run(Box::new(move |requests, cx, id| {
+            let left = requests.time_left(cx, id).unwrap_or_default();
+            requests.remove(cx, id);
+            match admit(cx, &mut request) {
+                Ok(target) => requests.start(cx, origin, target, request.into(), left),
+                Err(error) => cx.emit(Effect::Respond(client, Err(error))),
+            }
+        }));
+        self.reads.enqueue(id, [GroupId::SYSTEM], again);
+    }
+}
 
 /// Chooses the target of a client's request, and leaves out what older binaries cannot decode.
 pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, RequestError> {

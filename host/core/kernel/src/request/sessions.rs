@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_ledger::ShardCommand;
 use quorate_types::error::check_size;
 use quorate_types::queue::Listing;
-use quorate_types::service::{SessionRequest, StateQuery, StreamId};
+use quorate_types::service::{Publication, SessionRequest, StateQuery, StreamId};
 use quorate_types::session::{SessionId, SessionPage, SessionView};
 use quorate_types::task_event::{EventDrop, check_events};
 use quorate_types::workflow::{EntryContent, JournalWrite, WRITE_BYTES_MAX};
@@ -13,6 +13,7 @@ use quorate_types::{Reply, RequestError, TaskId, Token, cbor};
 
 use super::plan::{Answer, Plan, Planned};
 use super::tasks::{missing, shard_of};
+use super::worker::under_lease;
 use crate::context::{Ctx, lease_ended};
 use crate::message::{Target, ToLeader};
 
@@ -51,8 +52,8 @@ pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
             check_events(&publication.events)?;
             publication.drops.iter().try_for_each(EventDrop::check)?;
             check_size("the list of drops", cbor::length(&publication.drops), WRITE_BYTES_MAX)?;
-            let leader = Target::Leader(shard_of(cx, publication.task)?);
-            Plan::deliver(|id| ToLeader::Publish(id, Box::new(publication))).at(leader)
+            let Publication { task, token, .. } = publication;
+            under_lease(cx, task, token, |id| ToLeader::Publish(id, Box::new(publication)))?
         }
         SessionRequest::Events(query) => {
             let group = match &query.stream {

@@ -5,17 +5,16 @@ use std::time::Duration;
 use quorate_ledger::ShardCommand;
 use quorate_types::query::Consistency;
 use quorate_types::worker::{WorkerCallId, WorkerRequest};
-use quorate_types::{GroupId, RequestError};
+use quorate_types::{GroupId, RequestError, TaskId, Token};
 
 use super::plan::{Plan, Planned};
 use super::tasks::shard_of;
 use crate::context::Ctx;
-use crate::message::{CallReport, Message, OutputRequest, Target, ToAgents, ToLeader};
+use crate::message::{CallReport, Message, OutputRequest, PendingId, Target, ToAgents, ToLeader};
 
 pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
-    let output = |task, request| {
-        let leader = Target::Leader(shard_of(cx, task)?);
-        Ok(Plan::deliver(move |id| ToLeader::Output(id, task, request)).at(leader))
+    let output = |task, token, request| {
+        under_lease(cx, task, token, move |id| ToLeader::Output(id, task, request))
     };
     let report = |call, report| {
         Ok(Plan::deliver(move |id| ToAgents::CallReport(id, call, report)).at(holder_of(cx, call)?))
@@ -52,12 +51,15 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
             report(call, CallReport::Defer { delay: Duration::from_millis(delay_ms), reason })
         }
         WorkerRequest::Progress(task, token, progress) => {
-            output(task, OutputRequest::SetProgress(token, progress))
+            output(task, token, OutputRequest::SetProgress(token, progress))
         }
         WorkerRequest::TaskOutput(task, token, part) => {
-            output(task, OutputRequest::Write(token, part))
+            output(task, token, OutputRequest::Write(token, part))
         }
-        WorkerRequest::ReadOutput(task, position) => output(task, OutputRequest::Read(position)),
+        WorkerRequest::ReadOutput(task, position) => {
+            let read = move |id| ToLeader::Output(id, task, OutputRequest::Read(position));
+            Ok(Plan::deliver(read).at(Target::Leader(shard_of(cx, task)?)))
+        }
         WorkerRequest::DeferTask(deferral) => {
             Ok(Plan::propose(shard_of(cx, deferral.task)?, ShardCommand::Defer(deferral)))
         }
@@ -70,6 +72,32 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
             Ok(Plan::deliver(finish).at(Target::Leader(group)))
         }
     }
+}
+
+/// Hands a request of a lease's holder to the task's leader, which answers it from its own view.
+///
+/// A worker drops its task when it hears that the lease has ended. A leader that is new, or has been
+/// replaced, may just not have applied the lease yet, so it catches up before it says so.
+pub(super) fn under_lease(
+    cx: &Ctx<'_>,
+    task: TaskId,
+    token: Token,
+    message: impl FnOnce(PendingId) -> ToLeader + Send + 'static,
+) -> Planned {
+    let group = shard_of(cx, task)?;
+    let leader = Target::Leader(group);
+    if cx.view.lease(task).is_some_and(|lease| lease.token == token) {
+        return Ok(Plan::deliver(message).at(leader));
+    }
+
+    let plan = Plan::run(move |requests, cx, id| {
+        if cx.state.leads(group) {
+            cx.post(message(id));
+        } else {
+            requests.dispatch(cx, id);
+        }
+    });
+    Ok(plan.at(leader).after(Consistency::Linearizable, [group]))
 }
 
 fn holder_of(cx: &Ctx<'_>, call: WorkerCallId) -> Result<Target, RequestError> {
