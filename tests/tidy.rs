@@ -141,6 +141,7 @@ const LEDGER_MODULES: &[&str] = &[
     "maps",
     "agent_set",
     "clock",
+    "mentions",
     "blob_uses",
     "limits",
     "outcome",

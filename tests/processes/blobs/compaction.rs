@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_client::{Client, Job, JobError, Worker};
+use quorate_client::{CallRequest, Client, Job, JobError, Worker};
 use quorate_types::view::TaskView;
 use quorate_types::{Digest, Payload, TaskSpec, TaskState};
 use serde_json::json;
 
 use super::data::count_unreadable;
 use super::{LARGE, blob_file, content, data_dir, reference, single_attempt};
+use crate::agents::programs::probe;
 use crate::harness::{
     TIMEOUT, TestCluster, create_sharded_cluster, finished, metric, read_task, start_all, until,
     until_async, worker, write_file,
@@ -115,7 +116,7 @@ async fn keep_uploading(client: Client, stop: Arc<AtomicBool>) -> Vec<Digest> {
 }
 
 /// Three servers with two shards that archive early, and a worker node.
-async fn archiving_cluster() -> TestCluster {
+pub(super) async fn archiving_cluster() -> TestCluster {
     TestCluster::launch(|dir| {
         let mut cluster = create_sharded_cluster(dir, 3, 2, Vec::new());
         cluster.add_workers(&[worker(&[], Vec::new())]).expect("a config");
@@ -233,4 +234,78 @@ async fn killed_compaction_loses_nothing_and_a_missed_node_is_named() {
     assert_erased(&data_dir(&cluster, 2));
     assert_eq!(count_unreadable(&cluster.client, &blobs[1..]).await, 0);
     cluster.exits(&format!("kv get {KEPT}"), 0, &[&blobs[1].to_string()]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_turn_accounts_for_only_one_of_two_uploads() {
+    let cluster = TestCluster::of(1).await;
+    let client = &cluster.client;
+    let handlers = Worker::new(cluster.connect()).session("chat", chat);
+    let handlers = tokio::spawn(handlers.run_until(std::future::pending()));
+
+    // This turn repeats its attachment's digest in an event and in the state.
+    let attachment = client.put_blob("attached".into()).await.expect("stored").sha256;
+    client.put_blob("attached".into()).await.expect("stored");
+    let turn = client.session("chat", "ann").send(&attachment).await.expect("accepted").id;
+    assert_eq!(finished(client, turn).await.state, TaskState::Completed);
+    handlers.abort();
+
+    // This turn's record is stored again, because it waits behind another.
+    let input = content("input", LARGE);
+    let pending = client.put_blob(input.clone()).await.expect("stored").sha256;
+    let file = write_file(&cluster.path(""), "input", &input);
+    cluster.run("session send unserved ann --input first");
+    cluster.run(&format!("session send unserved ann --file {file}"));
+
+    cluster.run("session rm chat ann");
+    cluster.run("session rm unserved ann --force");
+    cluster.run("task rm --label quorate.session=ann");
+    cluster.run("cluster compact");
+    assert_eq!(count_unreadable(client, &[pending, attachment]).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mounts_repeated_inputs_and_decisions_are_erased() {
+    let cluster = TestCluster::of(1).await;
+    let client = &cluster.client;
+    let decisions =
+        async || format!("{:?}", client.detailed_decisions("balancer", 100).await.expect("listed"));
+
+    let folder = cluster.path("assets");
+    fs::create_dir(&folder).expect("a folder");
+    write_file(&folder, "a", format!("mount:{ERASED}").as_bytes());
+    let mount = format!("--mount {}:/data", folder.display());
+    cluster.run(&format!("agent deploy {} --name tool {mount}", probe().display()));
+
+    let key = Some(ERASED.to_owned());
+    let call = CallRequest { key, deadline: TIMEOUT, ..CallRequest::new("tool", "args") };
+    client.call(&call).await.expect("a reply");
+    complete(client, ERASED, "tool", Payload::Inline("args".into())).await;
+    assert!(decisions().await.contains(ERASED));
+    cluster.run("agent undeploy tool");
+
+    let file = |place| write_file(&cluster.path(""), place, large(place, ERASED).as_bytes());
+    let label = format!("--label customer={ERASED}");
+    for _repetition in 0..2 {
+        cluster.run(&format!("task submit -c unserved {label} --key once -f {}", file("keyed")));
+        cluster.run(&format!("task submit -c unserved {label} -f {}", file("unkeyed")));
+        cluster.run(&format!("session send unserved ann {label} --key turn -f {}", file("turn")));
+        cluster.run(&format!(
+            "schedule add s --cron @daily --paused -c unserved -f {}",
+            file("schedule")
+        ));
+    }
+    cluster.run("schedule rm s");
+    cluster.run(&format!("task cancel {label}"));
+    cluster.run(&format!("task rm {label}"));
+
+    cluster.run("cluster compact");
+    let dir = data_dir(&cluster, 0);
+    let mut remaining = vec!["mount", "keyed", "unkeyed", "turn", "schedule"];
+    remaining.retain(|place| !files_with(&dir, &format!("{place}:{ERASED}")).is_empty());
+    if decisions().await.contains(ERASED) {
+        remaining.push("decisions");
+    }
+    assert_eq!(remaining, [""; 0]);
+    assert_erased(&dir);
 }

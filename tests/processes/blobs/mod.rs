@@ -1,5 +1,6 @@
 //! Blobs on real servers: they survive whatever the log survives, and tasks wait out an outage.
 
+mod attachments;
 mod compaction;
 mod damage;
 mod data;

@@ -71,6 +71,13 @@ impl Recorder {
         Self { work, ..Self::default() }
     }
 
+    /// Drops all records. The numbering goes on, because running attempts hold earlier numbers.
+    pub fn clear(&mut self) {
+        self.records.clear();
+        self.rows = 0;
+        self.thinned = 0;
+    }
+
     /// Drops all records and stops recording.
     pub fn disable(&mut self) {
         *self = Self { off: true, ..Self::of(self.work) };

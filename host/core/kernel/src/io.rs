@@ -337,6 +337,8 @@ pub enum Input {
     UnusedBlobs(Vec<Digest>),
     /// Digests in the group's values for which this server has a blob.
     FoundBlobs(GroupId, Vec<(Digest, u64)>),
+    /// A compaction erases the recorded decisions, which have the labels and keys of deleted work.
+    EraseDecisions,
     /// The state of this server's copies of blobs has changed.
     BlobFacts(Box<quorate_types::doctor::BlobFacts>),
     /// The result of `Effect::ReadLogs`.

@@ -210,6 +210,7 @@ impl Kernel {
             Input::FoundBlobs(group, blobs) => {
                 self.run(now, |_s, cx| record_blobs(cx, group, blobs));
             }
+            Input::EraseDecisions => deliver::erase_decisions(&mut self.subsystems),
             Input::BlobFacts(facts) => self.subsystems.cluster.on_blob_facts(*facts),
         }
     }

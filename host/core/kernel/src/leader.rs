@@ -232,6 +232,10 @@ impl Leader {
         self.placement.take_load()
     }
 
+    pub(crate) fn erase_decisions(&mut self) {
+        self.placement.recorder.values_mut().for_each(Recorder::clear);
+    }
+
     pub(crate) fn recorder(&self) -> &PerScope<Recorder> {
         &self.placement.recorder
     }

@@ -144,6 +144,10 @@ impl Routing {
         }
     }
 
+    pub(crate) fn erase_decisions(&mut self) {
+        self.calls.recorder.values_mut().for_each(Recorder::clear);
+    }
+
     /// Returns a scope's last `limit` decisions for calls and `tasks` together, oldest first.
     pub(crate) fn decisions(
         &self,

@@ -1,5 +1,10 @@
 //! The latest references that clients have made to blobs, including those that have ended since.
 //! They tell a server which uploads have been used. They are not part of the replicated state.
+//!
+//! A use is noted where a client's request is accepted, and never where a record is stored. The
+//! state copies and rewrites its records, and none of that accounts for an upload.
+
+use std::collections::BTreeSet;
 
 use imbl::Vector;
 
@@ -11,11 +16,37 @@ use crate::clock::ApplyAt;
 /// use is dropped unread stays pending until it expires.
 const USES_MAX: usize = 16_384;
 
+/// Tells which uploads a reference can account for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UseKind {
+    /// The blob is a value that starts or signals a task.
+    Input,
+    /// The blob is a value that a running program wrote.
+    Output,
+    /// The blob's content is no value: it is a pack, a plugin, a mount or an input's attachment.
+    Opaque,
+    /// An output mentions the blob. Programs pass digests on, so there may have been no upload.
+    MaybeCopied,
+}
+
+impl UseKind {
+    /// The kind of the references that a value of this kind makes by mentioning digests.
+    pub const fn of_mentions(self) -> Option<Self> {
+        match self {
+            Self::Input => Some(Self::Opaque),
+            Self::Output => Some(Self::MaybeCopied),
+            Self::Opaque | Self::MaybeCopied => None,
+        }
+    }
+}
+
 /// A reference that an entry has made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlobUse {
     /// The blob.
     pub blob: Digest,
+    /// The role of the blob.
+    pub kind: UseKind,
     /// The entry.
     pub entry: Index,
     /// The entry's civil time.
@@ -26,8 +57,6 @@ pub struct BlobUse {
 pub(crate) struct BlobUses {
     /// The entry that is being applied. Restoring a record is no use of its blobs.
     applying: Option<ApplyAt>,
-    /// Whether the state is copying references that it had, which account for no upload.
-    is_copying: bool,
     /// Oldest first.
     uses: Vector<BlobUse>,
 }
@@ -46,17 +75,19 @@ impl BlobUses {
         self.applying = entry;
     }
 
-    /// Returns the previous setting.
-    pub(crate) const fn set_copying(&mut self, is_copying: bool) -> bool {
-        std::mem::replace(&mut self.is_copying, is_copying)
+    /// Notes one use of each blob that a value mentions, however often it does.
+    pub(crate) fn note_each(&mut self, blobs: impl Iterator<Item = Digest>, kind: UseKind) {
+        for blob in BTreeSet::from_iter(blobs) {
+            self.note(blob, kind);
+        }
     }
 
-    pub(crate) fn note(&mut self, blob: Digest) {
-        let Some(entry) = self.applying.filter(|_entry| !self.is_copying) else { return };
+    pub(crate) fn note(&mut self, blob: Digest, kind: UseKind) {
+        let Some(entry) = self.applying else { return };
         if self.uses.len() >= USES_MAX {
             self.uses.pop_front();
         }
-        self.uses.push_back(BlobUse { blob, entry: entry.index, time: entry.civil });
+        self.uses.push_back(BlobUse { blob, kind, entry: entry.index, time: entry.civil });
     }
 
     /// The uses by later entries, newest first.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use quorate_types::feature_level::{FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_SUPPORTED};
 use quorate_types::idempotency::Idempotency;
+use quorate_types::plugin::RegistryChange;
 use quorate_types::quota::StoredAmounts;
 use quorate_types::swarm::SwarmChange;
 use quorate_types::{
@@ -128,7 +129,14 @@ impl Ledger {
 
     fn execute(&mut self, at: ApplyAt, command: Command, events: &mut Events) -> StepResult {
         match command {
-            Command::System(command) => Ok(self.system.apply(at, command.into(), events)),
+            Command::System(command) => {
+                let blobs = plugin_blobs(&command);
+                let outcome = self.system.apply(at, command.into(), events);
+                if !matches!(outcome, Outcome::Rejected(_)) {
+                    self.shard.note_plugin_uses(blobs);
+                }
+                Ok(outcome)
+            }
             Command::Shard(command) => {
                 let marks_delays = command.level() >= FEATURE_LEVEL_CLOCK_CORRECTION;
                 Ok(self.shard.apply(ApplyAt { marks_delays, ..at }, command.into(), events))
@@ -383,5 +391,19 @@ impl Ledger {
             // The encoder's buffer has spare capacity.
             self.recent.push(self.index, Bytes::copy_from_slice(&entry));
         }
+    }
+}
+
+/// The components and mounts that a client has uploaded for a command.
+#[expect(clippy::wildcard_enum_match_arm, reason = "a missed upload is only kept for longer")]
+fn plugin_blobs(command: &SystemCommand) -> Vec<Digest> {
+    match command {
+        SystemCommand::ActivatePolicy(activate) => vec![activate.digest],
+        SystemCommand::OfferPolicy(offer) => vec![offer.activate.digest],
+        SystemCommand::ChangeRegistry(RegistryChange::Add(release)) => vec![release.digest],
+        SystemCommand::Deployment(DeploymentCommand::Deploy(new)) => {
+            new.spec.mounts.values().map(|mount| mount.digest).chain([new.digest]).collect()
+        }
+        _ => Vec::new(),
     }
 }

@@ -33,6 +33,7 @@ mod kv;
 mod ledger;
 mod limits;
 mod maps;
+mod mentions;
 mod mirror;
 mod outcome;
 mod query;
@@ -48,7 +49,7 @@ mod tests;
 
 pub use adoptions::Adoptions;
 pub use agent_set::AgentSet;
-pub use blob_uses::BlobUse;
+pub use blob_uses::{BlobUse, UseKind};
 pub use clock::{CLOCK_STEP_MIN, ClockOffset};
 pub use command::{
     Activate, Actor, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote,
@@ -64,13 +65,14 @@ pub use limits::{
     GENERATION_GAP, TaskLimits, check_agent, check_name, check_options, check_payload,
     check_plain_name, check_plan, check_policy, check_task,
 };
+pub use mentions::mentions;
 pub use mirror::TaskRecord;
 pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
 pub use query::PlacementInputs;
 pub use query::{AttemptInfo, AttemptTiming, Backlog, LiveEvents, ReadyTask, TaskRouting};
 pub use quorate_types::feature_level::*;
 pub use shard::fairness::{Claims, Turn};
-pub use shard::packs::{Drafts, ListedPack, PackDraft, PackError};
+pub use shard::packs::{Drafts, ListedPack, PackDraft, PackError, pack_mentions};
 pub use shard::schedules::{Schedule, check_schedule};
 pub use shard::spec::SharedSpec;
 pub use snapshot::SnapshotParts;
@@ -79,4 +81,4 @@ pub use system::deployments::{REPLICA_STOPPED, check_deployment};
 pub use system::members::MemberList;
 pub use system::records::{Agent, Deployment, Node, Policy, Replica, Retired, Role};
 pub use system::slots::{Rollout, SlotHistory};
-pub use views::{ArchiveRead, TaskRead, Views, WantedPack};
+pub use views::{ArchiveRead, AttachmentIndex, TaskRead, Views, WantedPack};

@@ -3,6 +3,7 @@
 
 mod agents;
 mod archive;
+mod attachments;
 mod explain;
 mod queues;
 mod quotas;
@@ -26,6 +27,7 @@ use quorate_types::{
 };
 
 pub use self::archive::{ArchiveRead, TaskRead, WantedPack};
+pub use self::attachments::AttachmentIndex;
 use crate::command::SLOT_BALANCER;
 use crate::kv;
 use crate::ledger::Ledger;

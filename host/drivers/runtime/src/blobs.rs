@@ -6,9 +6,11 @@
 //! * `handover` makes the new voters copy every blob before the voters change.
 //! * `keeper` fetches the referenced blobs that this server lacks, and replaces corrupt copies.
 //! * `pull` reads one blob from the peers, and `copy` many. `server` answers the peers.
+//! * `attachments` finds the references that are inside other blobs.
 //! * `gc` deletes unreferenced blobs.
 //! * `sweep` does so at once for a compaction, and respects `pending` uploads and `holds`.
 
+mod attachments;
 #[cfg(test)]
 mod compat_tests;
 mod copy;
@@ -32,10 +34,13 @@ use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender};
 use parking_lot::{Mutex, MutexGuard};
+use quorate_ledger::AttachmentIndex;
 use quorate_storage::{BlobError, Blobs, VerifiedBlob};
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{Digest, Disk, Faults, Lane, Network, NodeId, RequestError, cbor};
+use quorate_types::{Digest, Disk, Faults, Lane, Network, NodeId, RequestError, ShardLayout, cbor};
 
+use self::attachments::IndexWriter;
+pub(crate) use self::attachments::mentions_in;
 pub(crate) use self::frame::FRAME_VERSION;
 use self::frame::Frame;
 pub(crate) use self::frame::{Step, StepStatus};
@@ -76,6 +81,7 @@ struct ExchangeShared<RT: AsyncRuntime, D: Disk, W: Network> {
     step_requests: Queue<StepRequest>,
     /// Held while the saved ages of unreferenced blobs change.
     ages_writer: futures::lock::Mutex<()>,
+    index_writer: futures::lock::Mutex<IndexWriter>,
     state: Mutex<ExchangeState<RT, D>>,
 }
 
@@ -96,6 +102,8 @@ struct ExchangeState<RT: AsyncRuntime, D: Disk> {
     candidates: Candidates<RT::Instant>,
     marks: Marks<RT::Instant>,
     marking: MarkingState,
+    /// Empty on a worker node, whose blobs are only copies.
+    attachments: Arc<AttachmentIndex>,
     holds: Holds<RT::Instant>,
     /// The blobs that each running sweep may delete.
     selections: BTreeMap<u64, BTreeSet<Digest>>,
@@ -122,9 +130,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for BlobExchange<RT,
 
 /// Lends the exchange the node's groups until it is dropped. The groups refer to the exchange too,
 /// and that cycle would keep the data directory locked.
-pub(crate) struct Attachment<RT: AsyncRuntime, D: Disk, W: Network>(BlobExchange<RT, D, W>);
+pub(crate) struct GroupsGuard<RT: AsyncRuntime, D: Disk, W: Network>(BlobExchange<RT, D, W>);
 
-impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for Attachment<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for GroupsGuard<RT, D, W> {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         let groups = state.groups.take();
@@ -155,6 +163,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             candidates: Candidates::new(&store.take_saved_ages()),
             marks: Marks::default(),
             marking: MarkingState::default(),
+            attachments: Arc::new(AttachmentIndex::new(ShardLayout::ONE)),
             holds: Holds::default(),
             selections: BTreeMap::new(),
             suspects: BTreeSet::new(),
@@ -171,14 +180,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             wake,
             step_requests,
             ages_writer,
+            index_writer: futures::lock::Mutex::default(),
             state,
         }))
     }
 
     /// Uploads are possible from this call until the result is dropped.
-    pub(crate) fn attach(&self, groups: Groups<RT, D>) -> Attachment<RT, D, W> {
+    pub(crate) fn attach(&self, groups: Groups<RT, D>) -> GroupsGuard<RT, D, W> {
+        self.lock().attachments = Arc::new(AttachmentIndex::new(groups.views().layout()));
         self.lock().groups = Some(groups);
-        Attachment(self.clone())
+        GroupsGuard(self.clone())
     }
 
     /// Makes the ids of this process's uploads differ from those of all others.
@@ -320,6 +331,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Whether a record in this node's state refers to the digest.
     fn is_referenced(&self, digest: &Digest) -> bool {
         self.groups().is_some_and(|groups| groups.views().refers_to(digest))
+            || self.attachments().is_in_container(digest)
     }
 
     fn lock(&self) -> MutexGuard<'_, ExchangeState<RT, D>> {

@@ -26,7 +26,7 @@ use quorate_types::span::SpanId;
 use quorate_types::{Disk, GroupId, Lane, Network, Time};
 
 use crate::archive;
-use crate::blobs::{self, Attachment};
+use crate::blobs::{self, GroupsGuard};
 use crate::handle::{Handle, Waiters, compaction};
 use crate::inbox::Mailbox;
 use crate::parts::Parts;
@@ -70,7 +70,7 @@ pub struct EventLoop<RT: AsyncRuntime, D: Disk, W: Network> {
     _keeping: CancelSender<RT>,
     /// The same for the tasks that compactions need.
     _compacting: Vec<CancelSender<RT>>,
-    _attachment: Attachment<RT, D, W>,
+    _groups_guard: GroupsGuard<RT, D, W>,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for EventLoop<RT, D, W> {
@@ -89,8 +89,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         let telemetry = Arc::new(Telemetry::default());
         let handle = Handle::new(parts.clone(), Arc::clone(&waiters), Arc::clone(&telemetry));
         let (_running, ended) = <RT::Oneshot as Oneshot>::channel();
-        drop(RT::spawn(scan_blobs(parts.clone(), ended)));
-        let _attachment = parts.blobs.attach(parts.groups.clone());
+        drop(RT::spawn(scan_blobs(handle.clone(), parts.clone(), ended)));
+        let _groups_guard = parts.blobs.attach(parts.groups.clone());
         let (_keeping, keeper_ended) = <RT::Oneshot as Oneshot>::channel();
         let (tunnel, events) = (parts.mailbox.tunnel.clone(), parts.mailbox.events.clone());
         let mut _compacting = vec![spawn_scoped::<RT>(compaction::serve(handle.clone()))];
@@ -101,6 +101,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             let tracker =
                 parts.blobs.clone().track_uploads(parts.groups.clone(), handle.civil_clock());
             _compacting.push(spawn_scoped::<RT>(tracker));
+            _compacting.push(spawn_scoped::<RT>(parts.blobs.clone().track_attachments()));
             let (network, service) = (parts.network.clone(), Arc::new(handle.clone()));
             let groups = parts.groups.clone();
             let denial = move |node, restriction: &_, reason: &_| {
@@ -126,7 +127,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             _running,
             _keeping,
             _compacting,
-            _attachment,
+            _groups_guard,
         };
         drop(RT::spawn(event_loop.run()));
         handle
@@ -410,6 +411,7 @@ fn spawn_scoped<RT: AsyncRuntime>(
 /// Scans the blob store for garbage until the event loop drops the sender of `ended`. The task must
 /// exit promptly, because its `parts` keep the data directory locked.
 async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Network>(
+    handle: Handle<RT, D, W>,
     parts: Parts<RT, D, W>,
     mut ended: impl Future + Send + Unpin,
 ) {
@@ -422,12 +424,26 @@ async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Network>(
             break;
         }
         let view = parts.groups.views();
-        let expired = parts.blobs.expired(folder, |blob| view.refers_to(blob)).await;
+        let index = parts.blobs.attachments();
+        let is_referenced = |blob: &_| view.refers_to(blob) || index.is_in_container(blob);
+        let mut expired = parts.blobs.expired(folder, is_referenced).await;
         if view.system().feature_level() >= FEATURE_LEVEL_BLOBS {
             parts.blobs.save_ages(folder).await;
         }
 
         folder = folder.wrapping_add(1);
+        if expired.is_empty() {
+            continue;
+        }
+
+        match RT::select2(&mut ended, compaction::current_references(&handle)).await {
+            Select2::First(_) => break,
+            Select2::Second(Ok(state)) => expired.retain(|blob| !state.refers_to(blob)),
+            Select2::Second(Err(error)) => {
+                tracing::warn!(%error, "cannot tell which blobs are unreferenced; keeping them");
+                continue;
+            }
+        }
         if !expired.is_empty() && inputs.push(Input::UnusedBlobs(expired)).is_err() {
             tracing::debug!("kernel mailbox full; unreferenced blobs stay until the next pass");
         }

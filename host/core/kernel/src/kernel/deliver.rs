@@ -104,6 +104,11 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
     }
 }
 
+pub(super) fn erase_decisions(s: &mut Subsystems) {
+    s.routing.erase_decisions();
+    s.leader.erase_decisions();
+}
+
 fn decisions(s: &Subsystems, cx: &Ctx<'_>, slot: PolicySlot, limit: usize) -> Reply {
     match slot.kind {
         PolicyKind::Balancer => Reply::DetailedDecisions(s.routing.decisions(

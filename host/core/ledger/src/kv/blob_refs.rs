@@ -17,13 +17,11 @@ use quorate_types::Digest;
 use quorate_types::kv::Value;
 use quorate_types::limits::BLOB_BYTES_MAX;
 
-use crate::blob_uses::BlobUses;
+use crate::blob_uses::{BlobUses, UseKind};
 use crate::caps::BlobBytes;
 use crate::maps::count_down;
+use crate::mentions::exact_mentions;
 use crate::set_hash::{RecordHash, SetHash};
-
-const DIGITS: usize = 64;
-const STEP: usize = 8;
 
 /// The keys bound the size: each digest takes 64 bytes in a value, and about twice as many here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,9 +39,11 @@ pub(crate) struct BlobRefs {
 
 impl BlobRefs {
     pub(super) fn add(&mut self, namespace: &Arc<str>, value: &Value) {
-        for digest in digests(value) {
+        let mentioned: Vec<Digest> = digests(value).collect();
+        self.uses.note_each(mentioned.iter().copied(), UseKind::Output);
+
+        for digest in mentioned {
             *self.counts.entry(digest).or_default() += 1;
-            self.uses.note(digest);
 
             let count = self.by_namespace.entry((digest, Arc::clone(namespace))).or_default();
             *count += 1;
@@ -135,6 +135,10 @@ impl BlobRefs {
         self.recorded.keys().copied()
     }
 
+    pub(crate) const fn records(&self) -> &OrdMap<Digest, u64> {
+        &self.recorded
+    }
+
     pub(super) fn sizes(&self) -> impl Iterator<Item = (Digest, u64)> {
         self.recorded.iter().map(|(digest, size)| (*digest, *size))
     }
@@ -175,19 +179,17 @@ pub(crate) fn added_keys<'a>(
     })
 }
 
-/// A fast filter for values without digests, which are the majority. It samples every `STEP`th
-/// byte, because any run of `DIGITS` digits covers `DIGITS / STEP` consecutive samples.
-fn may_contain_digest(bytes: &[u8]) -> bool {
-    let mut row = 0;
-    bytes.iter().skip(STEP - 1).step_by(STEP).any(|byte| {
-        row = if byte.is_ascii_hexdigit() { row + 1 } else { 0 };
-        row == DIGITS / STEP
+/// The digests that only one of the maps has. The cost depends on the changes.
+pub(crate) fn changed_keys<'a>(
+    earlier: &'a OrdMap<Digest, u64>,
+    later: &'a OrdMap<Digest, u64>,
+) -> impl Iterator<Item = Digest> {
+    earlier.diff(later).filter_map(|item| match item {
+        DiffItem::Add(digest, _count) | DiffItem::Remove(digest, _count) => Some(*digest),
+        DiffItem::Update { .. } => None,
     })
 }
 
 pub(crate) fn digests(Value(bytes): &Value) -> impl Iterator<Item = Digest> {
-    let some = may_contain_digest(bytes).then_some(&bytes[..]).into_iter();
-    let runs = some.flat_map(|bytes| bytes.split(|byte| !byte.is_ascii_hexdigit()));
-    let runs = runs.filter(|run| run.len() == DIGITS);
-    runs.filter_map(|run| std::str::from_utf8(run).ok()?.parse().ok())
+    exact_mentions(bytes)
 }

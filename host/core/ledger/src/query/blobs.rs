@@ -1,10 +1,12 @@
 //! The blobs that a group's records refer to.
 //!
 //! The reference of a task, a schedule, a pack or a plugin is always to a blob. A digest in a value
-//! may be only a checksum, until it is recorded.
+//! may be only a checksum, until it is recorded. Only those in keys are ever recorded.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+
+use imbl::OrdMap;
 
 use quorate_types::Digest;
 
@@ -25,7 +27,7 @@ impl Ledger {
             || self.plugin_blobs().any(|digest| digest == *blob)
     }
 
-    /// The digests that appear in this group's values. Any of them that is a blob must be retained.
+    /// The digests that appear in this group's keys. Any of them that is a blob must be retained.
     pub fn kv_blob_refs(&self) -> impl Iterator<Item = Digest> {
         self.shard.kv.blob_refs.all()
     }
@@ -36,12 +38,35 @@ impl Ledger {
         values.contains(digest) && !values.is_recorded(digest)
     }
 
-    /// Returns whether any record of this group refers to the blob.
+    /// Returns whether any record of this group refers to the blob. This misses the mentions in
+    /// large values and in packs, which only an [`AttachmentIndex`](crate::AttachmentIndex) knows.
     pub fn refers_to(&self, blob: &Digest) -> bool {
-        self.shard.kv.blob_refs.contains(blob) || self.needs_blob(blob)
+        self.shard.kv.blob_refs.contains(blob)
+            || self.mention_counts().iter().any(|counts| counts.contains_key(blob))
+            || self.needs_blob(blob)
     }
 
-    /// The digests in a range that this group refers to. A digest may be listed more than once.
+    /// The digests in the inline values of all records but keys. One may be listed more than once.
+    pub fn inline_mentions(&self) -> impl Iterator<Item = Digest> {
+        self.mention_counts().into_iter().flat_map(OrdMap::keys).copied()
+    }
+
+    /// The blobs whose content can mention attachments: large values, packs, and the blobs of keys.
+    /// A blob may be listed more than once.
+    pub fn containers(&self) -> impl Iterator<Item = Digest> {
+        self.container_maps().into_iter().flat_map(OrdMap::keys).copied()
+    }
+
+    pub(crate) const fn mention_counts(&self) -> [&OrdMap<Digest, u64>; 2] {
+        [self.shard.blobs().mentions(), self.shard.streams().mentions()]
+    }
+
+    pub(crate) const fn container_maps(&self) -> [&OrdMap<Digest, u64>; 2] {
+        [self.shard.blobs().counts(), self.shard.kv.blob_refs.records()]
+    }
+
+    /// The digests in a range that this group refers to, apart from attachments. A digest may be
+    /// listed more than once.
     pub fn references_in(&self, range: &RangeInclusive<Digest>) -> impl Iterator<Item = Digest> {
         let of_tasks = self.shard.blobs().counts().range(range.clone()).map(|(blob, _count)| *blob);
         let of_values = self.shard.kv.blob_refs.within(range.clone());

@@ -27,6 +27,8 @@ impl Ledger {
     /// The references that the entries after `seen` have made to blobs. Only the latest
     /// entries that this replica has applied itself are covered.
     pub fn blob_uses(&self, seen: Index) -> impl Iterator<Item = BlobUse> {
-        self.shard.blobs().uses.after(seen).chain(self.shard.kv.blob_refs.uses.after(seen))
+        let blobs = self.shard.blobs();
+        let lists = [&blobs.uses, &blobs.mention_uses, &self.shard.kv.blob_refs.uses];
+        lists.into_iter().flat_map(move |uses| uses.after(seen))
     }
 }

@@ -4,22 +4,29 @@
 use std::sync::Arc;
 
 use quorate_types::quota::QuotaChange;
-use quorate_types::{RequestError, Time};
+use quorate_types::{Digest, RequestError, Time};
 
 use super::eviction::Eviction;
 use super::journals::Notes;
 use super::submit::{self, GraphKeys};
 use super::task::{Phase, Task};
 use super::{Lent, Shard, attempts, select, turns};
+use crate::blob_uses::UseKind;
 use crate::clock::{ApplyAt, CLOCK_STEP_MIN, CivilClock, ClockOffset};
-use crate::command::{ScheduleCommand, ShardOperation};
+use crate::command::ShardOperation;
 use crate::outcome::{Events, Outcome, StepResult};
 
 impl Shard {
     /// Attributes the following references to blobs to an entry, or to none.
     pub(crate) const fn note_blob_uses(&mut self, entry: Option<ApplyAt>) {
         self.blobs.uses.set_applying(entry);
+        self.blobs.mention_uses.set_applying(entry);
         self.kv.blob_refs.uses.set_applying(entry);
+    }
+
+    /// Notes the references of a system command, which has no list of uses of its own.
+    pub(crate) fn note_plugin_uses(&mut self, blobs: Vec<Digest>) {
+        self.blobs.uses.note_each(blobs.into_iter(), UseKind::Opaque);
     }
 
     /// Advances ledger time, which wakes the delayed tasks that are due.
@@ -35,13 +42,11 @@ impl Shard {
         events: &mut Events,
     ) -> Outcome {
         let first_event = events.len();
-        self.blobs.uses.set_copying(!brings_references(&operation));
         let step = self.execute(at, operation, events);
 
         let Lent { cx, journals, .. } = &mut self.lend(at, events);
         journals.follow_up(cx, first_event);
         turns::follow_up(cx, journals, first_event);
-        self.blobs.uses.set_copying(false);
         step.unwrap_or_else(Outcome::Rejected)
     }
 
@@ -190,14 +195,12 @@ impl Shard {
             return;
         }
 
-        self.blobs.uses.set_copying(true);
         let mut clock = self.clock.clone();
         step(&mut clock, at.now, civil);
         self.replace_clock(clock, at.marks_delays);
         // Only now, because a forgotten step corrects no task's time.
         self.clock.trim();
         self.schedules.rewind(at.index, civil, &mut self.blobs);
-        self.blobs.uses.set_copying(false);
     }
 
     /// Takes the clock of a snapshot.
@@ -235,55 +238,5 @@ impl Shard {
             }
             self.store().put(task);
         }
-    }
-}
-
-/// Whether an operation brings references from outside the state. The others can only copy some,
-/// as a schedule does each time that it fires.
-fn brings_references(operation: &ShardOperation) -> bool {
-    use ShardOperation as Op;
-    match operation {
-        Op::Submit(_)
-        | Op::SubmitBatches(_)
-        | Op::SubmitTasks(_)
-        | Op::SubmitGraph(_)
-        | Op::Finish { .. }
-        | Op::FinishOne(..)
-        | Op::WriteJournal(_)
-        | Op::WriteWithNotes(_)
-        | Op::Signal(_)
-        | Op::ArchiveWithFilter(..)
-        | Op::Kv(_)
-        | Op::AgentKv { .. } => true,
-        Op::Schedule(command) => {
-            matches!(command, ScheduleCommand::Add(_) | ScheduleCommand::Replace(_))
-        }
-        Op::Assign(_)
-        | Op::AssignIf(..)
-        | Op::Revoke(_)
-        | Op::Defer(_)
-        | Op::AdoptAgents { .. }
-        | Op::AdoptPolicy(_)
-        | Op::AdoptScopes { .. }
-        | Op::SkipTime(..)
-        | Op::ConfigureSession(..)
-        | Op::RemoveSession(..)
-        | Op::Deliver(_)
-        | Op::Delivered(..)
-        | Op::Cancel(_)
-        | Op::CancelTasks(..)
-        | Op::RetryTasks(_)
-        | Op::RetryFrom(..)
-        | Op::RemoveTasks(_)
-        | Op::RemoveSubtrees(_)
-        | Op::RemoveListed { .. }
-        | Op::Sweep
-        | Op::SweepByNamespace
-        | Op::TrimArchive(_)
-        | Op::PauseQueue(..)
-        | Op::ChangeQuota(..)
-        | Op::SetLimits(_)
-        | Op::KvExpire(_)
-        | Op::RecordBlobs(_) => false,
     }
 }

@@ -1,5 +1,6 @@
 //! The reference counts of the blobs that tasks, journals, schedules and packs refer to. They are
-//! derived from those records, and so is the size of each namespace's blobs.
+//! derived from those records, and so are the size of each namespace's blobs and the digests that
+//! inline values mention.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,9 +12,10 @@ use quorate_types::{Digest, Payload, TaskId};
 use super::task::Task;
 use super::tasks::Tasks;
 use super::transition::Transition;
-use crate::blob_uses::BlobUses;
+use crate::blob_uses::{BlobUses, UseKind};
 use crate::caps::BlobBytes;
 use crate::maps::count_down;
+use crate::mentions::{count_mentions, mentions};
 
 /// A namespace, a blob and its size. With the size in the key, the sums do not depend on the order
 /// of references that disagree about it.
@@ -28,6 +30,10 @@ fn use_of(namespace: &str, payload: &Payload) -> Option<Use> {
 pub(crate) struct Blobs {
     counts: OrdMap<Digest, u64>,
     pub(crate) uses: BlobUses,
+    /// The digests in inline values, whose limits bound the size.
+    mentions: OrdMap<Digest, u64>,
+    /// Apart from `uses`, so that a flood of checksums cannot displace those.
+    pub(crate) mention_uses: BlobUses,
     /// The references that state a size, which those of packs and attestations do not.
     by_namespace: OrdMap<Use, u64>,
     bytes: BlobBytes,
@@ -35,12 +41,6 @@ pub(crate) struct Blobs {
 
 pub(super) const fn blob_of(payload: &Payload) -> Option<Digest> {
     if let Payload::Blob { digest, .. } = payload { Some(*digest) } else { None }
-}
-
-/// The blobs of a task that change with its state: its result, or else the attested ones.
-fn outputs(task: &Task) -> impl Iterator<Item = Digest> {
-    let attested = if task.state().is_final() { &[][..] } else { &task.progress().blobs };
-    task.result().and_then(blob_of).into_iter().chain(attested.iter().copied())
 }
 
 /// Counts the values in journals, whose namespace only their task knows.
@@ -51,20 +51,22 @@ pub(super) struct JournalBlobs<'a> {
 
 impl JournalBlobs<'_> {
     pub(super) fn count(&mut self, owner: TaskId, value: &Payload, present: bool) {
-        if blob_of(value).is_some() {
-            let namespace = self.tasks.get(owner).map_or("", |task| &task.spec.namespace);
-            if present {
-                self.blobs.add_ref(namespace, value);
-            } else {
-                self.blobs.drop_ref(namespace, value);
-            }
-        }
+        let namespace = match value {
+            Payload::Blob { .. } => self.tasks.get(owner).map_or("", |task| &task.spec.namespace),
+            // Mentions count towards no namespace, which saves the lookup.
+            Payload::Inline(_) => "",
+        };
+        self.blobs.count_payload(namespace, value, present);
     }
 }
 
 impl Blobs {
     pub(crate) const fn counts(&self) -> &OrdMap<Digest, u64> {
         &self.counts
+    }
+
+    pub(crate) const fn mentions(&self) -> &OrdMap<Digest, u64> {
+        &self.mentions
     }
 
     pub(crate) const fn bytes(&self) -> &BlobBytes {
@@ -99,11 +101,6 @@ impl Blobs {
             self.drop_ref(&task.spec.namespace, &task.spec.input);
         }
 
-        for blob in transition.after.into_iter().flat_map(outputs) {
-            if !transition.before.is_some_and(|task| outputs(task).any(|had| had == blob)) {
-                self.uses.note(blob);
-            }
-        }
         if let Some(task) = transition.after {
             self.count_outputs(task, true);
         }
@@ -112,7 +109,7 @@ impl Blobs {
         }
     }
 
-    /// Counts a task's [`outputs`], of which only the result has a size.
+    /// Counts a task's result, or else its attested blobs, which have no size.
     fn count_outputs(&mut self, task: &Task, present: bool) {
         if let Some(result) = task.result() {
             self.count_payload(&task.spec.namespace, result, present);
@@ -121,11 +118,22 @@ impl Blobs {
         }
     }
 
+    /// Notes the references in a value that a client has sent.
+    pub(super) fn note_use(&mut self, value: &Payload, kind: UseKind) {
+        match value {
+            Payload::Blob { digest, .. } => self.uses.note(*digest, kind),
+            Payload::Inline(bytes) => self.note_mentions(bytes, kind),
+        }
+    }
+
+    pub(super) fn note_mentions(&mut self, value: &[u8], kind: UseKind) {
+        if let Some(kind) = kind.of_mentions() {
+            self.mention_uses.note_each(mentions(value), kind);
+        }
+    }
+
     pub(super) fn add_ref(&mut self, namespace: &str, payload: &Payload) {
         self.count_payload(namespace, payload, true);
-        if let Some(blob) = blob_of(payload) {
-            self.uses.note(blob);
-        }
     }
 
     pub(super) fn drop_ref(&mut self, namespace: &str, payload: &Payload) {
@@ -133,6 +141,10 @@ impl Blobs {
     }
 
     fn count_payload(&mut self, namespace: &str, payload: &Payload, present: bool) {
+        if let Payload::Inline(bytes) = payload {
+            count_mentions(&mut self.mentions, bytes, present);
+        }
+
         let Some(blob @ (_, digest, size)) = use_of(namespace, payload) else { return };
         self.count(digest, present);
 

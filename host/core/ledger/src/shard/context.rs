@@ -19,6 +19,7 @@ use super::store::TaskStore;
 use super::streams::Streams;
 use super::task::{Phase, Task, TaskLease};
 use super::tasks::Tasks;
+use crate::blob_uses::UseKind;
 use crate::clock::{ApplyAt, CivilClock};
 use crate::command::SubmitNonce;
 use crate::kv::Kv;
@@ -187,6 +188,17 @@ impl Ctx<'_> {
     }
 }
 
+/// The values of accepted requests, whose references account for uploads.
+impl Ctx<'_> {
+    pub(super) fn note_input(&mut self, value: &Payload) {
+        self.store.blobs_mut().note_use(value, UseKind::Input);
+    }
+
+    pub(super) fn note_output(&mut self, value: &Payload) {
+        self.store.blobs_mut().note_use(value, UseKind::Output);
+    }
+}
+
 /// Sessions and streams.
 impl Ctx<'_> {
     /// Creates a session if the shard lacks it, and applies the settings.
@@ -203,6 +215,9 @@ impl Ctx<'_> {
 
     /// Stores the checked events of a leased task, whose journal has reached `journal_seq`.
     pub(super) fn store_events(&mut self, task: &Task, events: &[NewEvent], journal_seq: u64) {
+        for event in events {
+            self.store.blobs_mut().note_mentions(&event.data, UseKind::Output);
+        }
         if !events.is_empty() {
             self.streams.append(self.at.now, task, events, journal_seq, self.faults);
             self.evict_events(&task.spec.namespace);

@@ -12,8 +12,8 @@ use quorate_types::TaskId;
 
 pub use self::draft::{Drafts, PackDraft};
 pub(super) use self::draft::{completed_memory, draft_packs};
-pub use self::file::PackError;
 pub(super) use self::file::read;
+pub use self::file::{PackError, pack_mentions};
 pub use self::rewrite::ListedPack;
 use super::archive::Leaving;
 use super::journals::Journals;

@@ -18,6 +18,7 @@ use super::eviction::{Eviction, excess};
 use super::packs::{self, Drafts};
 use super::task::Phase;
 use super::{Lent, Shard, turns};
+use crate::blob_uses::UseKind;
 use crate::clock::ApplyAt;
 use crate::limits::SWEEP_MAX;
 use crate::outcome::{Events, Outcome};
@@ -163,7 +164,7 @@ impl Shard {
         events: &mut Events,
     ) -> Outcome {
         // Even if the pack is not needed after all, no later entry will refer to it.
-        self.blobs.uses.note(digest);
+        self.blobs.uses.note(digest, UseKind::Opaque);
 
         let mut tasks = packs::unchanged(listed, &self.tasks, &self.journals);
         let Some(namespace) = tasks.first().map(|task| task.spec.namespace.clone()) else {
@@ -210,7 +211,7 @@ impl Shard {
             Erasure::History(upto) => self.kv.erase_history(upto),
             Erasure::Responses(responses) => self.kv.erase_responses(&responses),
             Erasure::Pack(rewrite) => {
-                self.blobs.uses.note(rewrite.new);
+                self.blobs.uses.note(rewrite.new, UseKind::Opaque);
                 self.archive.rewrite_pack(rewrite, &mut self.blobs, &mut self.queues);
             }
         }

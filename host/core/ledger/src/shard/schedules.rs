@@ -22,7 +22,7 @@ use super::blobs::Blobs;
 use super::context::Ctx;
 use super::fairness::Limiter;
 use super::journals::Journals;
-use super::submit::submit_one;
+use super::submit::{Submitter, submit_one};
 use super::tasks::Tasks;
 use crate::caps::{Caps, check_cap};
 use crate::command::{ScheduleCommand, ScheduleStep};
@@ -256,8 +256,16 @@ impl Schedules {
         command: ScheduleCommand,
     ) -> StepResult {
         match command {
-            ScheduleCommand::Add(spec) => self.add(cx, caps, *spec)?,
-            ScheduleCommand::Replace(spec) => self.replace(cx, *spec)?,
+            ScheduleCommand::Add(spec) => {
+                let input = spec.task.input.clone();
+                self.add(cx, caps, *spec)?;
+                cx.note_input(&input);
+            }
+            ScheduleCommand::Replace(spec) => {
+                let input = spec.task.input.clone();
+                self.replace(cx, *spec)?;
+                cx.note_input(&input);
+            }
             ScheduleCommand::SetPaused(id, paused) => self.pause(cx, &id, paused)?,
             ScheduleCommand::Remove(id) => {
                 self.remove(&id, cx.store.blobs_mut()).ok_or_else(|| schedule_not_found(&id))?;
@@ -409,7 +417,7 @@ impl Schedules {
             let task = TaskDefinition { trace, ..labelled_task(&record.spec, text) };
             let counts_lost = record.spec.counts_lost;
             let submission = Submission { counts_lost, ..Submission::new(task, nonce) };
-            let task = match submit_one(cx, journals, submission) {
+            let task = match submit_one(cx, journals, submission, Submitter::Schedule) {
                 Ok(task) => task,
                 Err(error) => return Some(Err(error)),
             };

@@ -16,7 +16,7 @@ use quorate_types::service::StreamId;
 use quorate_types::session::{EVENTS_MS_DEFAULT, SessionId};
 use quorate_types::task_event::NewEvent;
 use quorate_types::text::clipped;
-use quorate_types::{Faults, TaskId, TaskState, Time};
+use quorate_types::{Digest, Faults, TaskId, TaskState, Time};
 
 pub(crate) use self::records::{
     BLOCK, Content, DROP_SEQ, END_SEQ, Run, Stream, StreamRecord, block_at,
@@ -24,6 +24,7 @@ pub(crate) use self::records::{
 use self::records::{Packed, Retention};
 use super::shares::{Measure, Share, Shares};
 use super::task::Task;
+use crate::mentions::count_mentions;
 use crate::set_hash::SetHash;
 
 /// The events of one stream.
@@ -49,6 +50,8 @@ pub(crate) struct Streams {
     oldest: Shares<StreamId>,
     /// The times at which a first run, or the whole stream of an archived task, expires.
     timers: OrdSet<(Time, StreamId)>,
+    /// The digests in the events.
+    mentions: OrdMap<Digest, u64>,
 }
 
 /// The keys of one stream in the indexes.
@@ -100,6 +103,10 @@ impl Streams {
     /// Whether the event at this offset is stored, or would have expired.
     pub(crate) fn covers(&self, id: &StreamId, offset: u64) -> bool {
         self.get(id).is_some_and(|it| offset <= it.expired) || self.run_at(id, offset).is_some()
+    }
+
+    pub(crate) const fn mentions(&self) -> &OrdMap<Digest, u64> {
+        &self.mentions
     }
 
     pub(crate) fn bytes_in(&self, namespace: &str) -> u64 {
@@ -308,6 +315,7 @@ impl Streams {
         stream.expired = stream.expired.max(run.last());
         let intact = stream.intact.max(block_at(run.first));
         stream.intact = if run.first == intact + 1 { run.last() } else { intact };
+        run.data().for_each(|data| count_mentions(&mut self.mentions, data, false));
         self.sum.remove(StreamRecord::Run(run).hash());
         true
     }
@@ -355,6 +363,7 @@ impl Streams {
 
     fn insert_run(&mut self, run: Arc<Run>) {
         self.runs.insert((run.stream.clone(), run.last()), Arc::clone(&run));
+        run.data().for_each(|data| count_mentions(&mut self.mentions, data, true));
         self.sum.add(StreamRecord::Run(run).hash());
     }
 

@@ -29,6 +29,13 @@ pub(super) enum GraphKeys {
     Exclusive,
 }
 
+/// Only a client can have uploaded a task's input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Submitter {
+    Client,
+    Schedule,
+}
+
 struct Duplicate {
     id: TaskId,
     /// True if the idempotency key matched, and false if a node proposed the same nonce again.
@@ -40,7 +47,8 @@ pub(super) fn submit(
     journals: &Journals,
     submissions: Vec<Submission>,
 ) -> Outcome {
-    let responses = submissions.into_iter().map(|one| submit_one(cx, journals, one));
+    let responses =
+        submissions.into_iter().map(|one| submit_one(cx, journals, one, Submitter::Client));
     Outcome::Submitted(responses.collect())
 }
 
@@ -61,7 +69,14 @@ pub(super) fn submit_batches(
             submission.spec.idempotency_key = idempotency_key;
             submission.spec.trace = trace;
             submission.nonce = nonce;
-            responses.push(submit_like(cx, journals, &mut submission, &mut template, graph_keys));
+            responses.push(submit_like(
+                cx,
+                journals,
+                &mut submission,
+                &mut template,
+                graph_keys,
+                Submitter::Client,
+            ));
         }
     }
     Outcome::Submitted(responses)
@@ -71,8 +86,9 @@ pub(super) fn submit_one(
     cx: &mut Ctx<'_>,
     journals: &Journals,
     mut submission: Submission,
+    submitter: Submitter,
 ) -> Result<Submitted, RequestError> {
-    submit_like(cx, journals, &mut submission, &mut None, GraphKeys::Shared)
+    submit_like(cx, journals, &mut submission, &mut None, GraphKeys::Shared, submitter)
 }
 
 /// Submits a task, and takes its input and key. The first new task of a batch sets `template`.
@@ -82,6 +98,7 @@ fn submit_like(
     submission: &mut Submission,
     template: &mut Option<Template>,
     graph_keys: GraphKeys,
+    submitter: Submitter,
 ) -> Result<Submitted, RequestError> {
     let Submission { ref mut spec, nonce, counts_lost, delay_ms } = *submission;
     check_task_or_turn(spec)?;
@@ -94,9 +111,16 @@ fn submit_like(
 
     let body = body_digest(spec);
     if let Some(Duplicate { id, by_key }) = prior(cx, journals, spec, nonce, body, graph_keys)? {
+        // A client that submits a task again has also uploaded its input again.
+        if by_key && submitter == Submitter::Client {
+            cx.note_input(&spec.input);
+        }
         return Ok(Submitted { id, existed: by_key });
     }
     cx.admit(spec, journals.open_bytes())?;
+    if submitter == Submitter::Client {
+        cx.note_input(&spec.input);
+    }
 
     let template = template.get_or_insert_with(|| cx.specs.template(spec));
     let task = Task::new(cx.tasks().next_id(), cx.at.now, template.fill(spec, Some(nonce)), body);

@@ -4,15 +4,16 @@
 //! commits them together, and they share the sync of their folder.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
 use openraft_rt::AsyncRuntime;
 use quorate_storage::{BlobError, VerifiedBlob};
-use quorate_types::{Digest, Disk, Network, NodeId};
+use quorate_types::{Digest, Disk, Network, NodeId, RequestError};
 
 use super::frame::Frame;
-use super::peers::Protocol;
+use super::peers::{Protocol, has_majority};
 use super::pull::Pulled;
 use super::{BlobExchange, REQUEST_TIMEOUT};
 
@@ -25,6 +26,9 @@ pub(super) const BATCH_DIGESTS: usize = 4 * FETCH_DIGESTS;
 const LISTED_FROM: usize = 16;
 /// The folders that are synced at once.
 const FOLDER_SYNCS: usize = 32;
+/// The attempts to list the blobs of a majority, which together outlast an election.
+const LIST_ATTEMPTS: u32 = 10;
+const LIST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The reason why a copy stopped. The blobs that had arrived are kept.
 #[derive(Debug, thiserror::Error)]
@@ -65,9 +69,53 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         lacking
     }
 
+    /// Lists the blobs of all reachable servers. Also returns the servers that have answered.
+    pub(super) async fn list_reachable(&self) -> (BTreeSet<Digest>, BTreeSet<NodeId>) {
+        let list = |server| async move {
+            let blobs = if server == self.0.node {
+                self.0.store.list().await.ok()?.into_iter().collect()
+            } else if self.protocol_of(server).await? == Protocol::Current {
+                self.list_peer(server).await.ok()?
+            } else {
+                return None;
+            };
+            Some((server, blobs))
+        };
+        let servers = self.reachable_servers().into_iter().chain([self.0.node]);
+        let lists = join_all(servers.map(list)).await;
+
+        let mut all = BTreeSet::new();
+        let mut answered = BTreeSet::new();
+        for (server, blobs) in lists.into_iter().flatten() {
+            all.extend(blobs);
+            answered.insert(server);
+        }
+        (all, answered)
+    }
+
+    /// Lists the blobs of a majority of the voters, which has every acknowledged one.
+    pub(crate) async fn list_acknowledged(&self) -> Result<BTreeSet<Digest>, RequestError> {
+        for _attempt in 0..LIST_ATTEMPTS {
+            if let Some(sets) = self.voter_sets().await {
+                let (blobs, answered) = self.list_reachable().await;
+                if sets.iter().all(|voters| has_majority(&answered, voters)) {
+                    return Ok(blobs);
+                }
+            }
+            RT::sleep(LIST_PAUSE).await;
+        }
+
+        let reason = "no majority of the voters has listed its blobs; run `quorate doctor`";
+        Err(RequestError::Unavailable(reason.to_owned()))
+    }
+
     /// Lists all blobs of a peer, and returns those that this server lacks.
     pub(super) async fn lacking_of(&self, peer: NodeId) -> Result<BTreeSet<Digest>, CopyError> {
-        let mut lacking = BTreeSet::new();
+        Ok(self.lacking(&self.list_peer(peer).await?).await)
+    }
+
+    async fn list_peer(&self, peer: NodeId) -> Result<BTreeSet<Digest>, CopyError> {
+        let mut blobs = BTreeSet::new();
         let mut folder = Some(0);
         while let Some(first) = folder {
             let request = |id| Frame::List { id, folder: first };
@@ -75,10 +123,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             let Some(Frame::Listed { digests, next, .. }) = response else {
                 return Err(CopyError::Silent);
             };
-            lacking.extend(self.lacking(&digests.into_iter().collect()).await);
+            blobs.extend(digests);
             folder = next.filter(|next| *next > first);
         }
-        Ok(lacking)
+        Ok(blobs)
     }
 
     /// Copies up to [`BATCH_DIGESTS`] blobs durably, and returns those that the peer had.

@@ -1,8 +1,9 @@
 //! Garbage collection of blobs, which each node runs on its own store.
 //!
 //! The store is scanned one folder at a time. A blob that no local record refers to becomes a
-//! candidate, and storing it again clears that. After `GRACE` the kernel asks the leader about it.
-//! If the leader knows no reference either, the blob is deleted, unless it was cleared meanwhile.
+//! candidate, and storing it again clears that. After `GRACE` the node catches up with the leaders,
+//! and a server completes its index of [attachments](super::attachments). If the blob still has no
+//! reference, it is deleted, unless it was cleared meanwhile.
 //!
 //! An upload precedes the task or key that refers to it, and an agent's output precedes its
 //! completion. No acknowledged data is lost as long as the reference follows within `GRACE`.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 use quorate_kernel::io::Input;
-use quorate_ledger::Views;
+use quorate_ledger::{AttachmentIndex, Views};
 use quorate_storage::BlobError;
 use quorate_types::doctor::BlobFacts;
 use quorate_types::feature_level::FEATURE_LEVEL_BLOBS;
@@ -38,6 +38,9 @@ const RECORDED_MAX: usize = 8192;
 /// The unreadable packs that are reported, so that the report fits a frame.
 const REPORTED_PACKS_MAX: usize = 100;
 const EXAMPLES_MAX: usize = 10;
+/// The mentions that are looked up one by one. Most may be checksums, so with more than these, a
+/// scan lists the servers' blobs instead.
+const MENTIONS_MAX: usize = 256;
 
 /// The outcome of asking the peers for some blobs.
 #[derive(Default)]
@@ -56,6 +59,7 @@ struct Keeper<RT: AsyncRuntime, D: Disk, W: Network> {
     inputs: Queue<Input>,
     /// The state whose references have been checked.
     seen: Views,
+    seen_attachments: Arc<AttachmentIndex>,
     /// The blobs that records need, and that this server lacks.
     missing: BTreeSet<Digest>,
     /// The missing blobs that every server has answered for.
@@ -111,10 +115,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
     async fn scan(&mut self) -> Fetch {
         self.peer_changes = self.blobs.lock().peers.changes();
         self.seen = self.groups.views();
+        self.seen_attachments = self.blobs.attachments();
         self.arriving.clear();
 
         let started = now::<RT>();
-        let mut wanted = BTreeSet::new();
+        let attachments = self.possible_attachments().await;
+        let mut wanted = self.check(attachments).await;
         for folder in 0..=u8::MAX {
             let range = folder_range(folder);
             let referenced = self.seen.ledgers().flat_map(|it| it.references_in(&range)).collect();
@@ -134,6 +140,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         fetch
     }
 
+    async fn possible_attachments(&self) -> BTreeSet<Digest> {
+        let index = &self.seen_attachments;
+        if index.mentions().nth(MENTIONS_MAX).is_none() {
+            return index.mentions().collect();
+        }
+
+        let (mut blobs, _answered) = self.blobs.list_reachable().await;
+        blobs.retain(|blob| index.refers_to(blob) && !self.seen.needs_blob(blob));
+        blobs
+    }
+
     /// Checks the references that are new since the last step, and retries the missing blobs.
     async fn follow_log(&mut self) {
         let views = self.groups.views();
@@ -144,6 +161,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
             }
         }
         self.seen = views;
+
+        let attachments = self.blobs.attachments();
+        due.extend(attachments.mentions_since(&self.seen_attachments).take(MENTIONS_MAX));
+        self.seen_attachments = attachments;
 
         let suspects = std::mem::take(&mut self.blobs.lock().suspects);
         for suspect in suspects {
@@ -173,7 +194,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
             self.missing.remove(digest);
             self.doubtful.remove(digest);
         }
-        digests.retain(|digest| self.seen.refers_to(digest));
+        digests.retain(|digest| {
+            self.seen.refers_to(digest) || self.seen_attachments.is_in_container(digest)
+        });
         // Before the store is read, or a blob that arrives in between would count as missing.
         let is_arriving = |digest: &Digest| self.blobs.lock().load.is_arriving(digest);
         let arriving: BTreeSet<Digest> = digests.iter().copied().filter(is_arriving).collect();
@@ -419,6 +442,7 @@ pub(crate) async fn keep<RT: AsyncRuntime, D: Disk, W: Network>(
     let first_folder = wall().as_millis().to_le_bytes()[0];
     let mut keeper = Keeper {
         seen: groups.views(),
+        seen_attachments: blobs.attachments(),
         blobs,
         groups,
         inputs: mailbox.inputs,

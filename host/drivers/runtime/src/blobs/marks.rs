@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use openraft_rt::Instant;
-use quorate_ledger::BlobUse;
+use quorate_ledger::{BlobUse, UseKind};
 use quorate_storage::{UploadMark, UploadStamp};
 use quorate_types::Digest;
 
@@ -54,6 +54,8 @@ struct MarkedBlob<I> {
     /// The latest references, each with the number of its group.
     uses: VecDeque<(usize, BlobUse)>,
     last_upload: I,
+    /// Whether no record referred to the blob at its upload, so that none could pass its digest on.
+    was_unreferenced: bool,
 }
 
 impl<I> MarkedBlob<I> {
@@ -101,6 +103,10 @@ impl<I> Default for Marks<I> {
 impl<I: Instant> Marks<I> {
     pub(super) fn contains(&self, blob: &Digest) -> bool {
         self.blobs.contains_key(blob)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.blobs.is_empty()
     }
 
     /// Whether an upload has a mark, or needs none.
@@ -152,8 +158,12 @@ impl<I: Instant> Marks<I> {
     }
 
     fn touch(&mut self, now: I, blob: Digest) -> &mut MarkedBlob<I> {
-        let new =
-            || MarkedBlob { marks: Vec::with_capacity(1), uses: VecDeque::new(), last_upload: now };
+        let new = || MarkedBlob {
+            marks: Vec::with_capacity(1),
+            uses: VecDeque::new(),
+            last_upload: now,
+            was_unreferenced: false,
+        };
         let marked = self.blobs.entry(blob).or_insert_with(new);
         marked.last_upload = now;
         marked
@@ -181,8 +191,20 @@ impl<I: Instant> Marks<I> {
         self.contains(&blob).then_some(name)
     }
 
+    /// Notes that no record referred to a blob when it was marked.
+    pub(super) fn note_unreferenced(&mut self, blob: &Digest) {
+        if let Some(marked) = self.blobs.get_mut(blob) {
+            marked.was_unreferenced = true;
+        }
+    }
+
     pub(super) fn note_use(&mut self, group: usize, used: BlobUse) {
         let Some(marked) = self.blobs.get_mut(&used.blob) else { return };
+        let is_first = marked.was_unreferenced && marked.marks.len() == 1 && marked.uses.is_empty();
+        if used.kind == UseKind::MaybeCopied && !is_first {
+            return;
+        }
+
         if marked.uses.len() >= UPLOADS_MAX {
             marked.uses.pop_front();
         }

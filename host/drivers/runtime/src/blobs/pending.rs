@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
+use quorate_ledger::BlobUse;
 use quorate_storage::{BlobError, UploadStamp};
 use quorate_types::feature_level::FEATURE_LEVEL_COMPACTION;
 use quorate_types::{Digest, Disk, GroupId, Index, Network, NodeId, Time};
@@ -28,6 +29,8 @@ const STEP_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRY_STEPS: u64 = 60;
 /// A frame ends with the blob at which it reaches this many uploads (360 KiB).
 const PAGE_UPLOADS: usize = 8192;
+/// Far more than the uploads of a second. The attachments of a further one keep their marks.
+const CONTAINER_USES_MAX: usize = 16_384;
 
 /// The ids of each blob's marked uploads.
 pub(super) type Marked = BTreeMap<Digest, Vec<u64>>;
@@ -39,6 +42,16 @@ pub(super) struct MarkingState {
     seen: Option<Vec<Index>>,
     /// The cluster's civil time, once the node runs.
     clock: Option<WallClock>,
+    /// The uses of uploaded values whose mentions are yet to be read, with their groups' numbers.
+    container_uses: Vec<(usize, BlobUse)>,
+}
+
+impl MarkingState {
+    pub(super) fn add_container_use(&mut self, group: usize, used: BlobUse) {
+        if self.container_uses.len() < CONTAINER_USES_MAX {
+            self.container_uses.push((group, used));
+        }
+    }
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
@@ -78,9 +91,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         let files = self.0.store.marks();
         for (blob, upload) in uploads {
             let positions = self.positions();
+            let is_referenced = self.is_referenced(&blob);
             let Some(name) = self.lock().marks.add(now::<RT>(), files.name(blob, upload)) else {
                 continue;
             };
+            if !is_referenced {
+                self.lock().marks.note_unreferenced(&blob);
+            }
             files.write(name, None).await?;
             self.lock().marks.on_written(name);
 
@@ -212,12 +229,23 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     fn unmark_used(&self) {
         let Some(views) = self.groups().map(|groups| groups.views()) else { return };
         let state = &mut *self.lock();
-        let seen = state.marking.seen.iter_mut().flatten();
-        for (group, (ledger, seen)) in views.ledgers().zip(seen).enumerate() {
-            ledger.blob_uses(*seen).for_each(|used| state.marks.note_use(group, used));
+        let Some(mut positions) = state.marking.seen.take() else { return };
+        for (group, (ledger, seen)) in views.ledgers().zip(&mut positions).enumerate() {
+            for used in ledger.blob_uses(*seen) {
+                if used.kind.of_mentions().is_some() && state.marks.contains(&used.blob) {
+                    state.marking.add_container_use(group, used);
+                }
+                state.marks.note_use(group, used);
+            }
             // Another thread may have had newer views, and no reference may count twice.
             *seen = ledger.index().max(*seen);
         }
+        state.marking.seen = Some(positions);
+    }
+
+    pub(super) fn take_container_uses(&self) -> Vec<(usize, BlobUse)> {
+        self.unmark_used();
+        std::mem::take(&mut self.lock().marking.container_uses)
     }
 
     /// Waits until the marks of earlier processes are loaded.

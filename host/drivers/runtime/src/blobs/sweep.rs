@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use openraft_rt::AsyncRuntime;
-use quorate_ledger::Views;
+use quorate_ledger::AttachmentIndex;
 use quorate_storage::BlobError;
 use quorate_types::{Digest, Disk, Network, NodeId};
 
@@ -63,11 +63,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> Sweep<RT, D, W> {
     /// Selects the stored blobs that no record refers to, and returns them.
-    pub(crate) async fn select(&self, views: &Views) -> Result<Vec<Digest>, BlobError> {
+    pub(crate) async fn select(&self, state: &AttachmentIndex) -> Result<Vec<Digest>, BlobError> {
         let mut selected = Vec::new();
         for folder in 0..=u8::MAX {
             let mut blobs = self.exchange.0.store.list_folder(folder).await?;
-            blobs.retain(|blob| !views.refers_to(blob));
+            blobs.retain(|blob| !state.refers_to(blob));
             self.exchange.lock().selections.entry(self.number).or_default().extend(&blobs);
             selected.extend(blobs);
         }
@@ -100,13 +100,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Sweep<RT, D, W> {
         Some(())
     }
 
-    /// Deletes those of the blobs that are still selected and unreferenced. `views` must be newer
+    /// Deletes those of the blobs that are still selected and unreferenced. `state` must be newer
     /// than the marks that `spare_pending` read, because a reference removes its upload's mark.
-    pub(crate) async fn delete(&self, blobs: &[Digest], views: &Views) -> Result<Swept, BlobError> {
+    pub(crate) async fn delete(
+        &self,
+        blobs: &[Digest],
+        state: &AttachmentIndex,
+    ) -> Result<Swept, BlobError> {
         let mut swept = Swept::default();
         let mut folders = BTreeSet::new();
         for blob in blobs {
-            if views.refers_to(blob) {
+            if state.refers_to(blob) {
                 continue;
             }
             if self.claim(*blob).await {

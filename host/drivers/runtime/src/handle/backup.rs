@@ -8,6 +8,8 @@
 //! A blob that cannot be fetched is recorded as absent, because the rest of the backup is still
 //! worth having. The reader reports it.
 
+mod attachments;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -22,6 +24,7 @@ use quorate_types::{
     RequestError, Term,
 };
 
+use self::attachments::AttachmentSearch;
 use super::Handle;
 use super::submitter::stopping;
 use crate::blobs::Hold;
@@ -54,6 +57,7 @@ struct Content {
     writer: BackupWriter,
     groups: VecDeque<CapturedGroup>,
     blobs: BTreeSet<Digest>,
+    attachments: AttachmentSearch,
     /// Whether a read has already waited in vain for a server that is down.
     has_waited: bool,
     /// The parts of the current group that follow `rest`.
@@ -102,12 +106,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
                     content.parts = Some(parts);
                     content.writer.group(&header)
                 } else if let Some(digest) = content.blobs.pop_first() {
-                    match self.fetch(digest, &mut content.has_waited).await {
-                        Some(found) => {
-                            content.rest = found;
-                            content.writer.blob(digest, content.rest.len())
-                        }
-                        None => content.writer.absent(digest),
+                    match self.begin_blob(digest, &mut content).await {
+                        Ok(chunk) => chunk,
+                        Err(error) => return Some(Err(error)),
                     }
                 } else {
                     return Some(Ok(content.writer.end()));
@@ -117,6 +118,22 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
             }
             Stage::Ended => None,
         }
+    }
+
+    async fn begin_blob(
+        &self,
+        digest: Digest,
+        content: &mut Content,
+    ) -> Result<Bytes, RequestError> {
+        let Some(found) = self.fetch(digest, &mut content.has_waited).await else {
+            return Ok(content.writer.absent(digest));
+        };
+
+        let attached =
+            content.attachments.in_blob(self.handle.blobs(), digest, found.clone()).await?;
+        content.blobs.extend(attached);
+        content.rest = found;
+        Ok(content.writer.blob(digest, content.rest.len()))
     }
 
     async fn fetch(&self, digest: Digest, has_waited: &mut bool) -> Option<Bytes> {
@@ -170,9 +187,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
         let ledgers = || groups.iter().map(|captured| &captured.ledger);
         // Packs are part of the state, so even a backup without blobs has them.
         let mut blobs: BTreeSet<_> = ledgers().flat_map(Ledger::packs).collect();
+        let mut attachments = AttachmentSearch::default();
         if self.with_blobs {
             blobs = self.unrecorded_blobs(&groups).await;
             blobs.extend(ledgers().flat_map(Ledger::blobs));
+
+            attachments = AttachmentSearch::new(&Vec::from_iter(ledgers()), blobs.clone());
+            let mentions = ledgers().flat_map(Ledger::inline_mentions).collect();
+            blobs.extend(attachments.among(self.handle.blobs(), mentions).await?);
         }
         let head = BackupHeader {
             cluster: origin.cluster,
@@ -188,6 +210,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
             writer,
             groups: groups.into(),
             blobs,
+            attachments,
             has_waited: false,
             parts: None,
             rest: Bytes::new(),

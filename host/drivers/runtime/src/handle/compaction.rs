@@ -12,11 +12,12 @@ mod packs;
 mod participant;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use openraft_rt::{AsyncRuntime, Instant as _};
-use quorate_ledger::Views;
+use quorate_ledger::{AttachmentIndex, Views};
 use quorate_raft::run_blocking;
 use quorate_types::compaction::{Compaction, NodeCompaction};
 use quorate_types::feature_level::FEATURE_LEVEL_COMPACTION;
@@ -57,6 +58,22 @@ async fn current_state<RT: AsyncRuntime, D: Disk, W: Network>(
 ) -> Result<Views, RequestError> {
     handle.request(Request::ReadBarrier(handle.layout().groups().collect()), REQUEST_MS).await?;
     Ok(handle.views())
+}
+
+/// Returns the references that this node must respect when it deletes blobs.
+pub(crate) async fn current_references<RT: AsyncRuntime, D: Disk, W: Network>(
+    handle: &Handle<RT, D, W>,
+) -> Result<Arc<AttachmentIndex>, RequestError> {
+    // A worker node's blobs are only copies, so its state need not be current or complete.
+    if handle.groups().is_worker() {
+        let views = handle.views();
+        let mut index = AttachmentIndex::new(views.layout());
+        index.follow(&views);
+        return Ok(Arc::new(index));
+    }
+
+    let barrier = async { current_state(handle).await.map(drop) };
+    handle.blobs().complete_attachments(barrier).await
 }
 
 fn members(views: &Views) -> BTreeSet<NodeId> {

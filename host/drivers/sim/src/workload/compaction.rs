@@ -140,7 +140,7 @@ struct Owner {
 
 impl Owner {
     async fn run(mut self) -> Option<()> {
-        match self.rng.below(7) {
+        match self.rng.below(9) {
             0 => self.in_key(self.marker.clone()).await,
             1 => self.in_key(format!("{:.<PADDED_BYTES$}", self.marker)).await,
             2 => self.in_task(Payload::Inline(self.content())).await,
@@ -150,6 +150,11 @@ impl Owner {
                 self.in_task(Payload::Blob { digest: self.digest(), size }).await
             }
             4 => self.upload_twice().await,
+            5 => {
+                self.upload().await?;
+                self.in_task(Payload::Inline(self.mention())).await
+            }
+            6 => self.attach_to_large_input().await,
             // Each further round uploads content that was deleted.
             _ => loop {
                 self.upload().await?;
@@ -165,6 +170,20 @@ impl Owner {
 
     fn digest(&self) -> Digest {
         Digest::of(self.marker.as_bytes())
+    }
+
+    /// A value that has the blob as its attachment.
+    fn mention(&self) -> Bytes {
+        format!("see {}", self.digest()).into()
+    }
+
+    async fn attach_to_large_input(&mut self) -> Option<()> {
+        self.upload().await?;
+        let input = self.mention();
+        self.api.put_blob(&mut self.rng, &input).await.then_some(())?;
+
+        let size = u64::try_from(input.len()).ok()?;
+        self.in_task(Payload::Blob { digest: Digest::of(&input), size }).await
     }
 
     /// Waits for a moment, or for long enough that a whole compaction can pass.
@@ -234,7 +253,9 @@ impl Owner {
 
     fn release_blob(&self) {
         if !self.api.is_over() {
-            self.api.world().update(|checkers| checkers.blobs.release(self.digest()));
+            for blob in [self.digest(), Digest::of(&self.mention())] {
+                self.api.world().update(|checkers| checkers.blobs.release(blob));
+            }
         }
     }
 

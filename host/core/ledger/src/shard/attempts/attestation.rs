@@ -66,12 +66,7 @@ fn record_result(
     attestation: Attestation,
     result: Payload,
 ) {
-    // Each node has uploaded the result, but only the first adds a reference to the task.
-    if let Payload::Blob { digest, .. } = result
-        && task.progress().blobs.contains(&digest)
-    {
-        cx.store.journal_blobs().blobs.uses.note(digest);
-    }
+    cx.note_output(&result);
 
     task.progress_mut().attestations.push(attestation);
     let matching = task

@@ -78,6 +78,7 @@ fn complete(
         failed(cx, journals, Task::clone(&task), lease, token, failure, None);
         return Err(refusal);
     }
+    cx.note_output(&result);
     completed(cx, Task::clone(&task), lease, token, result, None);
     Ok(())
 }
@@ -110,6 +111,7 @@ fn commit_effects(
         let stateless = || RequestError::Invalid("only a turn of a session has state".to_owned());
         let session = task.spec.session().ok_or_else(stateless)?;
         cx.store.sessions().check_changes(session, &state, cx.kv)?;
+        state.values().flatten().for_each(|value| cx.note_output(value));
         cx.store.change_state(session, state, cx.kv);
     }
     cx.store_events(task, &events, journals.seq(task.id));

@@ -135,6 +135,9 @@ impl Journals {
         if let Some(first) = self.prior_graph(cx, identity, digest)? {
             let tasks = ids(&graph, first);
             let existed = identity.spec.idempotency_key.is_some();
+            if existed {
+                graph.iter().for_each(|task| cx.note_input(&task.submission.spec.input));
+            }
             return Ok(Outcome::GraphSubmitted(GraphSubmitted { tasks, existed }));
         }
         graph.iter().try_for_each(|task| cx.admit(&task.submission.spec, self.open_bytes()))?;
@@ -150,6 +153,7 @@ impl Journals {
                     task.progress_mut().stage = Phase::Suspended;
                 }
             };
+            cx.note_input(&submission.spec.input);
             let id = cx.create(submission, nonce.take(), suspend);
             let after: BTreeSet<String> = after.into_iter().collect();
             for name in &after {

@@ -79,7 +79,6 @@ impl Journals {
     /// Settles the entries that refer to a finished task. They get a copy of its result, because its
     /// record may be purged before theirs.
     pub(super) fn settle_watchers(&mut self, cx: &mut Ctx<'_>, task: &Task) {
-        let was_copying = cx.store.journal_blobs().blobs.uses.set_copying(true);
         while let Some(mut entry) = self.first_watcher(task.id).cloned() {
             entry.content.value = task.result().cloned();
             entry.content.error = match task.state() {
@@ -92,7 +91,6 @@ impl Journals {
             };
             self.settle(cx, entry);
         }
-        cx.store.journal_blobs().blobs.uses.set_copying(was_copying);
     }
 
     /// Settles one due sleep or timeout, or ends one grace period. Returns whether there was any.

@@ -26,6 +26,7 @@ impl Journals {
             Some(entry)
                 if entry.content.value.as_ref().is_some_and(|it| it.digest() == value.digest()) =>
             {
+                cx.note_input(&value);
                 return Ok(Outcome::Done);
             }
             Some(entry) if entry.content.value.is_some() => {
@@ -51,6 +52,7 @@ impl Journals {
             cx.tasks().check_workflow_capacity(0, self.open_bytes())?;
         }
 
+        cx.note_input(&value);
         let new = || Entry::new(id, name, EntryKind::Signal, cx.at.now);
         let mut entry = stored.cloned().unwrap_or_else(new);
         entry.content.value = Some(value);

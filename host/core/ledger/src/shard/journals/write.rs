@@ -324,6 +324,10 @@ impl Journals {
 
     /// Returns the child, if the entry has one.
     fn add_entry(&mut self, cx: &mut Ctx<'_>, task: &Task, new: NewEntry) -> Option<TaskId> {
+        if let Some(value) = payload_of(&new) {
+            cx.note_output(value);
+        }
+
         let now = cx.at.now;
         let later = |ms| now + Duration::from_millis(ms);
         let mut entry = Entry::new(task.id, new.name, new.content.kind(), now);

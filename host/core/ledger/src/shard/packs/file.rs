@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use quorate_types::{TaskDefinition, TaskId, cbor};
+use quorate_types::{Digest, Payload, TaskDefinition, TaskId, cbor};
 
+use crate::mentions::{digit_runs, mentions};
 use crate::shard::journals::Record;
 use crate::shard::spec::SpecCache;
 use crate::shard::stored::StoredTask;
@@ -80,16 +81,50 @@ fn split_record(body: &[u8]) -> Option<(TaskId, &[u8], &[u8])> {
     Some((TaskId(u64::from_be_bytes(*id)), record, rest))
 }
 
-/// The number of tasks in the file.
-pub(super) fn count(content: &[u8]) -> Result<usize, PackError> {
+/// The tasks in the file whose encoded records pass a test.
+pub(super) fn ids(content: &[u8], test: fn(&[u8]) -> bool) -> Result<Vec<TaskId>, PackError> {
     let body = body(content)?;
     let mut rest = body.as_slice();
-    let mut tasks = 0;
+    let mut tasks = Vec::new();
     while !rest.is_empty() {
-        (_, _, rest) = split_record(rest).ok_or_else(|| malformed("a record is truncated"))?;
-        tasks += 1;
+        let (id, record, later) =
+            split_record(rest).ok_or_else(|| malformed("a record is truncated"))?;
+        if test(record) {
+            tasks.push(id);
+        }
+        rest = later;
     }
     Ok(tasks)
+}
+
+/// The input, the result and the journal's values.
+pub(super) fn values((task, workflow): &Packed) -> impl Iterator<Item = &Payload> {
+    let values = workflow.iter().filter_map(|record| match record {
+        Record::Entry(entry) => entry.content.value.as_ref(),
+        Record::Workflow(_) | Record::Wait(_) => None,
+    });
+    values.chain([&task.spec.input]).chain(task.result())
+}
+
+/// The digests that the inline values in a pack mention.
+///
+/// # Errors
+/// The content is not a pack that this binary can read.
+pub fn pack_mentions(content: &[u8]) -> Result<BTreeSet<Digest>, PackError> {
+    // Decoding costs far more than this search, and most records have no digest.
+    let tasks = ids(content, |record| digit_runs(record).next().is_some())?;
+    let mut found = BTreeSet::new();
+    if tasks.is_empty() {
+        return Ok(found);
+    }
+
+    let (records, _bytes) = read(content, &tasks, &mut SpecCache::default())?;
+    for value in records.iter().flat_map(values) {
+        if let Payload::Inline(bytes) = value {
+            found.extend(mentions(bytes));
+        }
+    }
+    Ok(found)
 }
 
 /// Decodes only these tasks, and returns them with their encoded size.

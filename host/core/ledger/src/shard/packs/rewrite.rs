@@ -8,10 +8,9 @@ use bytes::Bytes;
 use quorate_types::Digest;
 use quorate_types::service::PackRewrite;
 
-use super::file::{self, PackError, Packed};
+use super::file::{self, PackError};
 use crate::shard::archive::{Pack, PackFilter};
 use crate::shard::blobs::blob_of;
-use crate::shard::journals::Record;
 use crate::shard::spec::SpecCache;
 
 /// A pack as the state lists it.
@@ -32,12 +31,12 @@ impl ListedPack {
     pub fn rewrite(&self, content: &[u8]) -> Result<Option<(Bytes, PackRewrite)>, PackError> {
         let pack = &self.0;
         let listed: Vec<_> = pack.tasks().map(|(_queue, id)| id).collect();
-        if file::count(content)? == listed.len() {
+        if file::ids(content, |_record| true)?.len() == listed.len() {
             return Ok(None);
         }
 
         let (records, _bytes) = file::read(content, &listed, &mut SpecCache::default())?;
-        let used: BTreeSet<_> = records.iter().flat_map(blobs_of).collect();
+        let used: BTreeSet<_> = records.iter().flat_map(file::values).filter_map(blob_of).collect();
         let unused = pack.blobs.iter().enumerate().filter(|(_at, blob)| !used.contains(blob));
 
         let specs: Vec<_> = records.iter().map(|(task, _workflow)| task.spec.expand()).collect();
@@ -51,12 +50,4 @@ impl ListedPack {
         };
         Ok(Some((content, rewrite)))
     }
-}
-
-fn blobs_of((task, workflow): &Packed) -> impl Iterator<Item = Digest> {
-    let values = workflow.iter().filter_map(|record| match record {
-        Record::Entry(entry) => entry.content.value.as_ref(),
-        Record::Workflow(_) | Record::Wait(_) => None,
-    });
-    values.chain([&task.spec.input]).chain(task.result()).filter_map(blob_of)
 }

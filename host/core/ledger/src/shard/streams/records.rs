@@ -136,6 +136,16 @@ impl Run {
         (RUN_OVERHEAD_BYTES + content) as u64
     }
 
+    /// The data of each event.
+    pub(super) fn data(&self) -> impl Iterator<Item = &[u8]> {
+        let (data, ends): (&[u8], &[u32]) = match &self.content {
+            Content::Data(packed) => (&packed.data, &packed.ends),
+            Content::End { .. } => (&[], &[]),
+        };
+        let starts = std::iter::once(&0).chain(ends);
+        starts.zip(ends).filter_map(move |(start, end)| data.get(*start as usize..*end as usize))
+    }
+
     /// The event at one of the run's offsets.
     pub(crate) fn event(&self, offset: u64) -> TaskEvent {
         match &self.content {

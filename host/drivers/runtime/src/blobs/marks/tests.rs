@@ -27,7 +27,11 @@ impl Server {
     }
 
     fn refer(&mut self, entry: u64) {
-        self.0.note_use(0, BlobUse { blob: BLOB, entry: Index(entry), time: Time(0) });
+        self.refer_as(entry, UseKind::Input);
+    }
+
+    fn refer_as(&mut self, entry: u64, kind: UseKind) {
+        self.0.note_use(0, BlobUse { blob: BLOB, kind, entry: Index(entry), time: Time(0) });
     }
 
     fn is_pending(&self) -> bool {
@@ -108,5 +112,19 @@ fn uploads_beyond_the_limit_stay_until_they_expire() {
 
         server.0.expire(now::<SimRuntime>() + GRACE);
         assert_eq!(server.0.take_obsolete().len(), UPLOADS_MAX + 1);
+    });
+}
+
+#[test]
+fn mention_in_an_output_accounts_only_for_the_first_upload() {
+    run(|mut server| {
+        server.upload(1, 10);
+        server.0.note_unreferenced(&BLOB);
+        server.refer_as(11, UseKind::MaybeCopied);
+        assert!(!server.is_pending());
+
+        server.upload(2, 11);
+        server.refer_as(12, UseKind::MaybeCopied);
+        assert!(server.is_pending());
     });
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures::future::{AbortHandle, abortable};
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
-use quorate_ledger::Views;
+use quorate_kernel::io::Input;
 use quorate_storage::{BlobError, EraseError};
 use quorate_types::{Digest, Disk, Index, Network, RequestError};
 
-use super::{Handle, current_state};
+use super::{Handle, current_references};
 use crate::blobs::{Step, StepStatus, Sweep};
 use crate::queue::Queue;
 
@@ -26,7 +26,7 @@ const DRAIN_TIME_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum StepError {
-    #[error("it cannot catch up with the leaders: {0}")]
+    #[error("it cannot catch up with the leaders, or read their records: {0}")]
     Behind(#[from] RequestError),
     #[error("it cannot ask a majority of the voters for their uploads")]
     NoMajority,
@@ -150,19 +150,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Participant<RT, D, W> {
         gate.finish(erased.unwrap_or_else(|error| StepStatus::Failed(error.to_string()))).await;
     }
 
-    /// A worker node's blobs are only copies, so its state need not be current.
-    async fn state(&self) -> Result<Views, RequestError> {
-        if self.handle.groups().is_worker() {
-            return Ok(self.handle.views());
-        }
-        current_state(&self.handle).await
-    }
-
     async fn select(&self) -> Result<Selection, StepError> {
-        let views = self.state().await?;
+        let state = current_references(&self.handle).await?;
         let entries = self.handle.groups().statuses().iter().map(|status| status.applied).collect();
         let events = self.handle.parts().mailbox.events.newest_entry();
-        Ok(Selection { blobs: self.sweep.select(&views).await?, entries, events })
+
+        if !self.handle.groups().is_worker() {
+            // This removes the marks of used attachments, before any node asks for them.
+            self.handle.blobs().step_attachments().await?;
+        }
+        Ok(Selection { blobs: self.sweep.select(&state).await?, entries, events })
     }
 
     async fn erase(&self, selection: Selection) -> Result<StepStatus, StepError> {
@@ -170,11 +167,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Participant<RT, D, W> {
         if !groups.is_worker() {
             self.sweep.spare_pending().await.ok_or(StepError::NoMajority)?;
         }
-        let views = self.state().await?;
-        let swept = self.sweep.delete(&selection.blobs, &views).await?;
-        drop(views);
+        let state = current_references(&self.handle).await?;
+        let swept = self.sweep.delete(&selection.blobs, &state).await?;
+        drop(state);
 
         self.handle.parts().mailbox.events.erase_upto(selection.events);
+        self.handle.parts().mailbox.inputs.push_always(Input::EraseDecisions);
         for (raft, upto) in groups.iter().zip(selection.entries) {
             raft.snapshot_and_purge(upto).await?;
         }

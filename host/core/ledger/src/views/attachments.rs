@@ -1,0 +1,149 @@
+//! One server's index of *attachments*: the blobs whose digests the values of records mention.
+//!
+//! The ledger counts the mentions in inline values. The others are in *containers*, which are blobs
+//! themselves. The index lists the containers that its owner has yet to read, and takes the results.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+
+use quorate_types::{Digest, ShardLayout};
+
+use super::Views;
+use crate::kv::blob_refs::{added_keys, changed_keys};
+use crate::maps::count_down;
+
+/// The growth, at about 100 bytes a mention, after which the checksums should be dropped. Only the
+/// disk limits the containers, so their checksums could otherwise exhaust the memory.
+const UNPRUNED_MAX: usize = 1 << 18;
+
+/// A state, with the mentions in its containers. A clone costs a few reference counts.
+#[derive(Clone, Debug)]
+pub struct AttachmentIndex {
+    views: Views,
+    unread: OrdSet<Digest>,
+    /// The mentions of each container that has any.
+    by_container: OrdMap<Digest, Arc<[Digest]>>,
+    counts: OrdMap<Digest, u64>,
+    /// The sum of the counts, now and after the last pruning.
+    total: usize,
+    pruned_total: usize,
+}
+
+fn has_container(views: &Views, blob: &Digest) -> bool {
+    views.ledgers().flat_map(|ledger| ledger.container_maps()).any(|map| map.contains_key(blob))
+}
+
+impl AttachmentIndex {
+    /// The index of an empty state.
+    pub fn new(layout: ShardLayout) -> Self {
+        Self {
+            views: Views::new(layout),
+            unread: OrdSet::new(),
+            by_container: OrdMap::new(),
+            counts: OrdMap::new(),
+            total: 0,
+            pruned_total: 0,
+        }
+    }
+
+    /// The state that the index describes.
+    pub const fn views(&self) -> &Views {
+        &self.views
+    }
+
+    /// Moves to another state. The cost depends on the changes.
+    pub fn follow(&mut self, views: &Views) {
+        assert!(self.views.layout() == views.layout(), "the state has other groups");
+        let earlier = std::mem::replace(&mut self.views, views.clone());
+
+        let old_maps = earlier.ledgers().flat_map(|ledger| ledger.container_maps());
+        let new_maps = views.ledgers().flat_map(|ledger| ledger.container_maps());
+        for container in old_maps.zip(new_maps).flat_map(|(old, new)| changed_keys(old, new)) {
+            if !has_container(views, &container) {
+                self.unread.remove(&container);
+                self.forget(&container);
+            } else if !has_container(&earlier, &container) {
+                self.unread.insert(container);
+            }
+        }
+    }
+
+    /// The next container whose mentions are unknown.
+    pub fn next_unread(&self, after: Option<Digest>) -> Option<Digest> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.unread.range((start, Bound::Unbounded)).next().copied()
+    }
+
+    /// Takes the mentions of an unread container.
+    pub fn insert(&mut self, container: Digest, mentions: BTreeSet<Digest>) {
+        if self.unread.remove(&container).is_some() {
+            self.remember(container, mentions.into_iter().collect());
+        }
+    }
+
+    /// Whether the index has grown enough for [`Self::prune`].
+    pub const fn needs_pruning(&self) -> bool {
+        self.total > self.pruned_total + UNPRUNED_MAX
+    }
+
+    /// Drops the containers' mentions that match none of the cluster's blobs.
+    pub fn prune(&mut self, blobs: &BTreeSet<Digest>) {
+        self.counts.clear();
+        self.total = 0;
+        for (container, mentions) in std::mem::take(&mut self.by_container) {
+            let attached = mentions.iter().copied().filter(|digest| blobs.contains(digest));
+            self.remember(container, attached.collect());
+        }
+        self.pruned_total = self.total;
+    }
+
+    /// Whether any record refers to the blob, unless it does so only in an unread container.
+    pub fn refers_to(&self, blob: &Digest) -> bool {
+        self.is_in_container(blob) || self.views.refers_to(blob)
+    }
+
+    /// Whether a container that has been read mentions the digest.
+    pub fn is_in_container(&self, digest: &Digest) -> bool {
+        self.counts.contains_key(digest)
+    }
+
+    /// All mentioned digests. One may be listed more than once.
+    pub fn mentions(&self) -> impl Iterator<Item = Digest> {
+        self.mention_counts().flat_map(OrdMap::keys).copied()
+    }
+
+    /// The mentions that an earlier index of the same groups lacked.
+    pub fn mentions_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Digest> {
+        let pairs = earlier.mention_counts().zip(self.mention_counts());
+        pairs.flat_map(|(old, new)| added_keys(old, new))
+    }
+
+    fn mention_counts(&self) -> impl Iterator<Item = &OrdMap<Digest, u64>> {
+        let inline = self.views.ledgers().flat_map(|ledger| ledger.mention_counts());
+        std::iter::once(&self.counts).chain(inline)
+    }
+
+    fn remember(&mut self, container: Digest, mentions: Arc<[Digest]>) {
+        if mentions.is_empty() {
+            return;
+        }
+
+        for digest in mentions.iter() {
+            *self.counts.entry(*digest).or_default() += 1;
+        }
+        self.total += mentions.len();
+        let replaced = self.by_container.insert(container, mentions);
+        assert!(replaced.is_none(), "the mentions of {container} are counted twice");
+    }
+
+    fn forget(&mut self, container: &Digest) {
+        let Some(mentions) = self.by_container.remove(container) else { return };
+        for digest in mentions.iter() {
+            count_down(&mut self.counts, digest);
+        }
+        self.total -= mentions.len();
+    }
+}
