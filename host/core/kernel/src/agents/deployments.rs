@@ -26,7 +26,7 @@ use crate::message::PendingId;
 const CHECKS_MAX: usize = 8;
 /// The minimum interval between plans, within which changes are batched.
 const PLAN_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval between plans while a proposal is in flight or a replica is stopping.
+/// The interval between plans while a proposal is in flight or a replica is moving.
 const REPLAN_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -189,8 +189,7 @@ impl Deployments {
         self.planned = Some((system.placement_inputs(), now));
         let has_leases = |agent| cx.view.leases_count(agent) > 0;
         let placements = system.placements(cx.ledger_time(GroupId::SYSTEM), has_leases);
-        let mut replicas = system.deployments().flat_map(|one| one.replicas.values());
-        if !placements.is_empty() || replicas.any(|replica| replica.stopping.is_some()) {
+        if !placements.is_empty() || system.has_moving_replicas() {
             self.plan_at = Some(now + REPLAN_INTERVAL);
         }
         if !placements.is_empty() {

@@ -135,6 +135,9 @@ impl Ledger {
             .filter(|name| self.agent_named(&deployment.id.namespace, name).is_none());
         let because = |state, reason: &str| (state, Some(reason.to_owned()));
         let (state, reason) = match (self.load_status(deployment, replica.node), live) {
+            (_, Some(_agent)) if self.is_outgoing(deployment, replica) => {
+                because(Stopping, "the replica serves until a successor runs")
+            }
             _ if replica.stopping.is_some() || !hosts.contains(&replica.node) => {
                 because(Stopping, "the replica stops once its work has finished")
             }

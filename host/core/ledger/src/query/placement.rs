@@ -2,6 +2,8 @@
 //!
 //! A deployment's replicas are spread evenly over the nodes that can host them. A replica stays on
 //! its node for as long as that node can host it, whether or not its component runs well there.
+//! If a change of the deployment excludes its node, the replica is *outgoing*: it serves until a
+//! successor does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use quorate_types::{AgentId, NodeId, Time};
 use crate::command::{ClusterMember, Placement};
 use crate::ledger::Ledger;
 use crate::system::members::MemberList;
-use crate::system::records::{Deployment, Node};
+use crate::system::records::{Deployment, Node, Replica};
 use crate::system::tables::Tables;
 
 /// Replicas on one node. Each publishes load samples, and gossip holds 8,192 records for a node.
@@ -94,6 +96,8 @@ impl Ledger {
         let mut hosts: BTreeMap<NodeId, usize> = hosts.map(|member| (member.id, 0)).collect();
         // Each replica that may stay: whether it is absent, its rank on its node, and its number.
         let mut kept = Vec::new();
+        let mut outgoing = Vec::new();
+        let mut serving = 0;
         for (&number, replica) in &deployment.replicas {
             let agent = deployment.replica_agent(number, self.system.agents());
             let agent = agent.filter(|agent| agent.retired.is_none());
@@ -101,11 +105,17 @@ impl Ledger {
                 (None, _, Some(rank)) => {
                     kept.push((agent.is_none(), *rank, number));
                     *rank += 1;
+                    let is_loaded =
+                        self.load_status(deployment, replica.node) == Some(&LoadStatus::Loaded);
+                    serving += usize::from(is_loaded && agent.is_some());
                 }
                 (None, None, None) if self.system.tables().deployments.keeps_lost_replicas() => {
                     kept.push((true, 0, number));
                 }
                 (_, None, _) => placement.remove.push(number),
+                (None, Some(_agent), None) if self.is_outgoing(deployment, replica) => {
+                    outgoing.push((replica.placed, number));
+                }
                 (None, Some(_agent), None) => placement.stop.push(number),
                 (Some(since), Some(agent), _) => {
                     // A drain waits for running tasks, however long they take.
@@ -122,6 +132,14 @@ impl Ledger {
             Replicas::Count(count) => (usize::try_from(count).unwrap_or(usize::MAX), usize::MAX),
             Replicas::EveryNode => (hosts.len(), 1),
         };
+
+        let needed = match replicas {
+            Replicas::EveryNode if serving < wanted.max(1) => outgoing.len(),
+            Replicas::EveryNode | Replicas::Count(_) => wanted.saturating_sub(serving),
+        };
+        outgoing.sort_unstable();
+        placement.stop.extend(outgoing.into_iter().skip(needed).map(|(_placed, number)| number));
+
         kept.sort_unstable_by_key(|&(is_absent, rank, number)| {
             (rank >= per_node, is_absent, rank, number)
         });
@@ -145,6 +163,41 @@ impl Ledger {
         placement
     }
 
+    /// Whether a plan may become due without a change of the [`PlacementInputs`]: a replica is
+    /// stopping, or the successor of an outgoing one has yet to register.
+    pub fn has_moving_replicas(&self) -> bool {
+        self.deployments().any(|deployment| {
+            let replicas = &deployment.replicas;
+            let is_absent = |number: &u32| {
+                let agent = deployment.replica_agent(*number, self.system.agents());
+                agent.is_none_or(|agent| agent.retired.is_some())
+            };
+            let has_outgoing =
+                replicas.values().any(|replica| self.is_outgoing(deployment, replica));
+
+            replicas.values().any(|replica| replica.stopping.is_some())
+                || has_outgoing && replicas.keys().any(is_absent)
+        })
+    }
+
+    /// Whether a replica can go on serving, although the deployment no longer suits its node.
+    pub(super) fn is_outgoing(&self, deployment: &Deployment, replica: &Replica) -> bool {
+        // A primary has a limited number of standbys, so an old one could keep its successor out.
+        if replica.stopping.is_some()
+            || deployment.undeployed
+            || deployment.spec.standby_for.is_some()
+        {
+            return false;
+        }
+
+        let member = self.member_list().get(replica.node);
+        member.is_some_and(|member| self.obstacle(deployment, member).is_some())
+            && matches!(
+                self.node_obstacle(deployment, replica.node),
+                None | Some(Obstacle::Refused(_))
+            )
+    }
+
     pub(super) fn occupancy(&self) -> Occupancy {
         let mut occupancy = Occupancy::new();
         for replica in self.deployments().flat_map(|deployment| deployment.replicas.values()) {
@@ -166,8 +219,14 @@ impl Ledger {
             (None, _) => false,
         };
         if !deployment.spec.on.iter().all(has) {
-            Some(Obstacle::Labels)
-        } else if !list.allows(node, &deployment.id.namespace) {
+            return Some(Obstacle::Labels);
+        }
+        self.node_obstacle(deployment, node)
+    }
+
+    /// Any obstacle other than the node's labels.
+    fn node_obstacle<'a>(&self, deployment: &'a Deployment, node: NodeId) -> Option<Obstacle<'a>> {
+        if !self.member_list().allows(node, &deployment.id.namespace) {
             Some(Obstacle::Restricted)
         } else if self.node(node).is_none_or(|record| record.down.is_some()) {
             Some(Obstacle::Down)

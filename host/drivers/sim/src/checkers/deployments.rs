@@ -84,7 +84,9 @@ impl Deployments {
                     u32::try_from(nodes.len()) == Ok(count)
                         && nodes.iter().all(|node| eligible.contains(node))
                 }
-                Replicas::Count(_) | Replicas::EveryNode => nodes == eligible,
+                // Without a node for successors, the replicas of an earlier placement keep serving.
+                Replicas::Count(count) => nodes.len() as u64 <= u64::from(count),
+                Replicas::EveryNode => eligible.is_empty() || nodes == eligible,
             };
             let view = system.deployment_view(id).map(|view| (view.state, view.reason));
             let is_reported = eligible.is_empty() || view == Some((DeploymentState::Running, None));

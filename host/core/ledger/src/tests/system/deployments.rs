@@ -230,7 +230,48 @@ fn every_node_follows_labels_and_workers_are_preferred() {
     servers.on.insert("role".to_owned(), "server".to_owned());
     world.apply(deploy(new(servers)));
     world.place();
+    assert_eq!(world.replica_nodes(), [5, 2, 1]);
+    world.converge();
+    world.place();
     assert_eq!(world.replica_nodes(), [-5, 2, 1]);
+}
+
+#[test]
+fn replicas_serve_on_excluded_nodes_until_their_successors_do() {
+    for replicas in [Replicas::Count(1), Replicas::EveryNode] {
+        let on = |node| {
+            let mut spec = DeploymentSpec::new(replicas);
+            spec.on.insert("name".to_owned(), member(node).name);
+            deploy(new(spec))
+        };
+        let mut world = cluster();
+        world.apply(on(1));
+        world.converge();
+
+        world.apply(on(1));
+        world.report(N1, LoadStatus::Refused("unsigned".to_owned()));
+        world.place();
+        assert_eq!(world.replica_nodes(), [1]);
+
+        world.apply(on(9));
+        world.wait(Duration::from_secs(60)).place();
+        assert_eq!(world.replica_nodes(), [1]);
+        world.assert_state(DeploymentState::Waiting, "no node has the label");
+        assert!(!world.ledger.has_moving_replicas());
+
+        world.apply(on(2));
+        world.place();
+        assert_eq!(world.replica_nodes(), [1, 2]);
+        assert!(world.ledger.has_moving_replicas());
+        world.converge();
+        world.place();
+        assert_eq!(world.replica_nodes(), [-1, 2]);
+
+        world.apply(on(9));
+        world.apply(SystemCommand::Cluster(ClusterCommand::Drain(NodeId(2), true)));
+        world.place();
+        assert_eq!(world.replica_nodes(), [-1, -2], "a drain does not wait for a successor");
+    }
 }
 
 #[test]
