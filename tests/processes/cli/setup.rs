@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use crate::guests::wasi::Probe;
 use crate::harness::{
-    QUORATE, TestCluster, assert_mentions, cluster_spec, create_cluster_of, http, quorate,
+    QUORATE, TestCluster, assert_mentions, cluster_spec, create_cluster_of, http, quorate, worker,
     write_file,
 };
 
@@ -319,6 +319,71 @@ async fn namespaces_are_paged_and_a_limited_token_sees_only_its_own() {
     env.exits("quota ls -n c", 0, &["own", "platform"]);
 }
 
+/// Applies the last file again, which has a deployment that no node can host.
+#[track_caller]
+fn assert_apply_gives_up(env: &TestCluster) {
+    let output = Command::new(QUORATE)
+        .args(["apply", "--prune", "-f"])
+        .arg(env.dir())
+        .env("QUORATE_URL", &env.targets[0])
+        .env("QUORATE_TOKEN", env.token())
+        .output()
+        .expect("spawned");
+    assert_eq!(output.status.code(), Some(6), "{output:?}");
+    assert_mentions(&String::from_utf8_lossy(&output.stderr), &["no node has the label"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn misspelt_label_fails_every_apply_while_the_old_replica_serves() {
+    let env = TestCluster::with_workers(1, &[worker(&[("zone", "east")], Vec::new())]).await;
+    let on = |label: &str| {
+        format!("[[deployment]]\nname = 'echo'\nplugin = 'dev-echo'\nreplicas = 1\non.{label}")
+    };
+    apply(&env, &on("role = 'server'"), "", 0, &["1 created"]);
+
+    apply(&env, &on("zone = 'eats'"), "--no-wait", 0, &["1 updated"]);
+    assert_apply_gives_up(&env);
+    env.exits("agent deployments echo", 0, &["serves until a successor runs"]);
+    send(&env, Method::POST, "call/echo", Some(json!("hello"))).await;
+
+    apply(&env, &on("zone = 'east'"), "", 0, &["1 updated"]);
+    let moved = env.exits("agent deployments echo", 0, &["running on n2"]);
+    assert!(!moved.contains("on n1"), "{moved}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn applying_the_active_policy_withdraws_the_one_on_trial() {
+    let env = TestCluster::of(1).await;
+    let active = "[[policy]]\nplugin = 'round-robin'\nrollout.soak = '0s'";
+    apply(&env, active, "", 0, &[]);
+    let before = get(&env, "policies/balancer").await;
+
+    for stage in ["canary = ['5%'], step = '1h'", "shadow = '1h'"] {
+        let trial = format!("[[policy]]\nplugin = 'peak-ewma'\nrollout = {{ {stage} }}");
+        apply(&env, &trial, "", 0, &["1 updated"]);
+        apply(&env, active, "", 0, &["-   plugin = \"peak-ewma\"", "1 updated"]);
+        assert_eq!(get(&env, "policies/balancer").await, before);
+    }
+    apply(&env, active, "", 0, &["nothing to change"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn further_files_in_the_folder_are_named() {
+    let env = TestCluster::of(1).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    for name in ["setup.toml", "quotas.toml", "Agents.TOML", "README.md"] {
+        write_file(dir.path(), name, b"namespaces = ['shop']");
+    }
+
+    let command = format!("apply -f {}", dir.path().display());
+    env.exits(&command, 0, &["ignored: Agents.TOML, quotas.toml\n"]);
+    env.exits(
+        &format!("{command} --prune --dry-run"),
+        0,
+        &["unlisted: Agents.TOML, quotas.toml\n"],
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn renamed_deployment_needs_room_and_stays_until_its_successor_runs() {
     let env = TestCluster::of(1).await;
@@ -331,14 +396,7 @@ async fn renamed_deployment_needs_room_and_stays_until_its_successor_runs() {
 
     let raised = renamed.replace("deployments = 1", "deployments = 2");
     apply(&env, &raised, "--no-wait", 0, &["1 created, 1 updated"]);
-    let repeated = Command::new(QUORATE)
-        .args(["apply", "--prune", "--timeout", "2s", "-f"])
-        .arg(env.dir())
-        .env("QUORATE_URL", &env.targets[0])
-        .env("QUORATE_TOKEN", env.token())
-        .output()
-        .expect("spawned");
-    assert_eq!(repeated.status.code(), Some(6), "{repeated:?}");
+    assert_apply_gives_up(&env);
     apply(&env, &raised, "--prune --no-wait", 0, &["1 removed"]);
 }
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
+use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
 use quorate_client::{Client, PolicySource};
-use quorate_types::deployment::DeploymentName;
 use quorate_types::plugin::RegistryChange;
 use quorate_types::schedule::ScheduleSpec;
+use quorate_types::service::RolloutAction;
 use serde::Serialize;
 
 use super::check::check;
@@ -47,6 +48,10 @@ impl Session<'_> {
     pub(in crate::commands) async fn apply_setup(&self, args: &ApplyArgs) -> anyhow::Result<()> {
         let path = if args.file.is_dir() { args.file.join(FILE_NAME) } else { args.file.clone() };
         let file = SetupFile::read(&path)?;
+        if args.file.is_dir() {
+            warn_of_ignored_files(&args.file, args.prune);
+        }
+
         let mut live = Live::open(&self.client).await?;
         let releases = live.registry.as_ref().map(|registry| &registry.releases[..]);
         let mut desired = file.resolve(self.global.namespace(), releases)?;
@@ -110,7 +115,7 @@ impl Session<'_> {
         changes: &[Change],
         no_wait: bool,
     ) -> anyhow::Result<()> {
-        let mut starting = BTreeSet::new();
+        let mut awaited = BTreeSet::new();
         let mut stored = BTreeSet::new();
 
         for (done, change) in changes.iter().enumerate() {
@@ -118,10 +123,10 @@ impl Session<'_> {
                 if let Id::Deployment(old) = &change.id
                     && change.after.is_none()
                     && !no_wait
+                    && awaited.insert(&old.namespace)
                 {
                     // An earlier apply may have created the successor, which is now unchanged.
-                    starting.extend(desired.deployments_in(&old.namespace));
-                    self.await_deployments(std::mem::take(&mut starting)).await?;
+                    self.await_deployments(desired, &old.namespace).await?;
                 }
                 stored.extend(change.before.iter().flat_map(Definition::blobs));
                 for digest in change.after.iter().flat_map(Definition::blobs) {
@@ -142,21 +147,47 @@ impl Session<'_> {
                     )
                 },
             )?;
-
-            if let Some(Definition::Deployment(id, ..)) = change.after.as_ref().filter(|_| !no_wait)
-            {
-                starting.insert(id);
-            }
         }
-        self.await_deployments(starting).await
-    }
 
-    async fn await_deployments(&self, ids: BTreeSet<&DeploymentName>) -> anyhow::Result<()> {
-        for id in ids {
-            self.settled(id).await?;
+        // An unchanged deployment counts too, or repeating a failed apply would succeed.
+        if !no_wait {
+            for namespace in &desired.namespaces {
+                self.await_deployments(desired, namespace).await?;
+            }
         }
         Ok(())
     }
+
+    async fn await_deployments(&self, desired: &Desired, namespace: &str) -> anyhow::Result<()> {
+        for id in desired.deployments_in(namespace) {
+            if self.settled(id).await?.is_none() {
+                let message = format!("deployment {id} was removed meanwhile");
+                return Err(fatal(Exit::Conflict, message, "quorate audit ls"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Names the other TOML files in a folder, which a user of `kubectl apply` expects to be read.
+fn warn_of_ignored_files(dir: &Path, prune: bool) {
+    let Ok(entries) = dir.read_dir() else { return };
+    let mut ignored: Vec<String> = entries
+        .flatten()
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .filter(|name| name != FILE_NAME && name.to_lowercase().ends_with(".toml"))
+        .collect();
+    if ignored.is_empty() {
+        return;
+    }
+
+    ignored.sort_unstable();
+    let effect = if prune { ", so --prune treats their entries as unlisted" } else { "" };
+    warn(format!(
+        "only {FILE_NAME} is read from {}; these files are ignored{effect}: {}",
+        dir.display(),
+        ignored.join(", ")
+    ));
 }
 
 async fn make_change(client: &Client, desired: &Desired, change: &Change) -> anyhow::Result<()> {
@@ -178,6 +209,11 @@ async fn make_change(client: &Client, desired: &Desired, change: &Change) -> any
             }
         }
         Definition::Policy(slot, policy) => {
+            if let Some(epoch) = change.withdraws {
+                client.control_rollout(&slot.to_string(), epoch, RolloutAction::RollBack).await?;
+                return Ok(());
+            }
+
             // A node trusts its own build of a built-in policy, which may differ from this binary's.
             let source = if builtin_name(policy.digest) == Some(&policy.name) {
                 PolicySource::Builtin(policy.name.clone())

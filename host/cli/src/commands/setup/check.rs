@@ -46,7 +46,7 @@ pub(super) async fn check(
     let mut problems = Vec::new();
     let _progress = Progress::spinner("checking the components");
     let mut checker = Checker { desired, live, agents: AgentTrials::default() };
-    for Change { id, .. } in &plan.changes {
+    for Change { id, .. } in plan.changes.iter().filter(|change| change.withdraws.is_none()) {
         if let Some(entry) = desired.entries.get(id)
             && let Err(problem) = checker.entry(entry)
         {
@@ -141,7 +141,7 @@ impl<'a> Checker<'a> {
             Definition::Deployment(id, digest, spec) => self.deployment(id, *digest, spec),
             Definition::Policy(slot, policy) => {
                 if let Some(other) = self.live.candidates.get(slot) {
-                    bail!("`{}` is on trial; promote it or roll it back first", other.name);
+                    bail!("`{}` is on trial; promote it or roll it back first", other.policy.name);
                 }
                 let component = self.component(policy.digest, slot.kind.name())?;
                 if policy.config.is_empty() && builtin_name(policy.digest).is_some() {

@@ -54,7 +54,7 @@ impl Session<'_> {
         for (slot, candidate) in &live.candidates {
             notice(&format!(
                 "note: `{}` is on trial in slot {slot}, and is not exported",
-                candidate.name
+                candidate.policy.name
             ));
         }
         let entries = live.definitions.len();

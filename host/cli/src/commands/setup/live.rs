@@ -10,7 +10,7 @@ use quorate_types::plugin::PluginRegistry;
 use quorate_types::policy_slot::{AppliedPolicy, PolicySlotName};
 use quorate_types::queue::ScopedName;
 use quorate_types::service::Consistency::Linearizable;
-use quorate_types::{ErrorCode, Payload, TraceId};
+use quorate_types::{ErrorCode, Payload, PolicyEpoch, TraceId};
 
 use super::{Definition, Definitions};
 use crate::exit::{Exit, fatal};
@@ -21,9 +21,17 @@ pub(super) struct Live {
     pub(super) registry: Option<PluginRegistry>,
     pub(super) definitions: Definitions,
     /// The policies in a shadow or canary stage.
-    pub(super) candidates: BTreeMap<PolicySlotName, AppliedPolicy>,
+    pub(super) candidates: BTreeMap<PolicySlotName, Candidate>,
     /// The name of each deployment's plugin.
     pub(super) plugins: BTreeMap<DeploymentName, String>,
+    /// The deployments whose replicas cannot all run, each with the reason.
+    pub(super) waiting: BTreeMap<DeploymentName, String>,
+}
+
+#[derive(Clone)]
+pub(super) struct Candidate {
+    pub(super) policy: AppliedPolicy,
+    pub(super) epoch: PolicyEpoch,
 }
 
 impl Live {
@@ -64,7 +72,10 @@ impl Live {
             }
 
             let found = client.slot_policies(&view.slot, Linearizable).await?;
-            self.candidates.extend(found.candidate.map(|policy| (slot.clone(), policy)));
+            if let Some(policy) = found.candidate {
+                let epoch = view.rollout.map_or(view.epoch, |rollout| rollout.epoch);
+                self.candidates.insert(slot.clone(), Candidate { policy, epoch });
+            }
             if let Some(policy) = found.active {
                 self.insert(Definition::Policy(slot, policy));
             }
@@ -76,6 +87,10 @@ impl Live {
         for view in client.deployments(Some(namespace), Linearizable).await?.deployments {
             let id = DeploymentName::new(namespace, &view.name);
             self.plugins.insert(id.clone(), view.plugin);
+            if view.state == DeploymentState::Waiting {
+                self.waiting.insert(id.clone(), view.reason.unwrap_or_default());
+            }
+
             let is_undeployed = view.state == DeploymentState::Stopping
                 && view.desired == 0
                 && view.spec.replicas != Replicas::Count(0);

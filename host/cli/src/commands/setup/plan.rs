@@ -1,9 +1,9 @@
 //! Compares a file with a cluster, and orders and describes the changes.
 
-use quorate_types::Digest;
 use quorate_types::plugin::Version;
 use quorate_types::policy_slot::{AppliedPolicy, PolicyScope};
 use quorate_types::quota::StoredAmounts;
+use quorate_types::{Digest, PolicyEpoch};
 use serde::Serialize;
 
 use super::file::{Artifact, Desired, Entry, keys_of};
@@ -14,6 +14,8 @@ pub(super) struct Change {
     pub(super) id: Id,
     pub(super) before: Option<Definition>,
     pub(super) after: Option<Definition>,
+    /// The rollout to abort, if `before` is a policy on trial and `after` is the active one.
+    pub(super) withdraws: Option<PolicyEpoch>,
 }
 
 #[derive(Default)]
@@ -62,9 +64,20 @@ impl Plan {
         if let Definition::Policy(slot, wanted) = &after
             && let Some(candidate) = live.candidates.get(slot)
         {
-            self.notes.push(format!("{id} has `{}` on trial", candidate.name));
-            if is_same_policy(wanted, candidate) {
+            if is_same_policy(wanted, &candidate.policy) {
+                self.notes.push(format!("{id} has `{}` on trial", candidate.policy.name));
                 self.unchanged += 1;
+                return;
+            }
+            // Left alone, the trial would end by replacing the policy that the file asks for.
+            if matches!(before, Some(Definition::Policy(_, active)) if is_same_policy(wanted, active))
+            {
+                self.changes.push(Change {
+                    id: id.clone(),
+                    before: Some(Definition::Policy(slot.clone(), candidate.policy.clone())),
+                    after: before.cloned(),
+                    withdraws: Some(candidate.epoch),
+                });
                 return;
             }
         }
@@ -86,12 +99,18 @@ impl Plan {
         }
 
         if before == Some(&after) {
+            if let Id::Deployment(name) = id
+                && let Some(reason) = live.waiting.get(name)
+            {
+                self.notes.push(format!("{id} is unchanged, but waiting: {reason}"));
+            }
             self.unchanged += 1;
         } else {
             self.changes.push(Change {
                 id: id.clone(),
                 before: before.cloned(),
                 after: Some(after),
+                withdraws: None,
             });
         }
     }
@@ -99,7 +118,9 @@ impl Plan {
     fn prune(&mut self, desired: &Desired, live: &Live) {
         let mut existing = live.definitions.clone();
         for (slot, candidate) in live.candidates.clone() {
-            existing.entry(Id::Policy(slot.clone())).or_insert(Definition::Policy(slot, candidate));
+            existing
+                .entry(Id::Policy(slot.clone()))
+                .or_insert(Definition::Policy(slot, candidate.policy));
         }
         existing.retain(|id, _definition| !desired.entries.contains_key(id));
 
@@ -120,7 +141,12 @@ impl Plan {
                         id.namespace().is_none_or(|it| desired.namespaces.contains(it)),
                         "{id}"
                     );
-                    self.changes.push(Change { id, before: Some(before), after: None });
+                    self.changes.push(Change {
+                        id,
+                        before: Some(before),
+                        after: None,
+                        withdraws: None,
+                    });
                     continue;
                 }
             };
