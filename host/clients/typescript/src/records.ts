@@ -95,7 +95,7 @@ export interface Queue {
   depth: number;
   /** The part of `depth` that may not start yet. */
   delayed: number;
-  /** The running tasks, plus those that could start now. An older server omits it. */
+  /** The running tasks, plus those that could start soon. An older server omits it. */
   demand?: number;
   counts: Partial<Record<TaskState, number>>;
   oldest_age_ms: number | null;

@@ -89,8 +89,8 @@ pub struct QueueInfo {
     pub oldest_age_ms: Option<u64>,
     /// The queue's tasks by state. States without tasks are omitted.
     pub counts: BTreeMap<TaskState, u64>,
-    /// The running tasks, plus those that could start now if there were enough agents. Absent only
-    /// if a server of an older release has answered.
+    /// The running tasks, plus the ready ones that could start within 30 seconds if there were enough
+    /// agents. Absent only if a server of an older release has answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub demand: Option<u64>,
 }

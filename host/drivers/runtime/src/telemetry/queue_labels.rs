@@ -58,7 +58,7 @@ impl QueueLabels {
         );
         page.gauges(
             "quorate_task_queue_demand",
-            "Tasks that run, or could start now.",
+            "Tasks that run, or could start soon.",
             rows.iter().map(|(labels, backlog)| (*labels, backlog.demand)),
         );
         let seconds = |backlog: &Backlog| Duration::from_millis(backlog.age_ms).as_secs_f64();

@@ -166,8 +166,8 @@ impl<'a> Limiter<'a> {
         shared.map_or_else(|| self.keys.total(id), |rule| self.usage(rule, ""))
     }
 
-    /// A queue's running tasks, plus as many as could start together at `now`. Fairness keys count
-    /// as of ledger time, which a sweep advances soon after one of them is due.
+    /// A queue's running tasks, plus the ready ones that its quotas would let start. Fairness keys
+    /// count as of ledger time, which a sweep advances soon after one of them is due.
     pub(crate) fn demand(self, namespace: &'a str, queue: &'a str, now: Time) -> u64 {
         let Some(totals) = self.queues.totals().get(namespace, queue) else { return 0 };
         let running = usage_of(totals.by_state()).running;

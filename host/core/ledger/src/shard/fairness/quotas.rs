@@ -26,6 +26,9 @@ const PATTERNS_MAX: usize = 64;
 const DEBTS_MAX: usize = 1 << 20;
 /// A debt is dropped this long after it is paid, so that one sweep drops many.
 const DEBT_LINGER: Duration = Duration::from_secs(5);
+/// A queue's demand has the starts that a rate allows within this time. The workers that an
+/// autoscaler adds must suffice until it polls again, which KEDA does every 30 seconds by default.
+const DEMAND_HORIZON: Duration = Duration::from_secs(30);
 
 /// A quota as one of `shards` shards enforces it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -221,8 +224,8 @@ impl QuotaTable {
         Time(paid_at.0.saturating_add(interval.saturating_mul(claimed)).saturating_sub(tolerance))
     }
 
-    /// The number of starts that a quota's rate allows at `now`, and the time at which that number
-    /// next grows. `None` for a quota without a rate.
+    /// The number of starts that a quota's rate allows within [`DEMAND_HORIZON`] of `now`, and the
+    /// time at which that number next grows. `None` for a quota without a rate.
     pub(super) fn rate_allowance(
         &self,
         rule: &Rule,
@@ -230,10 +233,14 @@ impl QuotaTable {
         now: Time,
     ) -> Option<(u64, Option<Time>)> {
         let (interval, tolerance) = rule.pace()?;
-        let owed = self.debt(rule, key).map_or(0, |debt| debt.paid_at.0.saturating_sub(now.0));
-        let starts =
-            tolerance.checked_sub(owed).map_or(0, |left| (left / interval).saturating_add(1));
-        Some((starts, (owed > 0).then(|| self.allows_at(rule, key, starts, now))))
+        let budget = tolerance.saturating_add(quorate_types::time::micros(DEMAND_HORIZON));
+        let paid_at = self.debt(rule, key).map_or(now, |debt| debt.paid_at.max(now));
+        let owed = paid_at.0 - now.0;
+        let starts = budget.checked_sub(owed).map_or(0, |left| (left / interval).saturating_add(1));
+
+        // One more start fits once the debt has fallen this far.
+        let owed_then = budget.checked_sub(interval.saturating_mul(starts));
+        Some((starts, owed_then.map(|owed| Time(paid_at.0 - owed))))
     }
 
     /// Whether the table is full, and a start of this key would add a debt to it.

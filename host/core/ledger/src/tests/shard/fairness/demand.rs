@@ -9,17 +9,29 @@ fn demand(pool: &Pool, queue: &str) -> u64 {
     pool.world.views().queue("default", queue, pool.world.now).demand.expect("always counted")
 }
 
-/// Tries to lease every task of a queue in a copy of the ledger, and counts those that then run.
+/// Leases a queue's ready tasks in a copy of the ledger for 30 seconds, and counts those that then run.
 fn brute_force(pool: &Pool, queue: &str) -> u64 {
     let mut copy = pool.world.ledger.clone();
     let epoch = copy.adopted_epoch(SLOT_BALANCER);
     let records = copy.shard.tasks().records().values();
-    let tasks: Vec<_> =
-        records.filter(|task| task.spec.queue == queue).map(|task| task.id).collect();
+    let now = pool.world.now;
+    let tasks: Vec<_> = records
+        .filter(|task| task.spec.queue == queue)
+        .filter(|task| task.ready_from(copy.clock_offset()) <= Some(now))
+        .map(|task| task.id)
+        .collect();
 
-    let all = tasks.iter().map(|task| assignment(*task, pool.agent, epoch)).collect();
-    let entry = Command::from(ShardCommand::Assign(all)).encode(pool.world.now);
-    copy.apply(Index(1 << 20), &entry).expect("a valid entry");
+    let mut at = now;
+    for index in (1 << 20).. {
+        let all = tasks.iter().map(|task| assignment(*task, pool.agent, epoch)).collect();
+        let entry = Command::from(ShardCommand::Assign(all)).encode(at);
+        copy.apply(Index(index), &entry).expect("a valid entry");
+
+        match copy.shard.fairness().quotas().next_allowance(at) {
+            Some(next) if next <= now + 30_000 * MS => at = next,
+            Some(_) | None => break,
+        }
+    }
 
     tasks.iter().filter_map(|task| copy.shard.task(*task)?.lease()).count() as u64
 }
@@ -93,15 +105,32 @@ fn demand_follows_a_rate_as_its_burst_refills() {
         let mut pool = Pool::new();
         let rate = "1/s".parse().ok();
         pool.set("api", quota(|it| (it.key, it.rate, it.burst) = (key, rate, Some(3))));
-        pool.submit(&keyed("k"), 10);
-        assert_eq!(demand(&pool, "default"), 3);
+        pool.submit(&keyed("k"), 40);
+        assert_eq!(demand(&pool, "default"), 33, "the burst, and 30 seconds of the rate");
 
         while let Some(lease) = pool.start() {
             pool.finish(lease);
         }
-        for expected in [0, 1, 2, 3, 3] {
+        for expected in [30, 31, 32, 33, 33] {
             assert_eq!(demand(&pool, "default"), expected);
             wait(&mut pool, 1_000 * MS);
+        }
+    }
+}
+
+#[test]
+fn slow_rate_adds_to_the_demand_30_seconds_before_its_next_start() {
+    for key in [None, some("k")] {
+        let mut pool = Pool::new();
+        pool.set("api", quota(|it| (it.key, it.rate) = (key, "1/m".parse().ok())));
+        pool.submit(&keyed("k"), 5);
+        let lease = pool.start().expect("the rate is unused");
+        pool.finish(lease);
+
+        for (seconds, expected) in [(29, 0), (1, 1), (60, 1)] {
+            wait(&mut pool, Duration::from_secs(seconds));
+            assert_eq!(demand(&pool, "default"), expected);
+            pool.world.restart();
         }
     }
 }
