@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::chat::{Chat, Reader};
 use super::flow::{DAY, Effects, spec};
-use crate::harness::{TestCluster, finished, until_async};
+use crate::harness::{TestCluster, TestNamespace, finished, until_async};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn turns_keep_state_and_exchange_messages() {
@@ -224,4 +224,22 @@ async fn handle_configures_lists_and_deletes(client: &Client) {
     session.delete(true).await.expect("deleted");
     let gone = session.events(1, true).await.expect_err("a deleted session");
     assert_eq!(gone.kind(), Some(ProblemKind::Compacted));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn name_of_dots_never_reaches_another_session_or_signal() {
+    let namespace = TestNamespace::shared().await;
+    let client = namespace.connect();
+    let session = |name: &str| client.session("unserved", name).in_namespace(&namespace.name);
+
+    for (name, other) in [(".", "/."), ("..", "/..")] {
+        let turn = session(name).send("hi").await.expect("sent").id;
+        let deleted = session(other).delete(true).await;
+        let signalled = client.signal(turn, other, Bytes::new()).await;
+
+        session(name).info(Linearizable).await.expect("the session is kept");
+        for refused in [deleted, signalled] {
+            assert_eq!(refused.expect_err(other).kind(), Some(ProblemKind::Invalid));
+        }
+    }
 }

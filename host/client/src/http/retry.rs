@@ -98,6 +98,8 @@ impl Client {
         request: HttpRequest,
         read: impl Fn(OpenResponse, BodyTimeouts) -> F,
     ) -> Result<T, ClientError> {
+        request.check_path()?;
+
         let started = Instant::now();
         let total = request.timeout.unwrap_or(self.0.timeout);
         let trace = request.trace.unwrap_or_else(|| self.request_trace());

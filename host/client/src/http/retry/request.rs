@@ -5,10 +5,11 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::TraceId;
 use quorate_types::http::{
-    API_VERSION, HEADER_API_VERSION, HEADER_DEADLINE_MS, path_segment, traceparent,
+    API_VERSION, HEADER_API_VERSION, HEADER_DEADLINE_MS, name_of_segment, path_segment, traceparent,
 };
+use quorate_types::problem::Problem;
+use quorate_types::{RequestError, TraceId};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, Url};
 use serde::Serialize;
@@ -152,6 +153,20 @@ impl HttpRequest {
     pub(crate) fn streaming(mut self) -> Self {
         self.streaming = true;
         self
+    }
+
+    /// Refuses a name that a node would read as another: in a path, `/.` is the spelling of `.`.
+    pub(super) fn check_path(&self) -> Result<(), ClientError> {
+        for name in &self.path {
+            let segment = path_segment(name);
+            let read = name_of_segment(&segment);
+            if read != name {
+                let reason =
+                    format!("in a URL, the name `{name}` means `{read}`; use another name");
+                return Err(Problem::from(RequestError::Invalid(reason)).into());
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn url_at(&self, node: &Url) -> Url {
