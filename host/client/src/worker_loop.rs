@@ -1,12 +1,14 @@
 //! A [`Worker`] serves tasks, calls and broadcasts with async functions.
 
 mod attempt;
+mod drain;
 mod failure;
 mod feed;
 mod functions;
 mod grant;
 mod job;
 pub(crate) mod metrics;
+mod open_poll;
 pub(crate) mod persist;
 pub(crate) mod poll;
 mod push_window;
@@ -174,6 +176,9 @@ impl Worker {
     }
 
     /// Sets the time that running jobs get to finish at shutdown. The default is 25 s.
+    ///
+    /// A workflow is handed over between steps: at once if another worker can take it, and otherwise
+    /// when less than twice this worker's longest step is left.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.drain_timeout = timeout;
         self
@@ -268,7 +273,7 @@ impl Worker {
         };
         if outcome.is_ok() {
             tokio::select! {
-                _ = tokio::time::timeout(drain_timeout, poller.drain()) => {}
+                _ = tokio::time::timeout(drain_timeout, poller.drain(drain_timeout)) => {}
                 _ = stops.next() => {}
             }
         }

@@ -2,12 +2,14 @@
 
 mod changed_code;
 mod chat;
+mod draining;
 mod emitted_events;
 mod flow;
 mod moves;
 mod output;
 mod protocol;
 mod push;
+mod relay;
 mod replay;
 mod routing_inputs;
 mod steps;

@@ -44,6 +44,14 @@ impl TestNamespace {
         self.cluster.connect()
     }
 
+    pub(crate) fn url(&self) -> String {
+        self.cluster.urls().remove(0)
+    }
+
+    pub(crate) fn token(&self) -> &str {
+        self.cluster.token()
+    }
+
     /// Runs a CLI command in this namespace. It must succeed.
     #[track_caller]
     pub(crate) fn run(&self, command: &str) -> String {

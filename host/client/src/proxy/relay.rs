@@ -64,7 +64,7 @@ impl Relay {
     }
 
     /// Tells the node that the request never started, so that any method may go to another agent.
-    pub(super) async fn hand_back(&self, reason: &str) {
+    async fn hand_back(&self, reason: &str) {
         let defer = || self.client.defer_call(self.call.id, Duration::ZERO, reason);
         if let Err(error) = persist("hand a call back", defer).await {
             tracing::debug!(call = %self.call.id, %error, "the call was not handed back");

@@ -1,7 +1,7 @@
 //! One registration of a proxy: its polls, and the requests that they have taken.
 //!
 //! A call is handed out only once, so a poll that can take calls is never abandoned. Such polls are
-//! short instead, and a call that one of them takes too late goes back to the node.
+//! short instead, and a call that one of them takes during a drain is still served.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use super::upstream::Upstream;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::worker_loop::persist::{RETRY_PAUSE, is_transient};
+use crate::worker_loop::poll::CROSSING_WAIT_MS;
 
 /// One poll stays open while the other is on its way back to the node.
 const POLLS_OPEN: usize = 2;
@@ -124,6 +125,9 @@ impl Session {
         exchange.max_leases = Some(0);
         exchange.max_calls = Some(max_calls);
         exchange.running = self.running.keys().copied().take(EXCHANGE_ITEMS_MAX).collect();
+        if max_calls == 0 && !self.polls.is_empty() {
+            exchange.wait_ms = CROSSING_WAIT_MS;
+        }
 
         let client = self.client.clone();
         let agent = self.agent.id;
@@ -149,12 +153,7 @@ impl Session {
         for handed in polled.calls {
             let id = handed.call.id;
             let relay = Relay::new(self.client.clone(), Arc::clone(&self.upstream), handed);
-            let task = if self.is_draining() {
-                self.relays.spawn(async move { relay.hand_back("the proxy is draining").await })
-            } else {
-                self.relays.spawn(relay.run())
-            };
-            self.running.insert(id, task);
+            self.running.insert(id, self.relays.spawn(relay.run()));
         }
     }
 }

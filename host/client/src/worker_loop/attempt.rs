@@ -44,7 +44,7 @@ const NO_SLOT: &str = "the worker has no free slot";
 pub(super) struct Attempts {
     client: Client,
     functions: Functions,
-    link: Arc<Link>,
+    pub(super) link: Arc<Link>,
     pub(super) task_slots: Slots,
     pub(super) call_slots: Slots,
     /// Makes every task renew its lease now.
@@ -128,6 +128,7 @@ impl Attempts {
                 Err(refused) => Err(refused),
             },
             () = superseded(claim) => return Ok(()),
+            never = run.0.follow_drain(grant) => match never {},
             never = run.0.events.publish(client, task, token) => match never {},
             never = feed.0.send_output(write) => match never {},
             never = feed.0.send_progress(report) => match never {},

@@ -80,7 +80,11 @@ impl JobError {
     pub fn retry_later(delay: Duration) -> Self {
         // To a node, a delay of zero means that the worker has no free slot.
         let delay = delay.clamp(Duration::from_millis(1), DELAY_MAX);
-        Self { delay: Some(delay), ..Self::retryable(format!("RetryLater: retry in {delay:?}")) }
+        Self::deferred(format!("RetryLater: retry in {delay:?}"), delay)
+    }
+
+    pub(super) fn deferred(reason: impl Into<String>, delay: Duration) -> Self {
+        Self { delay: Some(delay), ..Self::retryable(reason) }
     }
 
     /// The failed step or child, or the graceful cancel, that this error reports.

@@ -1,11 +1,13 @@
 //! Keeps a worker registered, polls for work, and owns the running attempts.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join;
+use futures::FutureExt as _;
+use futures::future::{FusedFuture as _, join};
 use quorate_types::http::{Exchange, Registered, Registration};
 use quorate_types::problem::ProblemKind;
 use quorate_types::routing::AgentProfile;
@@ -17,15 +19,20 @@ use tokio::time::{Instant, sleep, timeout};
 use super::attempt::Attempts;
 use super::grant::Work;
 use super::metrics::{MetricsSource, report_from};
-use super::persist::{RETRY_PAUSE, has_ended, persist};
+use super::open_poll::OpenPoll;
+use super::persist::{RETRY_PAUSE, has_ended, is_transient, persist};
 use super::push_window::PushWindow;
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::worker::push::Batches;
 
 const POLL_WAIT_MS: u64 = 5_000;
 /// The wait of a poll that stuck functions have limited. It cannot use a slot that becomes free.
 const LIMITED_WAIT_MS: u64 = 250;
+/// The wait of a poll for nothing while a poll for work is open. The node follows the one that
+/// arrives last, and the two may cross.
+pub(crate) const CROSSING_WAIT_MS: u64 = 100;
+/// The time for which a drain waits for the last poll for work, which an older node does not end.
+const LAST_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Broadcasts without replies take no slot at the node. Polling pauses while this many jobs wait
 /// for a local slot, so that further messages stay in the node's bounded mailbox.
 const BACKLOG_MAX: usize = 256;
@@ -65,6 +72,7 @@ pub(super) struct Poller {
     reported: VecDeque<LeaseKey>,
     /// The latest other leases. Such a node may also lack the steps of their first run.
     abandoned: VecDeque<LeaseKey>,
+    open_poll: OpenPoll,
     push_window: PushWindow,
     register_pause: Duration,
 }
@@ -89,12 +97,13 @@ impl Poller {
             calls: BTreeMap::new(),
             reported: VecDeque::new(),
             abandoned: VecDeque::new(),
+            open_poll: OpenPoll::Ended(None),
             push_window: PushWindow::new(),
             register_pause: RETRY_PAUSE,
         }
     }
 
-    /// Takes work until a retry cannot help. The jobs go on if this future is dropped.
+    /// Takes work until a retry cannot help. The jobs and the poll go on if this future is dropped.
     pub(super) async fn run(&mut self) -> ClientError {
         loop {
             let register = || self.client.register_worker_with(&self.registration, &self.profile);
@@ -152,11 +161,13 @@ impl Poller {
 
             let is_limited = has_limits || !node_takes_limits;
             let window = self.push_window.get(Instant::now()).filter(|_window| !is_limited);
-            let client = &self.client;
-            let polled =
-                persist("poll", || client.exchange_batches(agent.id, &exchange, window)).await;
-            match polled {
-                Ok(batches) => self.accept_all(agent, batches).await,
+            self.open_poll = OpenPoll::send(self.client.clone(), agent.id, exchange, window);
+            match self.accept_all(agent).await {
+                Ok(()) => {}
+                Err(error) if is_transient(&error) => {
+                    tracing::warn!(%error, "cannot poll yet");
+                    sleep(RETRY_PAUSE).await;
+                }
                 Err(error) if has_limits && error.kind() == Some(ProblemKind::Invalid) => {
                     node_takes_limits = false;
                 }
@@ -173,13 +184,15 @@ impl Poller {
         exchange
     }
 
-    async fn accept_all(&mut self, agent: Registered, mut batches: Batches<Work>) {
-        while let Some(work) = batches.next().await {
+    async fn accept_all(&mut self, agent: Registered) -> Result<(), ClientError> {
+        while let Some(work) = self.open_poll.next().await? {
             self.accept(agent, work);
         }
-        if let Some(open_time) = batches.open_time {
+
+        if let OpenPoll::Ended(Some(open_time)) = self.open_poll {
             self.push_window.on_end(Instant::now(), open_time);
         }
+        Ok(())
     }
 
     fn accept(&mut self, agent: Registered, work: Work) {
@@ -240,37 +253,54 @@ impl Poller {
         }
     }
 
-    /// Waits for the running jobs. Meanwhile it polls for nothing, which tells the cluster to route
-    /// no calls here, and learns which running ones are cancelled.
-    pub(super) async fn drain(&mut self) {
-        let client = self.client.clone();
-        while let Some(agent) = self.agent {
-            self.reap();
-            let mut exchange = self.next_exchange(agent);
-            exchange.max_leases = Some(0);
-            exchange.max_calls = Some(0);
+    /// Waits for the running jobs, and for those that the last poll still delivers.
+    pub(super) async fn drain(&mut self, length: Duration) {
+        let Some(agent) = self.agent else { return };
+        self.attempts.link.drain.begin(length);
 
-            let polled = tokio::select! {
+        let mut paused_poll = pin!(self.paused_poll(agent).fuse());
+        let mut patience = pin!(sleep(LAST_POLL_TIMEOUT).fuse());
+        while !self.jobs.is_empty() || (self.open_poll.is_open() && !patience.is_terminated()) {
+            tokio::select! {
                 biased;
-                () = self.join_jobs() => return,
-                polled = persist("poll", || client.exchange_as(agent.id, &exchange)) => polled,
-            };
-            // The registration has ended, or a node of an earlier release rejects the limits.
-            let Ok(work) = polled else { break };
-            self.accept(agent, work);
+                polled = self.open_poll.next(), if self.open_poll.is_open() => {
+                    if let Ok(Some(work)) = polled {
+                        self.accept(agent, work);
+                    }
+                }
+                // After an error, the registration has ended, or an older node rejects the limits.
+                Ok(work) = &mut paused_poll => {
+                    self.accept(agent, work);
+                    paused_poll.set(self.paused_poll(agent).fuse());
+                }
+                joined = self.jobs.join_next(), if !self.jobs.is_empty() => self.remember(joined),
+                () = &mut patience => {}
+            }
         }
-
-        self.join_jobs().await;
     }
 
-    async fn join_jobs(&mut self) {
-        while let joined @ Some(_) = self.jobs.join_next().await {
-            self.remember(joined);
+    /// Polls for nothing. That tells the cluster to route no calls here, ends the poll for work, and
+    /// reveals which running calls are cancelled.
+    fn paused_poll(
+        &self,
+        agent: Registered,
+    ) -> impl Future<Output = Result<Work, ClientError>> + use<> {
+        let mut exchange = self.next_exchange(agent);
+        exchange.max_leases = Some(0);
+        exchange.max_calls = Some(0);
+        if self.open_poll.is_open() {
+            exchange.wait_ms = CROSSING_WAIT_MS;
         }
+
+        let client = self.client.clone();
+        async move { persist("poll", || client.exchange_as(agent.id, &exchange)).await }
     }
 
     /// Cancels the remaining jobs and deregisters, which hands their tasks to other agents at once.
     pub(super) async fn leave(mut self) {
+        // Work that the poll took from now on would never run.
+        self.open_poll = OpenPoll::Ended(None);
+
         timeout(LEAVE_TIMEOUT, self.jobs.shutdown()).await.ok();
         let stopped = join(self.attempts.task_slots.stopped(), self.attempts.call_slots.stopped());
         timeout(STOP_TIMEOUT, stopped).await.ok();

@@ -1,6 +1,6 @@
 //! The journal requests of a worker, and what its attempts remember between them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_types::problem::ProblemKind;
@@ -16,6 +16,7 @@ use super::cache::{Cache, Cached};
 use super::journal::Entries;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::worker_loop::drain::Drain;
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::persist::{persist, persist_upload};
 use crate::worker_loop::reports::Reports;
@@ -26,6 +27,7 @@ const WITHOUT_NOTES: Duration = Duration::from_secs(60);
 pub(in crate::worker_loop) struct Link {
     pub(super) client: Client,
     pub(in crate::worker_loop) reports: Reports,
+    pub(in crate::worker_loop) drain: Arc<Drain>,
     memory: Mutex<Memory>,
 }
 
@@ -37,7 +39,12 @@ struct Memory {
 
 impl Link {
     pub(in crate::worker_loop) fn new(client: Client) -> Self {
-        Self { reports: Reports::new(client.clone()), client, memory: Mutex::default() }
+        Self {
+            reports: Reports::new(client.clone()),
+            client,
+            drain: Arc::default(),
+            memory: Mutex::default(),
+        }
     }
 
     /// Keeps the journal of a task that has suspended.

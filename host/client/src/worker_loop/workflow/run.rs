@@ -1,5 +1,6 @@
 //! The workflow state of one attempt, which the function's methods share with the attempt's writer.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::future::poll_fn;
 use std::panic::RefUnwindSafe;
@@ -7,9 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use quorate_types::view::LeaseGrant;
 use quorate_types::{TaskId, TaskSpec, Token};
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::activity::Activity;
 use super::events::Events;
@@ -24,6 +26,8 @@ use crate::worker_loop::failure::JobError;
 
 /// The probes that a wait must answer within one poll of the function to count as blocked on.
 const PROBES_MIN: u32 = 3;
+/// The time between decisions on a handover, while the worker drains.
+const HANDOVER_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The attempt whose state a run holds.
 pub(in crate::worker_loop) struct Attempt<'a> {
@@ -95,6 +99,7 @@ impl fmt::Debug for Run {
 
 impl Run {
     pub(in crate::worker_loop) fn open(link: &Arc<Link>, attempt: Attempt<'_>) -> OpenRun {
+        let scheduler = Scheduler::new(&attempt, Arc::clone(&link.drain));
         let Attempt { task, spec, token, is_replay, mode, turn } = attempt;
         let inherited = TaskSpec {
             namespace: spec.namespace.clone(),
@@ -103,7 +108,6 @@ impl Run {
             trace: spec.trace,
             ..TaskSpec::default()
         };
-        let scheduler = Scheduler::new(task, mode, is_replay);
         // A checked replay leaves out every event.
         let stored_events =
             if mode == Mode::Check { Some(u64::MAX) } else { (!is_replay).then_some(0) };
@@ -151,6 +155,21 @@ impl Run {
             }
         }
         None
+    }
+
+    /// Once the worker drains, keeps telling the scheduler whether the task has a successor.
+    pub(in crate::worker_loop) async fn follow_drain(&self, grant: &LeaseGrant) -> Infallible {
+        let Link { client, drain, .. } = &*self.link;
+        drain.begun().await;
+
+        loop {
+            if self.state().scheduler.is_workflow() {
+                let has_successor = drain.has_successor(client, grant).await;
+                self.state().scheduler.has_successor = has_successor;
+                self.has_work.notify_one();
+            }
+            sleep(HANDOVER_INTERVAL).await;
+        }
     }
 
     /// Commits what the function has left behind. Returns the outcome of the attempt.

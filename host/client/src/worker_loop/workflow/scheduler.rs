@@ -11,9 +11,11 @@
 mod asking;
 mod divergence;
 mod ending;
+mod handover;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::workflow::{JournalEntry, note};
@@ -27,10 +29,12 @@ use super::cancellation::Cancellation;
 use super::history::History;
 use super::journal::{Addition, Journal};
 use super::operation::{Operation, OperationId, Outcome, Phase};
+use super::run::Attempt;
 use super::suspension::Blocked;
 use super::timers::NativeEvents;
 use super::turn_state::StatePart;
 use super::waits::{Offer, WaitId, Waits};
+use crate::worker_loop::drain::Drain;
 use crate::worker_loop::failure::JobError;
 
 /// The time for which a failure waits for the running steps. `try_join!` drops them when it gets
@@ -91,10 +95,17 @@ pub(super) struct Scheduler {
     pub(super) is_suspending: bool,
     /// The end of the attempt, whatever the function does, and the time by which it has to come.
     ending: Option<(Result<(), JobError>, Instant)>,
+
+    drain: Arc<Drain>,
+    /// The ledger refuses to defer a task whose results are compared among nodes.
+    pub(super) can_defer: bool,
+    /// Whether the worker is draining, and another agent could take the task.
+    pub(super) has_successor: bool,
 }
 
 impl Scheduler {
-    pub(super) fn new(task: TaskId, mode: Mode, is_replay: bool) -> Self {
+    pub(super) fn new(attempt: &Attempt<'_>, drain: Arc<Drain>) -> Self {
+        let Attempt { task, spec, mode, is_replay, .. } = *attempt;
         Self {
             task,
             mode,
@@ -123,6 +134,9 @@ impl Scheduler {
             failure_deadline: None,
             is_suspending: false,
             ending: None,
+            drain,
+            can_defer: spec.liars_max == 0,
+            has_successor: false,
         }
     }
 
@@ -288,6 +302,10 @@ impl Scheduler {
 
     fn begin(&mut self) {
         self.keep_failures();
+        if self.is_handover_due() {
+            return self.hand_over();
+        }
+
         let (steps, entries): (BTreeSet<_>, BTreeSet<_>) =
             self.new.iter().partition(|id| self.operations[**id].is_step());
         entries.into_iter().for_each(|id| self.stage(id));

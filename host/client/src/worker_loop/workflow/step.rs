@@ -131,8 +131,9 @@ impl<'a> Step<'a> {
 
             // A step that backs off is interrupted by a graceful cancel, and gets no further try.
             let is_cancelled = self.run.state().scheduler.cancellation.is_pending();
-            needs_turn =
-                (pause > PAUSE_IN_SLOT_MAX || is_cancelled) && self.hand_over(pause).await?;
+            let is_draining = self.run.state().scheduler.wants_handover();
+            let leaves_slot = pause > PAUSE_IN_SLOT_MAX || is_cancelled || is_draining;
+            needs_turn = leaves_slot && self.hand_over(pause).await?;
             if !needs_turn {
                 self.call(sleep(pause)).await?;
             }

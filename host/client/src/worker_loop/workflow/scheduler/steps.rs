@@ -103,7 +103,10 @@ impl Scheduler {
         if let Some(mark) = operation.mark.take() {
             self.journal.add_beside_steps(mark);
         }
-        let result = Content::Step { data, took: step.started.elapsed() };
+        let took = step.started.elapsed();
+        self.drain.on_step_ended(took);
+
+        let result = Content::Step { data, took };
         let began_after = Some(step.began_after);
         let addition = Addition::new(&operation.name, result);
         self.journal.add_beside_steps(Addition { began_after, events: Some(events), ..addition });
@@ -120,6 +123,8 @@ impl Scheduler {
         let name = self.operations[id].name.clone();
         let after = self.journal.seq();
         let took = step.started.elapsed();
+        self.drain.on_step_ended(took);
+
         let failure = Content::Failure { error: error.summary.clone(), took, after };
         let began_after = Some(step.began_after);
         let record = Some(Addition { began_after, ..Addition::new(&name, failure) });
