@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod oidc;
+mod revocation;
 mod routes;
 mod sessions;
 mod workflows;

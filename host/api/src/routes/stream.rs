@@ -288,7 +288,10 @@ impl Session {
 
     async fn send_batch(self: Arc<Self>, batch: Batch, is_gated: bool) {
         let Batch { ids, requests, audit, timeout_ms, request_bytes, permits, .. } = batch;
-        let result = if is_gated {
+        let allowed = stream_access::check_writer(&self.api, &self.access, timeout_ms).await;
+        let result = if let Err(error) = allowed {
+            Err(error)
+        } else if is_gated {
             let work = (NewWork::KeyWrite, request_bytes);
             self.api.request_admitted(work, op::kv(requests), timeout_ms).await
         } else {
@@ -419,6 +422,10 @@ impl Session {
         specs: Vec<TaskSpec>,
         bytes: usize,
     ) -> ServerFrame {
+        let allowed = stream_access::check_writer(&self.api, &self.access, bounded(timeout_ms));
+        if let Err(error) = allowed.await {
+            return ServerFrame::Submitted(id, Err(error));
+        }
         let result =
             stream_submit::submit(&self.api, self.trace, specs, bytes, bounded(timeout_ms));
         ServerFrame::Submitted(id, result.await)

@@ -383,7 +383,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "list changes and denials, newest first").params(&[RECENT, ACTORS, CONSISTENCY]),
 
     route!(Post "/v1/decisions", OPERATOR, Cluster, council::decide(body),
-        "propose to the council: {topic, value, key}"),
+        "propose to the council: {topic, value, key}").without_quorum(),
     route!(Get "/v1/decisions", VIEWER, Cluster, council::list(),
         "list council decisions after a height").params(&[AFTER_HEIGHT, TOPIC, DECISIONS_LIMIT, WAIT_MS]),
     route!(Get "/v1/decisions/{height}", VIEWER, Cluster, council::proof(),
@@ -396,7 +396,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/council/chain", VIEWER, Cluster, council::chain(),
         "the decisions that reconfigured the council, as CBOR"),
     route!(Post "/v1/council/members", ADMIN, Cluster, council::reconfigure(body),
-        "reconfigure the council: {amendment}, as signed by `quorate bft member`"),
+        "reconfigure the council: {amendment}, as signed by `quorate bft member`").without_quorum(),
 
     route!(Get "/v1/events", VIEWER, Filter, events::logged(),
         "SSE: changes to tasks, agents and policies, by default in all namespaces")
@@ -431,15 +431,15 @@ pub(crate) static ROUTES: &[Route] = &[
         "get a gossip key from this node: {values, clock}"),
     route!(Put "/v1/gossip/{*key}", WORKER, Namespace, gossip::put(),
         "store the body as a sibling, or in place of the values read with clock; needs no quorum")
-        .params(&[CLOCK, LWW, TTL_MS]).bytes(),
+        .params(&[CLOCK, LWW, TTL_MS]).bytes().without_quorum(),
     route!(Delete "/v1/gossip/{*key}", WORKER, Namespace, gossip::delete(),
         "delete the values read with clock, by default all that this node holds").params(&[CLOCK])
-        .audited(Audited::KeyDeletes),
+        .audited(Audited::KeyDeletes).without_quorum(),
     route!(Get "/v1/gossip", VIEWER, Namespace, gossip::list(), "list this node's gossip keys")
         .params(&[PREFIX, LIMIT, CURSOR]),
     route!(Post "/v1/gossip:batch", WORKER, Namespace, gossip::batch(body),
         "{writes: [{key, value or delete, clock, lww, ttl_ms}]}, each with its own result")
-        .audited(Audited::KeyDeletes),
+        .audited(Audited::KeyDeletes).without_quorum(),
     route!(Get "/v1/gossip:watch", VIEWER, Namespace, gossip::watch(),
         "SSE: changes to the gossip keys under a prefix").params(&[PREFIX, INITIAL]),
 

@@ -1,5 +1,6 @@
 //! Authentication, and the role and namespaces of the authenticated caller.
 
+mod freshness;
 mod jwt;
 
 use std::io;
@@ -17,7 +18,9 @@ use quorate_types::ErrorCode;
 use quorate_types::access::{ADMIN_ACTOR, Role, TokenInfo, hash_backup_secret, hash_secret};
 use quorate_types::problem::{PERMISSION_DENIED, Problem, ProblemKind};
 use quorate_types::{Digest, GroupId, Request, RequestError, Time, parse};
+use tokio::time::Instant;
 
+pub(crate) use self::freshness::Freshness;
 use crate::server::route::{Route, Scope};
 use crate::server::{Api, ApiError, Shared};
 
@@ -115,6 +118,10 @@ impl Access {
             {
                 return Err(unauthorized(REPLACED));
             }
+            if access.is_issued() {
+                api.token_freshness.refresh(&api.node).await;
+                access.check_valid(api)?;
+            }
             return Ok(access);
         }
         if jwt::is_jwt(token) {
@@ -138,6 +145,10 @@ impl Access {
         })?;
         let unknown = || unauthorized("invalid bearer token: it is unknown or was revoked");
         Self::look_up(api, token)?.ok_or_else(unknown)
+    }
+
+    const fn is_issued(&self) -> bool {
+        matches!(self, Self::Token(_) | Self::Backup(_))
     }
 
     pub(crate) fn token(&self) -> Option<&TokenInfo> {
@@ -226,6 +237,24 @@ impl Access {
             }
         }
         self.check_valid(api)
+    }
+
+    /// Waits for a quorum if the caller's issued token was accepted without one. Otherwise a write
+    /// with a revoked token would wait at a node that is cut off, and commit when the node returns.
+    pub(crate) async fn await_revocations(
+        &self,
+        api: &Api,
+        deadline_ms: u64,
+    ) -> Result<(), RequestError> {
+        if !self.is_issued() {
+            return Ok(());
+        }
+
+        api.token_freshness.start_if_due(&api.node, Instant::now());
+        if !api.token_freshness.is_fresh() {
+            api.request_raw(Request::ReadBarrier(vec![GroupId::SYSTEM]), deadline_ms).await?;
+        }
+        Ok(())
     }
 
     /// Fails if the token has been revoked, replaced or has expired since the caller was authenticated.

@@ -168,6 +168,10 @@ impl Input {
         if route.effect == Effect::Write && route.role >= Some(Role::Operator) {
             self.access.check_not_retired(&self.api, self.deadline()).await?;
         }
+        if route.effect == Effect::Write && !route.without_quorum {
+            self.access.await_revocations(&self.api, self.deadline()).await?;
+            self.access.check_valid(&self.api)?;
+        }
         ownership::check(route.scope, self).await?;
         let work = (route.handler)(self);
         // A write is not abandoned, because its caller must learn whether it happened.

@@ -198,6 +198,8 @@ pub(crate) struct Route {
     pub(crate) audited: Audited,
     /// Whether a token that is restricted to backups may use the route.
     pub(crate) for_backups: bool,
+    /// Whether a write can succeed while the system group has no quorum.
+    pub(crate) without_quorum: bool,
     pub(crate) body: BodyKind,
     /// Whether the handler evaluates `If-Match` and `If-None-Match`.
     pub(crate) preconditions: bool,
@@ -258,6 +260,7 @@ impl Route {
             effect,
             audited,
             for_backups: false,
+            without_quorum: false,
             body: BodyKind::None,
             preconditions: false,
             lenient: false,
@@ -286,6 +289,10 @@ impl Route {
         let is_administrative = matches!(self.role, Some(Role::Operator | Role::Admin));
         assert!(!is_administrative, "an administrative route is always audited");
         Self { audited, ..self }
+    }
+
+    pub(crate) const fn without_quorum(self) -> Self {
+        Self { without_quorum: true, ..self }
     }
 
     pub(crate) const fn for_backups(self) -> Self {

@@ -8,6 +8,7 @@ use quorate_types::service::{TypedRequest, op};
 use quorate_types::{NodeService, Request, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use crate::server::access::Freshness;
 use crate::server::admission::{Admission, NewWork};
 use crate::server::audit::AnonymousLines;
 use crate::server::broadcasts::Broadcasts;
@@ -35,6 +36,7 @@ pub(crate) struct Api {
     pub(crate) admission: Admission,
     pub(crate) broadcasts: Broadcasts,
     pub(crate) anonymous_lines: Mutex<AnonymousLines>,
+    pub(crate) token_freshness: Freshness,
     streams: Arc<Semaphore>,
     sessions: Arc<Semaphore>,
     blob_units: Arc<Semaphore>,
@@ -62,6 +64,7 @@ impl Api {
             admission: Admission::new(),
             broadcasts: Broadcasts::default(),
             anonymous_lines: Mutex::default(),
+            token_freshness: Freshness::default(),
             streams: Arc::new(Semaphore::new(options.streams_max)),
             sessions: Arc::new(Semaphore::new(options.sessions_max)),
             blob_units: Arc::new(Semaphore::new(units)),

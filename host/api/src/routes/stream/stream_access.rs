@@ -97,3 +97,13 @@ pub(super) fn visible(access: &Access, found: KvReadResult) -> Result<KvReadResu
     }
     Ok(found)
 }
+
+/// Checks that the caller's token was not revoked while this node was away.
+pub(super) async fn check_writer(
+    api: &Api,
+    access: &Access,
+    timeout_ms: u64,
+) -> Result<(), RequestError> {
+    access.await_revocations(api, timeout_ms).await?;
+    access.check_valid(api).map_err(|error| RequestError::Denied(error.problem().detail.clone()))
+}
