@@ -13,7 +13,9 @@ use quorate_types::view::LeaseGrant;
 use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
 use tokio::task::JoinSet;
 
-use crate::harness::{TestCluster, external_worker, finished, leader_index, metric, until_async};
+use crate::harness::{
+    TestCluster, external_worker, finished, leader_index, metric, until, until_async,
+};
 
 fn keyed(key: &str) -> TaskSpec {
     TaskSpec { capabilities: vec!["work".into()], ..TaskSpec::default() }.with_fairness_key(key)
@@ -198,6 +200,55 @@ async fn idempotency_key_finds_its_one_task_whatever_the_fairness_key() {
             tasks.iter().filter_map(|task| task["id"].as_str()).collect::<Vec<_>>(),
             expected
         );
+    }
+
+    // Removing a task frees its key for every shard at once.
+    let mut holder = first;
+    for number in 1..4 {
+        cluster.run(&format!("task cancel {holder}"));
+        cluster.run(&format!("task rm {holder}"));
+        holder = submit(&cluster.client, &order(&format!("tenant/{number}")), 1).await[0];
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn simultaneous_submissions_of_an_idempotency_key_make_one_task() {
+    let cluster = TestCluster::sharded(3, 3).await;
+    until("the newest level", || {
+        (cluster.try_run("cluster feature-level raise").0 == Some(0)).then_some(())
+    });
+    // Each server leads one shard. A transfer also pins the leader, whose change would end reservations.
+    for shard in 1..=3 {
+        cluster.run(&format!("cluster leader transfer --to {shard} --group {shard}"));
+    }
+
+    for number in 0..6 {
+        let mut batch: Vec<_> = (0..8).map(|tenant| keyed(&format!("tenant/{tenant}"))).collect();
+        batch.push(TaskSpec { capabilities: vec!["work".into()], ..TaskSpec::default() });
+        for spec in &mut batch {
+            spec.idempotency_key = Some(format!("order-{number}"));
+        }
+
+        // The node sends the parts of a batch to their shards at once.
+        let each = cluster.at(number % 3).submit_many(batch.clone()).await.expect("a batch");
+        let accepted: Vec<_> = each.iter().flatten().map(|task| task.id).collect();
+        assert_eq!(accepted.len(), 1, "{each:?}");
+
+        let repeated = cluster.client.submit_many(batch).await.expect("a batch");
+        assert_eq!(repeated.iter().flatten().map(|task| task.id).collect::<Vec<_>>(), accepted);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn demand_has_30_seconds_of_an_unused_rate() {
+    let cluster = TestCluster::of(1).await;
+    submit(&cluster.client, &keyed("tenant"), 500).await;
+
+    for scope in ["--queue default", "--key tenant", ""] {
+        cluster.run(&format!("quota set api {scope} --rate 600/m"));
+        let listed: serde_json::Value =
+            serde_json::from_str(&cluster.run("queue ls -o json")).expect("JSON");
+        assert_eq!(listed["queues"][0]["demand"], 301, "{scope}");
     }
 }
 

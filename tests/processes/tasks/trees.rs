@@ -20,6 +20,9 @@ async fn grow(job: Job) -> Result<String, JobError> {
             job.spawn_detached("open", job.child_spec("nobody", "")?)?;
             job.all(&[job.spawn("child", "grow", "leaf")?]).await?;
         }
+        shape if shape.starts_with('>') => {
+            job.all(&[job.spawn("child", "grow", shape[1..].to_owned())?]).await?;
+        }
         "wide" => {
             for nth in 0..1100 {
                 job.spawn(format!("child-{nth}"), "nobody", "")?;
@@ -115,4 +118,24 @@ async fn tree_with_an_unfinished_task_stays_whole() {
         "3 tasks removed",
         "no child remains to warn of"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn descendants_are_found_below_several_missing_generations() {
+    let cluster = start().await;
+    let other = run(&cluster, ">>>leaf", "b").await;
+    let chain = run(&cluster, ">>>>>open", "a").await;
+    until_archived(&cluster, 10).await;
+    for missing in chain[2..6].iter().chain(&other[1..3]) {
+        cluster.run(&format!("task rm {missing}"));
+    }
+
+    let remove = format!("task rm --tree {}", chain[1]);
+    let detached = chain[6].to_string();
+    cluster.exits(&remove, 4, &[&detached, "unfinished"]);
+    cluster.run(&format!("task cancel {detached}"));
+    cluster.exits(&remove, 0, &["3 tasks"]);
+
+    cluster.exits("task rm --tree --label customer=b", 0, &["2 tasks removed"]);
+    assert_eq!(stored(&cluster).await, [chain[0]]);
 }

@@ -11,6 +11,7 @@ use quorate_types::kv::LeaseId;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::member::MemberRequest;
 use quorate_types::passthrough::{RequestHead, ResponseHead};
+use quorate_types::queue::ScopedName;
 use quorate_types::view::CallSpec;
 use quorate_types::worker::{WorkerCall, WorkerCallId};
 use quorate_types::{
@@ -49,6 +50,11 @@ pub(crate) enum Operation {
     Abort { task: TaskId, token: Token, reason: String, cause: Abort },
     /// A `Request::Submit` that fits a frame only with shared templates. Needs feature level 26.
     SubmitBatches(Vec<TaskBatch>),
+    /// Reserve idempotency keys for the sender's request, which submits tasks to `shard`. Each key
+    /// comes with its task's position in the request. Needs feature level 27.
+    ReserveKeys { request: u64, shard: GroupId, keys: Vec<(usize, ScopedName)> },
+    /// End that reservation once the shard is applied up to `index`. Needs feature level 27.
+    ReleaseKeys { request: u64, index: Index },
 }
 
 /// The reason why a hosted agent's attempt ended without an answer from the agent.
@@ -82,6 +88,8 @@ pub(crate) enum Response {
     NodeUp(Incarnation),
     Barrier(Index),
     Unused(Vec<Digest>),
+    /// The positions whose keys were refused.
+    ReserveKeys(Vec<(usize, RequestError)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

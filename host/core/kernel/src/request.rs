@@ -24,6 +24,7 @@ mod repeats;
 mod route;
 mod secrets;
 mod sessions;
+mod task_keys;
 mod tasks;
 mod worker;
 mod worker_nodes;
@@ -43,6 +44,7 @@ use self::intake::Intake;
 use self::kv::KvBatches;
 use self::pending::{BACKOFF_INITIAL, Origin, Pending, PendingTable, Stage};
 use self::read_index::Reads;
+use self::task_keys::TaskKeys;
 use crate::context::{Ctx, NodeState};
 use crate::frame::{self, OpResult, Operation, OperationError, Response, reject, reply};
 use crate::io::{ApiRequestId, Effect, LogFailure, ProposalResult, Ticket};
@@ -70,6 +72,7 @@ pub(crate) struct Requests {
     fan_outs: BTreeMap<PendingId, FanOut>,
     kv: KvBatches,
     intake: Intake,
+    task_keys: TaskKeys,
     /// The server that this worker node follows.
     upstream: Option<NodeId>,
 }
@@ -393,6 +396,8 @@ impl Requests {
             Origin::Poll(id, poll::Step::CatchUpLate) => cx.post(ToAgents::PollCaughtUp(id)),
             Origin::Poll(poll, step) => self.prepare_poll(cx, poll, Some((step, result))),
             Origin::ReadIndex(group) => self.on_read_index(cx, group, result),
+            Origin::ReserveKeys(submission) => self.task_keys.on_answer(submission, result),
+            Origin::ReleaseKeys => {}
             Origin::BlobGc => blob_gc::on_checked(cx, result),
         }
     }
@@ -402,12 +407,14 @@ impl Requests {
         self.reads.remove(id);
         self.archive.remove(id);
         self.intake.remove(id);
+        self.release_unproposed_keys(cx, id);
         self.fan_outs.remove(&id);
         cx.post(Message::RequestClosed(id));
         Some(pending)
     }
 
     pub(crate) fn on_proposed(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, result: ProposalResult) {
+        self.release_proposed_keys(cx, ticket, &result);
         match (self.unbind(ticket), result.map(|(_index, outcome)| outcome)) {
             (Some(id), Ok(outcome)) => self.on_committed(cx, id, outcome),
             (Some(id), Err(failure)) => self.on_log_failure(cx, id, failure),

@@ -85,6 +85,9 @@ pub(crate) fn check_operation(
     let resources = match operation {
         Operation::NodeUp { .. } | Operation::Barrier => return Ok(()),
         Operation::Unused(_) | Operation::Leave => return Err(deny("it holds no blobs")),
+        Operation::ReserveKeys { .. } | Operation::ReleaseKeys { .. } => {
+            return Err(deny("it leads no shard"));
+        }
         Operation::SubmitBatches(_) => unreachable!("batches are expanded on arrival"),
         // This node's state has more than the worker's copy, such as the variables of deployments.
         Operation::Api(request) if is_local_read(request) => {

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_types::TaskId;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::service::{
     Consistency, LINKS_MAX, LinkPage, LinkQuery, LinkState, TaskLinks, op,
 };
-use quorate_types::{TaskId, TaskState};
 
 use crate::server::{ApiResult, Input};
 
@@ -22,10 +22,11 @@ pub(super) async fn read_links(input: &Input, query: LinkQuery) -> ApiResult<Lin
 pub(super) struct Forest {
     selected: BTreeSet<TaskId>,
     states: BTreeMap<TaskId, LinkState>,
+    /// The nearest known ancestor of each task.
     parents: BTreeMap<TaskId, TaskId>,
     /// Children whose own links have yet to be read.
     unread: BTreeSet<TaskId>,
-    /// The first task that may have archived children which its links do not name.
+    /// The first task that may have descendants to which its links do not lead.
     first_partial: Option<TaskId>,
 }
 
@@ -42,11 +43,16 @@ impl Forest {
         self.states.len() + self.unread.len()
     }
 
+    fn known_ancestor(&self, task: &TaskLinks) -> Option<TaskId> {
+        let mut ancestors = task.parent.iter().chain(&task.ancestors);
+        ancestors.find(|id| self.states.contains_key(id)).copied()
+    }
+
     fn insert(&mut self, task: TaskLinks) {
         let id = task.id;
         self.unread.remove(&id);
         self.states.insert(id, task.state);
-        self.parents.extend(task.parent.map(|parent| (id, parent)));
+        self.parents.extend(self.known_ancestor(&task).or(task.parent).map(|parent| (id, parent)));
         if task.is_partial && self.first_partial.is_none_or(|first| id < first) {
             self.first_partial = Some(id);
         }
@@ -66,20 +72,20 @@ impl Forest {
     ) -> ApiResult<()> {
         self.follow_children(input).await?;
 
-        // Only its own record links an archived child to a parent that has forgotten it.
+        // Only its own record links a task to an ancestor that has forgotten it.
         let mut from = self.first_partial;
         while let Some(start) = from {
-            let completed = TaskSelector::Matching {
+            let later = TaskSelector::Matching {
                 namespace: namespace.to_owned(),
-                state: Some(TaskState::Completed),
+                state: None,
                 queue: None,
                 from,
                 labels: Vec::new(),
                 capabilities: Vec::new(),
             };
-            let page = read_links(input, LinkQuery::Removable(completed)).await?;
+            let page = read_links(input, LinkQuery::Selected(later)).await?;
             for task in page.tasks {
-                if task.parent.is_some_and(|parent| self.states.contains_key(&parent)) {
+                if self.known_ancestor(&task).is_some() {
                     self.insert(task);
                     self.follow_children(input).await?;
                 }

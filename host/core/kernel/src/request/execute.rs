@@ -90,6 +90,14 @@ impl Requests {
                 self.finish(cx, id, reject(misrouted(group)))
             }
             (Operation::SubmitBatches(_), _) => unreachable!("batches are expanded on arrival"),
+            (Operation::ReserveKeys { request, shard, keys }, _) => {
+                let refused = self.task_keys.reserve_for(cx, (from, request), shard, keys);
+                self.finish(cx, id, Ok(Response::ReserveKeys(refused)));
+            }
+            (Operation::ReleaseKeys { request, index }, _) => {
+                self.task_keys.release_for((from, request), index);
+                self.finish(cx, id, reply(Reply::Done));
+            }
             (Operation::Leave, _) => {
                 let leave = GroupChange::Leave(cx.config.node);
                 self.tickets.insert(cx.change_group(GroupId::SYSTEM, leave), id);
@@ -109,6 +117,7 @@ impl Requests {
     ) {
         let actor = self.pending.get(id).and_then(|pending| pending.audited_actor(cx));
         let command = command.into().by(actor).keyed(self.key_of(id));
+        self.task_keys.on_proposing(id);
         self.tickets.insert(cx.propose(group, command), id);
     }
 

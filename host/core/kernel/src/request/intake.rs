@@ -184,6 +184,9 @@ impl Requests {
     /// Lets waiting submissions into the log, behind the assignments of this step.
     pub(crate) fn admit_submissions(&mut self, cx: &mut Ctx<'_>, load: PlacementLoad) {
         self.intake.pace.observe(cx.now.mono, load);
+        while let Some(id) = self.task_keys.next_reserved() {
+            self.dispatch(cx, id);
+        }
         while let Some(id) = self.intake.next(cx) {
             self.intake.admit(id);
             self.dispatch(cx, id);

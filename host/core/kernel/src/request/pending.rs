@@ -33,6 +33,9 @@ pub(super) enum Origin {
     Poll(PendingId, poll::Step),
     ReadIndex(GroupId),
     BlobGc,
+    /// The submission whose idempotency keys this reserves.
+    ReserveKeys(PendingId),
+    ReleaseKeys,
 }
 
 /// A peer, or `None` for this node's API, with the id that it uses for a request.
@@ -48,6 +51,8 @@ impl Origin {
             | Self::Keyed(..)
             | Self::Poll(..)
             | Self::ReadIndex(_)
+            | Self::ReserveKeys(_)
+            | Self::ReleaseKeys
             | Self::BlobGc => None,
         }
     }

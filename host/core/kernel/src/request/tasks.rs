@@ -8,7 +8,7 @@ use quorate_types::queue::TaskSearch;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::service::Consistency;
 use quorate_types::task_info::TaskInfoPage;
-use quorate_types::{GroupId, Reply, RequestError, Submission, TaskDefinition, TaskId, Token};
+use quorate_types::{GroupId, Reply, RequestError, Submission, TaskId, Token};
 
 use super::plan::{Answer, Plan, Planned};
 use crate::context::{Ctx, needs_upgrade};
@@ -49,22 +49,21 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
         return Plan::split(|requests, cx, id| requests.fan_out_tasks(cx, id, batch));
     };
     let plan = Plan::run(move |requests, cx, id| {
-        let mut refused = Vec::new();
+        let Some(refused) = requests.reserve_keys(cx, id, group, &batch) else { return };
         let mut accepted = Vec::with_capacity(batch.len());
         for (index, submission) in batch.into_iter().enumerate() {
             let trace = submission.spec.trace;
             tracing::debug!(node = %cx.config.node, %group, %trace, "submission proposed");
-            match check_key(cx, group, &submission.spec) {
-                Ok(()) => accepted.push(submission),
-                Err(error) => refused.push((index, error)),
+            if !refused.contains_key(&index) {
+                accepted.push(submission);
             }
         }
 
         if accepted.is_empty() {
-            let errors = refused.into_iter().map(|(_index, error)| Err(error));
+            let errors = refused.into_values().map(Err);
             return requests.finish(cx, id, reply(Reply::Submitted(errors.collect())));
         }
-        requests.pending.update(id, |pending| pending.refused_tasks = refused);
+        requests.pending.update(id, |pending| pending.refused_tasks = Vec::from_iter(refused));
         // The node that admitted a turn may know of the new level before this one does.
         let has_turns = || accepted.iter().any(|one| one.spec.session.is_some());
         let command = if cx.supports(FEATURE_LEVEL_GRAPH_KEYS) || has_turns() {
@@ -77,21 +76,6 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
         requests.propose(cx, id, group, command);
     });
     plan.at(Target::Leader(group))
-}
-
-/// A fairness key or a session chooses its task's shard, so an idempotency key that is reused
-/// can reach a shard that does not know it. The leader looks in its replicas of the other shards.
-pub(super) fn check_key(
-    cx: &Ctx<'_>,
-    group: GroupId,
-    spec: &TaskDefinition,
-) -> Result<(), RequestError> {
-    let Some(key) = &spec.idempotency_key else { return Ok(()) };
-    let Some(task) = cx.view.key_outside(group, &spec.namespace, key) else { return Ok(()) };
-    Err(RequestError::Conflict(format!(
-        "idempotency key `{key}` already belongs to task {task} with another fairness key or \
-         session; use another key, or resend the original request"
-    )))
 }
 
 pub(super) fn read(cx: &Ctx<'_>, task: TaskId, stale: bool) -> Answer {

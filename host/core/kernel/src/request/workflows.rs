@@ -2,16 +2,20 @@
 
 use quorate_ledger::{Ledger, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
-use quorate_types::feature_level::{FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_REPLAY};
+use quorate_types::feature_level::{
+    FEATURE_LEVEL_ANCESTORS, FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_REPLAY,
+};
 use quorate_types::queue::TaskSearch;
 use quorate_types::service::{Consistency, LINKS_MAX, LinkQuery, WorkflowRequest};
-use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, WRITE_BYTES_MAX};
+use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, EntryKind, GraphTask, WRITE_BYTES_MAX};
 use quorate_types::{GroupId, Reply, RequestError, TaskId, cbor};
 
 use super::plan::{Plan, Planned};
 use super::sessions::check_sends;
-use super::tasks::{check_key, list, missing, selected, shard_of};
+use super::tasks::{list, missing, selected, shard_of};
 use crate::context::{Ctx, needs_upgrade};
+use crate::frame::reject;
+use crate::message::Target;
 
 /// About the time that a short attempt takes.
 const SKIP_RETRY_MS: u64 = 10;
@@ -24,6 +28,11 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
             Plan::propose_with(shard_of(cx, write.task)?, move |cx| {
                 if cx.supports(FEATURE_LEVEL_REPLAY) {
                     check_sends(cx, &write)?;
+                    let spawns =
+                        write.entries.iter().any(|new| new.content.kind() == EntryKind::Child);
+                    if spawns && cx.supports(FEATURE_LEVEL_ANCESTORS) {
+                        return Ok(ShardCommand::WriteWithAncestors(write).into());
+                    }
                     return Ok(ShardCommand::WriteWithNotes(write).into());
                 }
                 // The node that admitted the write may know of the new level before this one does.
@@ -45,18 +54,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
             let home = tasks.first().map(|first| layout.group_of_submission(&first.submission));
             // Any shard rejects an empty graph.
             let group = home.or_else(|| layout.shards().next()).unwrap_or(GroupId::SYSTEM);
-            Plan::propose_with(group, move |cx| {
-                if let Some(first) = tasks.first() {
-                    check_key(cx, group, &first.submission.spec)?;
-                }
-                let mut submissions = tasks.iter().map(|task| &task.submission);
-                let is_timed =
-                    submissions.any(|one| one.delay_ms > 0 || one.spec.not_before.is_some());
-                if is_timed && cx.supports(FEATURE_LEVEL_CLOCK_CORRECTION) {
-                    return Ok(ShardCommand::SubmitTimedGraph(tasks).into());
-                }
-                Ok(ShardCommand::SubmitGraph(tasks).into())
-            })
+            submit_graph(group, tasks)
         }
         WorkflowRequest::RetryFrom(task, entry) => {
             check_size("the step's name", entry.len(), ENTRY_NAME_BYTES_MAX)?;
@@ -155,4 +153,25 @@ fn read(
     Ok(Plan::read(consistency, [shard_of(cx, task)?], move |cx, _stale| {
         cx.view.shard_of(task).and_then(|shard| read(shard)).ok_or_else(|| missing(cx, task))
     }))
+}
+
+fn submit_graph(group: GroupId, tasks: Vec<GraphTask>) -> Plan {
+    let plan = Plan::run(move |requests, cx, id| {
+        // The first task has the graph's idempotency key.
+        let first = tasks.first().map(|task| &task.submission);
+        let Some(mut refused) = requests.reserve_keys(cx, id, group, first) else { return };
+        if let Some((_position, error)) = refused.pop_first() {
+            return requests.finish(cx, id, reject(error));
+        }
+
+        let mut submissions = tasks.iter().map(|task| &task.submission);
+        let is_timed = submissions.any(|one| one.delay_ms > 0 || one.spec.not_before.is_some());
+        let command = if is_timed && cx.supports(FEATURE_LEVEL_CLOCK_CORRECTION) {
+            ShardCommand::SubmitTimedGraph(tasks)
+        } else {
+            ShardCommand::SubmitGraph(tasks)
+        };
+        requests.propose(cx, id, group, command);
+    });
+    plan.at(Target::Leader(group))
 }

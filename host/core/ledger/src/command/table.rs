@@ -379,6 +379,8 @@ commands! {
         /// Like `SubmitGraph`, at a level whose records tell a delay from a chosen start time.
         SubmitTimedGraph(tasks: Vec<GraphTask>) = 146 in Shared, FEATURE_LEVEL_CLOCK_CORRECTION
             => Self::SubmitGraph(tasks);
+        /// Like `WriteWithNotes`, and each new child records all of its ancestors.
+        WriteWithAncestors(change: JournalWrite) = 147 in Shared, FEATURE_LEVEL_ANCESTORS;
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),

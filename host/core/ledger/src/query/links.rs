@@ -10,8 +10,8 @@ use crate::shard::archive::Terms;
 use crate::shard::select::{select_finished, select_with_unfinished};
 use crate::shard::task::Task;
 
-/// A page ends once it names this many children, so that it fits a frame.
-const CHILDREN_MAX: usize = 20_000;
+/// A page ends once it names this many relatives, so that it fits a frame.
+const RELATIVES_MAX: usize = 20_000;
 
 /// The test of a task's labels and capabilities, if the query has one.
 fn spec_filter(query: &LinkQuery) -> Option<impl Fn(&Task) -> bool> {
@@ -46,10 +46,10 @@ impl Ledger {
         let filter = spec_filter(query);
 
         let mut page = LinkPage { next, ..LinkPage::default() };
-        let mut children = 0;
+        let mut relatives = 0;
         for id in candidates {
             let lacks_record = self.lacks_record(query, id);
-            if children >= CHILDREN_MAX || (lacks_record && !self.shard.archive().is_lost(id)) {
+            if relatives >= RELATIVES_MAX || (lacks_record && !self.shard.archive().is_lost(id)) {
                 page.next = Some(id);
                 break;
             }
@@ -62,7 +62,7 @@ impl Ledger {
             }
 
             let links = self.links_of(id, lacks_record);
-            children += links.children.len() + links.purged_children.len();
+            relatives += links.ancestors.len() + links.children.len() + links.purged_children.len();
             page.tasks.push(links);
         }
 
@@ -122,9 +122,13 @@ impl Ledger {
             id,
             state,
             parent: self.parent_of(id),
+            ancestors: journals
+                .parent(id)
+                .map(|parent| parent.ancestors.clone())
+                .unwrap_or_default(),
             children: journals.stored_children(id, archive).collect(),
             purged_children: journals.spawned(id).filter(is_purged).collect(),
-            is_partial: has_forgotten && !archive.is_empty(),
+            is_partial: has_forgotten,
         }
     }
 }

@@ -105,6 +105,7 @@ impl Shard {
 
             ShardOperation::WriteJournal(write) => journals.write(cx, write, Notes::Refused),
             ShardOperation::WriteWithNotes(write) => journals.write(cx, write, Notes::Accepted),
+            ShardOperation::WriteWithAncestors(write) => journals.write_with_ancestors(cx, write),
             ShardOperation::SkipTime(namespace, ms) => journals.skip_time(cx, &namespace, ms),
             ShardOperation::Signal(signal) => journals.signal(cx, signal),
             ShardOperation::Schedule(command) => {

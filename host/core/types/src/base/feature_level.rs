@@ -33,7 +33,7 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 24 | rotation of the cluster secret |
 /// | 25 | submissions that share a template in the log |
 /// | 26 | a record of the digests in keys that are blobs; a graph's idempotency key belongs to the graph alone; listings skip lost packs; submissions are forwarded with shared templates; listings of waiting tasks; scoped policies and HTTP pass-through; arguments, mounts, limits and streamed output of deployments |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 26;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 27;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -174,5 +174,11 @@ pub const FEATURE_LEVEL_COMPACTION: u32 = 26;
 
 /// The level from which a clock that returns in several steps corrects all times since its jump.
 pub const FEATURE_LEVEL_CLOCK_CORRECTION: u32 = 26;
+
+/// The level from which the leaders of shards reserve the idempotency keys of new tasks.
+pub const FEATURE_LEVEL_KEY_RESERVATIONS: u32 = 27;
+
+/// The level from which a child's record names all of its ancestors.
+pub const FEATURE_LEVEL_ANCESTORS: u32 = 27;
 
 pub use super::error::legacy::NEEDS_UPGRADE;

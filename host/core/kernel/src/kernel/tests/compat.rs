@@ -544,6 +544,7 @@ fn link_page() -> LinkPage {
         id: task(),
         state: LinkState::Finished,
         parent: Some(task()),
+        ancestors: Vec::new(),
         children: vec![task()],
         purged_children: vec![task()],
         is_partial: true,
@@ -829,12 +830,17 @@ fn replies() -> Samples<Reply> {
 
 #[test]
 fn control_frames_match_frozen_samples() {
+    let key = quorate_types::queue::ScopedName::new("team", "order-7");
     let mut operations = variants!(Operation;
         "client" => Api(Box::new(Request::Members)),
         "node-up" => NodeUp { api: Some("127.0.0.1:7400".into()), shards: 2, boot: u64::MAX },
         "barrier" => Barrier,
         "unused-blobs" => Unused(vec![DIGEST]),
         "leave" => Leave,
+        "reserve-keys" => ReserveKeys {
+            request: 7, shard: quorate_types::GroupId(2), keys: vec![(1, key)],
+        },
+        "release-keys" => ReleaseKeys { request: 7, index: INDEX },
         "submit-batches" => SubmitBatches(quorate_ledger::TaskBatch::group(submissions())),
         "crash" => Abort { task: task(), token: TOKEN, reason: "why".into(), cause: Abort::Crash },
         "timeout" => Abort {
@@ -846,6 +852,7 @@ fn control_frames_match_frozen_samples() {
         "client" => Api(Box::new(Reply::Done)),
         "node-up" => NodeUp(INCARNATION),
         "barrier" => Barrier(INDEX),
+        "reserve-keys" => ReserveKeys(vec![(1, error())]),
         "unused-blobs" => Unused(vec![DIGEST]),
     );
     results.extend(wrap("client", replies(), |reply| Response::Api(Box::new(reply))));

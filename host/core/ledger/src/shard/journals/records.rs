@@ -25,6 +25,10 @@ pub(crate) struct Parent {
     pub(crate) detached: bool,
     /// The number of the child's ancestors.
     pub(crate) depth: u32,
+    /// The parent's ancestors, nearest first, which link the child to its tree after the parent has
+    /// expired. Empty below feature level 27.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) ancestors: Vec<TaskId>,
 }
 
 /// Work on a task's children that is still to be done.
@@ -164,9 +168,22 @@ pub(crate) enum Record {
     Wait(Arc<Wait>),
 }
 
-canonical!(Parent { task, name, detached, depth });
 canonical!(JournalEntry { name, kind, seq, created, settled, value, error, timed_out, task, due });
 canonical!(Wait { task, on });
+
+impl Canonical for Parent {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { task, name, detached, depth, ancestors } = self;
+        task.write(out);
+        name.write(out);
+        detached.write(out);
+        depth.write(out);
+        // An empty list adds nothing, so the digest matches that of older feature levels.
+        if !ancestors.is_empty() {
+            ancestors.write(out);
+        }
+    }
+}
 
 impl Canonical for Entry {
     fn write(&self, out: &mut HashWriter) {

@@ -104,7 +104,15 @@ impl Journals {
 
     /// A task's children that are still stored, in the order of their creation.
     pub(crate) fn children(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
-        let all = self.children.range((task, TaskId(0))..=(task, TaskId(u64::MAX)));
+        self.children_from(task, TaskId(0))
+    }
+
+    pub(super) fn children_from(
+        &self,
+        task: TaskId,
+        first: TaskId,
+    ) -> impl Iterator<Item = TaskId> {
+        let all = self.children.range((task, first)..=(task, TaskId(u64::MAX)));
         all.map(|(_parent, child)| *child)
     }
 

@@ -237,6 +237,29 @@ impl Journals {
         })
     }
 
+    /// Like [`Self::write`], and records the writer's ancestors in each new child.
+    pub(in crate::shard) fn write_with_ancestors(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        write: JournalWrite,
+    ) -> StepResult {
+        let writer = write.task;
+        let first_new = cx.tasks().next_id();
+        let outcome = self.write(cx, write, Notes::Accepted)?;
+        let Some(above) = self.parent(writer) else { return Ok(outcome) };
+
+        let ancestors = [&[above.task], above.ancestors.as_slice()].concat();
+        let children: Vec<TaskId> = self.children_from(writer, first_new).collect();
+        for child in children {
+            self.update(child, |workflow| {
+                if let Some(parent) = &mut workflow.parent {
+                    parent.ancestors.clone_from(&ancestors);
+                }
+            });
+        }
+        Ok(outcome)
+    }
+
     fn depth(&self, id: TaskId) -> u32 {
         self.parent(id).map_or(0, |parent| parent.depth)
     }
@@ -349,7 +372,13 @@ impl Journals {
             }
             EntryContent::Child { submission, detached } => {
                 let depth = self.depth(task.id) + 1;
-                let parent = Parent { task: task.id, name: stored.name.clone(), detached, depth };
+                let parent = Parent {
+                    task: task.id,
+                    name: stored.name.clone(),
+                    detached,
+                    depth,
+                    ancestors: Vec::new(),
+                };
                 stored.task = Some(self.spawn(cx, task, parent, *submission));
             }
             EntryContent::Signal { timeout_ms } => stored.due = timeout_ms.map(later),

@@ -94,11 +94,14 @@ pub struct TaskLinks {
     pub state: LinkState,
     /// The task that spawned it.
     pub parent: Option<TaskId>,
+    /// The parent's ancestors, nearest first, as far as they were recorded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<TaskId>,
     /// The children that are stored.
     pub children: Vec<TaskId>,
     /// The children that only the journal still names. Their own children may be stored.
     pub purged_children: Vec<TaskId>,
-    /// Whether the archive may have further children, because the journal is gone or was rewound.
+    /// Whether there may be further descendants, because the journal is gone or was rewound.
     pub is_partial: bool,
 }
 
