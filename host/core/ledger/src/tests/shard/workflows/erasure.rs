@@ -9,7 +9,7 @@ use quorate_types::{Digest, Index, Payload, TaskDefinition, TaskId};
 
 use super::{Run, adds, awaits, child};
 use crate::tests::fixture::task;
-use crate::{Command, Outcome, PackError, ShardCommand, TaskRead};
+use crate::{AttachmentIndex, Command, Outcome, PackError, ShardCommand, TaskRead};
 
 /// The numbers of the blobs in a task's input, step, signal and result.
 type Blobs = [u8; 4];
@@ -73,6 +73,29 @@ fn copy_of_a_result_in_the_parent_uses_no_upload() {
     run.apply(ShardCommand::Complete { task, token, result: result.clone() });
     assert_eq!(run.entry(parent, "child").value, Some(result));
     assert_eq!(run.ledger.blob_uses(Index(0)).count(), 1);
+}
+
+#[test]
+fn index_keeps_an_attachment_until_its_last_container_goes() {
+    let [attachment, checksum] = [8, 9].map(digest);
+    let mut run = Run::new();
+    let tasks = [1, 2].map(|blob| run.complete_with([blob; 4]));
+
+    let mut index = AttachmentIndex::new(run.views().layout());
+    index.follow(&run.views());
+    while let Some(container) = index.next_unread(None) {
+        index.insert(container, [attachment, checksum].into());
+    }
+    assert!(index.refers_to(&checksum));
+    index.prune(&[attachment].into());
+    assert!(!index.refers_to(&checksum));
+
+    let kept = tasks.map(|task| {
+        run.remove_archived(task);
+        index.follow(&run.views());
+        index.refers_to(&attachment)
+    });
+    assert_eq!(kept, [true, false]);
 }
 
 #[test]
