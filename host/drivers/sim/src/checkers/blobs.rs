@@ -21,6 +21,7 @@ pub(crate) struct Blobs {
     disks: BTreeMap<NodeId, (BlobProbe, usize)>,
     /// The newest voters that any node has applied.
     voters: BTreeSet<NodeId>,
+    has_compactions: bool,
 }
 
 impl Blobs {
@@ -45,6 +46,18 @@ impl Blobs {
         self.acknowledged.remove(number);
         for (_disk, earlier) in self.disks.values_mut() {
             *earlier -= usize::from(number < *earlier);
+        }
+    }
+
+    pub(crate) const fn expect_compactions(&mut self) {
+        self.has_compactions = true;
+    }
+
+    /// A compaction erases a component once later versions have displaced it. The end of the run
+    /// still checks the components that the state refers to.
+    pub(crate) fn release_component(&mut self, digest: Digest) {
+        if self.has_compactions {
+            self.release(digest);
         }
     }
 

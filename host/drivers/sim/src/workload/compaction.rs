@@ -34,6 +34,7 @@ const FINAL_TRIES: usize = 4;
 
 /// Runs the clients and the operator. Returns once the last compaction has ended.
 pub(crate) async fn run(api: Api, cluster: Cluster, mut rng: Rng) {
+    api.world().update(|checkers| checkers.blobs.expect_compactions());
     drop(SimRuntime::spawn(start_owners(api.clone(), rng.fork())));
     loop {
         let gap = Duration::from_millis(rng.below(15_000));

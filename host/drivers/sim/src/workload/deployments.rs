@@ -75,7 +75,7 @@ async fn deploy(api: &Api, rng: &mut Rng, name: &str) -> bool {
         spec.on.insert(ZONE.to_owned(), rng.below(2).to_string());
     }
     let request = DeploymentRequest::Deploy(id(name), Digest::of(&component), Box::new(spec));
-    api.put_blob(rng, &component).await && change(api, rng, request).await
+    api.put_component(rng, &component).await && change(api, rng, request).await
 }
 
 async fn change(api: &Api, rng: &mut Rng, change: DeploymentRequest) -> bool {

@@ -186,6 +186,13 @@ impl Api {
         self.request(&endpoint, label, request, timeout_ms).await
     }
 
+    /// Like `put_blob`, for the component of a policy or a deployment.
+    async fn put_component(&self, rng: &mut Rng, component: &Bytes) -> bool {
+        let is_stored = self.put_blob(rng, component).await;
+        self.world().update(|checkers| checkers.blobs.release_component(Digest::of(component)));
+        is_stored
+    }
+
     /// Uploads a blob to a random node. Returns whether the upload was acknowledged.
     async fn put_blob(&self, rng: &mut Rng, content: &Bytes) -> bool {
         let Some(endpoint) = self.any(rng) else { return false };

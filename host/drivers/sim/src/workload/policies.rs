@@ -50,7 +50,7 @@ pub(super) async fn run(api: Api, mut rng: Rng, (slot, policies): (&str, &[&str]
         count += 1;
         let name = policies[count % policies.len()];
         let component = Bytes::from(format!("component {name} {count}"));
-        if !api.put_blob(&mut rng, &component).await {
+        if !api.put_component(&mut rng, &component).await {
             continue;
         }
         let digest = Digest::of(&component);
