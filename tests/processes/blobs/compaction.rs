@@ -309,3 +309,21 @@ async fn mounts_repeated_inputs_and_decisions_are_erased() {
     assert_eq!(remaining, [""; 0]);
     assert_erased(&dir);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_submission_leaves_another_clients_upload_pending() {
+    let cluster = TestCluster::of(1).await;
+    let client = &cluster.client;
+    let attachment = client.put_blob("attached".into()).await.expect("stored").sha256;
+    client.put_blob("attached".into()).await.expect("stored");
+
+    for _repetition in 0..2 {
+        cluster.run(&format!(
+            "task submit -c unserved --label by=ann --key once --input {attachment}"
+        ));
+    }
+    cluster.run("task cancel --label by=ann");
+    cluster.run("task rm --label by=ann");
+    cluster.run("cluster compact");
+    assert_eq!(count_unreadable(client, &[attachment]).await, 0);
+}

@@ -112,6 +112,13 @@ fn recovery_notices(reset: &NewGeneration) -> Vec<String> {
             import_command(dir)
         ));
         condition = "once you have copied the blobs, ";
+    } else {
+        // A missing attachment cannot be told from a checksum.
+        lines.push(format!(
+            "note: if your values mention attachments, {node} may lack the newest. Copy them before \
+             you start the node: {}",
+            import_command(dir)
+        ));
     }
 
     lines.push(format!(

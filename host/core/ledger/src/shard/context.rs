@@ -194,6 +194,12 @@ impl Ctx<'_> {
         self.store.blobs_mut().note_use(value, UseKind::Input);
     }
 
+    /// A client that repeats a request uploads a large value again, but not its attachments. Noting
+    /// those would use up another client's pending upload.
+    pub(super) fn note_repeated_input(&mut self, value: &Payload) {
+        self.store.blobs_mut().note_use(value, UseKind::Opaque);
+    }
+
     pub(super) fn note_output(&mut self, value: &Payload) {
         self.store.blobs_mut().note_use(value, UseKind::Output);
     }

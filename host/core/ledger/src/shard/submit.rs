@@ -111,9 +111,8 @@ fn submit_like(
 
     let body = body_digest(spec);
     if let Some(Duplicate { id, by_key }) = prior(cx, journals, spec, nonce, body, graph_keys)? {
-        // A client that submits a task again has also uploaded its input again.
         if by_key && submitter == Submitter::Client {
-            cx.note_input(&spec.input);
+            cx.note_repeated_input(&spec.input);
         }
         return Ok(Submitted { id, existed: by_key });
     }

@@ -118,8 +118,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         self.seen_attachments = self.blobs.attachments();
         self.arriving.clear();
 
-        let started = now::<RT>();
+        // This can wait for a silent peer, which must not put the next scan off.
         let attachments = self.possible_attachments().await;
+        let started = now::<RT>();
         let mut wanted = self.check(attachments).await;
         for folder in 0..=u8::MAX {
             let range = folder_range(folder);

@@ -136,7 +136,7 @@ impl Journals {
             let tasks = ids(&graph, first);
             let existed = identity.spec.idempotency_key.is_some();
             if existed {
-                graph.iter().for_each(|task| cx.note_input(&task.submission.spec.input));
+                graph.iter().for_each(|task| cx.note_repeated_input(&task.submission.spec.input));
             }
             return Ok(Outcome::GraphSubmitted(GraphSubmitted { tasks, existed }));
         }

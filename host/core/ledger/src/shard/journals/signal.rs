@@ -26,7 +26,7 @@ impl Journals {
             Some(entry)
                 if entry.content.value.as_ref().is_some_and(|it| it.digest() == value.digest()) =>
             {
-                cx.note_input(&value);
+                cx.note_repeated_input(&value);
                 return Ok(Outcome::Done);
             }
             Some(entry) if entry.content.value.is_some() => {
