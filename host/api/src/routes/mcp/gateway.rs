@@ -12,7 +12,7 @@ use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use quorate_types::access::Role;
-use quorate_types::http::{Stored, TraceParent, path_segment, traceparent};
+use quorate_types::http::{Stored, TraceParent, name_of_segment, path_segment, traceparent};
 use quorate_types::kv::key::check_namespace;
 use quorate_types::problem::Problem;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -43,7 +43,14 @@ impl Target {
         if name.is_empty() {
             return Err(ApiError::invalid(format!("`{field}` is empty"), "give it a value"));
         }
-        Ok(Self(format!("{before}/{}{after}", encode(&path_segment(name)))))
+
+        let segment = path_segment(name);
+        let read = name_of_segment(&segment);
+        if read != name {
+            let detail = format!("`{field}` is `{name}`, which a URL reads as `{read}`");
+            return Err(ApiError::invalid(detail, "use another name"));
+        }
+        Ok(Self(format!("{before}/{}{after}", encode(&segment))))
     }
 
     /// The path of a target that has no query.
@@ -210,4 +217,16 @@ pub(super) async fn read_bytes(response: Response) -> ApiResult<Bytes> {
 pub(super) async fn read_json<T: DeserializeOwned>(response: Response) -> ApiResult<T> {
     let bytes = read_bytes(response).await?;
     serde_json::from_slice(&bytes).map_err(|_other| ApiError::unexpected("a JSON body"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Target;
+
+    #[test]
+    fn name_that_would_reach_another_resource_is_refused() {
+        let path = |name| Target::named("", "name", name, "").ok().map(|target| target.0);
+        assert_eq!(path(".").as_deref(), Some("/%2F."));
+        assert_eq!([path("/."), path("/..")], [None, None]);
+    }
 }
