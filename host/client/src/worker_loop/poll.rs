@@ -259,8 +259,8 @@ impl Poller {
         self.attempts.link.drain.begin(length);
 
         let mut paused_poll = pin!(self.paused_poll(agent).fuse());
-        let mut patience = pin!(sleep(LAST_POLL_TIMEOUT).fuse());
-        while !self.jobs.is_empty() || (self.open_poll.is_open() && !patience.is_terminated()) {
+        let mut poll_timeout = pin!(sleep(LAST_POLL_TIMEOUT).fuse());
+        while !self.jobs.is_empty() || (self.open_poll.is_open() && !poll_timeout.is_terminated()) {
             tokio::select! {
                 biased;
                 polled = self.open_poll.next(), if self.open_poll.is_open() => {
@@ -274,7 +274,7 @@ impl Poller {
                     paused_poll.set(self.paused_poll(agent).fuse());
                 }
                 joined = self.jobs.join_next(), if !self.jobs.is_empty() => self.remember(joined),
-                () = &mut patience => {}
+                () = &mut poll_timeout => {}
             }
         }
     }
