@@ -313,6 +313,12 @@ impl Calls {
         self.calls.len()
     }
 
+    /// The calls that started no later than `until`, and whether each is at an agent.
+    pub fn started_by(&self, until: Time) -> impl Iterator<Item = (CallId, bool)> {
+        let started = self.calls.iter().filter(move |(_id, call)| call.started_at <= until);
+        started.map(|(id, call)| (*id, call.current.is_some()))
+    }
+
     /// Returns the next effect. Call until it returns `None`.
     pub fn poll_effect(&mut self) -> Option<CallEffect> {
         self.effects.pop_front()

@@ -18,6 +18,7 @@ use quorate_ledger::{
 use quorate_types::ErrorCode;
 use quorate_types::plugin::Trust;
 use quorate_types::restriction::{Restriction, Restrictions};
+use quorate_types::service::NodePhase;
 use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{
     AgentId, GroupId, Incarnation, Index, Lane, NodeId, Reply, Request, RequestError, TaskId, Term,
@@ -51,6 +52,7 @@ pub(crate) struct NodeState {
     pub(crate) ledger_clocks: BTreeMap<GroupId, LedgerClock>,
     pub(crate) clock: ClusterClock,
     pub(crate) disk: DiskHealth,
+    pub(crate) is_stopping: bool,
     pub(crate) connected: BTreeSet<NodeId>,
     /// From the member list by which peers are admitted, which may be newer than the view.
     pub(crate) restrictions: Arc<Restrictions>,
@@ -72,6 +74,14 @@ impl NodeState {
 
     pub(crate) fn groups_led(&self) -> usize {
         self.ledger_clocks.len()
+    }
+
+    pub(crate) fn phase(&self) -> NodePhase {
+        if self.is_stopping {
+            return NodePhase::Stopping;
+        }
+        // Until this node has registered, the log can say that its previous run is stopping.
+        self.view.system().phase(self.config.node).min(NodePhase::Drained)
     }
 
     pub(crate) fn is_removed(&self) -> bool {

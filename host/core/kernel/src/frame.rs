@@ -39,6 +39,8 @@ pub(crate) enum Operation {
     Api(Box<Request>),
     /// Register the sender, and assign it an incarnation.
     NodeUp { api: Option<String>, shards: u16, boot: u64 },
+    /// Drain the sender until this incarnation ends. Needs feature level 27.
+    Stopping(Incarnation),
     /// Return the read index: the index that covers every acknowledged write.
     Barrier,
     /// Return those of these blobs that no record refers to. A node sends this only to itself.

@@ -349,6 +349,8 @@ pub enum Input {
     ArchiveRead(Ticket, Result<Views, RequestError>),
     /// The packs of which this server cannot get a valid copy have changed.
     UnreadablePacks(Vec<Digest>),
+    /// The node is about to stop, so it must shed its work.
+    Stopping,
     /// A new sample of the machine, which the kernel only reports.
     Resources(quorate_types::doctor::Resources),
     /// The node's cluster secrets have changed: the ciphers of all, and the account to report.

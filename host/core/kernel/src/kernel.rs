@@ -4,6 +4,7 @@
 //! effects, so changing it changes the run that a simulator seed produces.
 
 mod deliver;
+mod subsystems;
 #[cfg(test)]
 mod tests;
 
@@ -17,12 +18,14 @@ use quorate_ledger::{
 use quorate_types::access::ValidTokens;
 use quorate_types::policy_slot::PolicyKind;
 use quorate_types::rng::Rng;
+use quorate_types::service::NodePhase;
 use quorate_types::{DisconnectReason, EventKind, GroupId, Index, NetworkEvent, NodeId, Time};
 
 use self::deliver::{
     deliver, forget_departed_agents, on_call, on_call_effect, on_failure_event, on_frame,
     on_proposed, on_request, record_blobs,
 };
+use self::subsystems::Subsystems;
 use crate::agents::Agents;
 use crate::clock::{ClusterClock, LedgerClock};
 use crate::cluster::Cluster;
@@ -41,40 +44,6 @@ pub struct Kernel {
     failures: Failures,
     outbox: Outbox,
     subsystems: Subsystems,
-}
-
-struct Subsystems {
-    requests: Requests,
-    agents: Agents,
-    leader: Leader,
-    cluster: Cluster,
-    plugins: Plugins,
-    routing: Routing,
-    swarms: Swarms,
-}
-
-impl Subsystems {
-    fn ready(&self, state: &NodeState) -> Result<(), String> {
-        Err(if state.is_removed() {
-            "this node was removed from the cluster".to_owned()
-        } else if state.disk.full && !self.cluster.is_last_reader(state) {
-            "this node's disk is full; free some space for its data directory".to_owned()
-        } else if state.disk.hung {
-            "this node's disk does not complete its writes; check the device".to_owned()
-        } else if let Err(reason) = self.cluster.check_leaders() {
-            reason
-        } else if self.agents.node_incarnation().is_none() {
-            "this node's registration is not committed yet".to_owned()
-        } else if !self.plugins.is_caught_up() {
-            "this node is catching up: it has not loaded the active policy yet".to_owned()
-        } else if self.cluster.is_bootstrapping(state) {
-            "the cluster is bootstrapping and waits for its remaining members".to_owned()
-        } else if self.cluster.awaits_clock_repair() {
-            "the cluster's time is ahead of the clocks, and is being corrected".to_owned()
-        } else {
-            return Ok(());
-        })
-    }
 }
 
 impl std::fmt::Debug for Kernel {
@@ -114,6 +83,7 @@ impl Kernel {
             ledger_clocks: BTreeMap::new(),
             clock: ClusterClock::default(),
             disk: DiskHealth::default(),
+            is_stopping: false,
             connected: BTreeSet::new(),
             restrictions: Arc::default(),
         };
@@ -178,6 +148,10 @@ impl Kernel {
             Input::Disk(disk) => {
                 self.state.disk = disk;
                 self.run(now, |s, cx| s.cluster.on_disk_changed(cx));
+            }
+            Input::Stopping => {
+                self.state.is_stopping = true;
+                self.run(now, |s, cx| s.agents.announce_stop(cx));
             }
             Input::UnreadablePacks(packs) => self.subsystems.cluster.on_unreadable_packs(packs),
             Input::Resources(resources) => self.subsystems.cluster.on_resources(resources),
@@ -350,6 +324,11 @@ impl Kernel {
     /// registered, and it routes with the same policy as its peers. The error gives the reason.
     pub fn ready(&self) -> Result<(), String> {
         self.subsystems.ready(&self.state)
+    }
+
+    /// Whether this node is drained or stopping.
+    pub fn phase(&self) -> NodePhase {
+        self.state.phase()
     }
 
     /// Calls into the subsystems, then delivers every message that results.

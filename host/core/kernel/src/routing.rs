@@ -16,6 +16,7 @@ use quorate_ledger::{Agent, AgentFeed, Tag};
 use quorate_policy::Snapshot;
 use quorate_types::replay::DetailedDecision;
 use quorate_types::routing::{AgentRouting, Metrics};
+use quorate_types::service::NodePhase;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Digest, Incarnation, NodeId, RequestError, Time};
 
@@ -35,8 +36,8 @@ pub(crate) struct Routing {
     /// Whether the agent records or the nodes may have changed since the last refresh.
     stale: bool,
     agents: AgentFeed,
-    /// The reachable nodes at the last refresh, and whether each was drained.
-    nodes: BTreeSet<(NodeId, bool)>,
+    /// The reachable nodes at the last refresh, each with its phase.
+    nodes: BTreeSet<(NodeId, NodePhase)>,
     /// The external workers that ask for no work.
     paused: BTreeSet<(AgentId, Incarnation)>,
     /// Agents whose entries the next refresh recomputes.
@@ -253,9 +254,8 @@ impl Routing {
         if std::mem::take(&mut self.stale) {
             let nodes = cx.state.connected.iter().copied().chain([cx.config.node]);
             let reachable = nodes.filter(|node| cluster.is_reachable(cx, *node));
-            let nodes: BTreeSet<_> =
-                reachable.map(|node| (node, system.is_drained(node))).collect();
-            for (node, _is_drained) in nodes.symmetric_difference(&self.nodes) {
+            let nodes: BTreeSet<_> = reachable.map(|node| (node, system.phase(node))).collect();
+            for (node, _phase) in nodes.symmetric_difference(&self.nodes) {
                 let agents = system.find_agents(&[Tag::Node(*node), Tag::Callable]);
                 self.outdated.extend(agents.map(|agent| agent.id));
             }
@@ -278,6 +278,7 @@ impl Routing {
                 agent.takes_calls()
                     && agent.is_active()
                     && !system.is_draining(agent)
+                    && system.phase(agent.spec.node) != NodePhase::Stopping
                     && !self.paused.contains(&(id, agent.incarnation))
                     && cluster.is_reachable(cx, agent.spec.node)
             });

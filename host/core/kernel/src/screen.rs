@@ -83,7 +83,7 @@ pub(crate) fn check_operation(
     let Some(restriction) = cx.restriction(from) else { return Ok(()) };
     let deny = |reason: &str| Refusal::Denied(cx.view.system().denial(from, restriction, reason));
     let resources = match operation {
-        Operation::NodeUp { .. } | Operation::Barrier => return Ok(()),
+        Operation::NodeUp { .. } | Operation::Stopping(_) | Operation::Barrier => return Ok(()),
         Operation::Unused(_) | Operation::Leave => return Err(deny("it holds no blobs")),
         Operation::ReserveKeys { .. } | Operation::ReleaseKeys { .. } => {
             return Err(deny("it leads no shard"));

@@ -205,6 +205,8 @@ pub enum ClusterCommand {
     Restrict(NodeId, quorate_types::restriction::Restriction),
     /// Records that a complete backup of the state at this time has been stored.
     RecordBackup(Time),
+    /// Drains a node until this incarnation of it ends.
+    Stopping(NodeId, Incarnation),
 }
 
 /// A member of the cluster.

@@ -12,7 +12,7 @@ use quorate_types::agent::{AgentDetail, AgentOptions, Registration};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::rng::Rng;
-use quorate_types::service::WorkflowRequest;
+use quorate_types::service::{NodePhase, WorkflowRequest};
 use quorate_types::worker::{AttemptEnd, Deferral, PolledWork, WorkerCallId, WorkerRequest};
 use quorate_types::workflow::JournalWrite;
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Reply, Request, RequestError, Time};
@@ -47,6 +47,8 @@ pub(crate) struct ExternalWorkers {
     call_polls: CallPolls,
     calls: WorkerCalls,
     liveness: Liveness,
+    /// This node's phase at the last tick.
+    phase: NodePhase,
 }
 
 impl ExternalWorkers {
@@ -57,15 +59,29 @@ impl ExternalWorkers {
     }
 
     pub(super) fn tick(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts) {
+        // A response tells its worker of the drain, so an idle worker must get one now.
+        if std::mem::replace(&mut self.phase, cx.state.phase()) < self.phase {
+            let polling: BTreeSet<_> = self.polls.values().copied().collect();
+            polling.into_iter().for_each(|agent| self.end_polls(cx, agent));
+            self.calls.check_now();
+        }
+
         self.tick_polls(cx, starts);
         self.calls.tick(cx, &self.liveness);
         self.tick_liveness(cx);
     }
 
     pub(super) fn on_poll(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts, poll: Poll) {
-        if poll.is_pushed && self.liveness.is_paused((poll.agent, poll.incarnation)) {
+        let is_paused = self.liveness.is_paused((poll.agent, poll.incarnation));
+        if poll.is_pushed && (is_paused || cx.state.is_stopping) {
             return cx.reply(poll.id, Reply::Work(PolledWork::default()));
         }
+        // This also sends those workers to another node that know nothing of drains.
+        if cx.state.is_stopping {
+            let reason = "this node is stopping; poll another node".to_owned();
+            return cx.reject(poll.id, RequestError::Unavailable(reason));
+        }
+
         // A draining worker waits for its earlier polls, because dropping one could lose a call.
         if poll.is_paused() {
             self.end_polls(cx, poll.agent);
@@ -98,6 +114,11 @@ impl ExternalWorkers {
 
     pub(super) fn start_call(&mut self, cx: &mut Ctx<'_>, rng: &mut Rng, attempt: CallAttempt) {
         self.calls.start(cx, &self.liveness, rng, attempt);
+    }
+
+    /// The calls that workers have taken here, and whether each one's worker has moved since.
+    pub(super) fn running_calls(&self, cx: &Ctx<'_>) -> Vec<(CallKey, bool)> {
+        self.calls.running(cx)
     }
 
     pub(super) fn broadcast(

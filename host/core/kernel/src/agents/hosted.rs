@@ -85,6 +85,10 @@ impl HostedAgents {
         self.table.registered().into_iter().map(|(_index, (agent, _incarnation))| agent)
     }
 
+    pub(super) fn task_count(&self) -> usize {
+        self.tasks.leases().count()
+    }
+
     pub(super) fn progress(&self, task: TaskId) -> Option<Progress> {
         self.tasks.progress(task)
     }

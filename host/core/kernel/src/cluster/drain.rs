@@ -3,11 +3,15 @@
 //! The mark is in the log. Every node that applies it stops giving work to the drained node's hosted
 //! agents, and the drained node hands over each group that it leads, or comes to lead later. The
 //! node keeps voting and serving its API. A node whose disk is full or hung hands over too.
+//!
+//! The request waits here for leadership and tasks. Only the drained node knows its running calls,
+//! so the API then asks it for those.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_ledger::{ClusterCommand, SystemCommand, Tag};
+use quorate_types::service::NodePhase;
 use quorate_types::{GroupId, NodeId, Reply, RequestError, Time};
 
 use super::Cluster;
@@ -23,7 +27,9 @@ const INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub(super) struct Drains {
     /// The drained nodes that routing and placement know of.
-    known: BTreeSet<NodeId>,
+    known: BTreeMap<NodeId, NodePhase>,
+    /// The time at which this node learned that it is drained.
+    since: Option<Time>,
     /// The node that each request waits for, and the time of its first check.
     waiting: BTreeMap<PendingId, (NodeId, Time)>,
     check_at: Option<Time>,
@@ -72,15 +78,21 @@ impl Cluster {
         voters
     }
 
+    pub(crate) const fn drained_since(&self) -> Option<Time> {
+        self.drains.since
+    }
+
     pub(crate) fn tick_drain(&mut self, cx: &mut Ctx<'_>, requests: &Requests) {
         let (system, own) = (cx.view.system(), cx.config.node);
-        let drained: BTreeSet<_> = system.drained().collect();
+        let drained: BTreeMap<_, _> = system.drained().map(|it| (it, system.phase(it))).collect();
         if drained != self.drains.known {
+            let since = self.drains.since.unwrap_or(cx.now.mono);
+            self.drains.since = drained.contains_key(&own).then_some(since);
             self.drains.known = drained;
             cx.post(Message::ReachabilityChanged);
         }
         self.drains.check_at.take_if(|at| *at <= cx.now.mono);
-        let cannot_lead = self.drains.known.contains(&own) || cx.state.disk.is_blocked();
+        let cannot_lead = self.drains.since.is_some() || cx.state.disk.is_blocked();
         let must_hand_over = cannot_lead && cx.state.groups_led() > 0;
         if self.drains.check_at.is_some() || (!must_hand_over && self.drains.waiting.is_empty()) {
             return;

@@ -90,7 +90,8 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
             s.cluster.gather_status(cx, &s.requests, id, local);
         }
         Message::Examine(id) => {
-            let facts = s.cluster.facts(cx, s.ready(cx.state));
+            let mut facts = s.cluster.facts(cx, s.ready(cx.state));
+            facts.drain = s.drain_progress(cx);
             cx.reply(id, Reply::NodeFacts(Box::new(facts)));
         }
         Message::ListDecisions(id, limit) => {

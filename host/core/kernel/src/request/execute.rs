@@ -1,6 +1,8 @@
 //! Executes an operation on its target node. For a request, this interprets its plan.
 
-use quorate_ledger::{Command, NodeUp, Outcome, SystemCommand};
+use quorate_ledger::{
+    ClusterCommand, Command, FEATURE_LEVEL_DRAINS, NodeUp, Outcome, SystemCommand,
+};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::member::NodeRequest;
 use quorate_types::service::Consistency;
@@ -71,6 +73,13 @@ impl Requests {
                 let up = NodeUp { node: from, name, api, shards, boot };
                 self.propose(cx, id, group, SystemCommand::NodeUp(up));
             }
+            (Operation::Stopping(incarnation), Some(group @ GroupId::SYSTEM))
+                if cx.supports(FEATURE_LEVEL_DRAINS) =>
+            {
+                let mark = ClusterCommand::Stopping(from, incarnation);
+                self.propose(cx, id, group, SystemCommand::Cluster(mark));
+            }
+            (Operation::Stopping(_), _) => self.finish(cx, id, reject(misrouted(GroupId::SYSTEM))),
             (Operation::Barrier, Some(group)) => {
                 self.tickets.insert(cx.emit_ticketed(|ticket| Effect::Barrier(ticket, group)), id);
             }

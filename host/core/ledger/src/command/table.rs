@@ -449,6 +449,7 @@ fn cluster_level(command: &ClusterCommand) -> u32 {
         }
         ChangeAccess(InviteRestricted(..)) | Restrict(..) => FEATURE_LEVEL_RESTRICTIONS,
         ChangeAccess(CreateBackupToken(_)) | RecordBackup(_) => FEATURE_LEVEL_BACKUPS,
+        Stopping(..) => FEATURE_LEVEL_DRAINS,
     }
 }
 

@@ -5,6 +5,7 @@ use quorate_types::access::{AccessList, AuditDetail, AuditRecord, Joiner, TokenI
 use quorate_types::member::NodeRole;
 use quorate_types::problem::{ASK_A_SERVER, PERMISSION_DENIED};
 use quorate_types::restriction::Restriction;
+use quorate_types::service::NodePhase;
 use quorate_types::{Digest, GroupId, Index, NodeId, RequestError, Time};
 
 use crate::command::{ClusterCommand, ClusterMember};
@@ -107,12 +108,22 @@ impl Ledger {
         Ok(member)
     }
 
-    /// Returns whether the node is marked as drained.
+    /// Returns whether a node is drained, is stopping, or takes work.
+    pub fn phase(&self, node: NodeId) -> NodePhase {
+        self.system.tables().drains.phase(node)
+    }
+
+    /// Returns whether a move to `node` would take an external worker away from a drain.
+    pub fn can_leave_for(&self, agent: &Agent, node: NodeId) -> bool {
+        agent.can_leave_for(node, &self.system.tables().drains, self.feature_level())
+    }
+
+    /// Returns whether the node is drained or stopping.
     pub fn is_drained(&self, node: NodeId) -> bool {
         self.system.tables().drains.is_drained(node)
     }
 
-    /// The nodes that are marked as drained.
+    /// The nodes that are drained or stopping.
     pub fn drained(&self) -> impl Iterator<Item = NodeId> {
         self.system.tables().drains.nodes()
     }

@@ -101,7 +101,9 @@ impl System {
             SystemOperation::RetireAgent(retire) => self.agents.retire(cx, retire),
             SystemOperation::SetCapabilities(change) => self.agents.set_capabilities(cx, change),
             SystemOperation::SetLiveness(changes) => Ok(self.agents.set_liveness(at.now, &changes)),
-            SystemOperation::MoveAgents(moves) => Ok(self.agents.move_detached(cx, &moves, hosts)),
+            SystemOperation::MoveAgents(moves) => {
+                Ok(self.agents.move_workers(cx, &moves, hosts, drains))
+            }
             SystemOperation::RemoveAgents { absent_ms } => {
                 Ok(self.agents.remove_absent(cx, absent_ms))
             }

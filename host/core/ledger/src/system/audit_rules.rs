@@ -150,7 +150,7 @@ fn describe_cluster(
         ClusterCommand::SetAddress(node, address) => {
             ("change address", format!("{node} to {address}"))
         }
-        ClusterCommand::Drain(node, drain) if drains.is_drained(*node) != *drain => {
+        ClusterCommand::Drain(node, drain) if drains.is_drained_by_operator(*node) != *drain => {
             (if *drain { "drain node" } else { "undo drain" }, node.to_string())
         }
         ClusterCommand::Join(..)
@@ -159,6 +159,7 @@ fn describe_cluster(
         | ClusterCommand::SetLabels(..)
         | ClusterCommand::RecordBackup(_)
         | ClusterCommand::Drain(..)
+        | ClusterCommand::Stopping(..)
         | ClusterCommand::ReserveChosen(_) => return None,
     })
 }

@@ -26,6 +26,7 @@ impl System {
             Start::Known(incarnation) => Ok(Outcome::NodeUp(incarnation)),
             Start::New(incarnation) => {
                 self.agents.retire_with_node(cx, id, "its node started again");
+                self.set_stopping(id, false);
                 Ok(Outcome::NodeUp(incarnation))
             }
         }
@@ -38,6 +39,7 @@ impl System {
         let reason = clip(reason);
         if self.nodes.mark_down(id, &reason) {
             self.agents.retire_with_node(cx, id, &format!("its node is down: {reason}"));
+            self.set_stopping(id, false);
         }
         Ok(Outcome::Done)
     }
@@ -52,6 +54,7 @@ impl System {
             self.nodes.drop_former(self.membership.list(), id);
         }
         self.set_drained(id, false);
+        self.set_stopping(id, false);
         if self.nodes.mark_down(id, "it was removed from the cluster") {
             self.agents.retire_with_node(cx, id, "its node was removed from the cluster");
         }
@@ -95,6 +98,11 @@ impl System {
                 self.set_drained(node, drained);
                 Ok(Outcome::Done)
             }
+            ClusterCommand::Stopping(node, incarnation) => {
+                let is_up = self.nodes.find(node, incarnation)?.down.is_none();
+                self.set_stopping(node, is_up);
+                Ok(Outcome::Done)
+            }
             ClusterCommand::ReserveChosen(reservation) => {
                 let group = reservation.group;
                 membership.reserve_voters(reservation)?;
@@ -107,6 +115,12 @@ impl System {
     pub(super) fn set_drained(&mut self, node: NodeId, drained: bool) {
         if self.tables_mut().drains.set(node, drained) {
             // A drain and its end change which agents are usable, without changing their records.
+            self.agents.recheck_roles();
+        }
+    }
+
+    pub(super) fn set_stopping(&mut self, node: NodeId, stopping: bool) {
+        if self.tables_mut().drains.set_stopping(node, stopping) {
             self.agents.recheck_roles();
         }
     }

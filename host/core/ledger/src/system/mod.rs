@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `members` | The member list and the reservations of voters |
 //! | `nodes` | The incarnations of nodes, and the shard count |
-//! | `drains` | The drained nodes |
+//! | `drains` | The nodes that are drained or stopping |
 //! | `voters` | The groups whose voters an operator has chosen |
 //! | `audit` | The audit log |
 //! | `access` | Tokens and invitations |

@@ -93,6 +93,9 @@ impl System {
         voters.clear();
 
         let drained: Vec<_> = drains.nodes().collect();
-        drained.into_iter().for_each(|node| self.set_drained(node, false));
+        for node in drained {
+            self.set_drained(node, false);
+            self.set_stopping(node, false);
+        }
     }
 }

@@ -121,6 +121,7 @@ pub(crate) enum Item {
     BackupToken(Digest),
     LastBackup(Time),
     Rotation(Arc<Rotation>),
+    Stopping(NodeId),
 }
 
 impl Item {
@@ -153,6 +154,7 @@ impl Canonical for Item {
             | Self::Token(..)
             | Self::Invitation(..)
             | Self::Drained(_)
+            | Self::Stopping(_)
             | Self::SwarmLeader(..)
             | Self::SwarmsJoined(..)
             | Self::AuditNode(..)

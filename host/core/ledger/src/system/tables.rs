@@ -73,6 +73,7 @@ impl Tables {
         let [audit_entries, actors, audit_nodes] = audit.tables();
         let [tokens, invitations, restricted_invitations, last_revocation, backup_tokens] =
             access.tables();
+        let [drained, stopping] = drains.tables();
         let [swarm_leaders, swarms_joined] = swarms.tables();
 
         let tables = [
@@ -84,7 +85,7 @@ impl Tables {
             actors,
             tokens,
             invitations,
-            drains.table(),
+            drained,
             voters.table(),
             swarm_leaders,
             swarms_joined,
@@ -96,6 +97,7 @@ impl Tables {
             rotations.table(),
             backup_tokens,
             backups.table(),
+            stopping,
         ];
         tables.into_iter()
     }
@@ -138,6 +140,7 @@ impl Tables {
             Item::BackupToken(hash) => self.access.restore_backup_token(hash),
             Item::LastBackup(taken) => self.backups.restore(taken),
             Item::Drained(node) => _ = self.drains.set(node, true),
+            Item::Stopping(node) => _ = self.drains.set_stopping(node, true),
             Item::Chosen(group, next) => self.voters.choose(group, next),
             Item::SwarmLeader(namespace, swarm, leader) => {
                 self.swarms.restore_leader(namespace, swarm, leader);

@@ -126,6 +126,7 @@ fn system_commands() -> Samples<SystemCommand> {
         "set-address" => SetAddress(NODE, "node-3:7401".into()),
         "drain" => Drain(NODE, true),
         "record-backup" => RecordBackup(TIME),
+        "stopping" => Stopping(NODE, INCARNATION),
         "join-worker" => JoinWorker(member()),
         "admit-worker" => AdmitWorker(member()),
         "set-labels" => SetLabels(NODE, [("zone".into(), "a".into())].into()),

@@ -33,6 +33,7 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 24 | rotation of the cluster secret |
 /// | 25 | submissions that share a template in the log |
 /// | 26 | a record of the digests in keys that are blobs; a graph's idempotency key belongs to the graph alone; listings skip lost packs; submissions are forwarded with shared templates; listings of waiting tasks; scoped policies and HTTP pass-through; arguments, mounts, limits and streamed output of deployments |
+/// | 27 | workers move off drained nodes, and a node drains before it stops; reserved idempotency keys; the ancestors of children |
 pub const FEATURE_LEVEL_SUPPORTED: u32 = 27;
 
 /// The level that adds voter reservations.
@@ -118,6 +119,9 @@ pub const FEATURE_LEVEL_ROTATION: u32 = 24;
 
 /// The level from which the log holds the common fields of a submission's tasks once.
 pub const FEATURE_LEVEL_TEMPLATES: u32 = 25;
+
+/// The level from which workers move off a drained node, and a node drains itself before it stops.
+pub const FEATURE_LEVEL_DRAINS: u32 = 27;
 
 /// The level from which the log records which digests in keys are blobs.
 pub const FEATURE_LEVEL_BLOBS: u32 = 26;

@@ -146,6 +146,24 @@ pub struct NodeFacts {
     /// The state of a server's copies of blobs, once the server has checked them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blobs: Option<BlobFacts>,
+    /// The work that is left, if the node is drained or stopping.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainProgress>,
+}
+
+/// The work that is left at a node that is drained or stopping.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainProgress {
+    /// Whether the log has yet to tell the other nodes that this one is stopping.
+    pub is_unannounced: bool,
+    /// The live external workers that have not moved to another node.
+    pub workers: usize,
+    /// The running calls of those workers.
+    pub pinned_calls: usize,
+    /// The other calls that the drain waits for.
+    pub calls: usize,
+    /// The tasks of hosted agents that the drain waits for.
+    pub tasks: usize,
 }
 
 /// The state of one server's copies of the blobs that records refer to.

@@ -79,6 +79,8 @@ pub const HEADER_AGENT: &str = "quorate-agent";
 pub const HEADER_POLICY_EPOCH: &str = "quorate-policy-epoch";
 /// Attempts that the call took, from 1.
 pub const HEADER_ATTEMPTS: &str = "quorate-attempts";
+/// Marks the responses of a node that is drained or stopping, whose clients should use another.
+pub const HEADER_DRAINING: &str = "quorate-draining";
 /// The trace that a request belongs to.
 pub const HEADER_TRACE: &str = "quorate-trace";
 /// The key under which a write takes effect at most once, bare or quoted.

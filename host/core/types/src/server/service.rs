@@ -46,6 +46,18 @@ use crate::rotation::{Rotation, SecretId};
 use crate::sharding::ShardLayout;
 use crate::view::{CallEvent, CallSpec};
 
+/// Whether a node wants work. Workers move from a node in a later phase to one in an earlier phase.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NodePhase {
+    /// The node takes work.
+    #[default]
+    Serving,
+    /// An operator has drained the node. It still serves the clients that have no other.
+    Drained,
+    /// The node finishes its running work, and then exits.
+    Stopping,
+}
+
 /// A boxed future returned by a [`NodeService`].
 pub type ReplyFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -196,6 +208,11 @@ pub trait NodeService: Send + Sync + 'static {
     /// The cluster's feature level, in this node's applied state.
     fn feature_level(&self) -> u32 {
         0
+    }
+
+    /// Whether this node is drained or stopping.
+    fn phase(&self) -> NodePhase {
+        NodePhase::Serving
     }
 
     /// The API URL of the leader, if the cluster has one shard and another node leads it.

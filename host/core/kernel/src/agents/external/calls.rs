@@ -6,6 +6,7 @@
 //! A call that no poll has taken has not run. So if the worker pauses or stops polling, the call is
 //! refused as busy, and its router picks another agent. A call that was taken may have run: it fails
 //! when the worker's registration ends, or when the worker falls silent and a repetition is harmless.
+//! If the worker only moves to another node, its running calls stay here until they finish.
 
 mod one_way;
 mod pulls;
@@ -313,6 +314,11 @@ impl WorkerCalls {
         self.hand_out(cx, worker);
     }
 
+    pub(super) fn running(&self, cx: &Ctx<'_>) -> Vec<(CallKey, bool)> {
+        let taken = self.table.values().filter(|call| call.taken_by.is_some());
+        taken.map(|call| (call.key, has_left(cx, call.worker))).collect()
+    }
+
     pub(super) fn withdraw(&mut self, key: CallKey) -> bool {
         let is_queued = |nonce: &u64| self.table.get(nonce).is_some_and(|it| it.taken_by.is_none());
         let queued = self.by_key.get(&key).copied().filter(is_queued);
@@ -320,11 +326,15 @@ impl WorkerCalls {
     }
 }
 
-/// Whether the worker's registration has ended, or has moved to another node.
+/// Whether the worker's registration has ended.
 fn has_ended(cx: &Ctx<'_>, (agent, incarnation): Worker) -> bool {
-    cx.view.agent(agent).is_none_or(|one| {
-        (one.incarnation, one.spec.node) != (incarnation, cx.config.node) || one.retired.is_some()
-    })
+    cx.view.agent(agent).is_none_or(|one| one.incarnation != incarnation || one.retired.is_some())
+}
+
+/// Whether the worker's registration has ended, or has moved to another node.
+fn has_left(cx: &Ctx<'_>, worker: Worker) -> bool {
+    has_ended(cx, worker)
+        || cx.view.agent(worker.0).is_some_and(|it| it.spec.node != cx.config.node)
 }
 
 fn slots_of(cx: &Ctx<'_>, (agent, _incarnation): Worker) -> usize {

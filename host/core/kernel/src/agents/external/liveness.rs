@@ -7,7 +7,8 @@
 //!
 //! When a worker's node restarts or goes down, the worker is detached. The leader moves it to the
 //! node that last heard from it. A detached worker that is silent has probably died with its node,
-//! so suspicion is enough to mark it down.
+//! so suspicion is enough to mark it down. A worker also moves off a node that is drained or stopping,
+//! once another node hears from it.
 //!
 //! A worker node hears of and assesses only the workers whose calls wait there, so that it can
 //! move those calls.
@@ -88,6 +89,9 @@ impl Contact {
 pub(super) struct Liveness {
     contacts: BTreeMap<AgentId, Contact>,
     pauses: Pauses,
+    /// The workers of drained nodes that were seen elsewhere since the last check. Their latest
+    /// contact does not show that, because the replies to their running calls reach the old node.
+    leaving: BTreeMap<AgentId, AgentMove>,
     check_at: Time,
     /// The time from which this node has led the system group without a pause.
     leading_since: Option<Time>,
@@ -152,6 +156,12 @@ impl Liveness {
         let is_current = |one: &&Agent| is_worker(one) && one.incarnation == incarnation;
         let Some(worker) = cx.view.agent(agent).filter(is_current) else { return };
         let (now, age) = (cx.now.mono, Duration::from_millis(ago_ms));
+
+        let can_leave = age < INTERVAL_MIN && cx.view.system().can_leave_for(worker, node);
+        if can_leave {
+            self.leaving.insert(agent, AgentMove { agent, incarnation, node });
+        }
+
         let contact = self.contact(now, agent, incarnation);
         if let Some(known) = contact.at {
             let gap = contact.silence(now).checked_sub(age);
@@ -164,7 +174,8 @@ impl Liveness {
             }
         }
         let is_news = contact.at.is_none() || contact.silence(now) >= INTERVAL_MIN;
-        let may_move = contact.node != Some(node) && cx.view.system().is_detached(worker);
+        let may_move =
+            contact.node != Some(node) && (can_leave || cx.view.system().is_detached(worker));
         (contact.noted_at, contact.age, contact.at) = (now, age, Some(at));
         (contact.node, contact.is_suspect) = (Some(node), false);
         if may_move || is_news && node == cx.config.node {
@@ -206,20 +217,21 @@ impl Liveness {
             }
         }
         if leads {
-            self.move_detached(cx);
+            self.move_workers(cx);
         }
+        self.leaving.clear();
     }
 
-    /// Proposes to move each detached worker to the node that has just heard from it. If the
-    /// proposal fails, the next check repeats it.
-    fn move_detached(&self, cx: &mut Ctx<'_>) {
+    /// Proposes to move each detached or leaving worker to the node that has just heard from it. If
+    /// the proposal fails, the next check repeats it.
+    fn move_workers(&self, cx: &mut Ctx<'_>) {
         let moves = self.contacts.iter().filter_map(|(&agent, contact)| {
             let node = contact.node.filter(|_node| contact.silence(cx.now.mono) < INTERVAL_MIN)?;
             let may_move = cx.view.system().is_detached(cx.view.agent(agent)?)
                 && cx.view.node(node)?.down.is_none();
             may_move.then_some(AgentMove { agent, incarnation: contact.incarnation, node })
         });
-        let moves: Vec<_> = moves.take(BATCH).collect();
+        let moves: Vec<_> = moves.chain(self.leaving.values().copied()).take(BATCH).collect();
         if !moves.is_empty() {
             cx.propose(GroupId::SYSTEM, SystemCommand::MoveAgents(moves));
         }

@@ -101,6 +101,10 @@ impl HostedCalls {
 }
 
 impl HostedAgents {
+    pub(in crate::agents) fn running_calls(&self) -> impl Iterator<Item = CallKey> {
+        self.calls.by_key.keys().copied()
+    }
+
     pub(in crate::agents) fn start_call(
         &mut self,
         cx: &mut Ctx<'_>,

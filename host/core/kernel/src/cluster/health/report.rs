@@ -101,6 +101,7 @@ impl Cluster {
             unreadable_packs: self.health.gauges.unreadable_packs.clone(),
             blobs: self.health.gauges.blobs.clone(),
             secret: self.health.gauges.secret.clone(),
+            drain: None,
             not_ready: ready.err(),
             unreachable: self.unreachable(cx).collect(),
             voters_wanted: voters_wanted(cx),

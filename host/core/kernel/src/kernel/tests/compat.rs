@@ -637,6 +637,7 @@ fn node_facts() -> doctor::NodeFacts {
         work: Some(work),
         unreadable_packs: Vec::new(),
         blobs: None,
+        drain: None,
         secret: None,
     }
 }
@@ -835,6 +836,7 @@ fn control_frames_match_frozen_samples() {
         "client" => Api(Box::new(Request::Members)),
         "node-up" => NodeUp { api: Some("127.0.0.1:7400".into()), shards: 2, boot: u64::MAX },
         "barrier" => Barrier,
+        "stopping" => Stopping(INCARNATION),
         "unused-blobs" => Unused(vec![DIGEST]),
         "leave" => Leave,
         "reserve-keys" => ReserveKeys {

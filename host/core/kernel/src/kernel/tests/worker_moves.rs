@@ -1,9 +1,10 @@
-//! External workers whose node restarts or goes down.
+//! External workers whose node restarts, goes down or is drained.
 
-use quorate_ledger::{NodeUp, ShardCommand};
+use quorate_ledger::{ClusterCommand, ClusterMember, NodeUp, ShardCommand};
 use quorate_types::Retry;
 use quorate_types::agent::AgentStatus;
 use quorate_types::recovery::Loss;
+use quorate_types::service::NodePhase;
 
 use super::*;
 use crate::frame::Sighting;
@@ -32,6 +33,17 @@ fn with_lease() -> (Harness, Worker, TaskId) {
     env.apply(ShardCommand::Assign(vec![assignment(task, (agent, incarnation))]));
     assert_eq!(env.state(task), TaskState::Leased);
     (env, (agent, incarnation), task)
+}
+
+/// Only a listed member can be drained.
+fn list_members(env: &mut Harness) {
+    let member = |id: NodeId| ClusterMember {
+        id,
+        name: format!("node-{}", id.0),
+        peer: peer_of_key(&Digest(signer(id).key().0)),
+        address: format!("127.0.0.1:{}", 7_000 + id.0),
+    };
+    env.apply(SystemCommand::SeedMembers([NODE, HOME, PEER].map(member).into()));
 }
 
 fn lose_home(env: &mut Harness) {
@@ -114,4 +126,42 @@ fn detached_worker_that_registers_again_has_not_crashed() {
     start(&mut env, HOME, 2);
     assert_eq!(env.register_as("outside", &["echo"], None).0, worker.0);
     assert_eq!(env.state(task), TaskState::Queued, "the only attempt is not used up");
+}
+
+#[test]
+fn worker_leaves_a_drained_node_only_for_one_that_serves() {
+    let (mut env, worker, task) = with_lease();
+    list_members(&mut env);
+    let drain = |node, drained| SystemCommand::Cluster(ClusterCommand::Drain(node, drained));
+    let node_after_contact = |env: &mut Harness| {
+        env.reply(Request::Heartbeat(worker.0, worker.1, None));
+        env.advance(SECOND);
+        node_of(env, worker)
+    };
+
+    env.apply(drain(HOME, true));
+    env.apply(drain(NODE, true));
+    assert_eq!(node_after_contact(&mut env), Some(HOME));
+
+    env.apply(drain(NODE, false));
+    assert_eq!(node_after_contact(&mut env), Some(NODE));
+    assert_eq!(env.state(task), TaskState::Leased);
+}
+
+#[test]
+fn restart_ends_the_drain_of_a_stop_but_not_that_of_an_operator() {
+    let (mut env, ..) = with_lease();
+    list_members(&mut env);
+    let stopping = |node| SystemCommand::Cluster(ClusterCommand::Stopping(node, Incarnation(1)));
+    env.apply(SystemCommand::Cluster(ClusterCommand::Drain(PEER, true)));
+
+    for node in [HOME, PEER] {
+        env.apply(stopping(node));
+        assert_eq!(env.ledger().phase(node), NodePhase::Stopping);
+        start(&mut env, node, 2);
+        assert!(matches!(env.apply(stopping(node)), Outcome::Rejected(_)), "a late repetition");
+    }
+
+    let phases = [HOME, PEER].map(|node| env.ledger().phase(node));
+    assert_eq!(phases, [NodePhase::Serving, NodePhase::Drained]);
 }

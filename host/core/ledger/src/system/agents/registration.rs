@@ -2,11 +2,14 @@
 //!
 //! A hosted agent ends with its node's incarnation. An external worker runs elsewhere, so it is only
 //! *detached*: it keeps its incarnation and its leases, and moves to a node that hears from it.
+//! A worker moves in the same way off a node that is drained or stopping.
 
 use std::sync::Arc;
 
 use quorate_types::agent::Registration;
-use quorate_types::feature_level::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_MOVES};
+use quorate_types::feature_level::{
+    FEATURE_LEVEL_DRAINS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_MOVES,
+};
 use quorate_types::recovery::Loss;
 use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestError};
 
@@ -15,6 +18,7 @@ use crate::command::{AgentMove, RetireAgent, SetCapabilities};
 use crate::limits::{BUSY_RETRY_MS, check_agent, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::system::context::Ctx;
+use crate::system::drains::Drains;
 use crate::system::members::MemberList;
 use crate::system::nodes::{Hosts, Nodes};
 use crate::system::records::{Agent, Node, Retired};
@@ -43,6 +47,14 @@ impl Agent {
             && !self.spec.hosted
             && self.retired.is_none()
             && nodes.get(self.spec.node).is_none_or(has_ended)
+    }
+
+    /// Whether a move to `node` would take a worker away from a drain.
+    pub(crate) fn can_leave_for(&self, node: NodeId, drains: &Drains, level: u32) -> bool {
+        level >= FEATURE_LEVEL_DRAINS
+            && !self.spec.hosted
+            && self.retired.is_none()
+            && drains.phase(node) < drains.phase(self.spec.node)
     }
 }
 
@@ -112,16 +124,18 @@ impl Agents {
         Ok(())
     }
 
-    pub(in crate::system) fn move_detached(
+    pub(in crate::system) fn move_workers(
         &mut self,
         cx: &mut Ctx<'_>,
         moves: &[AgentMove],
         hosts: Hosts<'_>,
+        drains: &Drains,
     ) -> Outcome {
         for &AgentMove { agent: id, incarnation, node } in moves {
             if let Some(agent) = self.get(id).cloned()
                 && agent.incarnation == incarnation
-                && agent.is_detached(hosts.nodes, cx.level)
+                && (agent.is_detached(hosts.nodes, cx.level)
+                    || agent.can_leave_for(node, drains, cx.level))
                 && hosts.members.allows(node, &agent.spec.namespace)
                 && let Some(target) = hosts.nodes.get(node).filter(|target| target.down.is_none())
             {

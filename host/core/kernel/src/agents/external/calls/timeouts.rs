@@ -6,7 +6,7 @@ use quorate_dispatch::HTTP_WAIT_MAX;
 use quorate_types::Time;
 use quorate_types::view::CallSpec;
 
-use super::{Call, Liveness, PICKUP_MAX, Worker, WorkerCalls, has_ended, slots_of};
+use super::{Call, Liveness, PICKUP_MAX, Worker, WorkerCalls, has_ended, has_left, slots_of};
 use crate::agents::calls::{Budget, CallKey};
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
@@ -69,7 +69,7 @@ impl WorkerCalls {
             self.check_at = now + CHECK_INTERVAL;
             for (worker, inbox) in &mut self.inboxes {
                 inbox.pulls.retain(|(.., expires)| now < *expires);
-                let until = if has_ended(cx, *worker) { Time(u64::MAX) } else { now };
+                let until = if has_left(cx, *worker) { Time(u64::MAX) } else { now };
                 inbox.one_way.expire(&mut self.one_way, until);
             }
             let stranded = self
@@ -87,7 +87,9 @@ impl WorkerCalls {
             for (nonce, update) in taken {
                 self.end(cx, nonce, Some(update));
             }
-            self.inboxes.retain(|worker, inbox| !inbox.pulls.is_empty() || !has_ended(cx, *worker));
+            self.inboxes.retain(|worker, inbox| {
+                !inbox.pulls.is_empty() || !inbox.running.is_empty() || !has_left(cx, *worker)
+            });
         }
         if !self.changed.is_empty() {
             cx.post(ToAgents::PublishWorkerLoads);
@@ -111,6 +113,8 @@ impl WorkerCalls {
         match (call.taken_by, has_ended(cx, call.worker)) {
             (None, true) => Some(CallUpdate::Unknown),
             (Some(_), true) => Some(lost("was removed or replaced")),
+            (None, false) if has_left(cx, call.worker) => Some(CallUpdate::Unknown),
+            (None, false) if call.key.is_routed() && cx.state.is_stopping => Some(CallUpdate::Busy),
             // A deferred call first waits out its delay.
             (None, false) if call.key.is_routed() && liveness.is_paused(call.worker) => {
                 (call.received_at <= now).then_some(CallUpdate::Busy)
