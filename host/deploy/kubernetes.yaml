@@ -59,8 +59,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The preStop delay, and then 30 s for the node to hand over its leadership and exit.
-      terminationGracePeriodSeconds: 35
+      # The preStop delay, the node's drain, and then 30 s for it to exit.
+      terminationGracePeriodSeconds: 335
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -115,6 +115,9 @@ spec:
               value: $(POD_NAME).quorate,$(POD_NAME).quorate.$(POD_NAMESPACE),$(POD_NAME).quorate.$(DOMAIN)
             - name: QUORATE_API_ALLOWED_HOSTS
               value: $(API_HOSTS),$(HEADLESS_HOSTS),$(POD_HOSTS)
+            # The longest reply that a stopping node waits for. An idle node exits at once.
+            - name: QUORATE_NODE_DRAIN_TIMEOUT_S
+              value: "300"
             - name: QUORATE_PLUGINS_MEMORY_MIB
               value: "1024"
           ports:

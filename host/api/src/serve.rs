@@ -22,7 +22,7 @@ use hyper::{Request, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate_types::NodeService;
-use quorate_types::service::ReplyFuture;
+use quorate_types::service::{NodePhase, ReplyFuture};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -44,8 +44,16 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of request headers. Ours carry a token, a key and a trace id.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
-/// Time that requests in flight get to finish at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that requests in flight get to finish at shutdown, once the node has drained.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time that idle connections of a stopping node stay open. A client that uses its connection learns
+/// from a response that it ends, and does not lose a request that crosses the close.
+const IDLE_GRACE: Duration = Duration::from_millis(250);
+
+/// The connections that are still accepted at shutdown, as closing the listener would reset them.
+const BACKLOG_MAX: usize = 128;
+const BACKLOG_WAIT: Duration = Duration::from_millis(1);
 
 /// Backoff after `accept` fails for lack of descriptors or memory, which only others can free.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -68,7 +76,7 @@ pub enum ServeError {
 }
 
 /// Serves `/v1` on `listener` until `shutdown` resolves. Then stops accepting, ends streams, gives
-/// requests in flight up to 5 s to finish, and returns.
+/// requests in flight the time of the node's drain and 5 s to finish, and returns.
 ///
 /// The future is boxed, so that the calling crate does not compile every route again.
 pub fn serve(
@@ -103,6 +111,8 @@ async fn accept_loop(
     let (budget, limit) = (ConnectionBudget::new(&options), options.connections_max);
     let (tls, routes) = (options.tls.clone(), Arc::new(Routes::new(waiting_for, ids.trace())));
     let for_api = closing.clone();
+    let drained = options.drained();
+    let mut opened: Option<Arc<Api>> = None;
     let mut started = node.map(|node| Api::new(node, options, ids, for_api)).fuse();
     let mut connections = JoinSet::new();
     let mut warned: Option<Instant> = None;
@@ -111,7 +121,7 @@ async fn accept_loop(
             biased;
             () = &mut shutdown => break,
             api = &mut started => {
-                routes.open(Arc::new(api));
+                routes.open(Arc::clone(opened.insert(Arc::new(api))));
                 continue;
             }
             accepted = accept(&listener, &budget) => accepted,
@@ -136,15 +146,39 @@ async fn accept_loop(
         }
         connections.spawn(connection.serve_surplus(stream, budget.crowded()));
     }
+
+    for _waiting in 0..BACKLOG_MAX {
+        let accepted = tokio::time::timeout(BACKLOG_WAIT, accept(&listener, &budget)).await;
+        let Ok(Ok((stream, slot))) = accepted else { break };
+        let connection = Connection { routes: Arc::clone(&routes), tls: tls.clone(), slot };
+        connections.spawn(connection.serve(stream, Closing::new(closing.clone())));
+    }
     // Surplus connections end with the budget.
     drop((listener, budget));
-    close.send_replace(true);
-    let finished = async { while connections.join_next().await.is_some() {} };
-    if tokio::time::timeout(DRAIN_TIMEOUT, finished).await.is_err() {
-        tracing::warn!("shutdown timed out; aborting requests in flight");
-        connections.shutdown().await;
+
+    if opened.as_ref().is_some_and(|api| api.node.phase() == NodePhase::Stopping) {
+        tokio::time::timeout(IDLE_GRACE, all_closed(&mut connections)).await.ok();
     }
+    close.send_replace(true);
+
+    let finished = async {
+        all_closed(&mut connections).await;
+        if let Some(api) = &opened {
+            api.sessions_closed().await;
+        }
+    };
+    tokio::select! {
+        () = finished => {}
+        () = drained.then(|()| tokio::time::sleep(CLOSE_TIMEOUT)) => {
+            tracing::warn!("shutdown timed out; aborting requests in flight");
+        }
+    }
+    connections.shutdown().await;
     Ok(())
+}
+
+async fn all_closed(connections: &mut JoinSet<()>) {
+    while connections.join_next().await.is_some() {}
 }
 
 async fn accept(

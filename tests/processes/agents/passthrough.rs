@@ -5,6 +5,7 @@
 mod faults;
 mod lifecycle;
 mod messages;
+mod restarts;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

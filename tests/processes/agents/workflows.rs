@@ -8,8 +8,8 @@ use quorate_types::view::TaskView;
 use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
 
 use crate::harness::{
-    TestCluster, agent, assert_mentions, create_cluster, create_cluster_with_workers, finished,
-    read_task, start_all, until_async, worker, write_file,
+    TIMEOUT, TestCluster, agent, assert_mentions, create_cluster, create_cluster_with_workers,
+    finished, read_task, send_signal, start_all, until_async, worker, write_file,
 };
 
 /// One server, and a worker node with the probe. It has one slot, so every wait must free it.
@@ -277,4 +277,24 @@ async fn workflow_continues_after_all_nodes_are_killed() {
     start_all(&mut cluster).await;
     cluster.run(&format!("task signal {task} go --input yes"));
     assert_eq!(answers(&cluster, task).await, "a@1; yes; 6");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_node_hands_a_workflow_over_between_steps() {
+    let mut cluster = one_slot().await;
+    let log = cluster.log_file(1).to_owned();
+    let mails = || std::fs::read_to_string(&log).expect("a log").matches("ran mail-").count();
+
+    let script: Vec<_> = (1..=4).map(|mail| format!("slow-step mail-{mail} 700")).collect();
+    let task = start(&cluster, &script.join("; ")).await;
+    until_async("the first mail", async || (mails() > 0).then_some(())).await;
+
+    send_signal(cluster.pid(1).expect("a running node"), "TERM");
+    let status = until_async("the node exits", async || cluster.exit_status(1)).await;
+    assert!(status.success(), "{status}");
+    cluster.start_node(1).expect("the node starts");
+    cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
+
+    assert_mentions(&answers(&cluster, task).await, &["mail-1@1", "mail-4@"]);
+    assert_eq!(mails(), 4);
 }

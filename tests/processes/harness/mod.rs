@@ -49,9 +49,12 @@ pub(crate) fn scale(variable: &str, default: u64) -> u64 {
 
 /// Runs a CLI command against these nodes. Returns its exit code and combined output.
 pub(crate) fn quorate(command: &str, urls: &[String], token: &str) -> (Option<i32>, String) {
+    let has_timeout = command.split_whitespace().any(|word| word == "--timeout");
+    let timeout: &[&str] = if has_timeout { &[] } else { &["--timeout", "60"] };
+
     let output = Command::new(QUORATE)
         .args(command.split_whitespace())
-        .args(["--timeout", "60"])
+        .args(timeout)
         .env("QUORATE_URL", urls.join(","))
         .env("QUORATE_TOKEN", token)
         .output()

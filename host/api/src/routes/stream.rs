@@ -118,7 +118,6 @@ pub(super) async fn run(
 ) {
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
     let (mut reader, mut writer) = tokio::io::split(socket);
-    let mut closing = api.closing();
     let outbox = Arc::new(Outbox::default());
     let session = Arc::new(Session {
         work: Arc::new(InFlight::new(Arc::clone(&api), access.clone(), Arc::clone(&outbox))),
@@ -164,7 +163,7 @@ pub(super) async fn run(
     let result: Result<(), StreamError> = tokio::select! {
         result = reading => result,
         result = writing => result,
-        () = closing.wait() => Ok(()),
+        () = session.work.shut_down() => Ok(()),
     };
     if let Err(error) = result {
         tracing::debug!(%error, "stream ended");

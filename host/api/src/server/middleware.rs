@@ -6,15 +6,16 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, ORIGIN};
+use axum::http::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use http_body::Body as _;
 use quorate_types::TraceId;
-use quorate_types::http::{HEADER_TRACE, TraceParent};
+use quorate_types::http::{HEADER_DRAINING, HEADER_TRACE, TraceParent};
 use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::service::NodePhase;
 use tracing::Instrument as _;
 
 use crate::server::access::{Access, bearer};
@@ -95,7 +96,9 @@ pub(crate) async fn around<F: Future<Output = Response> + Send>(
             audit.answer(&response);
         }
 
-        let response = finish_response(response, parent);
+        let mut response = finish_response(response, parent);
+        announce_drain(&mut response, api.node.phase());
+
         let (status, took) = (response.status().as_u16(), started.elapsed());
         api.metrics.record(method.as_str(), route, status, took);
         if status == 500 {
@@ -190,6 +193,18 @@ fn without_port(host: &str) -> &str {
         // A colon inside brackets belongs to an IPv6 address.
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         Some(_) | None => host,
+    }
+}
+
+/// Tells the client to use another node. Behind a load balancer, that takes a new connection.
+fn announce_drain(response: &mut Response, phase: NodePhase) {
+    let headers = response.headers_mut();
+    if phase != NodePhase::Serving {
+        headers.insert(HEADER_DRAINING, HeaderValue::from_static("1"));
+    }
+    if phase == NodePhase::Stopping {
+        // An upgrade has this header already.
+        headers.entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
     }
 }
 

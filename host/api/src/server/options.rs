@@ -131,6 +131,8 @@ pub struct ApiOptions {
     pub streams_max: usize,
     /// Maximum open native streams; more are rejected. Each holds up to 64 MiB plus its outbox.
     pub sessions_max: usize,
+    /// At shutdown, no request is cut until the node has drained and drops the sender of this.
+    pub drain: Option<tokio::sync::watch::Receiver<()>>,
 }
 
 impl ApiOptions {
@@ -156,6 +158,18 @@ impl ApiOptions {
             surplus_max: SURPLUS_MAX,
             streams_max: STREAMS_MAX,
             sessions_max: SESSIONS_MAX,
+            drain: None,
+        }
+    }
+
+    /// Completes once a stopping node waits for its running calls no longer.
+    pub(crate) fn drained(&self) -> impl Future<Output = ()> + use<> {
+        let drain = self.drain.clone();
+        async move {
+            if let Some(mut drain) = drain {
+                // No value is ever sent.
+                drain.changed().await.ok();
+            }
         }
     }
 

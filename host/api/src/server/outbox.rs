@@ -1,5 +1,6 @@
 //! A native stream's bounded output buffer. While it is full, replies wait unencoded.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -15,6 +16,8 @@ const WAITING_MAX: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     waiting: Mutex<BytesMut>,
+    /// Whether the writer has taken bytes, and has not come back for more.
+    is_writing: AtomicBool,
     filled: Notify,
     /// Wakes one blocked producer, which wakes the next.
     emptied: Notify,
@@ -39,6 +42,10 @@ impl Outbox {
         }
     }
 
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.waiting().is_empty() && !self.is_writing.load(Ordering::Relaxed)
+    }
+
     fn waiting(&self) -> MutexGuard<'_, BytesMut> {
         self.waiting.lock()
     }
@@ -48,6 +55,7 @@ impl Outbox {
         let taken = tokio::time::timeout(timeout, async {
             loop {
                 std::mem::swap(&mut *self.waiting(), written);
+                self.is_writing.store(!written.is_empty(), Ordering::Relaxed);
                 if !written.is_empty() {
                     return;
                 }

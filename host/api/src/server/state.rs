@@ -146,6 +146,16 @@ impl Api {
         }
     }
 
+    /// Completes once no native stream is open.
+    pub(crate) async fn sessions_closed(&self) {
+        let all = u32::try_from(self.options.sessions_max).unwrap_or(u32::MAX);
+        drop(self.sessions.acquire_many(all).await);
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        *self.closing.borrow()
+    }
+
     pub(crate) fn closing(&self) -> Closing {
         Closing::new(self.closing.clone())
     }

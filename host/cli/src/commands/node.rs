@@ -2,6 +2,7 @@
 //! shutdown request or a fatal error.
 
 mod api;
+mod drain;
 mod leave;
 mod sd_notify;
 mod start;
@@ -43,6 +44,8 @@ const FIRST_CHECK_IN_TIMEOUT: Duration = Duration::from_secs(15);
 const FIRST_READY_TIMEOUT: Duration = Duration::from_secs(10);
 const READY_INTERVAL: Duration = Duration::from_millis(10);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// The reason why a node of a local cluster stops. All its peers stop too, so it does not drain.
+const PARENT_EXITED: &str = "parent process exited";
 
 /// A node's id and URL, printed once it accepts requests or its config has passed the check.
 #[derive(Serialize)]
@@ -311,8 +314,15 @@ async fn serve(
     notify("STOPPING=1\n");
     let failure = node.failure();
     let stop = async {
-        let closed = server.close().await;
-        let leaves = leaves && failure.is_none() && removed.is_none();
+        let is_planned = failure.is_none() && removed.is_none();
+        let timeout = Duration::from_millis(config.node.drain_timeout_ms);
+        let closed = if is_planned && reason != PARENT_EXITED && !timeout.is_zero() {
+            drain::drain(&node, server, timeout).await
+        } else {
+            server.close(std::future::ready(())).await
+        };
+
+        let leaves = leaves && is_planned;
         let left = if leaves { leave::leave(&node, &config, &startup).await } else { Ok(()) };
         (closed.and(left), node.stop().await)
     };
@@ -342,7 +352,7 @@ impl Shutdown {
     async fn next(&mut self) -> &'static str {
         tokio::select! {
             signal = self.signals.next() => signal.describe(),
-            () = self.parent.closed() => "parent process exited",
+            () = self.parent.closed() => PARENT_EXITED,
         }
     }
 }

@@ -185,6 +185,18 @@ pub struct NodeSection {
     /// The labels by which deployments select the node.
     #[serde(default, deserialize_with = "values::labels")]
     pub labels: Labels,
+    /// The time that running calls and tasks get to finish after a stop signal, milliseconds.
+    #[serde(
+        default = "drain_timeout_default",
+        rename = "drain_timeout_s",
+        deserialize_with = "values::seconds_as_millis"
+    )]
+    pub drain_timeout_ms: u64,
+}
+
+/// With the rest of a shutdown, this fits the 30 s that Kubernetes gives a pod by default.
+const fn drain_timeout_default() -> u64 {
+    10_000
 }
 
 /// `[[member]]`

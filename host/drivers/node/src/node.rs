@@ -151,6 +151,11 @@ impl Node {
         disk.failure().or_else(|| handle.failure()).or_else(unwritten).or_else(rejected)
     }
 
+    /// Starts to shed the node's work before [`Self::stop`].
+    pub fn begin_stop(&self) {
+        self.parts.handle.begin_stop();
+    }
+
     /// Shuts down gracefully: fails pending requests, transfers leadership, closes the log, and
     /// only then disconnects from the peers. Returns the disk's failure, if any.
     pub fn stop(self) -> BorrowedFuture<'static, Option<String>> {

@@ -162,6 +162,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             if let Some(upstream) = self.kernel.upstream() {
                 self.parts.groups.publish(self.kernel.view(), upstream);
             }
+            self.with_waiters(|waiters| waiters.phase = self.kernel.phase());
             while let Some(effect) = self.kernel.poll_effect() {
                 self.execute(effect);
             }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot};
 use parking_lot::{Mutex, MutexGuard};
+use quorate_kernel::io::Input;
 use quorate_ledger::Views;
 use quorate_types::access::TokenInfo;
 use quorate_types::compaction::Compaction;
@@ -27,7 +28,7 @@ use quorate_types::limits::FEATURE_LEVEL_TRACING;
 use quorate_types::metrics::Page;
 use quorate_types::restriction::Restrictions;
 use quorate_types::rotation::{Rotation, SecretId};
-use quorate_types::service::{GossipKeys, Keyring, ReplyFuture, Source};
+use quorate_types::service::{GossipKeys, Keyring, NodePhase, ReplyFuture, Source};
 use quorate_types::span::{ActiveSpan, Tracer};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
@@ -178,6 +179,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
     /// Returns the fatal error that stopped the log or the kernel, if any.
     pub fn failure(&self) -> Option<String> {
         self.parts.mailbox.failure().map(str::to_owned)
+    }
+
+    /// Starts to shed the node's work before [`Self::stop`]. The node's facts show the progress.
+    pub fn begin_stop(&self) {
+        self.parts.mailbox.inputs.push_always(Input::Stopping);
     }
 
     /// Shuts down gracefully: fails pending requests and stops the Raft groups.
@@ -351,6 +357,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
 
     fn feature_level(&self) -> u32 {
         self.parts.groups.view(GroupId::SYSTEM).feature_level()
+    }
+
+    fn phase(&self) -> NodePhase {
+        self.lock().phase
     }
 
     fn leader_url(&self) -> Option<String> {

@@ -50,6 +50,11 @@ fn run(line: &str, attempt: u32) -> Result<Option<String>, Fault> {
             log::write(log::Level::Info, &format!("ran {name}"));
             Ok(format!("{name}@{attempt}").into_bytes())
         })?),
+        ["slow-step", name, ms] => text(&step(name, || {
+            log::write(log::Level::Info, &format!("ran {name}"));
+            quorate_sdk::agent::clock::sleep_ms(number(ms)?);
+            Ok(format!("{name}@{attempt}").into_bytes())
+        })?),
         ["big", name, bytes] => step(name, || Ok(vec![b'x'; number(bytes)?]))?.len().to_string(),
         ["end", name] => {
             return journal::end_step(name, &Outcome::Failed("no".into())).map(|()| None);

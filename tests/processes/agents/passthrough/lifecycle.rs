@@ -12,7 +12,11 @@ use super::{
 use crate::harness::{TestCluster, assert_mentions, http, until_async, write_file};
 
 /// Both ends of a response that has begun.
-async fn open_stream(cluster: &TestCluster, mock: &mut Mock, target: &str) -> (Received, Response) {
+pub(super) async fn open_stream(
+    cluster: &TestCluster,
+    mock: &mut Mock,
+    target: &str,
+) -> (Received, Response) {
     let sent = send(request(cluster, Method::POST, target));
     let mut received = mock.next().await;
     received.begin("first").await;

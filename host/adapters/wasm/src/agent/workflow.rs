@@ -37,6 +37,9 @@ pub trait JournalEnv: Send + Sync {
     /// Ends the lease of the agent's task without a failure.
     fn defer(&self, deferral: Deferral) -> Action<'_, ()>;
 
+    /// Whether the node is about to stop.
+    fn is_stopping(&self) -> bool;
+
     /// Signals a task, if it is in the agent's namespace.
     fn signal(&self, signal: Signal) -> Action<'_, ()>;
 }

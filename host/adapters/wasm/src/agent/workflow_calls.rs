@@ -26,6 +26,9 @@ use crate::agent::bindings::quorate::workflow::journal::{self, ChildOptions, End
 const NOTICE_MS: u64 = 1_000;
 /// The pauses between reads of a timer that is due, milliseconds. After them, the task suspends.
 const TIMER_POLLS_MS: [u64; 5] = [1, 2, 4, 8, 16];
+/// The delay of a task that leaves a stopping node, in which its leader learns of the stop. Below
+/// feature level 27 it never does, and the task can come back at this interval.
+const HANDOVER_DELAY_MS: u64 = 1_000;
 
 fn missing(name: &str) -> Fault {
     Fault::Internal(format!("the journal lacks the entry `{name}`"))
@@ -53,6 +56,25 @@ impl AgentState {
             self.write_changes(None).await?;
         }
         self.run()?.claim(name, kind)
+    }
+
+    /// Gives the task back if the node is stopping, because a step that the stop cut short would run
+    /// twice. Never returns in that case.
+    async fn hand_over_if_stopping(&mut self) -> Result<(), Fault> {
+        let env = Arc::clone(&self.env);
+        let journals = journals(&*env)?;
+        let run = self.run()?;
+        if !journals.is_stopping() || run.has_running_step() {
+            return Ok(());
+        }
+
+        let deferral = run.deferral(HANDOVER_DELAY_MS, "its node is stopping".to_owned());
+        if journals.defer(deferral).await.is_ok() {
+            // The node drops this work once it sees that the lease has ended.
+            self.console.lock().flush();
+            std::future::pending::<()>().await;
+        }
+        Ok(())
     }
 
     async fn wait(&mut self, names: &[String], need: Need) -> Result<(), Fault> {
@@ -268,6 +290,8 @@ impl journal::Host for AgentState {
         }
         // The step's side effect may depend on the children and decisions before it.
         or_fault!(self.write_changes(None).await);
+        or_fault!(self.hand_over_if_stopping().await);
+
         let now_ms = self.env.now_ms();
         or_fault!(or_fault!(self.run()).interrupt(&[&name]));
         let notice = or_fault!(self.notice_of(&name));

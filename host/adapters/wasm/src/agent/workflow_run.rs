@@ -298,6 +298,10 @@ impl Run {
         self.running.insert(name, step);
     }
 
+    pub(super) fn has_running_step(&self) -> bool {
+        !self.running.is_empty()
+    }
+
     /// Returns the time that a running step has taken, milliseconds.
     pub(super) fn step_time(&self, name: &str, now_ms: u64) -> Result<u64, Fault> {
         match self.running.get(name) {

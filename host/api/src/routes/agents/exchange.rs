@@ -16,7 +16,7 @@ use quorate_types::http::{
 };
 use quorate_types::limits::{CALL_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::problem::Problem;
-use quorate_types::service::{Consistency, op};
+use quorate_types::service::{Consistency, NodePhase, op};
 use quorate_types::text::clipped;
 use quorate_types::worker::{
     AttemptEnd, EXCHANGE_ITEMS_MAX, PolledWork, WorkPoll, WorkerCallId, WorkerRequest,
@@ -149,7 +149,10 @@ pub(crate) async fn run(
     let Exchange { incarnation, results, replies, max, wait_ms, holding, running, .. } = exchange;
     let namespace = namespace_limit(api, access, agent, deadline_ms).await?;
     let reported: Vec<_> = results.iter().map(|report| (report.task, report.token)).collect();
-    let is_empty = max == 0 && results.is_empty() && replies.is_empty();
+    let has_reports = !results.is_empty() || !replies.is_empty();
+    let is_empty = max == 0 && !has_reports;
+    // A stopping node refuses polls, and the worker would not get its receipts.
+    let max = if has_reports && api.node.phase() == NodePhase::Stopping { 0 } else { max };
     let is_heartbeat = is_empty || holding.as_ref().is_some_and(|tokens| !tokens.is_empty());
     let effects = effects_by_lease(effects, &results)?;
     let results = check_results(api, results, effects, deadline_ms).await;

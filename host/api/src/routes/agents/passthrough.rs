@@ -31,8 +31,8 @@ const PREFIX: &str = "/v1/http/";
 /// With the value `false`, tells the `openai` and `anthropic` packages not to repeat a request.
 const HEADER_SHOULD_RETRY: &str = "x-should-retry";
 
-/// The time for which a stopping node waits for a response's head. A second later it would close
-/// the connection, and clients take that as a reason to repeat even a POST.
+/// The time for which a stopping node waits for a response's head after its drain. A second later it
+/// would close the connection, and clients take that as a reason to repeat even a POST.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(4);
 
 pub(crate) fn router() -> Router<Shared> {
@@ -68,6 +68,7 @@ async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body)
     let mut closing = api.closing();
     let stopped = async {
         closing.wait().await;
+        api.options.drained().await;
         tokio::time::sleep(SHUTDOWN_WAIT).await;
         let reason = RequestError::with_doubt("the node stopped before the agent answered");
         Err(response::explain(RequestError::Unavailable(reason)))
@@ -84,7 +85,10 @@ async fn forward(api: Shared, access: Access, parts: &Parts, content: &mut Body)
                 && response.status() != StatusCode::SERVICE_UNAVAILABLE
         }
         // A node that stops ends its calls as unavailable, whether or not they have started.
-        Err(error) => api.closing().wait().now_or_never().is_some() || may_have_run(error),
+        Err(error) => {
+            let has_drained = api.options.drained().now_or_never().is_some();
+            api.is_closing() && has_drained || may_have_run(error)
+        }
     };
 
     let mut response = result.into_response();

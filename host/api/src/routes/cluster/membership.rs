@@ -1,17 +1,23 @@
 //! `/v1/members` and `/v1/cluster`: cluster status and reconfiguration.
 
+use std::time::Duration;
+
 use quorate_types::access::Joiner;
 use quorate_types::address::Address;
+use quorate_types::doctor::DrainProgress;
 use quorate_types::http::Cluster;
 use quorate_types::member::{
     MemberDetails, MemberRequest, NewLeader, NewLevel, NewMember, NewVoters, NodeRequest, NodeRole,
     check_peer_id,
 };
+use quorate_types::problem::ProblemKind;
 use quorate_types::restriction::{Restriction, WithRestriction};
 use quorate_types::service::op;
-use quorate_types::{NodeId, Request};
+use quorate_types::time::micros;
+use quorate_types::{NodeId, Request, RequestError};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use tokio::time::{Instant, sleep};
 
 use super::tokens::has_spread;
 use crate::server::answer::{Json, NoContent};
@@ -20,8 +26,12 @@ use crate::server::{ApiError, ApiResult, Input};
 /// New voters may take ten seconds to catch up, and a quorum may take as long again.
 const CHANGE_MS_DEFAULT: u64 = 30_000;
 
-/// A drain waits for running tasks.
+/// A drain waits for running tasks and calls.
 const DRAIN_MS_DEFAULT: u64 = 60_000;
+const DRAIN_INTERVAL: Duration = Duration::from_millis(250);
+/// The time that workers get to leave a drained node. Those that stay cannot move.
+const MOVE_WAIT: Duration = Duration::from_secs(2);
+const EXAMINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A new member, or a new address for a member. The address may have a host name.
 #[derive(Deserialize, JsonSchema)]
@@ -82,8 +92,58 @@ pub(crate) async fn add(input: &Input, member: MemberBody) -> ApiResult<NoConten
 }
 
 pub(crate) async fn drain(input: &Input, drained: bool) -> ApiResult<NoContent> {
-    let request = Request::Drain(input.id()?, drained);
-    input.write(request, input.deadline_or(DRAIN_MS_DEFAULT)).await.map(|()| NoContent)
+    let node = input.id()?;
+    let deadline_ms = input.deadline_or(DRAIN_MS_DEFAULT);
+    let deadline = Instant::now() + Duration::from_millis(deadline_ms);
+
+    match input.write(Request::Drain(node, drained), deadline_ms).await {
+        Ok(()) if drained => await_calls(input, node, deadline).await?,
+        Err(error) if drained && error.problem().kind == ProblemKind::Timeout => {
+            // A client's last try can be too short for the leader to say what is left.
+            return Err(match progress_of(input, node, DRAIN_INTERVAL).await {
+                Ok(left) if left.calls + left.tasks > 0 => still_draining(node, left).into(),
+                Ok(_) | Err(_) => error,
+            });
+        }
+        result => result?,
+    }
+    Ok(NoContent)
+}
+
+fn still_draining(node: NodeId, DrainProgress { calls, tasks, .. }: DrainProgress) -> RequestError {
+    let left = format!("running calls: {calls}, running tasks: {tasks}");
+    RequestError::Timeout(format!("node {node} is still draining ({left})"))
+}
+
+/// A node that is down has no calls, and one of an earlier release does not report them.
+async fn progress_of(
+    input: &Input,
+    node: NodeId,
+    timeout: Duration,
+) -> Result<DrainProgress, RequestError> {
+    match input.api.request_raw(op::examine(Some(node)), micros(timeout) / 1000).await {
+        Ok(facts) => Ok(facts.drain.unwrap_or_default()),
+        Err(error @ (RequestError::Busy { .. } | RequestError::Timeout(_))) => Err(error),
+        Err(_down_or_old) => Ok(DrainProgress::default()),
+    }
+}
+
+/// Waits until a drained node's workers have moved, and its running calls have ended.
+async fn await_calls(input: &Input, node: NodeId, deadline: Instant) -> Result<(), RequestError> {
+    let moved_by = Instant::now() + MOVE_WAIT;
+    loop {
+        let left = progress_of(input, node, EXAMINE_TIMEOUT).await?;
+
+        let now = Instant::now();
+        let is_last_look = deadline <= now + 2 * DRAIN_INTERVAL;
+        if left.calls == 0 && (left.workers == 0 || moved_by <= now || is_last_look) {
+            return Ok(());
+        }
+        if is_last_look {
+            return Err(still_draining(node, left));
+        }
+        sleep(DRAIN_INTERVAL).await;
+    }
 }
 
 pub(crate) async fn restrict(input: &Input, restriction: Restriction) -> ApiResult<NoContent> {

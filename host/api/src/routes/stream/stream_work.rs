@@ -27,6 +27,10 @@ use crate::server::outbox::{Outbox, put};
 use crate::server::state::GRACE;
 use crate::server::{Api, Shared};
 
+/// The interval at which a stream is checked for requests at shutdown.
+const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The calls and exchanges in flight on one stream.
 pub(super) struct InFlight {
     api: Shared,
@@ -82,6 +86,26 @@ impl InFlight {
         self.permits.available_permits() < WORK_PERMITS_MAX
     }
 
+    /// Completes when the server shuts down, once the calls in flight have been answered.
+    pub(super) async fn shut_down(&self) {
+        self.api.closing().wait().await;
+
+        let answered = async {
+            while self.has_requests() || !self.outbox.is_flushed() {
+                tokio::time::sleep(SHUTDOWN_INTERVAL).await;
+            }
+        };
+        let cut = async {
+            self.api.options.drained().await;
+            // The drain ends with the last call, whose answer has yet to be written.
+            tokio::time::sleep(FLUSH_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = answered => {}
+            () = cut => {}
+        }
+    }
+
     pub(super) fn cancel(&self, id: u64) {
         self.cancels.lock().remove(&id);
     }
@@ -117,6 +141,12 @@ impl InFlight {
 
 /// Routes a call, and returns its whole reply.
 async fn call(api: &Api, spec: CallSpec) -> Result<CallOutput, RequestError> {
+    // A stream that kept taking calls would never become idle, and its end would cut them.
+    if api.is_closing() {
+        let what = "this node, which is stopping,".to_owned();
+        return Err(RequestError::Busy { what, retry_after_ms: 100 });
+    }
+
     check_namespace(&spec.namespace)?;
     check_size("the body of a call", spec.body.len(), CALL_BYTES_MAX)?;
     spec.hints.as_deref().map(CallHints::check).transpose()?;

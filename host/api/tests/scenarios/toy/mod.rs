@@ -129,7 +129,10 @@ impl NodeService for FakeNode {
         deadline_ms: u64,
     ) -> ReplyFuture<Result<Reply, RequestError>> {
         let mut inside = self.inside();
-        inside.asked.push((request.clone(), deadline_ms));
+        // Authentication sends barriers by the clock. They neither change nor reveal anything.
+        if !matches!(request, Request::ReadBarrier(_)) {
+            inside.asked.push((request.clone(), deadline_ms));
+        }
         let error = inside.errors.pop_front();
         drop(inside);
         self.notify();

@@ -1,7 +1,9 @@
 //! `quorate node drain`: moves leadership and work away from a node, or lets them return.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use quorate_client::ClientError;
+use quorate_types::problem::ProblemKind;
 use quorate_types::view::MemberView;
 use quorate_types::{NodeId, parse};
 use serde_json::json;
@@ -13,8 +15,9 @@ use crate::context::store;
 use crate::exit::{Exit, fatal};
 use crate::output::{notice, warn};
 
-/// The time that running tasks get to finish if `--timeout` is not given.
+/// The time that running tasks and calls get to finish if `--timeout` is not given.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Session<'_> {
     pub(crate) async fn drain(&self, args: &DrainArgs) -> anyhow::Result<()> {
@@ -34,12 +37,28 @@ impl Session<'_> {
             }
             return self.output.emit(&done, |_| format!("{node} takes work again"));
         }
-        let draining = self.client.drain(node, self.global.timeout.unwrap_or(DRAIN_TIMEOUT));
-        let hint = format!("note: waiting for {node} to hand over leadership and finish its tasks");
+        let draining = self.await_drain(node, self.global.timeout.unwrap_or(DRAIN_TIMEOUT));
+        let hint = format!("note: waiting for {node} to hand over leadership and finish its work");
         with_hint(draining, async { notice(&hint) }).await?;
         self.output.emit(&done, |_| format!("{node} is drained, and can be stopped"))?;
         notice(&format!("next, after maintenance: quorate node drain {} --undo", node.0));
         Ok(())
+    }
+
+    /// Repeats the request, because each timeout tells what is left.
+    async fn await_drain(&self, node: NodeId, timeout: Duration) -> Result<(), ClientError> {
+        let started = Instant::now();
+        let left = || timeout.saturating_sub(started.elapsed());
+
+        while left() > 2 * PROGRESS_INTERVAL {
+            match self.client.drain(node, PROGRESS_INTERVAL).await {
+                Err(ClientError::Refused(problem)) if problem.kind == ProblemKind::Timeout => {
+                    notice(&format!("note: {}", problem.detail));
+                }
+                result => return result,
+            }
+        }
+        self.client.drain(node, left()).await
     }
 
     async fn member_named(&self, name: &str) -> anyhow::Result<NodeId> {

@@ -12,7 +12,7 @@ use quorate_node::{Certificates, Credentials, NodeConfig, PemPair, RetiredSecret
 use quorate_types::{NodeService, Time};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::signals::hangups;
@@ -52,6 +52,7 @@ pub(super) fn load_tls(certificates: &mut Certificates) -> anyhow::Result<(Tls, 
 pub(super) struct ApiServer {
     node: Option<oneshot::Sender<Arc<dyn NodeService>>>,
     close: oneshot::Sender<()>,
+    drain: watch::Sender<()>,
     served: JoinHandle<Result<(), ServeError>>,
     token: Secret,
     renewal: Option<(Arc<Mutex<Renewal>>, JoinSet<()>)>,
@@ -73,6 +74,8 @@ impl ApiServer {
             api.watches_max,
             api.sessions_max,
         );
+        let drain = watch::Sender::new(());
+        options.drain = Some(drain.subscribe());
         options.cluster.clone_from(&config.cluster.id);
         options.jwt = config.oidc.as_ref().map(|oidc| oidc.start_verifier());
         let builtins = quorate_node::builtin_policies();
@@ -110,7 +113,7 @@ impl ApiServer {
         });
         let listener = TcpListener::from_std(listener)?;
         let served = tokio::spawn(serve_starting(listener, startup, options, stopped));
-        Ok(Self { node: Some(node), close, served, token, renewal })
+        Ok(Self { node: Some(node), close, drain, served, token, renewal })
     }
 
     /// The expiry of the certificate in use, if the server uses TLS.
@@ -138,8 +141,11 @@ impl ApiServer {
         self.node.take().and_then(|node| node.send(service).ok());
     }
 
-    pub(super) async fn close(self) -> anyhow::Result<()> {
+    /// Stops listening. Requests in flight go on until shortly after `drained` completes.
+    pub(super) async fn close(self, drained: impl Future<Output = ()>) -> anyhow::Result<()> {
         drop(self.close);
+        drained.await;
+        drop(self.drain);
         Ok(self.served.await.context("the API server task failed")??)
     }
 }

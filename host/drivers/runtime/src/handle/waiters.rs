@@ -9,6 +9,7 @@ use openraft_rt::{AsyncRuntime, OneshotSender};
 use quorate_kernel::{ApiRequestId, HealthGauges, KernelMetrics};
 use quorate_ledger::ClockOffset;
 use quorate_types::access::ValidTokens;
+use quorate_types::service::NodePhase;
 use quorate_types::view::CallEvent;
 use quorate_types::{CallId, RequestError};
 
@@ -64,6 +65,7 @@ pub(crate) struct Waiters<RT: AsyncRuntime> {
     next: u64,
     pub(super) ended: bool,
     pub(super) ready: Result<(), String>,
+    pub(crate) phase: NodePhase,
     /// None before the kernel's first step.
     pub(super) counts: Option<KernelMetrics>,
     /// The offset from this machine's wall clock to the cluster's time.
@@ -83,6 +85,7 @@ impl<RT: AsyncRuntime> Default for Waiters<RT> {
             next: 0,
             ended: false,
             ready: Err("the node is starting".to_owned()),
+            phase: NodePhase::Serving,
             counts: None,
             clock_correction: ClockOffset::default(),
             valid_tokens: None,

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quorate_types::progress::Progress;
-use quorate_types::service::{Consistency, Publication, StateQuery, WorkflowRequest, op};
+use quorate_types::service::{
+    Consistency, NodePhase, Publication, StateQuery, WorkflowRequest, op,
+};
 use quorate_types::session::StatePage;
 use quorate_types::task_event::EventsPublished;
 use quorate_types::worker::{Deferral, WorkerRequest};
@@ -85,6 +87,10 @@ impl JournalEnv for AgentEnvironment {
     fn defer(&self, deferral: Deferral) -> Action<'_, ()> {
         let request = Request::Worker(WorkerRequest::DeferTask(deferral));
         Box::pin(persist(move || self.commit(request.clone())))
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.shared_env.service().is_ok_and(|service| service.phase() == NodePhase::Stopping)
     }
 
     fn signal(&self, signal: Signal) -> Action<'_, ()> {

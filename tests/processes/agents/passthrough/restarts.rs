@@ -1,0 +1,115 @@
+//! Streams that are open while a node is drained or stopped.
+
+use quorate_types::NodeId;
+use reqwest::Response;
+
+use super::lifecycle::open_stream;
+use super::mock::{Mock, Received};
+use super::{agents_of, proxy_with, served};
+use crate::harness::{TIMEOUT, TestCluster, create_cluster, http, send_signal, until_async};
+
+/// Servers whose drain outlasts any delay of the test.
+async fn cluster_of(nodes: u8) -> TestCluster {
+    TestCluster::launch(|dir| {
+        let cluster = create_cluster(dir, nodes, Vec::new());
+        for node in 1..=nodes {
+            let file = dir.join(format!("node-{node}/node.toml"));
+            let text = std::fs::read_to_string(&file).expect("a config file");
+            let text = text.replacen("[node]", "[node]\ndrain_timeout_s = '1h'", 1);
+            std::fs::write(&file, text).expect("writable");
+        }
+        cluster
+    })
+    .await
+}
+
+async fn home_of_proxy(cluster: &TestCluster) -> NodeId {
+    agents_of(cluster, "model").await[0].detail.agent.spec.node
+}
+
+fn index_of(node: NodeId) -> usize {
+    usize::try_from(node.0).expect("a small id") - 1
+}
+
+/// Sends SIGTERM, and waits until load balancers would leave the node out.
+async fn begin_stop(cluster: &TestCluster, node: usize) {
+    send_signal(cluster.pid(node).expect("a running node"), "TERM");
+
+    let url = format!("{}/readyz", cluster.urls()[node]);
+    until_async("the node is not ready", async || {
+        let is_ready = http().get(&url).send().await.is_ok_and(|it| it.status().is_success());
+        (!is_ready).then_some(())
+    })
+    .await;
+}
+
+async fn await_exit(cluster: &mut TestCluster, node: usize) {
+    let status = until_async("the node exits", async || cluster.exit_status(node)).await;
+    assert!(status.success(), "{status}");
+}
+
+async fn finish((mut received, response): (Received, Response)) {
+    received.chunk("last").await;
+    received.chunk("").await;
+    assert_eq!(response.text().await.expect("a whole body"), "last");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_outlives_the_restart_of_its_proxys_node() {
+    let mut cluster = cluster_of(3).await;
+    let mut mock = Mock::start();
+    // Callers enter at the third node.
+    let urls = cluster.urls()[..2].join(",");
+    let _proxy =
+        proxy_with(&cluster, &format!("{} -c model", mock.url()), &[("QUORATE_URL", &urls)]);
+
+    for _restart in 0..2 {
+        let home = home_of_proxy(&cluster).await;
+        let earlier = open_stream(&cluster, &mut mock, "model").await;
+
+        begin_stop(&cluster, index_of(home)).await;
+        let has_moved = async || (home_of_proxy(&cluster).await != home).then_some(());
+        until_async("the proxy moves", has_moved).await;
+        let later = open_stream(&cluster, &mut mock, "model").await;
+
+        finish(earlier).await;
+        await_exit(&mut cluster, index_of(home)).await;
+        cluster.start_node(index_of(home)).expect("the node starts");
+        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
+        finish(later).await;
+    }
+    mock.assert_no_request();
+
+    // Both kinds of drain wait for a stream that has only entered at the node.
+    let stream = open_stream(&cluster, &mut mock, "model").await;
+    until_async("only the stream is left", async || {
+        let (code, output) = cluster.try_run("node drain 3 --timeout 2s");
+        assert_ne!(code, Some(0), "{output}");
+        output.contains("running calls: 1").then_some(())
+    })
+    .await;
+    begin_stop(&cluster, 2).await;
+    finish(stream).await;
+    await_exit(&mut cluster, 2).await;
+
+    // A proxy that has no other node is still served, and does not hold the drain up.
+    cluster.start_node(2).expect("the node starts");
+    cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
+    let url = cluster.urls().remove(2);
+    let _tied = proxy_with(&cluster, &format!("{} -c tied", mock.url()), &[("QUORATE_URL", &url)]);
+    let stream = open_stream(&cluster, &mut mock, "tied").await;
+    assert_eq!(stream.1.headers()["quorate-draining"], "1");
+    cluster.run("node drain 3");
+    finish(stream).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_node_finishes_a_stream_before_it_stops() {
+    let mut cluster = cluster_of(1).await;
+    let (mut mock, _proxy) = served(&cluster, "model", "");
+    let stream = open_stream(&cluster, &mut mock, "model").await;
+
+    begin_stop(&cluster, 0).await;
+    finish(stream).await;
+    await_exit(&mut cluster, 0).await;
+}
