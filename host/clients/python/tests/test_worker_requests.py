@@ -124,7 +124,9 @@ class RealCluster(test_workflows.Case):
         sent = spy_on_requests(self)
         result = self.client.run("steps", heartbeat_timeout=WAIT)
         self.assertEqual(result.json(), [0, 1, 2])
-        self.assertEqual(received.call_args_list[0].args[0], "work")
+        # The patch also sees the pushed responses of other workers in this process.
+        own = [call.args for call in received.call_args_list if "steps" in str(call.args)]
+        self.assertEqual(own[0][0], "work")
 
         # The number of exchanges and renewals depends on the time that has passed.
         routes = [f"{one.method} {one.path.rpartition('/')[2]}" for one in sent]
