@@ -44,7 +44,9 @@ impl WorkerCalls {
     pub(super) fn answer_pull(&mut self, cx: &mut Ctx<'_>, worker: Worker, at: usize) -> bool {
         let Some(inbox) = self.inboxes.get_mut(&worker) else { return false };
         let Some((node, pull, _expires)) = inbox.pulls.get(at) else { return false };
-        let (node, poll, now) = (*node, pull.poll, cx.now.mono);
+        let node = *node;
+        let poll = pull.poll;
+        let now = cx.now.mono;
 
         let listed = pull.running.iter().copied();
         let cancelled: Vec<_> = listed.clone().filter(|id| inbox.is_cancelled(cx, id)).collect();
@@ -118,8 +120,9 @@ impl WorkerCalls {
         from: NodeId,
         pull: Pull,
     ) {
-        let (now, Pull { poll, worker, confirm, .. }) = (cx.now.mono, &pull);
-        let (poll, worker, confirm) = (*poll, *worker, *confirm);
+        let now = cx.now.mono;
+        let Pull { poll, worker, confirm, .. } = pull;
+
         let is_this = |(node, known, _): &(NodeId, Pull, Time)| (*node, known.poll) == (from, poll);
         if !self.inbox(now, worker).pulls.iter().any(is_this) {
             self.note_unlisted(now, &pull);
