@@ -6,8 +6,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use quorate_client::PolicySource;
-use quorate_types::NodeId;
+use quorate_types::queue::ScopedName;
 use quorate_types::rollout::Plan;
+use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::{NodeId, TaskSpec};
 use tokio::sync::Mutex;
 
 use super::context::Demo;
@@ -48,11 +50,22 @@ pub(crate) async fn inject(
     let probe = feed::upload(&demo, id, content).await?;
     demo.wait_completions(total / 5).await?;
     wait_for_calls(&demo).await?;
-    demo.open_gate(total - total / 8);
+
+    let before_swap = total - total / 8;
     let restarting = if kills {
-        let killed = kill_leader(&demo, &cluster, probe, &mut report).await?;
+        // If the agents keep up with the uploads, they hold too few leases without a backlog.
+        let queue = ScopedName::new(NAMESPACE_DEFAULT, TaskSpec::default().queue);
+        demo.client.pause_queue(&queue).await?;
+        demo.open_gate(before_swap);
+        wait_for_backlog(&demo).await?;
+
+        let resume =
+            async { demo.client.resume_queue(&queue).await.context("cannot resume the queue") };
+        let (killed, ()) =
+            tokio::try_join!(kill_leader(&demo, &cluster, probe, &mut report), resume)?;
         Some(tokio::spawn(restart(Arc::clone(&demo), cluster, killed)))
     } else {
+        demo.open_gate(before_swap);
         feed::submit_stored(&demo, &[probe]).await?;
         None
     };
@@ -131,6 +144,16 @@ pub(crate) async fn leader(demo: &Demo) -> anyhow::Result<Option<NodeId>> {
     let leaders: Vec<NodeId> = nodes.iter().filter_map(leader_of).collect();
     let votes = |node: &NodeId| leaders.iter().filter(|other| *other == node).count();
     Ok(leaders.iter().copied().max_by_key(votes).filter(|node| votes(node) * 2 > leaders.len()))
+}
+
+async fn wait_for_backlog(demo: &Demo) -> anyhow::Result<()> {
+    let has_backlog = || demo.record().open().len() >= feed::BACKLOG_MIN;
+    let enough = async {
+        while !has_backlog() {
+            tokio::time::sleep(10 * POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(CONDITION_TIMEOUT, enough).await.context("too few tasks were submitted")
 }
 
 async fn wait_for_calls(demo: &Demo) -> anyhow::Result<()> {

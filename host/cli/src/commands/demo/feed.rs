@@ -16,11 +16,13 @@ use super::latency::Submission;
 const BATCH: usize = 16;
 /// Batches in flight.
 const BATCHES: usize = 4;
+/// Twice the indexers' slots on three nodes.
+pub(crate) const BACKLOG_MIN: usize = 96;
 
 /// Limit on acknowledged but incomplete tasks: enough to keep every agent busy, and small enough
 /// that submissions continue through the kill and the swap.
 fn backlog_max(total: usize) -> usize {
-    (total / 8).clamp(96, 512)
+    (total / 8).clamp(BACKLOG_MIN, 512)
 }
 
 /// Submits the files, numbered from 0, as the gate allows. Returns once all are acknowledged.
