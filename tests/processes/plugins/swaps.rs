@@ -147,6 +147,11 @@ async fn policies_swap_under_load_and_no_request_fails() {
             env.start_node(lost).expect("spawned");
             env.wait_ready(lost, TIMEOUT).await.expect("the node restarts");
         }
+
+        // On a busy machine, a follower could otherwise fall behind by more than the callers allow.
+        for node in 0..3 {
+            env.at(node).policies(Consistency::Linearizable).await.expect("a current view");
+        }
     }
     let took = started.elapsed().as_secs_f64();
     seen.over.store(true, Ordering::Relaxed);
