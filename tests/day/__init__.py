@@ -1,0 +1,1 @@
+"""Checks that applications keep working through planned operations. See docs/internals/soak.md."""

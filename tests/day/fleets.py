@@ -1,0 +1,68 @@
+"""Starts and stops workers and proxies in the ways that the manual prescribes."""
+
+from collections.abc import Mapping
+
+from .cluster import DRAIN_TIMEOUT
+from .processes import Command, Process
+from .site import Site
+
+
+class Fleet:
+    """The replicas of one worker program, which serves the namespace of the same name."""
+
+    def __init__(
+        self, site: Site, name: str, command: Command, env: Mapping[str, str] | None = None
+    ) -> None:
+        self.name = name
+        self._site = site
+        self._command = command
+        self._env = env or {}
+        self._replicas: list[Process] = []
+
+    async def scale_up(self) -> None:
+        site = self._site
+        env = {**site.env(self.name), **self._env}
+        replica = await site.processes.start(self.name, self._command, env)
+        self._replicas.append(replica)
+
+        async def is_registered() -> bool:
+            replica.check_running()
+            listing = await site.client(self.name).request("GET", "/v1/agents", namespace=self.name)
+            # A worker's default name has its process id.
+            return any(f"-{replica.child.pid}-" in it["spec"]["name"] for it in listing["agents"])
+
+        await site.waits.until(f"the registration of {replica.name}", is_registered)
+
+    async def scale_down(self) -> None:
+        await self._site.processes.terminate(self._replicas.pop(0))
+
+    async def deploy(self) -> None:
+        """Starts each successor first, as docs/guides/running-handlers.md says."""
+        for _ in range(len(self._replicas)):
+            await self.scale_up()
+            await self.scale_down()
+
+
+class Proxy:
+    """A model server, and the `agent proxy` beside it."""
+
+    def __init__(self, site: Site, name: str) -> None:
+        self.name = name
+        self._site = site
+
+    async def start(self) -> None:
+        self.upstream = await self._site.serve(self._site.model.complete)
+        await self._attach()
+
+    async def restart(self) -> None:
+        """Waits for the exit first, as docs/guides/http-servers.md says."""
+        await self._site.processes.terminate(self._process)
+        await self._attach()
+
+    async def _attach(self) -> None:
+        site = self._site
+        command = [str(site.options.binary), "agent", "proxy", self.upstream, "--capability", "llm"]
+        command += ["--name", self.name, "--drain-timeout", DRAIN_TIMEOUT]
+
+        self._process: Process = await site.processes.start(self.name, command, site.env("default"))
+        await site.waits.until(f"the start of {self.name}", self._process.has_printed, 0.1)

@@ -1,0 +1,105 @@
+"""Everything that applications and events share: the cluster, the mocks and the judges."""
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from pathlib import Path
+
+from aiohttp import web
+from with_cluster import reserve_addresses
+
+from quorate import AsyncClient
+
+from .balancer import Balancer
+from .cluster import SERVERS, Cluster
+from .effects import Effects
+from .mocks import Bank, Model
+from .options import Options
+from .processes import Processes
+from .verdict import Verdict, describe
+from .waiting import Hang, Waits
+
+
+class Site:
+    def __init__(
+        self, options: Options, home: Path, verdict: Verdict, stack: AsyncExitStack
+    ) -> None:
+        self.options = options
+        self.home = home
+        self.verdict = verdict
+        self.stack = stack
+        # Set after the last event. Users then finish their requests, and leave.
+        self.closing = asyncio.Event()
+        # Makes the names of requests and effects unique.
+        self.numbers = itertools.count(1000)
+        self.clients: dict[str, AsyncClient] = {}
+
+        self.waits = Waits(options.hang_limit)
+        self.effects = Effects(verdict)
+        self.model = Model(self.effects, self.closing)
+        self.processes = Processes(home / "logs", verdict, self.waits)
+        self.cluster = Cluster(options, home, self.reserve(2 * SERVERS), self.processes, verdict)
+
+    async def open(self) -> None:
+        await self.cluster.create()
+        self.balancer = Balancer(self.cluster, self.verdict)
+        self.stack.push_async_callback(self.balancer.close)
+
+        self.bank_url = await self.serve(Bank(self.effects).pay)
+        self.model_url = await self.serve(self.balancer.forward) + "/v1/http/llm/v1"
+        self.model_key = await self.cluster.create_token("models")
+
+    def reserve(self, count: int) -> list[str]:
+        return reserve_addresses(count, self.stack.enter_context(ExitStack()))
+
+    async def serve(self, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]) -> str:
+        """Serves every POST on a new port, and returns the URL."""
+        app = web.Application()
+        app.router.add_post("/{path:.*}", handler)
+        runner = web.AppRunner(app, access_log=None, shutdown_timeout=1)
+        await runner.setup()
+        self.stack.push_async_callback(runner.cleanup)
+
+        await web.TCPSite(runner, "127.0.0.1", 0).start()
+        return f"http://127.0.0.1:{runner.addresses[0][1]}"
+
+    def client(self, namespace: str) -> AsyncClient:
+        if namespace not in self.clients:
+            self.clients[namespace] = AsyncClient(
+                self.cluster.urls,
+                token_file=self.cluster.token_file,
+                ca_cert=self.cluster.ca_file,
+                namespace=namespace,
+            )
+            self.stack.push_async_callback(self.clients[namespace].close)
+        return self.clients[namespace]
+
+    def env(self, namespace: str) -> dict[str, str]:
+        """The environment of an application's programs."""
+        return self.cluster.client_env() | {
+            "QUORATE_NAMESPACE": namespace,
+            "BANK_URL": self.bank_url,
+            "OPENAI_BASE_URL": self.model_url,
+            "OPENAI_API_KEY": self.model_key,
+        }
+
+    @asynccontextmanager
+    async def judged(
+        self, subject: str, what: str, planned_seconds: float = 0
+    ) -> AsyncIterator[None]:
+        """Records an error or a hang of the block as a failure, and lets the run go on."""
+        what = f"{what} (begun {self.verdict.moment()})"
+        try:
+            async with self.waits.limit("its end", planned_seconds):
+                yield
+        except Exception as error:  # noqa: BLE001 - any error is the user's failure
+            self.verdict.fail(subject, f"{what}: {describe(error)}")
+            if isinstance(error, Hang):
+                await self._consult_doctor(f"{subject}: {what}")
+
+    async def _consult_doctor(self, stuck: str) -> None:
+        if problems := await self.cluster.problems():
+            self.verdict.say(f"doctor reports {problems}")
+        else:
+            self.verdict.fail("doctor", f"clean while work was stuck: {stuck}")
