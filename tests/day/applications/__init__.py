@@ -1,0 +1,44 @@
+"""The applications of a run. To add one, list it in `all`, and its workers in `fleets`."""
+
+import asyncio
+
+from ..site import Site
+from . import office
+from .base import Application
+from .chat import Chat
+from .orders import HostedOrders, PythonOrders, TypeScriptOrders
+from .streams import Streams
+
+
+class Applications:
+    def __init__(self, site: Site) -> None:
+        chat = Chat(site)
+        python_orders = PythonOrders(site)
+        typescript_orders = TypeScriptOrders(site)
+        self.hosted_orders = HostedOrders(site)
+        self.streams = Streams(site)
+        self.attachments = office.Attachments(site)
+
+        self.all: list[Application] = [
+            chat,
+            python_orders,
+            typescript_orders,
+            self.hosted_orders,
+            self.streams,
+            self.attachments,
+            office.Reports(site),
+        ]
+        self.fleets = [chat.fleet, python_orders.fleet, typescript_orders.fleet, office.fleet(site)]
+        self._site = site
+
+    async def start(self) -> None:
+        async with asyncio.TaskGroup() as starts:
+            for application in self.all:
+                starts.create_task(application.start())
+            for fleet in self.fleets:
+                starts.create_task(fleet.scale_up())
+
+    async def verify(self) -> None:
+        for application in self.all:
+            async with self._site.judged(application.name, "the check of stored data"):
+                await application.verify()

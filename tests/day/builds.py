@@ -1,0 +1,89 @@
+"""Takes the examples from the manual, and builds them once for all runs with the same sources."""
+
+import fcntl
+import hashlib
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+from .options import PROGRAMS, ROOT, Options
+
+
+def _excerpt(page: Path, pattern: str) -> str:
+    found = re.search(pattern, page.read_text(), re.DOTALL | re.MULTILINE)
+    assert found, f"{page} no longer has an example that matches {pattern}"
+    return found[1]
+
+
+def python_order() -> str:
+    """Returns the worker of the workflows guide, up to its last line, which runs it."""
+    page = ROOT / "docs/guides/workflows.md"
+    return _excerpt(page, r"^## An order$.*?^```python\n(.*?)^worker\.run\(\)")
+
+
+def typescript_order(options: Options) -> Path:
+    """Returns a program that has the handler of the TypeScript client's README."""
+    page = ROOT / "host/clients/typescript/README.md"
+    template = PROGRAMS / "order.ts"
+    client = options.clients / "typescript"
+    manifest = client / "package.json"
+
+    def build(folder: Path) -> None:
+        handler = _excerpt(page, r'^(worker\.task\("order".*?^\}\);)')
+        shutil.copytree(client / "src", folder / "src")
+        (folder / "src/order.ts").write_text(template.read_text().replace("// HANDLER", handler))
+        # The program is inside the package, where "quorate" names the package itself.
+        shutil.copy(manifest, folder)
+
+        version = json.loads(manifest.read_text())["devDependencies"]["typescript"]
+        install = ["npm", "install", "--silent", "--no-audit", "--no-fund", f"typescript@{version}"]
+        subprocess.run([*install, "--prefix", options.cache], check=True)
+
+        tsc = options.cache / "node_modules/.bin/tsc"
+        flags = ["--noCheck", "--module", "nodenext", "--target", "es2022"]
+        flags += ["--rootDir", "src", "--outDir", "dist"]
+        subprocess.run([tsc, *flags, "src/index.ts", "src/order.ts"], cwd=folder, check=True)
+
+    sources = [page, template, manifest, client / "src"]
+    return _cached(options, "typescript", sources, build) / "dist/order.js"
+
+
+def hosted_order(options: Options) -> Path:
+    """Returns the component of docs/guides/hosted-workflows.md, in Rust."""
+    example = ROOT / "plugins/examples/order/rust"
+
+    def build(folder: Path) -> None:
+        create = ["plugin", "new", "order", "--lang", "rust", "--world", "agent"]
+        subprocess.run([options.binary, *create], cwd=folder, check=True)
+        project = folder / "order"
+        shutil.copytree(example, project, dirs_exist_ok=True)
+
+        # The build of the built-in plugins has compiled these versions of the dependencies.
+        shutil.copy(ROOT / "plugins/Cargo.lock", project)
+        env = os.environ | {"CARGO_BUILD_BUILD_DIR": str(options.cache.parent / "plugins")}
+        subprocess.run([options.binary, "plugin", "build"], cwd=project, env=env, check=True)
+
+    return _cached(options, "hosted", [example], build) / "order/order.wasm"
+
+
+def _cached(
+    options: Options, name: str, sources: list[Path], build: Callable[[Path], None]
+) -> Path:
+    digest = hashlib.sha256()
+    for source in sources:
+        for file in filter(Path.is_file, [source, *sorted(source.rglob("*"))]):
+            digest.update(file.name.encode() + file.read_bytes())
+    folder = options.cache / f"{name}-{digest.hexdigest()[:16]}"
+
+    with (options.cache / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "built").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+            build(folder)
+            (folder / "built").touch()
+    return folder
