@@ -1,0 +1,1 @@
+"""What operators do, with the commands of the manual. schedule.py lists these events."""
