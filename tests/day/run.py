@@ -1,4 +1,4 @@
-"""One run: the users work while the operator follows the schedule, and then all is judged."""
+"""One run: the users work while the operator follows the schedule, and then all is checked."""
 
 import asyncio
 import time

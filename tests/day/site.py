@@ -1,4 +1,4 @@
-"""Everything that applications and events share: the cluster, the mocks and the judges."""
+"""Everything that applications and events share: the cluster, the mocks and the verdict."""
 
 import asyncio
 import itertools
@@ -85,7 +85,7 @@ class Site:
         }
 
     @asynccontextmanager
-    async def judged(
+    async def checked(
         self, subject: str, what: str, planned_seconds: float = 0
     ) -> AsyncIterator[None]:
         """Records an error or a hang of the block as a failure, and lets the run go on."""

@@ -37,7 +37,7 @@ class Application(ABC):
 
         while not site.closing.is_set():
             number = next(site.numbers)
-            async with site.judged(self.name, f"request {number}", self.planned_seconds):
+            async with site.checked(self.name, f"request {number}", self.planned_seconds):
                 await self.request(number, random)
                 site.verdict.completed[self.name] += 1
 

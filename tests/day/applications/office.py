@@ -95,6 +95,6 @@ class Attachments(Application):
     async def verify(self) -> None:
         client = self.site.client(NAMESPACE)
         for attachment in list(self.filed):
-            async with self.site.judged(self.name, attachment.name):
+            async with self.site.checked(self.name, attachment.name):
                 if await client.get_blob(attachment.digest) != attachment.content:
                     raise Violation("the content has changed")

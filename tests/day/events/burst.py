@@ -25,8 +25,7 @@ _MESSAGES_PER_SENDER = 5
 async def burst(site: Site) -> None:
     client = site.client(NAMESPACE)
     inbox = f"inbox-{next(site.numbers)}"
-    async with site.waits.limit("the reminders"):
-        await _fill(client, inbox)
+    await _fill(site, client, inbox)
 
     batches = [
         [f"message-{sender}/{index}" for index in range(_MESSAGES_PER_SENDER)]
@@ -36,7 +35,7 @@ async def burst(site: Site) -> None:
     await asyncio.gather(_expect_other_work(site, client), _expect_diagnosis(site, inbox))
 
     await site.cluster.run(f"task cancel --queue gap -n {NAMESPACE}")
-    async with site.judged("burst", "the delivery of the messages"):
+    async with site.checked("burst", "the delivery of the messages"):
         await asyncio.gather(*map(client.result, senders))
         await _expect_messages(site, client, inbox, batches)
 
@@ -45,7 +44,7 @@ async def burst(site: Site) -> None:
         await site.cluster.run(f"task rm --queue {queue} -n {NAMESPACE}")
 
 
-async def _fill(client: AsyncClient, inbox: str) -> None:
+async def _fill(site: Site, client: AsyncClient, inbox: str) -> None:
     await client.submit_many(
         "inbox",
         ["reminder"] * _TURNS_MAX,
@@ -53,17 +52,18 @@ async def _fill(client: AsyncClient, inbox: str) -> None:
         queue="reminders",
         fields={"session": inbox},
     )
-    await client.run("remind", {"inbox": inbox, "queue": "gap", "count": _GAP})
-    for _ in range((_TURNS_MAX - _GAP) // _REMINDERS_PER_TASK):
-        request = {"inbox": inbox, "queue": "reminders", "count": _REMINDERS_PER_TASK}
-        await client.run("remind", request)
+
+    tasks = (_TURNS_MAX - _GAP) // _REMINDERS_PER_TASK
+    for queue, count in [("gap", _GAP)] + [("reminders", _REMINDERS_PER_TASK)] * tasks:
+        async with site.waits.limit("a batch of reminders"):
+            await client.run("remind", {"inbox": inbox, "queue": queue, "count": count})
 
     info = await client.session("inbox", inbox).info()
     expect_equal("the length of the full queue", info.open_turns, 2 * _TURNS_MAX)
 
 
 async def _expect_other_work(site: Site, client: AsyncClient) -> None:
-    async with site.judged("burst", "other work of the senders' worker"):
+    async with site.checked("burst", "other work of the senders' worker"):
         await client.result(await client.session("inbox", "bystander").send("hello"))
 
 
