@@ -1,5 +1,6 @@
 """Runs the vote in the council's guide, on a cluster of its own that has a council."""
 
+import json
 import os
 import re
 import signal
@@ -49,6 +50,11 @@ class CouncilGuide(unittest.TestCase):
             command, cwd=self.home, env=self.env, capture_output=True, text=True, check=False
         )
 
+    def is_feature_level_raised(self) -> bool:
+        shown = self.shell("quorate cluster feature-level show --output json")
+        nodes = json.loads(shown.stdout)["nodes"] if shown.returncode == 0 else []
+        return bool(nodes) and all(node["feature_level"] == node["knows_level"] for node in nodes)
+
     def test_vote_is_certified_and_cannot_be_replaced(self) -> None:
         guide = GUIDE.read_text()
         section = guide.split("## Certifying a swarm's vote")[1].split("\n## ")[0]
@@ -60,6 +66,7 @@ class CouncilGuide(unittest.TestCase):
         self.addCleanup(dev.wait, WAIT)
         self.addCleanup(dev.terminate)
         self.assertIn("urls", dev.stdout.readline())
+        until(self.is_feature_level_raised)
         self.start(f"{start_reviewers}wait")
         members = "quorate swarm members reviewers"
         until(lambda: {"ada", "ben", "cy"} <= set(self.shell(members).stdout.split()))

@@ -75,7 +75,7 @@ class Failures(Case):
 
         self.assertEqual(self.result(self.start(pooled)).json(), [1, 1])
 
-    def test_full_shard_fails_only_the_attempt(self):
+    def test_full_shard_repeats_no_step(self):
         refusals, send = [QuorateError("the shard is full", "full", 507)], Transport.json
 
         async def full(transport, method, path, *args, **options):
@@ -87,7 +87,7 @@ class Failures(Case):
             return job.step("a", lambda: job.attempt)
 
         self.enterContext(mock.patch.object(Transport, "json", full))
-        self.assertEqual(self.result(self.start(storing)).json(), 2)
+        self.assertEqual(self.result(self.start(storing)).json(), 1)
 
     def test_pool_thread_does_not_record_an_escaping_failure(self):
         def pooled(job):

@@ -13,7 +13,6 @@ from . import _trace
 from ._blobs import load_or_defer
 from ._client import AsyncClient
 from ._drain import Drain
-from ._effects import Effects
 from ._errors import Cancelled, ConflictError, NotFoundError, QuorateError
 from ._execution import Executor, Outcome
 from ._failure import Failure
@@ -21,6 +20,7 @@ from ._job import Job
 from ._output import REPLY_BYTES_MAX, Output, ProgressSender
 from ._reports import Reports
 from ._retry import persist, within_size_limit
+from ._retry_later import RetryLater
 from ._running_turns import RunningTurns
 from ._slots import NoSlot, Slots
 from ._stalls import Stalls
@@ -28,6 +28,7 @@ from ._turn import SessionId, Turn
 from ._values import fairness_key_of, shaped, to_inline
 from ._workflow.journal import Journal
 from ._workflow.link import Link
+from ._workflow.room import NoRoom, RoomWait, needing_room
 from ._workflow.run import Run
 from ._workflow.scheduler import Settings
 
@@ -40,6 +41,8 @@ log = logging.getLogger("quorate")
 _RENEW_INTERVAL_MAX = 1.0
 # Seconds for which a failure's report or a suspension waits for the output that preceded it.
 _FLUSH_WAIT = 2.0
+# The tasks whose deferrals are counted. Beyond that, the oldest starts again with a short delay.
+_DEFERRED_MAX = 16_384
 
 
 class Attempts:
@@ -56,6 +59,7 @@ class Attempts:
         self._executors, self._stalls = executors, stalls
         self._settings = settings
         self._drain = drain
+        self._deferrals: dict[str, int] = {}
         self._turns = RunningTurns()
         # The jobs of calls that only have their reply left to send.
         self.replying: set[asyncio.Task[object]] = set()
@@ -102,7 +106,9 @@ class Attempts:
         settings = self._settings_of(grant, is_repeat)
         if settings.entries is not None:
             link.cache.take(id)
-        journal = Journal(id, token, lambda: link, lost, flush_reports, settings.entries)
+        journal = Journal(
+            id, token, lambda: link, lost, flush_reports, settings.entries, settings.deferrals
+        )
         gate = self._drain.add_task(self._capability_of(spec) or "", spec)
         run = Run(journal, settings, gate)
         renewing = asyncio.create_task(self._renew(id, token, term, lost))
@@ -124,9 +130,11 @@ class Attempts:
                     )
             if not isinstance(outcome, Failure):
                 result = outcome or output.since(0)
-                outcome = await self._complete(reports, id, token, result, run.effects)
+                outcome = await self._complete(reports, id, token, result, run)
                 if outcome is None:
                     return True
+            if outcome.deferral:
+                self._count_deferral(id, settings.deferrals + 1)
             if not (outcome.deferral and await _defer(post, *outcome.deferral)):
                 _log_failure(id, outcome)
                 fail = partial(reports.fail, id, token, outcome.reason, outcome.retry)
@@ -143,20 +151,28 @@ class Attempts:
             renewing.cancel()
             self._drain.remove_task(gate)
 
+    def _count_deferral(self, id: str, count: int) -> None:
+        self._deferrals[id] = count
+        if len(self._deferrals) > _DEFERRED_MAX:
+            del self._deferrals[next(iter(self._deferrals))]
+
     async def _complete(
-        self, reports: Reports, id: str, token: int, result: bytes, effects: Effects | None
+        self, reports: Reports, id: str, token: int, result: bytes, run: Run
     ) -> Failure | None:
         """Returns the failure to report instead, if the cluster refuses the completion."""
+        effects = run.effects
 
         async def put_blob(data: bytes) -> str:
-            put = partial(self._client.put_blob, data)
-            return await self.persist("store a value", lambda: within_size_limit(put()))
+            return await self._upload("store a value", id, run, partial(self._client._upload, data))
 
         try:
-            payload = await self.persist("store a result", partial(self._store, result))
+            store = partial(self._client._store, result)
+            payload = await self._upload("store a result", id, run, store)
             fields = await effects.encode(put_blob) if effects else None
             send = partial(reports.complete, id, token, payload, fields)
             await self.persist(f"send /v1/tasks/{id}/complete", lambda: within_size_limit(send()))
+        except RetryLater as deferral:
+            return Failure.of(deferral)
         except QuorateError as error:
             if isinstance(error, ConflictError) and error.code != "needs-upgrade":
                 raise
@@ -175,6 +191,7 @@ class Attempts:
             run_timeout=None if run_ms is None else run_ms / 1000,
             turn=Turn(grant["lease"]["task"], session, grant.get("state")) if session else None,
             is_repeat=is_repeat,
+            deferrals=self._deferrals.pop(grant["lease"]["task"], 0),
             # A node that lags may lack the steps of the earlier job, which would then run again.
             entries=None if is_repeat else grant.get("journal"),
         )
@@ -184,8 +201,21 @@ class Attempts:
         wanted = work.get("capabilities") or self._executors
         return next((name for name in wanted if name in self._executors), None)
 
-    async def _store(self, result: bytes) -> Json:
-        return await within_size_limit(self._client._store(result))
+    async def _upload(self, action: str, id: str, run: Run, put: Callable[..., Awaitable[T]]) -> T:
+        """Raises `RetryLater` if there is no room for a value that a replay would produce again."""
+        if not run.is_replayable:
+            return await self.persist(action, lambda: within_size_limit(put()))
+
+        wait = RoomWait(id, run.settings.deferrals)
+        while True:
+            try:
+                return await self.persist(
+                    action, lambda: needing_room(within_size_limit(put(retries_busy=False)))
+                )
+            except NoRoom as refusal:
+                if deferral := wait.deferral(refusal):
+                    raise deferral from None
+                await wait.pause(refusal)
 
     async def _renew(self, id: str, token: int, term: float, lost: Callable[[], None]) -> None:
         path, parse = f"/v1/tasks/{id}/renew", partial(shaped, term_ms=int)

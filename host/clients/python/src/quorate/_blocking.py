@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iter
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from typing import Concatenate, ParamSpec, Self, TypeVar
 
+from . import _background
 from ._client import AsyncClient
 from ._durations import Duration
 from ._events import Event
@@ -18,39 +19,6 @@ from ._streams import AsyncStream, Stream
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-_starting = threading.Lock()
-# By process id, because the loop's thread does not survive a fork.
-_loops: dict[int, asyncio.AbstractEventLoop] = {}
-
-
-def _loop() -> asyncio.AbstractEventLoop:
-    with _starting:
-        if os.getpid() not in _loops:
-            loop = _loops[os.getpid()] = asyncio.new_event_loop()
-            threading.Thread(target=loop.run_forever, name="quorate", daemon=True).start()
-        return _loops[os.getpid()]
-
-
-def _reset_in_child() -> None:
-    """Another thread may have held the lock at the fork."""
-    global _starting
-    _starting = threading.Lock()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_reset_in_child)
-
-
-def _run(awaitable: Awaitable[T]) -> T:
-    async def run() -> T:
-        return await awaitable
-
-    future = asyncio.run_coroutine_threadsafe(run(), _loop())
-    try:
-        return future.result()
-    finally:
-        future.cancel()  # after a KeyboardInterrupt
 
 
 async def _next(items: AsyncGenerator[T, None]) -> list[T]:
@@ -63,11 +31,14 @@ async def _next(items: AsyncGenerator[T, None]) -> list[T]:
 
 def _close(client: AsyncClient) -> None:
     """Closes a client that was dropped, or is still open when the interpreter exits."""
-    if loop := _loops.get(os.getpid()):
-        closed = asyncio.run_coroutine_threadsafe(client.close(), loop)
-        # The garbage collector may run on the loop's own thread, which cannot wait for itself.
-        if threading.current_thread() is threading.main_thread():
-            closed.result()
+    if not (loop := _background.started_loop()):
+        return
+
+    # The garbage collector may run on the loop's own thread, which cannot wait for itself.
+    if threading.current_thread() is threading.main_thread():
+        _background.run(client.close())
+    else:
+        asyncio.run_coroutine_threadsafe(client.close(), loop)
 
 
 def _blocking(
@@ -75,7 +46,7 @@ def _blocking(
 ) -> Callable[Concatenate["Client", P], T]:
     @functools.wraps(method)
     def wrapper(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return _run(method(self._client, *args, **kwargs))
+        return _background.run(method(self._client, *args, **kwargs))
 
     return wrapper
 
@@ -95,7 +66,7 @@ def _watching(
 ) -> Callable[Concatenate["Client", P], Generator[T, None, None]]:
     @functools.wraps(method)
     def wrapper(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
-        return self._iterate(_run(method(self._client, *args, **kwargs)))
+        return self._iterate(_background.run(method(self._client, *args, **kwargs)))
 
     return wrapper
 
@@ -115,7 +86,7 @@ def _in_session(
 ) -> Callable[Concatenate["Session", P], T]:
     @functools.wraps(method)
     def wrapper(self: "Session", /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return _run(method(self._session, *args, **kwargs))
+        return _background.run(method(self._session, *args, **kwargs))
 
     return wrapper
 
@@ -265,13 +236,13 @@ class Client:
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         # The event loop closes `items` when it is dropped.
-        while step := _run(_next(items)):
+        while step := _background.run(_next(items)):
             yield step[0]
 
     @contextmanager
     def _hold(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
-        value = _run(manager.__aenter__())
+        value = _background.run(manager.__aenter__())
         try:
             yield value
         finally:
-            _run(manager.__aexit__(None, None, None))
+            _background.run(manager.__aexit__(None, None, None))

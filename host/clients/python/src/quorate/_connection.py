@@ -59,7 +59,9 @@ class Connection:
             # A retry has to send the same bytes again.
             warn_of_type("data", "bytes", data, "its content")
             data = data.read()
+        return await self._upload(data)
 
+    async def _upload(self, data: bytes, **options: Any) -> str:
         parse = from_json(lambda stored: str(shaped(stored, sha256=str)["sha256"]))
         media = "application/octet-stream"
         return await self._http.fetch(
@@ -70,13 +72,14 @@ class Connection:
             content_type=media,
             wait=_BLOB_WAIT,
             silence=_BLOB_SILENCE + len(data) / 2**20,
+            **options,
         )
 
     async def get_blob(self, sha256: str) -> bytes:
         """Fetches a blob and verifies it."""
         return await self._download(sha256)
 
-    async def _download(self, sha256: str, outages_max: int | None = None) -> bytes:
+    async def _download(self, sha256: str, **options: Any) -> bytes:
         def verified(data: bytes) -> bytes:
             if hashlib.sha256(data).hexdigest() != sha256.lower().removeprefix("sha256:"):
                 raise ValueError("the content has another digest")
@@ -84,26 +87,28 @@ class Connection:
 
         path = f"/v1/blobs/{segment(sha256)}"
         return await self._http.fetch(
-            "GET", path, verified, wait=_BLOB_WAIT, silence=_BLOB_SILENCE, outages_max=outages_max
+            "GET", path, verified, wait=_BLOB_WAIT, silence=_BLOB_SILENCE, **options
         )
 
     async def _task(
-        self, spec: dict[str, Any], input: tuple[bytes, str], key: str | None = None
+        self, spec: dict[str, Any], input: tuple[bytes, str], key: str | None = None, **options: Any
     ) -> dict[str, Any]:
         """Adds an encoded input and an idempotency key to the other fields of a task."""
         data, content_type = input
         own = without_none(
-            input=await self._store(data), content_type=content_type, idempotency_key=key
+            input=await self._store(data, **options), content_type=content_type, idempotency_key=key
         )
         return own | spec
 
-    async def _store(self, data: bytes) -> dict[str, Any]:
+    async def _store(self, data: bytes, **options: Any) -> dict[str, Any]:
         if len(data) <= _INLINE_BYTES_MAX:
             return to_inline(data)
-        return {"blob": await self.put_blob(data), "size": len(data)}
+        return {"blob": await self._upload(data, **options), "size": len(data)}
 
-    async def _load(self, payload: dict[str, Any]) -> bytes:
-        return await self.get_blob(payload["blob"]) if "blob" in payload else from_inline(payload)
+    async def _load(self, payload: dict[str, Any], **options: Any) -> bytes:
+        if "blob" in payload:
+            return await self._download(payload["blob"], **options)
+        return from_inline(payload)
 
     async def _pages(
         self,

@@ -4,10 +4,11 @@ import asyncio
 import math
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
+from ._deadline import Deadline
 from ._durations import Duration, limit, milliseconds, seconds
 from ._errors import ConflictError, QuorateError, TimedOutError
 from ._transport import Transport, segment
@@ -15,6 +16,8 @@ from ._values import shaped
 
 # A waiter repeats its request after this many seconds, which bounds its wait at a silent node.
 _LOCK_WAIT = 60.0
+# Seconds beyond its `timeout` that a waiter gives a node to answer, and then to revoke the lease.
+_SLACK = 0.5
 
 
 class Lease:
@@ -23,6 +26,7 @@ class Lease:
     def __init__(self, id: str, expires: float) -> None:
         self.id = id
         self._expires = expires
+        self._revoke_timeout = math.inf
 
     @property
     def lost(self) -> bool:
@@ -60,7 +64,8 @@ async def lease(http: Transport, key: str, ttl: Duration) -> AsyncIterator[Lease
         held._expires = -math.inf
         with suppress(QuorateError):  # the lease then expires by itself
             path = f"/v1/leases/{held.id}"
-            await http.command("DELETE", path, query=query, timeout=min(ttl, http.timeout))
+            timeout = min(ttl, http.timeout, held._revoke_timeout)
+            await http.command("DELETE", path, query=query, timeout=timeout)
 
 
 async def _keep_alive(http: Transport, held: Lease, ttl: float) -> None:
@@ -81,21 +86,34 @@ async def _keep_alive(http: Transport, held: Lease, ttl: float) -> None:
 async def lock(
     http: Transport, name: str, ttl: Duration, timeout: Duration | None
 ) -> AsyncIterator[Lock]:
-    deadline = time.monotonic() + limit("timeout", timeout)
-    async with lease(http, name, ttl) as held:
-        while True:
-            wait = min(max(deadline - time.monotonic(), 0), _LOCK_WAIT)
-            try:
-                token = await _acquire(http, name, held, wait)
-                break
-            except (TimedOutError, ConflictError) as error:
-                if time.monotonic() >= deadline - 0.001:
-                    raise TimedOutError(str(error), "timeout", error.status) from None
-                if isinstance(error, ConflictError):
-                    raise
+    deadline = Deadline(limit("timeout", timeout))
+    what = f"the request for lock {name!r}"
+    async with AsyncExitStack() as stack:
+        async with deadline.limit(what):
+            held = await stack.enter_async_context(lease(http, name, ttl))
+
+        try:
+            async with deadline.limit(what, slack=_SLACK):
+                token = await _wait_in_queue(http, name, held, deadline)
+        except TimedOutError as error:
+            if error.status is None:  # no node has answered
+                held._revoke_timeout = _SLACK
+            raise
+
         if token is None:
             raise ConflictError(f"the lease ended while it waited for lock {name!r}", "conflict")
         yield Lock(held, token)
+
+
+async def _wait_in_queue(http: Transport, name: str, held: Lease, deadline: Deadline) -> int | None:
+    while True:
+        try:
+            return await _acquire(http, name, held, min(deadline.left, _LOCK_WAIT))
+        except (TimedOutError, ConflictError) as error:
+            if deadline.left <= 0.001:
+                raise TimedOutError(str(error), "timeout", error.status) from None
+            if isinstance(error, ConflictError):
+                raise
 
 
 async def _acquire(http: Transport, name: str, held: Lease, wait: float) -> int | None:

@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import copy
 import json
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Generic, Protocol, TypeVar
@@ -53,6 +54,7 @@ class _Waiter(Generic[T]):
     # `None` tells the caller to send its own request.
     outcome: asyncio.Future[T | QuorateError | None]
     batch: "_Batch[T]"
+    retry_until: float
 
 
 @dataclass(eq=False)
@@ -84,7 +86,13 @@ class Merger(Generic[T]):
         # Futures belong to one event loop. A loop without a request in flight has no lane.
         self._lanes: dict[asyncio.AbstractEventLoop, _Lane[T]] = {}
 
-    async def send(self, single: Single[T], item: Callable[[], Json], timeout: float) -> T:
+    async def send(
+        self,
+        single: Single[T],
+        item: Callable[[], Json],
+        timeout: float,
+        retry_until: float = math.inf,
+    ) -> T:
         """Sends `single` if no request is in flight, and otherwise queues `item()` for a batch."""
         if _trace.is_sampled():  # a request has only one parent span
             return await single(timeout=timeout)
@@ -95,7 +103,7 @@ class Merger(Generic[T]):
                 return await single(timeout=timeout)
             finally:
                 self._ended(loop, single)
-        waiter = self._enqueue(loop, item(), loop.time() + timeout)
+        waiter = self._enqueue(loop, item(), loop.time() + timeout, retry_until)
         try:
             outcome = await _outcome(waiter)
             errors = RetryErrors(uncertain=copy.copy(waiter.batch.errors.uncertain))
@@ -110,7 +118,7 @@ class Merger(Generic[T]):
             self._ended(loop, waiter)
 
     def _enqueue(
-        self, loop: asyncio.AbstractEventLoop, fields: Json, deadline: float
+        self, loop: asyncio.AbstractEventLoop, fields: Json, deadline: float, retry_until: float
     ) -> _Waiter[T]:
         side_item = b""
         if (side_list := self._route.side_list) and side_list in fields:
@@ -123,7 +131,7 @@ class Merger(Generic[T]):
         if lane.queued.size + size > BATCH_BYTES and lane.queued.waiting():
             self._flush(loop)
         batch = lane.queued
-        waiter = _Waiter(item, side_item, deadline, loop.create_future(), batch)
+        waiter = _Waiter(item, side_item, deadline, loop.create_future(), batch, retry_until)
         batch.waiters[waiter] = None
         batch.size += size
         if len(batch.waiters) >= BATCH_ITEMS_MAX:
@@ -182,6 +190,7 @@ class Merger(Generic[T]):
                 body,
                 query=route.query,
                 timeout=max((waiter.deadline - now for waiter in sent), default=0),
+                retry_until=max((waiter.retry_until for waiter in sent), default=0),
                 to_leader=True,
                 final=_ITEM_FAULTS,
                 errors=batch.errors,

@@ -12,7 +12,7 @@ from dataclasses import fields, replace
 from functools import cache
 from multiprocessing.connection import Connection, wait
 
-from . import _blocking, _loops, _trace
+from . import _background, _loops, _trace
 from ._client import AsyncClient
 from ._execution import Outcome, Write, run_blocking
 from ._failure import Failure
@@ -78,6 +78,8 @@ class InChild:
                     channel.send(job._run.gate.is_closed())
                 case "effects", effects if job._run:
                     job._run.effects = effects
+                case "replayable", _ if job._run:
+                    job._run.is_replayable = True
                 case "released", _ if job._run:
                     job._run.release()
                 case "outcome", (bytes() | Failure() | None) as outcome:
@@ -150,7 +152,7 @@ def run_child(
         # The child uses its journal directly. Only a workflow pays for the connection.
         # The job shows that the cluster has accepted the worker since the fork.
         client._http.on_accepted()
-        return Link(client, _blocking._loop())
+        return Link(client, _background.loop())
 
     async def flush_reports() -> None:
         """The worker answers once the cluster has the progress and output."""
@@ -167,7 +169,13 @@ def run_child(
         facts, settings = channel.recv()
         if facts["token"] is not None:
             journal = Journal(
-                facts["id"], facts["token"], link, release, flush_reports, settings.entries
+                facts["id"],
+                facts["token"],
+                link,
+                release,
+                flush_reports,
+                settings.entries,
+                settings.deferrals,
             )
             run = Run(journal, settings, parent)
             facts |= {"_report": report, "_run": run}
@@ -179,6 +187,8 @@ def run_child(
         if os.getpid() == child:  # not a fork that has returned from the handler too
             if job._run and job._run.effects:
                 send("effects", job._run.effects)
+            if job._run and job._run.is_replayable:
+                send("replayable", None)
             send(
                 "outcome", replace(outcome, error=None) if isinstance(outcome, Failure) else outcome
             )

@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import json
+import math
 import time
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -85,24 +86,37 @@ class Submissions(Connection):
         return id
 
     async def _submit_held(
-        self, spec: dict[str, Any], input: object, key: str | None, hold: float
+        self,
+        spec: dict[str, Any],
+        input: object,
+        key: str | None,
+        hold: float,
+        retry_until: float = math.inf,
     ) -> tuple[str, Task | None]:
         """Returns the id, and also the task if the node saw it end within `hold` seconds."""
-        task = await self._task(spec, encode(input), uuid.uuid4().hex if key is None else key)
+        key = uuid.uuid4().hex if key is None else key
+        task = await self._task(spec, encode(input), key, retry_until=retry_until)
         if hold <= 0 or task["idempotency_key"] is None or not self._holding.is_usable:
-            return await self._submit_merged(task), None
+            return await self._submit_merged(task, retry_until), None
 
         query = self._scope(wait_ms=round(hold * 1000))
         try:
             return await self._http.json(
-                "POST", "/v1/tasks", _held, task, query=query, to_leader=True, linger=hold
+                "POST",
+                "/v1/tasks",
+                _held,
+                task,
+                query=query,
+                to_leader=True,
+                linger=hold,
+                retry_until=retry_until,
             )
         except QuorateError as error:
             if error.kind != "invalid":
                 raise
 
         # If the task itself is valid, an older node has refused the parameter.
-        id = await self._submit_merged(task)
+        id = await self._submit_merged(task, retry_until)
         self._holding.on_refused()
         return id, None
 
@@ -110,11 +124,12 @@ class Submissions(Connection):
     def _holding(self) -> Feature:
         return Feature()
 
-    async def _submit_merged(self, task: dict[str, Any]) -> str:
+    async def _submit_merged(self, task: dict[str, Any], retry_until: float = math.inf) -> str:
         parse = partial(shaped, id=str, existed=bool)
 
         async def single(**options: Any) -> str:
-            return str((await self._post_tasks(parse, task, **options))["id"])
+            submitted = await self._post_tasks(parse, task, retry_until=retry_until, **options)
+            return str(submitted["id"])
 
         if task["idempotency_key"] is None:  # `fields` has removed it, so a repeat is not safe
             return await single()
@@ -124,7 +139,7 @@ class Submissions(Connection):
             return task
 
         try:
-            return await self._merger.send(single, item, self._http.timeout)
+            return await self._merger.send(single, item, self._http.timeout, retry_until)
         except QuorateError as error:
             if error.trace is None and not error.transient:  # the problem of a batch's item
                 error.trace = task.get("trace")

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, Self, Unpack
 
+from ._deadline import Deadline
 from ._durations import Duration, invalid, limit, milliseconds
 from ._errors import NotFoundError, PermanentError, QuorateError, TaskFailedError, TimedOutError
 from ._events import Event, read_events
@@ -124,8 +125,13 @@ class Tasks(Submissions):
 
     async def result(self, id: str, *, timeout: Duration | None = None) -> Payload:
         """Waits for a task's result. Raises `TaskFailedError` if the task ends without one."""
-        task = _completed(await self.wait(id, timeout=timeout))
-        return Payload(await self._load(task.record["result"]))
+        deadline = Deadline(limit("timeout", timeout))
+        return await self._result_of(await self.wait(id, timeout=timeout), deadline)
+
+    async def _result_of(self, task: Task, deadline: Deadline) -> Payload:
+        """The deadline ends the retries, but not a download that is under way."""
+        result = _completed(task).record["result"]
+        return Payload(await self._load(result, retry_until=deadline.retry_until))
 
     async def run(
         self,
@@ -139,21 +145,23 @@ class Tasks(Submissions):
         """Does `submit` and then `result`. A short task takes only one request.
 
         `timeout` counts from the start, but does not interrupt the submission. The task goes on
-        after a timeout, and a repeat with the same `key` waits for that task again.
+        after a timeout, and a repeat with the same `key` waits for that task again. If no node
+        confirms the submission, `timeout` ends its retries with `UnavailableError`.
         """
         timeout = limit("timeout", timeout)
         spec = task_fields(capability, options)
         started = time.monotonic()
+        deadline = Deadline(timeout)
 
         self._runs += 1
         try:
             hold = min(timeout, _SUBMISSION_HOLD) if self._runs <= _HELD_RUNS_MAX else 0
-            id, task = await self._submit_held(spec, input, key, hold)
+            id, task = await self._submit_held(spec, input, key, hold, deadline.retry_until)
             task = task or await self._wait(id, timeout, time.monotonic() - started)
         finally:
             self._runs -= 1
 
-        return Payload(await self._load(_completed(task).record["result"]))
+        return await self._result_of(task, deadline)
 
     async def follow(self, id: str) -> AsyncGenerator[OutputChunk, None]:
         """Iterates over a task's output while it runs, and resumes at any node.

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+import math
 import os
 import random
 import ssl
@@ -49,6 +50,8 @@ _STREAM_HEAD_WAIT = 2.0
 _STREAM_SILENCE = 25.0
 # Tries at each node before a proxy's 413 is believed. Waiting does not raise a size limit.
 _TOO_LARGE_TRIES = 3
+# Seconds for which a node that drains or has failed is no reason to leave another.
+_AVOID_PERIOD = 10.0
 NETWORK_ERRORS = (aiohttp.ClientError, HttpProcessingError, OSError)
 _NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
 
@@ -122,6 +125,7 @@ class Transport:
         self.timeout = timeout
         self._config = config
         self._preferred = 0
+        self._avoided_until: dict[int, float] = {}
         self._leader = LeaderHint(config)
         # The nodes whose `quorate-trace` header has arrived before, so that no proxy removes it.
         self._identified: set[int] = set()
@@ -141,6 +145,25 @@ class Transport:
         """Prefers the next node, unless another request has already left this one."""
         if self._preferred == node:
             self._preferred = (node + 1) % len(self._config.urls)
+
+    def start_anywhere(self) -> None:
+        """Spreads workers with the same URLs over the nodes. Of two, the second is a fallback."""
+        if len(self._config.urls) > 2:
+            # A program may have seeded `random`, with the same number in each replica.
+            self._preferred = random.SystemRandom().randrange(len(self._config.urls))
+
+    def _leave_if_draining(self, node: int, response: aiohttp.ClientResponse) -> None:
+        if response.headers.get("quorate-draining") != "1":
+            self._avoided_until.pop(node, None)
+            return
+
+        now = time.monotonic()
+        self._avoided_until[node] = now + _AVOID_PERIOD
+        self._leader.forget(node, now)
+        if self._preferred == node:
+            others = [*range(node + 1, len(self._config.urls)), *range(node)]
+            usable = (one for one in others if now >= self._avoided_until.get(one, now))
+            self._preferred = next(usable, node)
 
     def on_accepted(self) -> None:
         """Notes that the credentials work. From now on, a refusal waits for new files."""
@@ -245,8 +268,10 @@ class Transport:
         linger: float = 0,
         silence: float | None = None,
         timeout: float | None = None,
+        retry_until: float = math.inf,
         call: bool = False,
         repeatable: bool = True,
+        retries_busy: bool = True,
         to_leader: bool = False,
         final: Container[int | None] = (),
         outages_max: int | None = None,
@@ -265,6 +290,8 @@ class Transport:
         proxy, and those in `OUTAGE_STATUSES` are final the `outages_max`th time. `errors` is shared
         with other requests for the same write. If `data` is a function, each attempt calls it.
         `on_headers` sees those of a successful response.
+
+        `retry_until` is a caller's own deadline. It ends the retries, but never an open attempt.
         """
         deadline = time.monotonic() + wait + linger + (self.timeout if timeout is None else timeout)
         headers = self._headers() | (headers or {})
@@ -295,6 +322,7 @@ class Transport:
             used = self._credentials(reread=not repeatable)
             try:
                 response = await self._open(node, method, path, query, headers, limits, used, body)
+                self._leave_if_draining(node, response)
                 try:
                     if not 200 <= response.status < 300:
                         raise from_response(response.status, await response.read())
@@ -316,6 +344,7 @@ class Transport:
             except QuorateError as answer:
                 self._check_token(used, answer)
                 is_final = not answer.transient or answer.status in final
+                is_final |= answer.kind == "busy" and answer.status == 429 and not retries_busy
                 if is_final or ((call or wait) and answer.kind == "timeout"):
                     raise
                 error = refusal = answer
@@ -339,6 +368,13 @@ class Transport:
             if outages == outages_max:
                 raise error
             if not (repeatable or had_no_effect) or time.monotonic() + pause >= deadline:
+                raise reported
+
+            # Even a short limit has to get past a node that is silent or slow.
+            if failures > len(self._config.urls) and time.monotonic() + pause >= retry_until:
+                # To such a caller, `TimedOutError` means that its task exists and goes on.
+                if reported.kind == "timeout":
+                    raise UnavailableError(str(reported), "unavailable") from reported
                 raise reported
             await asyncio.sleep(pause)
 
@@ -376,6 +412,7 @@ class Transport:
                     response = await self._open(
                         node, method, path, query, self._headers() | media, limits, used, data
                     )
+                    self._leave_if_draining(node, response)
                     if response.status != 200 or response.content_type != _sse.CONTENT_TYPE:
                         answer = await response.read()
                         is_error = response.status >= 300
@@ -478,6 +515,7 @@ class Transport:
         """Prefers the next node, and returns the pause before trying it."""
         nodes = len(self._config.urls)
         self.leave(node)
+        self._avoided_until[node] = time.monotonic() + _AVOID_PERIOD
         if failures % nodes:
             return 0
         backoff: float = min(0.05 * 2 ** min(failures // nodes, 5), 1) * random.uniform(0.5, 1)

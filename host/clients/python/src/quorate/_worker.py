@@ -228,6 +228,7 @@ class Worker:
         is_main = threading.current_thread() is threading.main_thread()
         async with AsyncExitStack() as stack:
             client = self._connect()
+            client._http.start_anywhere()
             executors: dict[str, Executor] = {
                 name: partial(InProcess, handler, loop) for name, handler in self._handlers.items()
             }
@@ -238,6 +239,9 @@ class Worker:
                 executors |= dict.fromkeys(self._isolated, partial(InChild, server))
             if handle_signals and is_main:
                 await stack.enter_async_context(_signals.handled_by(self.stop))
+                if self._isolated:
+                    # Once the handlers are restored, another signal would leave the children behind.
+                    stack.push(server)
             runner = Runner(
                 client,
                 self._registration,

@@ -11,10 +11,12 @@ from typing import Any, NoReturn, TypeVar
 
 from .. import _handover, _loops
 from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
+from .._retry_later import RetryLater
 from .._values import from_inline
 from . import dual
 from .events import Emitted, EventLog
 from .link import Json, Link
+from .room import NoRoom, RoomWait
 from .writes import REQUEST_BYTES
 
 T = TypeVar("T")
@@ -82,6 +84,10 @@ class Journal:
     calls `close`. A refused request fails the rest of the attempt, because later entries may depend
     on those that were refused. `flush_reports` sends the progress and output that are pending.
     `entries` replace the first read.
+
+    A lasting lack of room sets `deferral`. From then on, children and messages are left to the
+    next attempt, which keeps their order, and only the outcomes of steps have to be written. That
+    never happens while a step executes, because the step may be waiting for one of them.
     """
 
     def __init__(
@@ -92,6 +98,7 @@ class Journal:
         release: Callable[[], None],
         flush_reports: Callable[[], Awaitable[None]] | None = None,
         entries: list[Json] | None = None,
+        deferrals: int = 0,
     ) -> None:
         self.lock = threading.RLock()
         self.task, self._token, self._link, self._release = task, token, link, release
@@ -100,6 +107,13 @@ class Journal:
         self.is_loaded = False
         # Gets the entries that have just changed, under the lock.
         self.on_merged: Callable[[list[Json]], None] = lambda _: None
+        self.deferral: RetryLater | None = None
+        self.on_deferred: Callable[[], None] = lambda: None
+        # Whether no step is running. A handler that is no workflow would lose its work, so never is.
+        self.is_between_steps: Callable[[], bool] = lambda: False
+        self.has_executing_step: Callable[[], bool] = lambda: False
+        self._deferrals = deferrals
+        self._skips_writes = False
         # Resolves once `check` raises.
         self.stopped: Future[None] = _loops.promise()
         self._error: Exception | None = None
@@ -159,6 +173,11 @@ class Journal:
             self._added += 1
             if precedes_steps:
                 self._barrier = self._added
+
+    @property
+    def has_work(self) -> bool:
+        with self.lock:
+            return any(entry["kind"] in ("step", "child") for entry in self.entries.values())
 
     @property
     def awaits_interruption(self) -> bool:
@@ -307,7 +326,7 @@ class Journal:
                 if is_last and suspend and self._added == wanted and (wait := suspend()):
                     write.body["suspend"] = wait
                     write.size += len(json.dumps(wait))
-                changes = await self._write(write.body, write.size) if write.size else None
+                changes = await self._write_when_room(write) if write.size else None
 
                 with self.lock:
                     self._committed += write.count
@@ -354,8 +373,7 @@ class Journal:
         elif stored and stored["kind"] == addition.kind and not _is_running_note(addition.name):
             with self.lock:
                 self.events.drop(addition.events)
-        else:
-            entry = await self._encode(addition)
+        elif entry := await self._encode_when_room(addition):
             self._note_start(addition, entry, write.body)
             self._has_required_note |= addition.is_required
             write.body["entries"].append(entry)
@@ -372,6 +390,54 @@ class Journal:
         elif addition.kind == "child" and CANCEL in self.entries:
             # The cluster cancels a child whose writer did not know of a graceful cancel.
             body["after"] = min(body["after"], began_after)
+
+    async def _encode_when_room(self, addition: Addition) -> Json | None:
+        wait = RoomWait(self.task, self._deferrals)
+        can_wait = _creates_task(addition.fields)
+        while not (self.deferral and can_wait):
+            try:
+                return await self._encode(addition)
+            except NoRoom as refusal:
+                deferral = wait.deferral(refusal)
+                if not (can_wait and deferral and self._try_defer(deferral)):
+                    await wait.pause(refusal)
+        return None
+
+    async def _write_when_room(self, write: _Write) -> list[Json] | None:
+        wait = RoomWait(self.task, self._deferrals)
+        body = write.body
+        while not self._skips_writes:
+            if self.deferral:
+                body["entries"] = [one for one in body["entries"] if not _creates_task(one)]
+                body.pop("suspend", None)
+
+            try:
+                return await self._write(body, write.size)
+            except NoRoom as refusal:
+                deferral = wait.deferral(refusal)
+                if not (deferral and self._leave_to_next_attempt(body["entries"], deferral)):
+                    await wait.pause(refusal)
+        return None
+
+    def _leave_to_next_attempt(self, entries: list[Json], deferral: RetryLater) -> bool:
+        """Returns false if all of a refused write may be needed by a step."""
+        with self.lock:
+            unwritten = [*entries, *(addition.fields for addition in self._buffer)]
+            has_outcome = any("took_ms" in fields for fields in unwritten)
+            self._skips_writes = self.is_between_steps() and not has_outcome
+            if not (self._skips_writes or any(map(_creates_task, entries))):
+                return False
+
+            return self._try_defer(deferral)
+
+    def _try_defer(self, deferral: RetryLater) -> bool:
+        with self.lock:
+            if self.has_executing_step():
+                return False
+
+            self.deferral = self.deferral or deferral
+            self.on_deferred()
+            return True
 
     async def _encode(self, addition: Addition) -> Json:
         entry = {"name": addition.name, **addition.fields}
@@ -474,6 +540,10 @@ class Journal:
                 if task:
                     _loops.post(task.get_loop(), task.cancel)
             self._requests.clear()
+
+
+def _creates_task(fields: Json) -> bool:
+    return "child" in fields or "send" in fields
 
 
 def _is_note(name: str) -> bool:

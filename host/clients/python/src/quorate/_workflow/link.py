@@ -15,6 +15,7 @@ from .._retry import persist, within_size_limit
 from .._sessions import state_page
 from .._values import shaped
 from .cache import JournalCache
+from .room import needing_room
 from .writes import WriteQueue, seconds_for_events
 
 Json = dict[str, Any]
@@ -71,7 +72,9 @@ class Link:
         return await persist("publish events", lambda: within_size_limit(post()))
 
     async def store(self, data: bytes) -> Json:
-        return await persist("store a value", lambda: within_size_limit(self._client._store(data)))
+        """May raise `NoRoom`."""
+        store = partial(self._client._store, data, retries_busy=False)
+        return await persist("store a value", lambda: needing_room(within_size_limit(store())))
 
     async def load(self, payload: Json) -> bytes:
         return await persist("fetch a value", partial(load_or_defer, self._client, payload))
@@ -87,8 +90,10 @@ class Link:
         return True
 
     async def write(self, body: Json, size: int) -> Json:
-        """`size` is about that of the encoded `body`."""
-        return await persist("write to a journal", partial(self.writes.write, body, size))
+        """`size` is about that of the encoded `body`. May raise `NoRoom`."""
+        return await persist(
+            "write to a journal", lambda: needing_room(self.writes.write(body, size))
+        )
 
     async def aclose(self) -> None:
         if self._timer:

@@ -47,6 +47,8 @@ class Run:
         self.state = SessionState(self, StoredState(journal, turn.state)) if turn else None
         # Set by `finish`, if anything has to commit with the result.
         self.effects: Effects | None = None
+        # Set by `finish`, if another attempt would replay the work instead of repeating it.
+        self.is_replayable = False
 
     def enter(self) -> None:
         """Marks the caller as the handler's main branch."""
@@ -179,6 +181,9 @@ class Run:
                 await self._finish(error)
             if error is None:
                 self.effects = await self._collect_effects()
+                self.is_replayable = self._journal.has_work
+            if self._journal.deferral:
+                raise self._journal.deferral
         finally:
             self._has_ended = True
 

@@ -61,6 +61,8 @@ class Settings:
     is_repeat: bool = False
     # The whole journal, if the lease has carried it.
     entries: list[Json] | None = None
+    # How many attempts in a row this worker has deferred.
+    deferrals: int = 0
 
 
 class Replayed(Exception):
@@ -122,6 +124,9 @@ class Scheduler:
         if journal.is_loaded:  # by the lease, or by a write of events
             self.cancellation.refresh()
         journal.on_merged = self._on_merged
+        journal.on_deferred = self._on_deferred
+        journal.has_executing_step = lambda: self.steps.are_executing
+        journal.is_between_steps = lambda: not self.steps.are_running
         journal.stopped.add_done_callback(lambda _: self._on_stopped())
 
     # The handler's side.
@@ -254,6 +259,10 @@ class Scheduler:
         if entries:
             self.poke()
 
+    def _on_deferred(self) -> None:
+        self._deferral = self._journal.deferral
+        self.poke()
+
     def _on_stopped(self) -> None:
         self._close()
         self.steps.cancel_all()
@@ -308,6 +317,8 @@ class Scheduler:
         self._release_abandoned(for_failure=self.native.follows_failure)
         if self._is_paused or self._suspension.is_in_flight or self.has_ended:
             return
+        if self._journal.deferral and not self.steps.are_running:
+            return self.stop(self._journal.deferral)
         if not self._waits:
             return self.native.on_quiet()
         if self.needs_journal and not self._journal.is_loaded:

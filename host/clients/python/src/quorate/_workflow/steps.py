@@ -92,6 +92,12 @@ class Steps:
         return any(now < step.given_up_at for step in self._running.values())
 
     @property
+    def are_executing(self) -> bool:
+        """Whether a running step has no outcome yet."""
+        now = time.monotonic()
+        return any(now < it.given_up_at and not it.is_recording for it in self._running.values())
+
+    @property
     def are_recording(self) -> bool:
         return any(step.is_recording for step in self._running.values())
 

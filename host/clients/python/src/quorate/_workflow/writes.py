@@ -166,7 +166,12 @@ def _answer(writes: list[_Write], outcomes: list[Json | Exception]) -> None:
 
 
 def _options(writes: list[Json]) -> Json:
-    return {"timeout": 10, "wait": seconds_for_events(writes), "to_leader": True}
+    return {
+        "timeout": 10,
+        "wait": seconds_for_events(writes),
+        "to_leader": True,
+        "retries_busy": False,
+    }
 
 
 def seconds_for_events(bodies: list[Json]) -> int:

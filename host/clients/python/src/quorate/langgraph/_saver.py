@@ -21,7 +21,8 @@ from langgraph.checkpoint.base import (
 from langgraph.checkpoint.serde.base import SerializerProtocol
 from langgraph.checkpoint.serde.types import ERROR, RESUME
 
-from .._blocking import Client, _loop, _next, _run
+from .. import _background
+from .._blocking import Client, _next
 from .._durations import invalid
 from ._store import Address, Fence, Record, Store
 
@@ -52,7 +53,7 @@ class QuorateSaver(BaseCheckpointSaver[str]):
         self._store = Store(self._client._client)
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
-        return _run(self._get(config))
+        return _background.run(self._get(config))
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         return await _on_client_loop(self._get(config))
@@ -64,7 +65,7 @@ class QuorateSaver(BaseCheckpointSaver[str]):
         metadata: CheckpointMetadata,
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
-        _run(self._put(config, checkpoint, metadata, new_versions))
+        _background.run(self._put(config, checkpoint, metadata, new_versions))
         return _config(replace(_address(config), id=checkpoint["id"]))
 
     async def aput(
@@ -86,7 +87,7 @@ class QuorateSaver(BaseCheckpointSaver[str]):
         task_id: str,
         task_path: str = "",
     ) -> None:
-        _run(self._put_writes(config, writes, task_id, task_path))
+        _background.run(self._put_writes(config, writes, task_id, task_path))
 
     async def aput_writes(
         self,
@@ -120,7 +121,7 @@ class QuorateSaver(BaseCheckpointSaver[str]):
             yield step[0]
 
     def delete_thread(self, thread_id: str) -> None:
-        _run(self._store.delete(str(thread_id)))
+        _background.run(self._store.delete(str(thread_id)))
 
     async def adelete_thread(self, thread_id: str) -> None:
         await _on_client_loop(self._store.delete(str(thread_id)))
@@ -231,7 +232,7 @@ def _merge(records: Sequence[Record]) -> list[tuple[str, str, tuple[str, bytes]]
 
 async def _on_client_loop(request: Coroutine[Any, Any, T]) -> T:
     """Connections belong to one loop. Using the client's leaves none for the caller to close."""
-    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(request, _loop()))
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(request, _background.loop()))
 
 
 def _address(config: RunnableConfig) -> Address:

@@ -1,0 +1,134 @@
+"""A task that meets a limit frees the worker's only slot, and goes on once there is room.
+
+The soak suite `deployed` fills a real session's queue.
+"""
+
+import asyncio
+import threading
+import unittest
+from unittest import mock
+
+import test_workflows
+from test_workflows import cluster
+from waiting import WAIT, until
+
+from quorate import QuorateError, Stored
+from quorate._transport import Transport
+
+LARGE = "x" * 70_000
+
+
+def setUpModule():
+    unittest.enterModuleContext(cluster)
+
+
+class Limits(test_workflows.Case):
+    def setUp(self):
+        super().setUp()
+        self.enterContext(mock.patch("quorate._workflow.room._PATIENCE", 0))
+        self.refused = threading.Event()
+
+    def refuse(self, part, kind="busy", status=429):
+        """Refuses the requests whose body has `part`. Returns a function that makes room."""
+        has_room = threading.Event()
+        send = Transport._open
+
+        def refusing(*request):
+            if part in (request[-1] or b"") and not has_room.is_set():
+                self.refused.set()
+                raise QuorateError("it is full", kind, status)
+            return send(*request)
+
+        self.enterContext(mock.patch.object(Transport, "_open", refusing))
+        return has_room.set
+
+    def cap(self, **caps):
+        self.client.set_quota("cap", stored=Stored(**caps))
+        return lambda: self.client.remove_quota("cap")
+
+    def check(self, action, make_room):
+        async def limited(job):
+            try:
+                await job.step("before", self.note, "before")
+                return await action(job)
+            finally:
+                await job.step("after", self.note, "after")
+
+        id = self.start(limited, attempts=1)
+        until(lambda: self.client.task(id).state in ("retrying", "dead-letter"))
+        self.assertEqual(self.result(self.submit("shout", "other")).text, "OTHER")
+        self.assertNotIn("after", self.ran)
+
+        make_room()
+        self.result(id)
+        self.assertCountEqual(self.ran, {"before", "after", *self.ran})
+
+    def test_cap_on_sessions(self):
+        self.client.put("a/only", "")
+        self.check(lambda job: job.send("send", "shout", "one"), self.cap(keys=1))
+
+    def test_cap_on_blobs(self):
+        self.check(lambda job: job.spawn("child", "shout", LARGE), self.cap(blob_bytes=1))
+
+    def test_limit_on_tasks(self):
+        self.check(lambda job: job.spawn("child", "shout"), self.refuse(b'"child"'))
+
+    def test_full_disk(self):
+        self.check(lambda job: job.spawn("child", "shout", LARGE), self.refuse(LARGE.encode()))
+
+    def test_memory_for_journals(self):
+        self.check(lambda job: job.sleep("nap", 0), self.refuse(b"sleep_ms", "full", 507))
+
+    def test_full_queue_or_outbox_keeps_the_order_and_the_running_step(self):
+        async def sends(job):
+            await job.step("quick", self.note, "quick")
+            await job.all([job.send(f"send/{n}", "nobody", "one", n) for n in range(3)])
+
+        def branches(job):
+            slow = job.step("slow", lambda: self.note("slow") and self.refused.wait(WAIT))
+            return asyncio.gather(slow, sends(job))
+
+        self.check(branches, self.refuse(b"send/1"))
+        turns = self.client.tasks(capability="nobody")
+        self.assertEqual([one.record["spec"]["input"]["text"] for one in turns], ["0", "1", "2"])
+
+    def test_task_does_not_complete_without_its_detached_child(self):
+        def parent(job):
+            job.spawn("child", "nobody", detached=True)
+
+        make_room = self.refuse(b'"child"')
+        id = self.start(parent, attempts=1)
+        until(lambda: self.client.task(id).state in ("retrying", "completed"))
+        make_room()
+        self.result(id)
+        self.assertEqual(len(list(self.client.tasks(capability="nobody"))), 1)
+
+    def test_running_step_gets_the_child_that_it_waits_for(self):
+        make_room = self.refuse(b'"child"')
+
+        def await_child():
+            self.refused.wait(WAIT)
+            make_room()
+            until(lambda: list(self.client.tasks(capability="nobody")))
+
+        async def parent(job):
+            async def spawn():
+                await job.step("quick", self.note, "quick")
+                job.spawn("child", "nobody", detached=True)
+                await job.step("after", self.note, "after")
+
+            await asyncio.gather(job.step("slow", await_child), spawn())
+
+        self.result(self.start(parent, attempts=1))
+
+    def test_result_without_room_uses_no_attempt(self):
+        def large(job):
+            job.step("only", self.note, "only")
+            return LARGE
+
+        make_room = self.refuse(LARGE.encode(), "full", 507)
+        id = self.start(large, attempts=1)
+        until(lambda: self.client.task(id).state in ("retrying", "dead-letter"))
+        make_room()
+        self.assertEqual(self.result(id).text, LARGE)
+        self.assertEqual(self.ran, ["only"])
