@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 
-import { timeLimit } from "./checks.js";
+import { looseTimeLimit, timeLimit } from "./checks.js";
 import { resolve } from "./config.js";
 import { UnavailableError } from "./errors.js";
 import { readEvents, type TaskEvent } from "./events/reader.js";
@@ -23,6 +23,7 @@ import { submitMany } from "./submit-many.js";
 import { Submitter } from "./submitter.js";
 import * as swarms from "./swarms.js";
 import * as search from "./task-search.js";
+import { endOfRetries } from "./time.js";
 import { collect, type Query, type Request, segment, Transport } from "./transport.js";
 import { encode, fromInline, INLINE_BYTES_MAX, Payload, toInline } from "./values.js";
 import type { Broadcast, Change, Entry, Inline, Listing, Stored, Task } from "./values.js";
@@ -94,13 +95,14 @@ export class Client {
   ): Promise<string> {
     const { data, contentType } = encode(input, warnOnce);
     const fields = submissionFields(capability, contentType, settings);
-    const task = { input: await this.store(data, settings.signal), ...fields };
-    return this.#submitter.submit(task, settings.signal);
+    const task = { input: await this.store(data, { signal: settings.signal }), ...fields };
+    return this.#submitter.submit(task, { signal: settings.signal });
   }
 
   /**
    * Submits a task and waits for its result, for a short task in one request. Throws like `submit`
    * and `result`. The task goes on after a timeout; a repeat with the same `key` waits for it again.
+   * If no node confirms the submission, `timeoutMs` ends its retries with `UnavailableError`.
    */
   async run(
     capability: string | readonly string[],
@@ -114,10 +116,13 @@ export class Client {
     const fields = submissionFields(capability, contentType, others);
 
     const started = performance.now();
-    const submission = { input: await this.store(data, signal), ...fields };
-    const { id, task } = await this.#submitter.submitAndWait(submission, timeoutMs, signal);
+    const limits = { signal, retryUntil: endOfRetries(started + timeoutMs) };
+    const submission = { input: await this.store(data, limits), ...fields };
+    const { id, task } = await this.#submitter.submitAndWait(submission, timeoutMs, limits);
+
     const spentMs = performance.now() - started;
-    return this.#resultOf(task ?? (await this.#waiter.wait(id, { timeoutMs, signal }, spentMs)));
+    const ended = task ?? (await this.#waiter.wait(id, { timeoutMs, signal }, spentMs));
+    return this.#resultOf(ended, started + timeoutMs, signal);
   }
 
   /**
@@ -155,12 +160,17 @@ export class Client {
 
   /** Waits for a task's result. Throws `TaskFailedError` if the task ends without one. */
   async result(id: string, settings: options.WaitOptions = {}): Promise<Payload> {
-    return this.#resultOf(await this.wait(id, settings));
+    const timeoutMs = looseTimeLimit("timeoutMs", settings.timeoutMs) ?? Infinity;
+    const deadline = performance.now() + timeoutMs;
+    return this.#resultOf(await this.wait(id, settings), deadline, settings.signal);
   }
 
-  async #resultOf(task: Task): Promise<Payload> {
-    if (task.state === "completed" && task.result) return new Payload(await this.load(task.result));
-    throw taskFailed(task);
+  async #resultOf(task: Task, deadline: number, signal?: AbortSignal): Promise<Payload> {
+    const { state, result } = task;
+    if (state !== "completed" || !result) throw taskFailed(task);
+
+    const limits = { retrySignal: signal, retryUntil: endOfRetries(deadline) };
+    return new Payload(await this.load(result, limits));
   }
 
   /**
@@ -444,11 +454,11 @@ export class Client {
     return this.#putBlob(data);
   }
 
-  async #putBlob(data: Uint8Array, signal?: AbortSignal): Promise<string> {
+  async #putBlob(data: Uint8Array, more?: Partial<Request>): Promise<string> {
     const body = encode(data, warnOnce);
-    const request = { method: "PUT", path: "/v1/blobs", ...body, waitMs: BLOB_WAIT_MS };
+    const request = { method: "PUT", path: "/v1/blobs", ...body, waitMs: BLOB_WAIT_MS, ...more };
     const shape = { sha256: "string" } as const;
-    return (await this.http.json<{ sha256: string }>({ ...request, shape, signal })).sha256;
+    return (await this.http.json<{ sha256: string }>({ ...request, shape })).sha256;
   }
 
   /** Fetches a blob and verifies it. */
@@ -456,23 +466,23 @@ export class Client {
     return this.#getBlob(sha256);
   }
 
-  async #getBlob(sha256: string, outagesMax?: number): Promise<Uint8Array> {
+  async #getBlob(sha256: string, more?: Partial<Request>): Promise<Uint8Array> {
     const path = `/v1/blobs/${segment(sha256)}`;
-    return this.http.bytes({ method: "GET", path, waitMs: BLOB_WAIT_MS, outagesMax }, (data) => {
+    return this.http.bytes({ method: "GET", path, waitMs: BLOB_WAIT_MS, ...more }, (data) => {
       if (sha256.toLowerCase().endsWith(createHash("sha256").update(data).digest("hex"))) return;
       throw new UnavailableError(`blob ${sha256} arrived corrupt; fetch it again`, "unavailable");
     });
   }
 
   /** @internal */
-  async store(data: Uint8Array, signal?: AbortSignal): Promise<Stored> {
-    if (data.byteLength <= INLINE_BYTES_MAX) return toInline(data);
-    return { blob: await this.#putBlob(data, signal), size: data.byteLength };
+  async store(data: Uint8Array, more?: Partial<Request>, mayInline = true): Promise<Stored> {
+    if (mayInline && data.byteLength <= INLINE_BYTES_MAX) return toInline(data);
+    return { blob: await this.#putBlob(data, more), size: data.byteLength };
   }
 
   /** @internal */
-  async load(payload: Stored, outagesMax?: number): Promise<Uint8Array> {
-    return "blob" in payload ? this.#getBlob(payload.blob, outagesMax) : fromInline(payload);
+  async load(payload: Stored, more?: Partial<Request>): Promise<Uint8Array> {
+    return "blob" in payload ? this.#getBlob(payload.blob, more) : fromInline(payload);
   }
 
   /** Reads a key. Returns `undefined` if the key does not exist. */

@@ -4,11 +4,13 @@ import { duration, timeLimit } from "./checks.js";
 import { ConflictError, TimedOutError } from "./errors.js";
 import type { LockOptions } from "./options.js";
 import { hasKind, isTransient } from "./problems.js";
-import { sleep } from "./time.js";
+import { sleep, waitAtMost, within } from "./time.js";
 import { segment, type Transport } from "./transport.js";
 
 // A waiter repeats its request after this time, which bounds its wait at a silent node.
 const LOCK_WAIT_MS = 60_000;
+// The time beyond a lock's timeout in which a node may still report it, and revoke the lease.
+const LOCK_GRACE_MS = 500;
 const KEPT = { term_ms: "number" } as const;
 
 /** A lease. Keys that are attached to it are deleted when it ends. */
@@ -23,12 +25,17 @@ export class Lease {
   ) {}
 
   /** @internal */
-  static async grant(http: Transport, key: string, ttl?: number): Promise<Lease> {
+  static async grant(
+    http: Transport,
+    key: string,
+    ttl?: number,
+    signal?: AbortSignal,
+  ): Promise<Lease> {
     const ttlMs = duration("ttlMs", ttl) ?? 10_000;
     const shape = { lease: "string" } as const;
     const sent = performance.now();
     const granted = await http.json<{ lease: string }>(
-      { method: "POST", path: "/v1/leases", query: http.scope(), once: true, shape },
+      { method: "POST", path: "/v1/leases", query: http.scope(), once: true, shape, signal },
       { segment: key.split("/")[0], ttl_ms: ttlMs },
     );
     const lease = new Lease(granted.lease, http, ttlMs, sent + ttlMs);
@@ -79,9 +86,21 @@ export class Lock {
 
   /** @internal */
   static async acquire(http: Transport, name: string, options: LockOptions): Promise<Lock> {
-    const deadline = performance.now() + (timeLimit("timeoutMs", options.timeoutMs) ?? Infinity);
+    const timeoutMs = timeLimit("timeoutMs", options.timeoutMs) ?? Infinity;
+    const deadline = performance.now() + timeoutMs;
+    return within(timeoutMs + LOCK_GRACE_MS, options.signal, `acquire lock "${name}"`, (signal) =>
+      Lock.#acquireBy(deadline, http, name, { ...options, signal }),
+    );
+  }
+
+  static async #acquireBy(
+    deadline: number,
+    http: Transport,
+    name: string,
+    options: LockOptions,
+  ): Promise<Lock> {
     const path = `/v1/locks/${segment(name)}`;
-    const lease = await Lease.grant(http, name, options.ttlMs);
+    const lease = await Lease.grant(http, name, options.ttlMs, options.signal);
     try {
       for (;;) {
         const waitMs = Math.ceil(Math.min(Math.max(deadline - performance.now(), 0), LOCK_WAIT_MS));
@@ -90,6 +109,7 @@ export class Lock {
           if (status.holds && !lease.lost) return new Lock(lease, status.holds.token);
           throw new ConflictError(`the lease ended while it waited for lock "${name}"`, "conflict");
         } catch (error) {
+          options.signal?.throwIfAborted();
           const isHeld = error instanceof ConflictError && waitMs === 0;
           if (!(isHeld || error instanceof TimedOutError)) throw error;
           if (performance.now() < deadline) continue;
@@ -97,7 +117,8 @@ export class Lock {
         }
       }
     } catch (error) {
-      await lease.release();
+      // If the cluster is slower than this, the release goes on in the background.
+      await waitAtMost(LOCK_GRACE_MS, lease.release());
       throw error;
     }
   }

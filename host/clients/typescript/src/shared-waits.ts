@@ -158,7 +158,7 @@ export class SharedWaits {
 
     this.#retry = setTimeout(() => {
       this.#retry = undefined;
-      this.http.preferNextNode();
+      this.http.nodes.preferNext();
       this.#unsent.take(this.#paused.waits());
       this.#dispatchSoon();
     }, RETRY_PAUSE_MS);

@@ -25,6 +25,8 @@ export interface Submitted {
   task?: Task;
 }
 
+type Limits = Pick<Request, "signal" | "retryUntil">;
+
 interface Submission extends Item {
   trace: string;
 }
@@ -39,9 +41,10 @@ export class Submitter {
   }
 
   /** Returns the task's id. */
-  async submit(task: Record<string, unknown>, signal?: AbortSignal): Promise<string> {
+  async submit(task: Record<string, unknown>, { signal, retryUntil }: Limits): Promise<string> {
     const json = stringify(task, warnOnce);
-    const sendSingle = async (more: Partial<Request>) => (await this.#sendOne(json, more)).id;
+    const sendSingle = async (more: Partial<Request>) =>
+      (await this.#sendOne(json, { ...more, retryUntil })).id;
     const context = traceInBatch();
     // The option `fields` can remove the key, without which a task is not safe to repeat.
     if (!context || !task.idempotency_key) return sendSingle({ signal });
@@ -57,10 +60,10 @@ export class Submitter {
   async submitAndWait(
     task: Record<string, unknown>,
     limitMs: number,
-    signal?: AbortSignal,
+    limits: Limits,
   ): Promise<Submitted> {
     if (this.#held >= HELD_MAX || !this.#holding.isUsable || !task.idempotency_key) {
-      return { id: await this.submit(task, signal) };
+      return { id: await this.submit(task, limits) };
     }
 
     const waitMs = Math.max(Math.floor(Math.min(limitMs, HOLD_MS)), 0);
@@ -68,7 +71,7 @@ export class Submitter {
     const json = stringify(task, warnOnce);
     this.#held++;
     try {
-      return await this.#sendOne(json, { ...time, signal, query: { wait_ms: waitMs } });
+      return await this.#sendOne(json, { ...time, ...limits, query: { wait_ms: waitMs } });
     } catch (error) {
       if (!hasKind(error, "invalid")) throw error;
     } finally {
@@ -76,7 +79,7 @@ export class Submitter {
     }
 
     // If this succeeds, the node has refused the parameter and not the task.
-    const id = await this.submit(task, signal);
+    const id = await this.submit(task, limits);
     this.#holding.onRefused();
     return { id };
   }

@@ -2,8 +2,12 @@
 
 import { setTimeout as delay } from "node:timers/promises";
 
+import { TimedOutError } from "./errors.js";
+
 /** A longer timer would fire at once. */
 export const TIMER_MS_MAX = 2 ** 31 - 1;
+// A short limit, such as 0 to try a lock, is meant for the wait and must leave time for requests.
+const REQUESTS_MS_MIN = 2_000;
 
 /** Waits, or throws the signal's reason. */
 export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
@@ -36,4 +40,24 @@ export function withTimeLimit(
     parent?.removeEventListener("abort", abort);
   };
   return { signal: controller.signal, dispose };
+}
+
+/** The end of the retries of a request that starts now, for a caller with this `deadline`. */
+export function endOfRetries(deadline: number): number {
+  return Math.max(deadline, performance.now() + REQUESTS_MS_MIN);
+}
+
+/** Limits all the requests of an operation together. `action` completes "cannot ...". */
+export async function within<T>(
+  ms: number,
+  parent: AbortSignal | undefined,
+  action: string,
+  operation: (signal?: AbortSignal) => Promise<T>,
+): Promise<T> {
+  if (ms === Infinity) return operation(parent);
+
+  const advice = "check that the cluster is reachable, or raise `timeoutMs`";
+  const expired = () => new TimedOutError(`cannot ${action} in time; ${advice}`, "timeout");
+  const { signal, dispose } = withTimeLimit(parent, Math.max(ms, REQUESTS_MS_MIN), expired);
+  return operation(signal).finally(dispose);
 }

@@ -7,6 +7,7 @@ import type { Config } from "./config.js";
 import { QuorateError, TimedOutError, UnavailableError } from "./errors.js";
 import { stringify } from "./json.js";
 import { LeaderHint } from "./leader-hint.js";
+import { NodeChoice } from "./node-choice.js";
 import { describe, foreignAnswer, fromAnswer, isOutage } from "./problems.js";
 import { RoundTrip, type ServerEvent, STREAM_SILENCE_MS } from "./round-trip.js";
 import { hasShape, type Shape } from "./shape.js";
@@ -28,6 +29,9 @@ export const EVENT_STREAM = "text/event-stream";
 const OCTET_STREAM = "application/octet-stream";
 // Every response of a node has this header.
 const NODE_HEADER = "quorate-trace";
+// Every response of a drained or stopping node has this one.
+const DRAINING_HEADER = "quorate-draining";
+const PROBE_TIMEOUT_MS = 2_000;
 // Selects the shape of responses. A node that is too old to know the header ignores it.
 const API_VERSION = "2";
 
@@ -53,6 +57,10 @@ export interface Request {
   repeatable?: boolean;
   /** Throws the first error. Later requests still fail over to the next node. */
   singleAttempt?: boolean;
+  /** Throws the kind `busy` once every node has been tried. */
+  throwsBusy?: boolean;
+  /** A caller's own deadline. It ends the retries, but never an open attempt. */
+  retryUntil?: number;
   /** Throws once nodes have reported this many outages. */
   outagesMax?: number;
   /** The error of an earlier request for the same write, which may have had an effect. */
@@ -117,7 +125,7 @@ export async function collect<T>(listing: AsyncIterable<T>): Promise<T[]> {
 }
 
 export class Transport {
-  #preferred = 0;
+  readonly nodes: NodeChoice;
   readonly #config: Config;
   readonly #leader: LeaderHint;
   readonly #plain = new http.Agent(AGENT);
@@ -127,6 +135,7 @@ export class Transport {
 
   constructor(config: Config) {
     this.#config = config;
+    this.nodes = new NodeChoice(config.urls.length, (node) => this.#isReady(node));
     this.#leader = new LeaderHint(config);
   }
 
@@ -141,11 +150,6 @@ export class Transport {
 
   get urls(): readonly string[] {
     return this.#config.urls;
-  }
-
-  /** Fails over after a failure that a node has reported inside a successful response. */
-  preferNextNode(): void {
-    this.#preferred = (this.#preferred + 1) % this.#config.urls.length;
   }
 
   close(): void {
@@ -224,7 +228,7 @@ export class Transport {
     request: Request,
     read: (trip: RoundTrip, response: http.IncomingMessage) => Promise<T>,
   ): Promise<T> {
-    const { waitMs = 0, graceMs = 0, call, repeatable = true, signal } = request;
+    const { waitMs = 0, graceMs = 0, call, repeatable = true, retryUntil = Infinity, signal } = request;
     const deadline = performance.now() + waitMs + (request.timeoutMs ?? this.timeoutMs);
     const headers = headersOf(request);
     if (request.once) headers["idempotency-key"] = uniqueKey();
@@ -233,7 +237,7 @@ export class Transport {
     let previous: QuorateError | undefined;
     for (let failures = 1, tooLarge = 0, outages = 0; ; failures++) {
       const hinted = request.toLeader && failures === 1 ? this.#leader.node : undefined;
-      const node = hinted ?? this.#preferred;
+      const node = hinted ?? this.nodes.preferred;
       const left = Math.max(Math.ceil(deadline - performance.now()), 1);
       // A silent node is abandoned early. Each round through the nodes waits longer.
       const round = Math.min(Math.floor((failures - 1) / this.#config.urls.length), 5);
@@ -272,14 +276,22 @@ export class Transport {
       }
       const pause = this.#failOver(node, failures, error);
       if (isOutage(error) && ++outages === request.outagesMax) throw error;
+      if (request.throwsBusy && error.kind === "busy" && failures >= this.urls.length) throw error;
+
       const hadNoEffect = !trip.connected || error.kind === "busy";
       if (!hadNoEffect) {
         uncertain = error;
         request.onUncertain?.();
       }
       const mayRepeat = !request.singleAttempt && (repeatable || hadNoEffect);
-      if (!mayRepeat || performance.now() + pause >= deadline) {
-        throw uncertain && error.kind === "busy" ? uncertain : error;
+      const reported = uncertain && error.kind === "busy" ? uncertain : error;
+      if (!mayRepeat || performance.now() + pause >= deadline) throw reported;
+
+      // Even a short limit has to get past a node that is silent or slow.
+      if (failures > this.urls.length && performance.now() + pause >= retryUntil) {
+        // To such a caller, `TimedOutError` means that its task exists and goes on.
+        if (reported.kind === "timeout") throw new UnavailableError(reported.message, "unavailable");
+        throw reported;
       }
       await sleep(pause, request.retrySignal ?? signal);
     }
@@ -290,6 +302,13 @@ export class Transport {
     const response = await trip.response;
     const { statusCode: status = 0, headers } = response;
     if (headers[NODE_HEADER]) this.#identified.add(node);
+    if (headers[DRAINING_HEADER]) {
+      this.nodes.onDraining(node);
+      this.#leader.forget(node);
+    } else if (status < 300) {
+      this.nodes.onServed(node);
+    }
+
     const isForeign = !headers[NODE_HEADER] && this.#identified.has(node);
     if (status >= 200 && status < 300 && !isForeign) return response;
     const text = (await trip.body()).toString();
@@ -308,7 +327,7 @@ export class Transport {
     { shapes, signal, body, untraced, patient, isFinite, isLast }: EventOptions,
   ): AsyncGenerator<ServerEvent, void> {
     for (let failures = 1, served = 0; ; failures++) {
-      const node = this.#preferred;
+      const node = this.nodes.preferred;
       const limitMs = Math.min(2_000 * failures, STREAM_SILENCE_MS);
       const request = withBody(
         { method: body ? "POST" : "GET", path, query, signal, untraced },
@@ -349,6 +368,13 @@ export class Transport {
       if (!isPatient && performance.now() - served > this.timeoutMs) throw error;
       await sleep(this.#failOver(node, failures, error), signal);
     }
+  }
+
+  async #isReady(node: number): Promise<boolean> {
+    const request = { method: "GET", path: "/readyz" };
+    const trip = this.#start(this.#target(node), request, {}, PROBE_TIMEOUT_MS);
+    const { statusCode, headers } = await trip.response.finally(() => trip.abandon());
+    return statusCode === 200 && !headers[DRAINING_HEADER];
   }
 
   #target(node: number, reread = false): Target {
@@ -402,7 +428,7 @@ export class Transport {
   /** Prefers the next node, and returns the pause before trying it. */
   #failOver(node: number, failures: number, error: QuorateError): number {
     const nodes = this.#config.urls.length;
-    if (this.#preferred === node) this.preferNextNode();
+    this.nodes.onFailed(node);
     if (failures % nodes !== 0) return 0;
     const backoff = Math.min(50 * 2 ** (failures / nodes), 1_000) * (0.5 + Math.random() / 2);
     return Math.max(backoff, Math.min(error.retryAfterMs, 1_000));

@@ -93,7 +93,10 @@ export class TurnState {
   }
 
   /** Uploads the large values, and returns the `state` of a completion that also has events. */
-  async encodeChanges(eventBytes: number): Promise<Record<string, Stored | null> | undefined> {
+  async encodeChanges(
+    eventBytes: number,
+    isReplayable: boolean,
+  ): Promise<Record<string, Stored | null> | undefined> {
     if (this.#changes.size === 0) return undefined;
 
     // Escaping may double the size of the events.
@@ -111,10 +114,12 @@ export class TurnState {
       }
     }
 
+    const action = `store the state of task ${this.lease.task}`;
     const left = large.entries();
     const uploadTheRest = async () => {
       for (const [key, data] of left) {
-        encoded.set(key, await this.#persist("store", () => this.link.storeBlob(data)));
+        const store = (more?: object) => this.link.storeBlob(data, more);
+        encoded.set(key, await this.link.upload(action, this.signal, store, isReplayable));
       }
     };
     await Promise.all(Array.from({ length: Math.min(large.size, UPLOADS_MAX) }, uploadTheRest));

@@ -66,8 +66,9 @@ export class Attempts {
       try {
         const execute = () => this.#executeTask(grant, job, ended.signal);
         const outcome = await this.#inSession(grant, job, execute);
-        const store = () => this.link.store(outcome.data);
-        body = { token, result: await this.link.persist("store a result", signal, store) };
+        const store = (more?: object) => this.link.store(outcome.data, more);
+        const result = await this.link.upload("store a result", signal, store, outcome.isReplayable);
+        body = { token, result };
         effects = outcome.effects;
       } catch (thrown) {
         if (thrown instanceof Suspended) return true;

@@ -32,6 +32,7 @@ export interface Outcome {
   offset: number;
   data: Uint8Array;
   effects?: Effects;
+  isReplayable?: boolean;
 }
 
 export interface Registered extends TaskOptions {
@@ -85,7 +86,8 @@ export class Handlers {
         };
         const outcome = await inHandlerSpan(job, () => scope.run(toOutcome));
         if (outcome instanceof Suspended) throw outcome;
-        return { ...(outcome as Outcome), effects: await scope.effects() };
+        const effects = await scope.effects();
+        return { ...(outcome as Outcome), effects, isReplayable: scope.isReplayable };
       });
     } catch (error) {
       const hasLease = !(error instanceof Suspended);

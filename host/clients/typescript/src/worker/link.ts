@@ -7,6 +7,7 @@ import { sleep } from "../time.js";
 import type { Request } from "../transport.js";
 import type { Stored } from "../values.js";
 import { JournalCache } from "../workflow/cache.js";
+import { BackPressure, throwIfNoRoom } from "./back-pressure.js";
 import type { Agent } from "./protocol.js";
 import { Reports } from "./reports.js";
 import type { Stalls } from "./stalls.js";
@@ -23,6 +24,7 @@ export class BlobUnavailable extends RetryLater {}
 /** A worker's requests to the cluster, and its warnings about them. */
 export class Link {
   readonly journals = new JournalCache();
+  readonly backPressure = new BackPressure();
   readonly reports: Reports;
   /** A cluster below feature level 26 refuses notes in journals. */
   readonly notes = new Feature();
@@ -46,19 +48,31 @@ export class Link {
     return this.client.http.command({ method: "POST", path, ...more }, body);
   }
 
-  store(data: Uint8Array): Promise<Stored> {
-    return this.client.store(data).catch(throwSizeLimitAsFinal);
+  store(data: Uint8Array, more?: Partial<Request>): Promise<Stored> {
+    return this.client.store(data, more).catch(throwSizeLimitAsFinal);
   }
 
   /** Like `store`, but makes a blob of a value of any size. */
-  async storeBlob(data: Uint8Array): Promise<Stored> {
-    const blob = await this.client.putBlob(data).catch(throwSizeLimitAsFinal);
-    return { blob, size: data.byteLength };
+  storeBlob(data: Uint8Array, more?: Partial<Request>): Promise<Stored> {
+    return this.client.store(data, more, false).catch(throwSizeLimitAsFinal);
+  }
+
+  /** Like `persist`, but throws `NoRoom` for a value that a replay would produce again. */
+  upload(
+    action: string,
+    signal: AbortSignal,
+    put: (more?: Partial<Request>) => Promise<Stored>,
+    isReplayable = false,
+  ): Promise<Stored> {
+    if (!isReplayable) return this.persist(action, signal, put);
+
+    const tryPut = () => put({ throwsBusy: true }).catch(throwIfNoRoom);
+    return this.backPressure.briefly(signal, () => this.persist(action, signal, tryPut));
   }
 
   /** Fetches a value that a task needs, or throws `BlobUnavailable`. */
   loadOrDefer(payload: Stored): Promise<Uint8Array> {
-    return this.client.load(payload, OUTAGE_TRIES).catch((error: unknown) => {
+    return this.client.load(payload, { outagesMax: OUTAGE_TRIES }).catch((error: unknown) => {
       if (!isOutage(error)) throw error;
       throw new BlobUnavailable(OUTAGE_DELAY_MS, `waiting for a blob: ${error.message}`);
     });

@@ -88,7 +88,7 @@ export class Reports {
 
   #settings(more: Partial<Request>, events: number): Partial<Request> {
     const time = timeForEvents(events, more.timeoutMs ?? this.http.timeoutMs);
-    return { ...more, ...time, toLeader: true };
+    return { ...more, ...time, toLeader: true, throwsBusy: true };
   }
 
   async #sendBatch(items: ReportItem[], more: Partial<Request>): Promise<Outcome<Written | void>[]> {

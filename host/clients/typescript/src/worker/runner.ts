@@ -79,6 +79,9 @@ export class Runner {
     const registered = new Handlers(this.#link, handlers);
     this.#attempts = new Attempts(this.#link, registered, this.#drain, this.#slots);
     this.#poller = new Poller(client.http);
+
+    // A worker's calls go through its node, so workers with the same URLs spread over them.
+    client.http.nodes.preferRandom();
   }
 
   get busy(): boolean {

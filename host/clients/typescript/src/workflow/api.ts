@@ -78,6 +78,9 @@ export interface TaskJob extends WorkflowJob {
   ): Promise<Awaited<T>>;
   step<T>(name: string, body: () => T, options?: StepOptions): Promise<Awaited<T>>;
 
+  /** Also takes a duration as the command line spells it, such as `"1h30m"`. */
+  sleep(name: string, ms: number | string): Promise<void>;
+
   /** These three take any mix of what `spawn`, `step`, `waitForSignal` and `sleep` return. */
   all(children: Iterable<Child>): Promise<ChildResult[]>;
   all<T extends readonly PromiseLike<unknown>[] | []>(

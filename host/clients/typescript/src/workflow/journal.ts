@@ -8,7 +8,9 @@ import { type Emitted, encodeEvent, REQUEST_BYTES_MAX, sizeOf } from "../events/
 import { describe, hasEnded, hasKind } from "../problems.js";
 import type { EntryKind, JournalEntry } from "../records.js";
 import type { Turn } from "../session/state.js";
+import { sleep } from "../time.js";
 import type { Stored } from "../values.js";
+import { NoRoom, throwIfNoRoom } from "../worker/back-pressure.js";
 import { type Link, throwSizeLimitAsFinal } from "../worker/link.js";
 import { RENEWED } from "../worker/protocol.js";
 import type { Written } from "../worker/reports.js";
@@ -71,6 +73,9 @@ export interface Addition {
 interface Listener {
   onChanged(entries: readonly JournalEntry[]): void;
   onFailed(error: unknown): void;
+  hasExecutingStep(): boolean;
+  /** Additions have been discarded for lack of room, so the attempt must end in this deferral. */
+  onNoRoom(deferral: NoRoom): void;
 }
 
 interface Batch {
@@ -106,6 +111,8 @@ export class Journal {
   // Positions among all additions: the last committed one, and the last that precedes new steps.
   #committed = 0;
   #barrier = 0;
+  // Whether children and sends are left to the next attempt. All are, so that they keep their order.
+  #skipsTasks = false;
   #request?: Promise<void>;
   #failure?: { error: unknown };
 
@@ -210,7 +217,7 @@ export class Journal {
 
   async #fail(error: unknown): Promise<never> {
     const isPermanent = error instanceof PermanentError;
-    // The next attempt may get past a fault of the cluster, such as a full shard.
+    // The next attempt may get past a fault of the cluster.
     const mayPass = error instanceof QuorateError && (error.status ?? 0) >= 500;
     const Failure = mayPass ? Error : PermanentError;
     const message = `cannot write the journal: ${describe(error)}`;
@@ -286,7 +293,36 @@ export class Journal {
     return kept.filter(({ seq }) => seq < start).concat(changes);
   }
 
+  /** May commit nothing if the cluster has no room, so each caller checks what is left. */
   async #write(suspension?: Suspension): Promise<void> {
+    try {
+      await this.link.backPressure.briefly(this.signal, () => this.#tryWrite(suspension));
+    } catch (error) {
+      if (!(error instanceof NoRoom)) throw error;
+      await this.#onNoRoom(error, suspension !== undefined);
+    }
+  }
+
+  /** Discards what a replay would add again. Only the rest is worth waiting for in a slot. */
+  async #onNoRoom(deferral: NoRoom, isSuspending: boolean): Promise<void> {
+    const queue = this.#queue;
+    const maySkipTasks = !this.#skipsTasks && queue.some(startsTask);
+    // A write of events alone may follow a handler that has ended, and that has no steps to replay.
+    const mayDiscardAll = (isSuspending || queue.length > 0) && !queue.some(isStepOutcome);
+
+    // A step may be waiting for the effect of a refused addition, and it holds the slot anyway.
+    if (this.listener.hasExecutingStep() || (!maySkipTasks && !mayDiscardAll)) {
+      this.link.warn(`cannot write the journal of task ${this.lease.task} yet: ${deferral.reason}`);
+      return sleep(deferral.delayMs, this.signal);
+    }
+
+    if (!maySkipTasks) this.#committed += queue.splice(0).length;
+    this.#skipsTasks = true;
+    this.link.journals.put(this.lease.task, [...this.entries.values()]);
+    this.listener.onNoRoom(deferral);
+  }
+
+  async #tryWrite(suspension?: Suspension): Promise<void> {
     const { batch, taken } = await this.#batch();
     for (const event of batch.events) event.isWriting = true;
 
@@ -319,7 +355,7 @@ export class Journal {
     const post = (entries: object[]) => {
       const body = { ...write, entries, events, token: this.lease.token };
       return this.#persist("write the journal", () => {
-        const written = link.reports.write(this.lease.task, body, this.signal);
+        const written = link.reports.write(this.lease.task, body, this.signal).catch(throwIfNoRoom);
         // A step's events cannot be split to fit a proxy's limit.
         return events ? written.catch(throwSizeLimitAsFinal) : written;
       });
@@ -366,12 +402,14 @@ export class Journal {
       if (bytes > 0 && bytes + (addition.events?.bytes ?? 0) > BATCH_BYTES_MAX) break;
 
       taken++;
+      if (this.#skipsTasks && startsTask(addition)) continue;
+
       const { name, kind, data } = addition;
       if (kind === "handled") {
         batch.handled.push(name);
         bytes += Buffer.byteLength(JSON.stringify(name));
       } else if (!this.entry(name, kind) || name.startsWith("$running/")) {
-        const stored = data && (await this.#persist("store a value", () => this.link.store(data)));
+        const stored = data && (await this.#store(data));
         const entry = encodeEntry(addition, stored);
         this.#noteStart(addition, entry, batch);
         batch.entries.push(entry);
@@ -386,6 +424,11 @@ export class Journal {
     return { batch, taken };
   }
 
+  #store(data: Uint8Array): Promise<Stored> {
+    const store = () => this.link.store(data, { throwsBusy: true }).catch(throwIfNoRoom);
+    return this.#persist("store a value", store);
+  }
+
   /** Says what had happened when the entry began, if something has happened since. */
   #noteStart({ kind, beganAfter }: Addition, entry: Record<string, unknown>, batch: Batch): void {
     if (beganAfter === undefined) return;
@@ -396,6 +439,14 @@ export class Journal {
       batch.after = Math.min(batch.after, beganAfter);
     }
   }
+}
+
+function startsTask({ kind, isSend = false }: Addition): boolean {
+  return kind === "child" || isSend;
+}
+
+function isStepOutcome({ name, kind, isSend }: Addition): boolean {
+  return kind === "step" && !isSend && !name.startsWith("$");
 }
 
 function isNote(name: unknown): boolean {

@@ -3,6 +3,7 @@
 import { setMaxListeners } from "node:events";
 
 import { duration, invalid, noOtherOptions } from "../checks.js";
+import { fromSpelling } from "../durations.js";
 import { PermanentError } from "../errors.js";
 import type { Emitter } from "../events/emitter.js";
 import { heldAcrossWaits } from "../held.js";
@@ -51,6 +52,8 @@ export class Run {
     this.#journal = new Journal(link, lease, lost.signal, emitter, {
       onChanged: (entries) => this.#scheduler.onChanged(entries),
       onFailed: (error) => this.#scheduler.rejectAll(error),
+      hasExecutingStep: () => this.#scheduler.hasExecutingStep,
+      onNoRoom: (deferral) => this.#scheduler.stop(deferral),
     });
     this.#scheduler = new Scheduler(this.#journal, lease, emitter, reads, ends);
 
@@ -66,6 +69,11 @@ export class Run {
 
   get isCancelling(): boolean {
     return this.#scheduler.cancellation.hasInterrupted;
+  }
+
+  get hasWork(): boolean {
+    const entries = [...this.#journal.entries.values()];
+    return entries.some(({ kind }) => kind === "step" || kind === "child");
   }
 
   finish(failure?: { error: unknown }): Promise<void> {
@@ -184,9 +192,9 @@ export class Run {
     });
   }
 
-  sleep(name: string, ms: number): Promise<unknown> {
+  sleep(name: string, ms: number | string): Promise<unknown> {
     return this.#one("sleep", name, () => {
-      const fields = { sleep_ms: duration("ms", ms ?? NaN) };
+      const fields = { sleep_ms: duration("ms", fromSpelling(ms) ?? NaN) };
       return new Operation(name, "sleep", { name, kind: "sleep", fields });
     });
   }

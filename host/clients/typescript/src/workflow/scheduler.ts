@@ -91,6 +91,10 @@ export class Scheduler {
     });
   }
 
+  get hasExecutingStep(): boolean {
+    return this.#steps.areExecuting;
+  }
+
   add(operation: Operation): void {
     this.#unresolved.push(operation);
     this.#native.onAsked(operation, this.#waits.size > 0);
@@ -252,7 +256,7 @@ export class Scheduler {
 
     this.#stage();
     await this.journal.flush();
-    this.#startSteps();
+    if (!this.#isStopped) this.#startSteps();
   }
 
   #advance(): void {

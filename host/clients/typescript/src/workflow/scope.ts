@@ -66,7 +66,7 @@ export class Scope {
       allSettled: (awaited: Iterable<unknown>) => run().allSettled(awaited),
       first: (awaited: Iterable<unknown>) => run().first(awaited),
       waitForSignal: (...args: Parameters<Run["waitForSignal"]>) => run().waitForSignal(...args),
-      sleep: (name: string, ms: number) => run().sleep(name, ms),
+      sleep: (...args: Parameters<Run["sleep"]>) => run().sleep(...args),
       patched: (name: string) => run().patched(name),
       result: (name: string) => run().result(name),
       parse: (schema: Schema) => parseInput(job, schema),
@@ -91,13 +91,18 @@ export class Scope {
     });
   }
 
+  /** Whether another attempt would replay the work instead of repeating it. */
+  get isReplayable(): boolean {
+    return this.#run?.hasWork ?? false;
+  }
+
   /** The changes that must commit with the handler's result, if there are any. */
   async effects(): Promise<Effects | undefined> {
     await this.#emitter?.numbered();
     if (this.#emitter?.hasBacklog) await this.#started().storeBacklog();
 
     const events = this.#emitter?.outside() ?? [];
-    const state = await this.#state?.encodeChanges(sizeOf(events));
+    const state = await this.#state?.encodeChanges(sizeOf(events), this.isReplayable);
     return events.length > 0 ? { state, events: events.map(encodeEvent) } : state && { state };
   }
 

@@ -54,6 +54,11 @@ export class Steps {
     return this.#running.size > 0;
   }
 
+  /** Whether a running step has no outcome yet. */
+  get areExecuting(): boolean {
+    return [...this.#running.values()].some((step) => !step.isRecording);
+  }
+
   get areRecording(): boolean {
     return [...this.#running.values()].some((step) => step.isRecording);
   }

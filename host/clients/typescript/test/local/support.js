@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { createServer, request as forward } from "node:http";
-import { after, test } from "node:test";
+import { after, mock, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
@@ -96,14 +96,17 @@ export function scenario(title, body) {
     const warnings = [];
 
     /** Runs a worker in this process. A handler with options is given as a pair. */
-    function serve(handlers, options = {}) {
+    function serve(handlers, { random = 0, ...options } = {}) {
       const logger = { warn: (message) => warnings.push(message) };
       const worker = cluster.worker({ ...settings, logger, drainTimeoutMs: 0, ...options });
       for (const [capability, handler] of Object.entries(handlers)) {
         if (handler.session) worker.session(capability, ...handler.session);
         else worker.task(capability, ...[handler].flat());
       }
+      // This number chooses the URL at which the worker starts.
+      const choice = mock.method(Math, "random", () => random);
       const running = worker.run();
+      choice.mock.restore();
       const stop = () => (worker.stop(), running);
       t.after(stop);
       return { name: worker.name, stop, reportMetrics: (metrics) => worker.reportMetrics(metrics) };

@@ -7,7 +7,7 @@ import { RetryLater, StepFailedError } from "quorate";
 
 import { fail, patient, scenario, until, waiting } from "./support.js";
 
-const FULL = { type: "urn:quorate:problem:full", status: 507, detail: "the shard is full" };
+const FAULT = { type: "urn:quorate:problem:internal", status: 500, detail: "a bug" };
 
 scenario("a caught step failure is recorded", async ({ client, serve }) => {
   const caught = [];
@@ -66,15 +66,15 @@ scenario("a result that is not JSON reaches no catch", async ({ client, serve })
   assert.deepEqual([task.state, runs, caught], ["dead-letter", 1, []]);
 });
 
-scenario("a full shard fails only the attempt", async ({ client, serve, proxy }) => {
-  let isFull = true;
+scenario("a fault of the cluster fails only the attempt", async ({ client, serve, proxy }) => {
+  let isBroken = true;
   const { url } = await proxy((request, response) => {
-    if (!isFull || request.method !== "POST" || !request.url.endsWith("/journal")) return false;
-    response.writeHead(507, { "content-type": "application/problem+json" });
-    return response.end(JSON.stringify(FULL));
+    if (!isBroken || request.method !== "POST" || !request.url.endsWith("/journal")) return false;
+    response.writeHead(500, { "content-type": "application/problem+json" });
+    return response.end(JSON.stringify(FAULT));
   });
   function store(job) {
-    isFull = job.attempt === 1;
+    isBroken = job.attempt === 1;
     return job.step("a", () => job.attempt);
   }
   serve({ store }, { url });
