@@ -19,6 +19,7 @@ export default [
       "plugins/examples/order/js/*",
       "plugins/runtime/js/**",
       "plugins/templates/js/agent/*",
+      "tests/deployed/**/*.mjs",
       "tests/processes/**/*.{js,mjs}",
     ],
     languageOptions: { globals: require("globals").nodeBuiltin },

@@ -137,6 +137,8 @@ def write_npm(build: Build, name: str, fields: dict[str, object], files: dict[st
 
 def write_npm_binary(build: Build) -> None:
     fields: dict[str, object] = {"os": [build.platform.os], "cpu": [build.platform.npm_cpu]}
+    # Yarn keeps other packages in zip files, from which no program can start.
+    fields["preferUnplugged"] = True
     if build.platform.os == "linux":
         fields["libc"] = ["glibc"]
 
@@ -153,7 +155,8 @@ def write_npm_launcher(build: Build, *, for_registry: bool) -> None:
         fields["peerDependencies"] = binaries
         fields["peerDependenciesMeta"] = {name: {"optional": True} for name in binaries}
 
-    files = {name: (HERE / "npm" / name).read_bytes() for name in ["quorate", "index.cjs"]}
+    names = ["quorate", "index.cjs", "spawn.cjs"]
+    files = {name: (HERE / "npm" / name).read_bytes() for name in names}
     write_npm(build, NAME, fields, files)
 
 
