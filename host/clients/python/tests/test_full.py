@@ -1,4 +1,4 @@
-"""A task that meets a limit frees the worker's only slot, and goes on once there is room.
+"""A task that meets a limit frees the worker's only slot, and goes on once there is space.
 
 The soak suite `deployed` fills a real session's queue.
 """
@@ -25,28 +25,28 @@ def setUpModule():
 class Limits(test_workflows.Case):
     def setUp(self):
         super().setUp()
-        self.enterContext(mock.patch("quorate._workflow.room._PATIENCE", 0))
+        self.enterContext(mock.patch("quorate._workflow.space._WAIT_IN_SLOT", 0))
         self.refused = threading.Event()
 
     def refuse(self, part, kind="busy", status=429):
-        """Refuses the requests whose body has `part`. Returns a function that makes room."""
-        has_room = threading.Event()
+        """Refuses the requests whose body has `part`. Returns a function that makes space."""
+        has_space = threading.Event()
         send = Transport._open
 
         def refusing(*request):
-            if part in (request[-1] or b"") and not has_room.is_set():
+            if part in (request[-1] or b"") and not has_space.is_set():
                 self.refused.set()
                 raise QuorateError("it is full", kind, status)
             return send(*request)
 
         self.enterContext(mock.patch.object(Transport, "_open", refusing))
-        return has_room.set
+        return has_space.set
 
     def cap(self, **caps):
         self.client.set_quota("cap", stored=Stored(**caps))
         return lambda: self.client.remove_quota("cap")
 
-    def check(self, action, make_room):
+    def check(self, action, make_space):
         async def limited(job):
             try:
                 await job.step("before", self.note, "before")
@@ -59,7 +59,7 @@ class Limits(test_workflows.Case):
         self.assertEqual(self.result(self.submit("shout", "other")).text, "OTHER")
         self.assertNotIn("after", self.ran)
 
-        make_room()
+        make_space()
         self.result(id)
         self.assertCountEqual(self.ran, {"before", "after", *self.ran})
 
@@ -96,19 +96,19 @@ class Limits(test_workflows.Case):
         def parent(job):
             job.spawn("child", "nobody", detached=True)
 
-        make_room = self.refuse(b'"child"')
+        make_space = self.refuse(b'"child"')
         id = self.start(parent, attempts=1)
         until(lambda: self.client.task(id).state in ("retrying", "completed"))
-        make_room()
+        make_space()
         self.result(id)
         self.assertEqual(len(list(self.client.tasks(capability="nobody"))), 1)
 
     def test_running_step_gets_the_child_that_it_waits_for(self):
-        make_room = self.refuse(b'"child"')
+        make_space = self.refuse(b'"child"')
 
         def await_child():
             self.refused.wait(WAIT)
-            make_room()
+            make_space()
             until(lambda: list(self.client.tasks(capability="nobody")))
 
         async def parent(job):
@@ -121,14 +121,14 @@ class Limits(test_workflows.Case):
 
         self.result(self.start(parent, attempts=1))
 
-    def test_result_without_room_uses_no_attempt(self):
+    def test_result_without_space_uses_no_attempt(self):
         def large(job):
             job.step("only", self.note, "only")
             return LARGE
 
-        make_room = self.refuse(LARGE.encode(), "full", 507)
+        make_space = self.refuse(LARGE.encode(), "full", 507)
         id = self.start(large, attempts=1)
         until(lambda: self.client.task(id).state in ("retrying", "dead-letter"))
-        make_room()
+        make_space()
         self.assertEqual(self.result(id).text, LARGE)
         self.assertEqual(self.ran, ["only"])

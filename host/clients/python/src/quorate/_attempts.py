@@ -28,9 +28,9 @@ from ._turn import SessionId, Turn
 from ._values import fairness_key_of, shaped, to_inline
 from ._workflow.journal import Journal
 from ._workflow.link import Link
-from ._workflow.room import NoRoom, RoomWait, needing_room
 from ._workflow.run import Run
 from ._workflow.scheduler import Settings
+from ._workflow.space import NoSpace, SpaceWait, needing_space
 
 T = TypeVar("T")
 Json = dict[str, Any]
@@ -202,17 +202,17 @@ class Attempts:
         return next((name for name in wanted if name in self._executors), None)
 
     async def _upload(self, action: str, id: str, run: Run, put: Callable[..., Awaitable[T]]) -> T:
-        """Raises `RetryLater` if there is no room for a value that a replay would produce again."""
+        """Raises `RetryLater` if there is no space for a value that a replay would produce again."""
         if not run.is_replayable:
             return await self.persist(action, lambda: within_size_limit(put()))
 
-        wait = RoomWait(id, run.settings.deferrals)
+        wait = SpaceWait(id, run.settings.deferrals)
         while True:
             try:
                 return await self.persist(
-                    action, lambda: needing_room(within_size_limit(put(retries_busy=False)))
+                    action, lambda: needing_space(within_size_limit(put(retries_busy=False)))
                 )
-            except NoRoom as refusal:
+            except NoSpace as refusal:
                 if deferral := wait.deferral(refusal):
                     raise deferral from None
                 await wait.pause(refusal)

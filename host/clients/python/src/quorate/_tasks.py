@@ -129,7 +129,7 @@ class Tasks(Submissions):
         return await self._result_of(await self.wait(id, timeout=timeout), deadline)
 
     async def _result_of(self, task: Task, deadline: Deadline) -> Payload:
-        """The deadline ends the retries, but not a download that is under way."""
+        """The deadline ends the retries, but not a running download."""
         result = _completed(task).record["result"]
         return Payload(await self._load(result, retry_until=deadline.retry_until))
 

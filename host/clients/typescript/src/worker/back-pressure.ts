@@ -1,36 +1,36 @@
-/** Decides how long a worker's tasks wait for room in a full queue, outbox, cap or disk. */
+/** Decides how long a worker's tasks wait for space in a full queue, outbox, cap or disk. */
 
 import { RetryLater } from "../job.js";
 import { hasKind } from "../problems.js";
 import { sleep } from "../time.js";
 
 // A refusal that ends within this time is cheaper to wait out than a replay.
-const PATIENCE_MS = 1_000;
+const WAIT_IN_SLOT_MS = 1_000;
 const RETRY_PAUSE_MS = 200;
 const DELAY_MS_MAX = 5_000;
-// A limit that has refused no task for this long is taken to have room again.
+// A limit that has refused no task for this long is taken to have space again.
 const FORGET_MS = 2 * DELAY_MS_MAX;
 
 /** A node has refused a write with 429 or 507. The `reason` is the node's. */
-export class NoRoom extends RetryLater {}
+export class NoSpace extends RetryLater {}
 
-/** Turns such a refusal into `NoRoom`, which `Link.persist` does not retry. */
-export function throwIfNoRoom(error: unknown): never {
+/** Turns such a refusal into `NoSpace`, which `Link.persist` does not retry. */
+export function throwIfNoSpace(error: unknown): never {
   const isFull = hasKind(error, "busy") || hasKind(error, "full");
-  throw isFull ? new NoRoom(0, error.message) : error;
+  throw isFull ? new NoSpace(0, error.message) : error;
 }
 
 export class BackPressure {
   // The lasting refusals by their reason, with the least recent first. Each expires.
   readonly #refusals = new Map<string, { since: number; last: number }>();
 
-  /** Repeats `write` while its `NoRoom` is recent, and then throws that with a growing delay. */
+  /** Repeats `write` while its `NoSpace` is recent, and then throws that with a growing delay. */
   async briefly<T>(signal: AbortSignal, write: () => Promise<T>): Promise<T> {
     for (let first: number | undefined; ;) {
       try {
         return await write();
       } catch (error) {
-        if (!(error instanceof NoRoom)) throw error;
+        if (!(error instanceof NoSpace)) throw error;
         first ??= performance.now();
         this.#throwIfLasting(error.reason, first);
       }
@@ -45,13 +45,13 @@ export class BackPressure {
       this.#refusals.delete(oldest);
     }
 
-    // If each task had patience of its own, many of them would still keep every slot busy.
+    // If each task waited that long by itself, many of them would still keep every slot busy.
     const since = this.#refusals.get(reason)?.since ?? first;
-    if (now - since < PATIENCE_MS) return;
+    if (now - since < WAIT_IN_SLOT_MS) return;
 
     this.#refusals.delete(reason);
     this.#refusals.set(reason, { since, last: now });
     const delayMs = Math.min((now - since) / 2, DELAY_MS_MAX) * (0.5 + Math.random() / 2);
-    throw new NoRoom(delayMs, reason);
+    throw new NoSpace(delayMs, reason);
   }
 }

@@ -7,7 +7,7 @@ import { sleep } from "../time.js";
 import type { Request } from "../transport.js";
 import type { Stored } from "../values.js";
 import { JournalCache } from "../workflow/cache.js";
-import { BackPressure, throwIfNoRoom } from "./back-pressure.js";
+import { BackPressure, throwIfNoSpace } from "./back-pressure.js";
 import type { Agent } from "./protocol.js";
 import { Reports } from "./reports.js";
 import type { Stalls } from "./stalls.js";
@@ -57,7 +57,7 @@ export class Link {
     return this.client.store(data, more, false).catch(throwSizeLimitAsFinal);
   }
 
-  /** Like `persist`, but throws `NoRoom` for a value that a replay would produce again. */
+  /** Like `persist`, but throws `NoSpace` for a value that a replay would produce again. */
   upload(
     action: string,
     signal: AbortSignal,
@@ -66,7 +66,7 @@ export class Link {
   ): Promise<Stored> {
     if (!isReplayable) return this.persist(action, signal, put);
 
-    const tryPut = () => put({ throwsBusy: true }).catch(throwIfNoRoom);
+    const tryPut = () => put({ throwsBusy: true }).catch(throwIfNoSpace);
     return this.backPressure.briefly(signal, () => this.persist(action, signal, tryPut));
   }
 

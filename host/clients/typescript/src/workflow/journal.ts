@@ -10,7 +10,7 @@ import type { EntryKind, JournalEntry } from "../records.js";
 import type { Turn } from "../session/state.js";
 import { sleep } from "../time.js";
 import type { Stored } from "../values.js";
-import { NoRoom, throwIfNoRoom } from "../worker/back-pressure.js";
+import { NoSpace, throwIfNoSpace } from "../worker/back-pressure.js";
 import { type Link, throwSizeLimitAsFinal } from "../worker/link.js";
 import { RENEWED } from "../worker/protocol.js";
 import type { Written } from "../worker/reports.js";
@@ -74,8 +74,8 @@ interface Listener {
   onChanged(entries: readonly JournalEntry[]): void;
   onFailed(error: unknown): void;
   hasExecutingStep(): boolean;
-  /** Additions have been discarded for lack of room, so the attempt must end in this deferral. */
-  onNoRoom(deferral: NoRoom): void;
+  /** Additions have been discarded for lack of space, so the attempt must end in this deferral. */
+  onNoSpace(deferral: NoSpace): void;
 }
 
 interface Batch {
@@ -293,18 +293,18 @@ export class Journal {
     return kept.filter(({ seq }) => seq < start).concat(changes);
   }
 
-  /** May commit nothing if the cluster has no room, so each caller checks what is left. */
+  /** May commit nothing if the cluster has no space, so each caller checks what is left. */
   async #write(suspension?: Suspension): Promise<void> {
     try {
       await this.link.backPressure.briefly(this.signal, () => this.#tryWrite(suspension));
     } catch (error) {
-      if (!(error instanceof NoRoom)) throw error;
-      await this.#onNoRoom(error, suspension !== undefined);
+      if (!(error instanceof NoSpace)) throw error;
+      await this.#onNoSpace(error, suspension !== undefined);
     }
   }
 
   /** Discards what a replay would add again. Only the rest is worth waiting for in a slot. */
-  async #onNoRoom(deferral: NoRoom, isSuspending: boolean): Promise<void> {
+  async #onNoSpace(deferral: NoSpace, isSuspending: boolean): Promise<void> {
     const queue = this.#queue;
     const maySkipTasks = !this.#skipsTasks && queue.some(startsTask);
     // A write of events alone may follow a handler that has ended, and that has no steps to replay.
@@ -319,7 +319,7 @@ export class Journal {
     if (!maySkipTasks) this.#committed += queue.splice(0).length;
     this.#skipsTasks = true;
     this.link.journals.put(this.lease.task, [...this.entries.values()]);
-    this.listener.onNoRoom(deferral);
+    this.listener.onNoSpace(deferral);
   }
 
   async #tryWrite(suspension?: Suspension): Promise<void> {
@@ -355,7 +355,7 @@ export class Journal {
     const post = (entries: object[]) => {
       const body = { ...write, entries, events, token: this.lease.token };
       return this.#persist("write the journal", () => {
-        const written = link.reports.write(this.lease.task, body, this.signal).catch(throwIfNoRoom);
+        const written = link.reports.write(this.lease.task, body, this.signal).catch(throwIfNoSpace);
         // A step's events cannot be split to fit a proxy's limit.
         return events ? written.catch(throwSizeLimitAsFinal) : written;
       });
@@ -425,7 +425,7 @@ export class Journal {
   }
 
   #store(data: Uint8Array): Promise<Stored> {
-    const store = () => this.link.store(data, { throwsBusy: true }).catch(throwIfNoRoom);
+    const store = () => this.link.store(data, { throwsBusy: true }).catch(throwIfNoSpace);
     return this.#persist("store a value", store);
   }
 

@@ -53,7 +53,7 @@ export class Run {
       onChanged: (entries) => this.#scheduler.onChanged(entries),
       onFailed: (error) => this.#scheduler.rejectAll(error),
       hasExecutingStep: () => this.#scheduler.hasExecutingStep,
-      onNoRoom: (deferral) => this.#scheduler.stop(deferral),
+      onNoSpace: (deferral) => this.#scheduler.stop(deferral),
     });
     this.#scheduler = new Scheduler(this.#journal, lease, emitter, reads, ends);
 

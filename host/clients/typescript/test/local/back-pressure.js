@@ -1,4 +1,4 @@
-// A task that meets a limit frees its slot, and continues once there is room.
+// A task that meets a limit frees its slot, and continues once there is space.
 import assert from "node:assert/strict";
 
 import { gate, problem, range, scenario, turns, until } from "./support.js";
@@ -33,7 +33,7 @@ const LIMITS = [
 ];
 
 for (const [name, text, kind, next] of LIMITS) {
-  scenario(`a task waits for room in a full ${name}`, async ({ client, serve, proxy }) => {
+  scenario(`a task waits for space in a full ${name}`, async ({ client, serve, proxy }) => {
     const limit = await limited(proxy, text, kind, name);
     const ran = [];
     async function work(job) {
@@ -56,7 +56,7 @@ for (const [name, text, kind, next] of LIMITS) {
   });
 }
 
-scenario("sends wait for room under a cap, and keep their order", async ({ client, serve }) => {
+scenario("sends wait for space under a cap, and keep their order", async ({ client, serve }) => {
   await client.setQuota("cap", { stored: { keys: 1 } });
   await client.put("only", "");
   const got = [];
@@ -71,9 +71,9 @@ scenario("sends wait for room under a cap, and keep their order", async ({ clien
   assert.deepEqual(got, range(6));
 });
 
-scenario("a step beside a send that finds no room is recorded", async (context) => {
+scenario("a step beside a send that finds no space is recorded", async (context) => {
   const { client, serve, proxy } = context;
-  const limit = await limited(proxy, '"send"', "busy", "no room");
+  const limit = await limited(proxy, '"send"', "busy", "no space");
   const refused = gate();
   let charges = 0;
   async function work(job) {
@@ -85,14 +85,14 @@ scenario("a step beside a send that finds no room is recorded", async (context) 
 
   const id = await client.submit("work", "", ONCE);
   refused.open(await until(() => limit.refusals));
-  await assertWaitsWithoutSlot(client, id, "no room");
+  await assertWaitsWithoutSlot(client, id, "no space");
   limit.isFull = false;
   await client.result(id);
   assert.equal(charges, 1);
   await stop();
 });
 
-scenario("a step's result is kept until there is room", async (context) => {
+scenario("a step's result is kept until there is space", async (context) => {
   const { client, serve, warnings } = context;
   await client.setQuota("cap", { stored: { blob_bytes: 1 } });
   let runs = 0;
@@ -109,9 +109,9 @@ scenario("a step's result is kept until there is room", async (context) => {
   assert.equal(runs, 2);
 });
 
-scenario("a running step gets its message once there is room", async (context) => {
+scenario("a running step gets its message once there is space", async (context) => {
   const { client, serve, proxy, warnings } = context;
-  const limit = await limited(proxy, '"send"', "busy", "no room");
+  const limit = await limited(proxy, '"send"', "busy", "no space");
   const received = gate();
   async function work(job) {
     const reply = job.step("reply", () => received.opened);
@@ -132,14 +132,14 @@ for (const [name, end] of [
   ["result", () => LARGE],
   ["state", (job) => job.state.set("large", LARGE)],
 ]) {
-  scenario(`a workflow's ${name} waits for room`, async ({ client, serve, proxy }) => {
-    const limit = await limited(proxy, "/v1/blobs", "full", "no room");
+  scenario(`a workflow's ${name} waits for space`, async ({ client, serve, proxy }) => {
+    const limit = await limited(proxy, "/v1/blobs", "full", "no space");
     let runs = 0;
     const work = turns((job) => job.step("only", () => ++runs).then(() => end(job)));
     const { stop } = serve({ work, echo }, { url: limit.url });
 
     const id = await client.session("work", "a").send(1, ONCE);
-    await assertWaitsWithoutSlot(client, id, "no room");
+    await assertWaitsWithoutSlot(client, id, "no space");
     limit.isFull = false;
     await client.result(id);
     assert.equal(runs, 1);

@@ -16,7 +16,7 @@ from .._values import from_inline
 from . import dual
 from .events import Emitted, EventLog
 from .link import Json, Link
-from .room import NoRoom, RoomWait
+from .space import NoSpace, SpaceWait
 from .writes import REQUEST_BYTES
 
 T = TypeVar("T")
@@ -85,7 +85,7 @@ class Journal:
     on those that were refused. `flush_reports` sends the progress and output that are pending.
     `entries` replace the first read.
 
-    A lasting lack of room sets `deferral`. From then on, children and messages are left to the
+    A lasting lack of space sets `deferral`. From then on, children and messages are left to the
     next attempt, which keeps their order, and only the outcomes of steps have to be written. That
     never happens while a step executes, because the step may be waiting for one of them.
     """
@@ -326,7 +326,7 @@ class Journal:
                 if is_last and suspend and self._added == wanted and (wait := suspend()):
                     write.body["suspend"] = wait
                     write.size += len(json.dumps(wait))
-                changes = await self._write_when_room(write) if write.size else None
+                changes = await self._write_when_space(write) if write.size else None
 
                 with self.lock:
                     self._committed += write.count
@@ -373,7 +373,7 @@ class Journal:
         elif stored and stored["kind"] == addition.kind and not _is_running_note(addition.name):
             with self.lock:
                 self.events.drop(addition.events)
-        elif entry := await self._encode_when_room(addition):
+        elif entry := await self._encode_when_space(addition):
             self._note_start(addition, entry, write.body)
             self._has_required_note |= addition.is_required
             write.body["entries"].append(entry)
@@ -391,20 +391,20 @@ class Journal:
             # The cluster cancels a child whose writer did not know of a graceful cancel.
             body["after"] = min(body["after"], began_after)
 
-    async def _encode_when_room(self, addition: Addition) -> Json | None:
-        wait = RoomWait(self.task, self._deferrals)
+    async def _encode_when_space(self, addition: Addition) -> Json | None:
+        wait = SpaceWait(self.task, self._deferrals)
         can_wait = _creates_task(addition.fields)
         while not (self.deferral and can_wait):
             try:
                 return await self._encode(addition)
-            except NoRoom as refusal:
+            except NoSpace as refusal:
                 deferral = wait.deferral(refusal)
                 if not (can_wait and deferral and self._try_defer(deferral)):
                     await wait.pause(refusal)
         return None
 
-    async def _write_when_room(self, write: _Write) -> list[Json] | None:
-        wait = RoomWait(self.task, self._deferrals)
+    async def _write_when_space(self, write: _Write) -> list[Json] | None:
+        wait = SpaceWait(self.task, self._deferrals)
         body = write.body
         while not self._skips_writes:
             if self.deferral:
@@ -413,7 +413,7 @@ class Journal:
 
             try:
                 return await self._write(body, write.size)
-            except NoRoom as refusal:
+            except NoSpace as refusal:
                 deferral = wait.deferral(refusal)
                 if not (deferral and self._leave_to_next_attempt(body["entries"], deferral)):
                     await wait.pause(refusal)

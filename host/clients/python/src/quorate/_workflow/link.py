@@ -15,7 +15,7 @@ from .._retry import persist, within_size_limit
 from .._sessions import state_page
 from .._values import shaped
 from .cache import JournalCache
-from .room import needing_room
+from .space import needing_space
 from .writes import WriteQueue, seconds_for_events
 
 Json = dict[str, Any]
@@ -72,9 +72,9 @@ class Link:
         return await persist("publish events", lambda: within_size_limit(post()))
 
     async def store(self, data: bytes) -> Json:
-        """May raise `NoRoom`."""
+        """May raise `NoSpace`."""
         store = partial(self._client._store, data, retries_busy=False)
-        return await persist("store a value", lambda: needing_room(within_size_limit(store())))
+        return await persist("store a value", lambda: needing_space(within_size_limit(store())))
 
     async def load(self, payload: Json) -> bytes:
         return await persist("fetch a value", partial(load_or_defer, self._client, payload))
@@ -90,9 +90,9 @@ class Link:
         return True
 
     async def write(self, body: Json, size: int) -> Json:
-        """`size` is about that of the encoded `body`. May raise `NoRoom`."""
+        """`size` is about that of the encoded `body`. May raise `NoSpace`."""
         return await persist(
-            "write to a journal", lambda: needing_room(self.writes.write(body, size))
+            "write to a journal", lambda: needing_space(self.writes.write(body, size))
         )
 
     async def aclose(self) -> None:

@@ -15,7 +15,7 @@ T = TypeVar("T")
 log = logging.getLogger("quorate")
 
 # Seconds for which a refused write is repeated before its task is deferred.
-_PATIENCE = 1.0
+_WAIT_IN_SLOT = 1.0
 # Seconds between repeats.
 _PAUSE_MIN = 0.1
 _PAUSE_MAX = 4.0
@@ -24,20 +24,20 @@ _DELAY_MIN = 0.5
 _DELAY_MAX = 8.0
 
 
-class NoRoom(Exception):
+class NoSpace(Exception):
     """A node has answered 429 or 507, and has applied nothing."""
 
 
-async def needing_room(request: Awaitable[T]) -> T:
+async def needing_space(request: Awaitable[T]) -> T:
     try:
         return await request
     except QuorateError as error:
         if error.kind in ("busy", "full"):
-            raise NoRoom(str(error)) from None
+            raise NoSpace(str(error)) from None
         raise
 
 
-class RoomWait:
+class SpaceWait:
     """One write's wait. `deferrals` counts those of its task that came directly before."""
 
     def __init__(self, task: str, deferrals: int) -> None:
@@ -46,15 +46,15 @@ class RoomWait:
         self._started = time.monotonic()
         self._pause = _PAUSE_MIN
 
-    def deferral(self, refusal: NoRoom) -> RetryLater | None:
+    def deferral(self, refusal: NoSpace) -> RetryLater | None:
         # If every attempt waited, enough deferred tasks would take up all slots again.
-        if not self._deferrals and time.monotonic() - self._started < _PATIENCE:
+        if not self._deferrals and time.monotonic() - self._started < _WAIT_IN_SLOT:
             return None
 
         delay = min(_DELAY_MIN * 2 ** min(self._deferrals, 16), _DELAY_MAX)
         return RetryLater(delay * random.uniform(0.5, 1), str(refusal))
 
-    async def pause(self, refusal: NoRoom) -> None:
+    async def pause(self, refusal: NoSpace) -> None:
         if self._pause < _PAUSE_MAX <= 2 * self._pause:
             log.warning("task %s keeps its slot until it can write: %s", self._task, refusal)
 
