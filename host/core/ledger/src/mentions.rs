@@ -37,6 +37,11 @@ pub(crate) fn exact_mentions(bytes: &[u8]) -> impl Iterator<Item = Digest> {
     digit_runs(bytes).filter(|run| run.len() == DIGITS).filter_map(parse)
 }
 
+/// The runs that [`exact_mentions`] passes over.
+pub(crate) fn long_runs(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    digit_runs(bytes).filter(|run| run.len() > DIGITS)
+}
+
 /// The digests that a value may mean, with repetitions. No replicated state depends on this rule.
 pub fn mentions(bytes: &[u8]) -> impl Iterator<Item = Digest> {
     let runs = digit_runs(bytes).filter(|run| run.len() <= DIGITS + ADJACENT_DIGITS_MAX);

@@ -437,7 +437,14 @@ async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Network>(
             continue;
         }
 
-        match RT::select2(&mut ended, compaction::current_references(&handle)).await {
+        let has_doubts = expired.iter().any(|blob| index.is_in_doubt(blob));
+        let references = async {
+            if has_doubts {
+                handle.blobs().resolve_doubts().await?;
+            }
+            compaction::current_references(&handle).await
+        };
+        match RT::select2(&mut ended, references).await {
             Select2::First(_) => break,
             Select2::Second(Ok(state)) => expired.retain(|blob| !state.refers_to(blob)),
             Select2::Second(Err(error)) => {

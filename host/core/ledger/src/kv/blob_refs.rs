@@ -20,7 +20,7 @@ use quorate_types::limits::BLOB_BYTES_MAX;
 use crate::blob_uses::{BlobUses, UseKind};
 use crate::caps::BlobBytes;
 use crate::maps::count_down;
-use crate::mentions::exact_mentions;
+use crate::mentions::{count_mentions, exact_mentions, long_runs, mentions};
 use crate::set_hash::{RecordHash, SetHash};
 
 /// The keys bound the size: each digest takes 64 bytes in a value, and about twice as many here.
@@ -29,6 +29,8 @@ pub(crate) struct BlobRefs {
     /// Derived from the values.
     counts: OrdMap<Digest, u64>,
     by_namespace: OrdMap<(Digest, Arc<str>), u64>,
+    /// The digests that other digits touch. They keep their blobs, but are never recorded.
+    touched: OrdMap<Digest, u64>,
     /// The counted digests that are known to be blobs, with their sizes. Empty below level 26.
     recorded: OrdMap<Digest, u64>,
     /// Derived from `recorded`.
@@ -41,6 +43,10 @@ impl BlobRefs {
     pub(super) fn add(&mut self, namespace: &Arc<str>, value: &Value) {
         let mentioned: Vec<Digest> = digests(value).collect();
         self.uses.note_each(mentioned.iter().copied(), UseKind::Output);
+        for run in long_runs(&value.0) {
+            self.uses.note_each(mentions(run), UseKind::MaybeCopied);
+            count_mentions(&mut self.touched, run, true);
+        }
 
         for digest in mentioned {
             *self.counts.entry(digest).or_default() += 1;
@@ -54,6 +60,8 @@ impl BlobRefs {
     }
 
     pub(super) fn remove(&mut self, namespace: &Arc<str>, value: &Value) {
+        long_runs(&value.0).for_each(|run| count_mentions(&mut self.touched, run, false));
+
         for digest in digests(value) {
             let key = (digest, Arc::clone(namespace));
             count_down(&mut self.counts, &digest);
@@ -117,6 +125,10 @@ impl BlobRefs {
 
     pub(crate) fn contains(&self, digest: &Digest) -> bool {
         self.counts.contains_key(digest)
+    }
+
+    pub(crate) const fn touched(&self) -> &OrdMap<Digest, u64> {
+        &self.touched
     }
 
     pub(crate) fn is_recorded(&self, digest: &Digest) -> bool {

@@ -46,7 +46,7 @@ impl Ledger {
             || self.needs_blob(blob)
     }
 
-    /// The digests in the inline values of all records but keys. One may be listed more than once.
+    /// The digests in inline values, apart from [`Self::kv_blob_refs`]. One may be listed more than once.
     pub fn inline_mentions(&self) -> impl Iterator<Item = Digest> {
         self.mention_counts().into_iter().flat_map(OrdMap::keys).copied()
     }
@@ -57,8 +57,12 @@ impl Ledger {
         self.container_maps().into_iter().flat_map(OrdMap::keys).copied()
     }
 
-    pub(crate) const fn mention_counts(&self) -> [&OrdMap<Digest, u64>; 2] {
-        [self.shard.blobs().mentions(), self.shard.streams().mentions()]
+    pub(crate) const fn mention_counts(&self) -> [&OrdMap<Digest, u64>; 3] {
+        [
+            self.shard.blobs().mentions(),
+            self.shard.streams().mentions(),
+            self.shard.kv.blob_refs.touched(),
+        ]
     }
 
     pub(crate) const fn container_maps(&self) -> [&OrdMap<Digest, u64>; 2] {

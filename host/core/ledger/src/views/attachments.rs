@@ -2,6 +2,11 @@
 //!
 //! The ledger counts the mentions in inline values. The others are in *containers*, which are blobs
 //! themselves. The index lists the containers that its owner has yet to read, and takes the results.
+//!
+//! Most mentions are checksums, so the index drops those that match no blob. Such a blob may be
+//! uploaded later. It then counts as referenced until the pruned containers have been read again.
+
+mod filter;
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -11,6 +16,7 @@ use imbl::{OrdMap, OrdSet};
 
 use quorate_types::{Digest, ShardLayout};
 
+use self::filter::DigestFilter;
 use super::Views;
 use crate::kv::blob_refs::{added_keys, changed_keys};
 use crate::maps::count_down;
@@ -30,6 +36,11 @@ pub struct AttachmentIndex {
     /// The sum of the counts, now and after the last pruning.
     total: usize,
     pruned_total: usize,
+    /// The mentions that pruning has dropped, and their containers.
+    dropped: DigestFilter,
+    pruned: OrdSet<Digest>,
+    /// The digests that pruning never drops: the server's blobs when it last began to read again.
+    exact: Arc<BTreeSet<Digest>>,
 }
 
 fn has_container(views: &Views, blob: &Digest) -> bool {
@@ -46,6 +57,9 @@ impl AttachmentIndex {
             counts: OrdMap::new(),
             total: 0,
             pruned_total: 0,
+            dropped: DigestFilter::default(),
+            pruned: OrdSet::new(),
+            exact: Arc::default(),
         }
     }
 
@@ -64,6 +78,7 @@ impl AttachmentIndex {
         for container in old_maps.zip(new_maps).flat_map(|(old, new)| changed_keys(old, new)) {
             if !has_container(views, &container) {
                 self.unread.remove(&container);
+                self.pruned.remove(&container);
                 self.forget(&container);
             } else if !has_container(&earlier, &container) {
                 self.unread.insert(container);
@@ -94,15 +109,45 @@ impl AttachmentIndex {
         self.counts.clear();
         self.total = 0;
         for (container, mentions) in std::mem::take(&mut self.by_container) {
-            let attached = mentions.iter().copied().filter(|digest| blobs.contains(digest));
-            self.remember(container, attached.collect());
+            let is_blob = |digest: &Digest| blobs.contains(digest) || self.exact.contains(digest);
+            let (attached, checksums): (Vec<_>, Vec<_>) =
+                mentions.iter().copied().partition(is_blob);
+            if !checksums.is_empty() {
+                self.dropped.extend(&checksums);
+                self.pruned.insert(container);
+            }
+            self.remember(container, attached.into());
         }
         self.pruned_total = self.total;
     }
 
-    /// Whether any record refers to the blob, unless it does so only in an unread container.
+    /// Whether any container's mentions are incomplete.
+    pub fn is_pruned(&self) -> bool {
+        !self.pruned.is_empty()
+    }
+
+    /// Whether only a pruned container can tell if the blob is referenced.
+    pub fn is_in_doubt(&self, blob: &Digest) -> bool {
+        self.may_have_dropped(blob) && !self.is_in_container(blob) && !self.views.refers_to(blob)
+    }
+
+    /// Marks the pruned containers as unread. Afterwards, none of `blobs` is ever in doubt.
+    pub fn read_again(&mut self, blobs: Arc<BTreeSet<Digest>>) {
+        for container in std::mem::take(&mut self.pruned) {
+            self.forget(&container);
+            self.unread.insert(container);
+        }
+        self.dropped = DigestFilter::default();
+        self.exact = blobs;
+    }
+
+    /// Whether any record may refer to the blob, unless it does so only in an unread container.
     pub fn refers_to(&self, blob: &Digest) -> bool {
-        self.is_in_container(blob) || self.views.refers_to(blob)
+        self.is_in_container(blob) || self.views.refers_to(blob) || self.may_have_dropped(blob)
+    }
+
+    fn may_have_dropped(&self, digest: &Digest) -> bool {
+        self.is_pruned() && self.dropped.may_contain(digest) && !self.exact.contains(digest)
     }
 
     /// Whether a container that has been read mentions the digest.

@@ -78,6 +78,27 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         Ok(self.attachments())
     }
 
+    /// Has the pruned containers read again, if they may mention one of this server's blobs.
+    pub(crate) async fn resolve_doubts(&self) -> Result<(), RequestError> {
+        let _writer = self.0.index_writer.lock().await;
+        let index = self.attachments();
+        if !index.is_pruned() {
+            return Ok(());
+        }
+
+        let mut blobs = BTreeSet::new();
+        for folder in 0..=u8::MAX {
+            let listed = self.0.store.list_folder(folder).await;
+            blobs.extend(listed.map_err(|error| RequestError::Unavailable(error.to_string()))?);
+        }
+        if !blobs.iter().any(|blob| index.is_in_doubt(blob)) {
+            return Ok(());
+        }
+
+        let blobs = Arc::new(blobs);
+        self.change_index(move |index| index.read_again(Arc::clone(&blobs))).await
+    }
+
     /// Maintains a server's index. It runs until it is dropped.
     pub(crate) async fn track_attachments(self) {
         loop {

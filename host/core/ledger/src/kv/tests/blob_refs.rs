@@ -105,6 +105,8 @@ fn digests_are_found_within_text() {
     let both = format!(r#"{{"parts":["{one}","{two}"],"bytes":5000000}}"#);
     store.put("agent.index/a", &both).expect("put");
     assert_eq!(store.referenced(), [true, true]);
+    store.put("agent.index/a", &format!("/v1/blobs%2F{two}")).expect("put");
+    assert_eq!(store.referenced(), [false, true]);
     store.put("agent.index/a", &format!("{one}{two}")).expect("put");
     assert_eq!(store.referenced(), [false, false], "a longer hex run is not a digest");
     store.put("agent.index/a", &one.to_string()[1..]).expect("put");

@@ -151,6 +151,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Participant<RT, D, W> {
     }
 
     async fn select(&self) -> Result<Selection, StepError> {
+        self.handle.blobs().resolve_doubts().await?;
         let state = current_references(&self.handle).await?;
         let entries = self.handle.groups().statuses().iter().map(|status| status.applied).collect();
         let events = self.handle.parts().mailbox.events.newest_entry();

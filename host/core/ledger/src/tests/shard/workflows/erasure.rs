@@ -88,7 +88,7 @@ fn index_keeps_an_attachment_until_its_last_container_goes() {
     }
     assert!(index.refers_to(&checksum));
     index.prune(&[attachment].into());
-    assert!(!index.refers_to(&checksum));
+    assert!(!index.is_in_container(&checksum));
 
     let kept = tasks.map(|task| {
         run.remove_archived(task);
@@ -96,6 +96,27 @@ fn index_keeps_an_attachment_until_its_last_container_goes() {
         index.refers_to(&attachment)
     });
     assert_eq!(kept, [true, false]);
+}
+
+#[test]
+fn attachment_that_is_uploaded_after_a_pruning_is_kept() {
+    let [late, unrelated] = [8, 9].map(digest);
+    let mut run = Run::new();
+    run.complete_with([1; 4]);
+    let mut index = AttachmentIndex::new(run.views().layout());
+    index.follow(&run.views());
+    let read_and_prune = |index: &mut AttachmentIndex| {
+        index.insert(index.next_unread(None).expect("a container"), [late].into());
+        index.prune(&BTreeSet::new());
+    };
+
+    read_and_prune(&mut index);
+    assert!(index.refers_to(&late) && index.is_in_doubt(&late));
+    assert!(!index.refers_to(&unrelated));
+
+    index.read_again(BTreeSet::from([late]).into());
+    read_and_prune(&mut index);
+    assert!(index.refers_to(&late) && !index.is_in_doubt(&late));
 }
 
 #[test]
