@@ -190,6 +190,45 @@ async fn replacement_member_votes_and_survives_restart() {
     env.exits(&format!("cluster member add {} --peer {}", "2@127.0.0.1:1", new.peer), 4, &[]);
 }
 
+/// Writes a wrapper around `quorate` that needs over six seconds to list all blob folders in turn.
+#[cfg(target_os = "linux")]
+fn with_slow_listings(dir: &Path) -> PathBuf {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let source = harness::write_file(dir, "slow.c", include_bytes!("slow_listings.c"));
+    let library = format!("{source}.so");
+    let built = Command::new("cc").args(["-shared", "-fPIC", &source, "-o", &library]).status();
+    assert!(built.expect("a C compiler").success());
+
+    let script = format!("#!/bin/sh\nLD_PRELOAD='{library}' exec '{}' \"$@\"\n", QUORATE.as_str());
+    let program = harness::write_file(dir, "quorate-slow", script.as_bytes());
+    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o700)).expect("a file");
+    program.into()
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
+async fn member_is_replaced_beside_compactions_on_slow_disks() {
+    let tools = tempfile::tempdir().expect("a folder");
+    let program = with_slow_listings(tools.path());
+    let create = |dir: &Path| harness::create_cluster_of(&program, &harness::cluster_spec(dir, 3));
+    let mut env = TestCluster::launch(create).await;
+    env.flags = "-o json";
+    let blob = env.client.put_blob("pending".into()).await.expect("stored").sha256;
+
+    let client = env.at(0);
+    let compactions = tokio::spawn(async move { while client.compact().await.is_ok() {} });
+    let new = newcomer(&env, 4, 3);
+    start_newcomer(&mut env, &new);
+    // The command has no time limit of its own, and each handover takes half a minute on these disks.
+    env.run(&format!("cluster member replace 2 {} --peer {} --timeout 4m", new.addr, new.peer));
+    compactions.abort();
+
+    until_voters(&env, &[1, 3, 4], &[1, 3, 4]).await;
+    assert_eq!(env.at(0).get_blob(blob).await.expect("kept"), "pending");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn node_rejoins_by_config_after_all_peers_were_replaced() {
     let mut env = start(1).await;

@@ -114,6 +114,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         Ok(self.lacking(&self.list_peer(peer).await?).await)
     }
 
+    /// Whether each of these blobs is on this server by now, or has been deleted from the peer.
+    pub(super) async fn has_or_peer_lacks(&self, peer: NodeId, blobs: &BTreeSet<Digest>) -> bool {
+        let lacking = self.lacking(blobs).await;
+        lacking.is_empty()
+            || self.list_peer(peer).await.is_ok_and(|left| left.is_disjoint(&lacking))
+    }
+
     async fn list_peer(&self, peer: NodeId) -> Result<BTreeSet<Digest>, CopyError> {
         let mut blobs = BTreeSet::new();
         let mut folder = Some(0);
@@ -147,9 +154,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Makes the name of every stored blob durable, whichever task or process wrote it.
     pub(super) async fn sync_all_folders(&self) -> Result<(), BlobError> {
         let mut used = BTreeSet::new();
-        for folder in 0..=u8::MAX {
-            if !self.0.store.list_folder(folder).await?.is_empty() {
-                used.insert(folder);
+        let folders: Vec<u8> = (0..=u8::MAX).collect();
+        for some in folders.chunks(FOLDER_SYNCS) {
+            let lists = join_all(some.iter().map(|folder| self.0.store.list_folder(*folder))).await;
+            for listed in lists {
+                used.extend(listed?.first().map(|blob| blob.0[0]));
             }
         }
         self.sync_folders(used).await

@@ -368,6 +368,9 @@ fn needs_handover(old: &BTreeSet<NodeId>, new: &BTreeSet<NodeId>) -> bool {
 
 fn still_waiting<I>(node: NodeId, round: &Round<I>) -> RequestError {
     match round.progress.get(&node) {
+        Some(Progress::Running { left: 0, .. }) => RequestError::Timeout(format!(
+            "{node} is still comparing its blobs with those of its peers; the comparison goes on"
+        )),
         Some(Progress::Running { left, .. }) => RequestError::Timeout(format!(
             "{node} is still copying the cluster's blobs, with {left} left; the copy goes on"
         )),

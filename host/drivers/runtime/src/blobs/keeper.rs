@@ -23,7 +23,7 @@ use quorate_types::{Digest, Disk, Network, NodeId};
 use self::scrub::Scrub;
 use super::copy::{BATCH_DIGESTS, CopyError};
 use super::frame::SyncReport;
-use super::peers::Protocol;
+use super::peers::{Protocol, has_majority};
 use super::{BlobExchange, now, to_u64};
 use crate::groups::Groups;
 use crate::parts::Parts;
@@ -38,6 +38,9 @@ const RECORDED_MAX: usize = 8192;
 /// The unreadable packs that are reported, so that the report fits a frame.
 const REPORTED_PACKS_MAX: usize = 100;
 const EXAMPLES_MAX: usize = 10;
+/// After this time, a sync is reported as a copy even while it only compares listings. That keeps
+/// the operator's command waiting.
+const SLOW_SYNC: Duration = Duration::from_secs(3);
 /// The mentions that are looked up one by one. Most may be checksums, so with more than these, a
 /// scan lists the servers' blobs instead.
 const MENTIONS_MAX: usize = 256;
@@ -79,6 +82,10 @@ struct Keeper<RT: AsyncRuntime, D: Disk, W: Network> {
     scan_at: RT::Instant,
     scan_from: RT::Instant,
     retry_at: RT::Instant,
+    /// The time from which the running sync is reported as a copy.
+    sync_slow_at: Option<RT::Instant>,
+    /// Whether the last sync has read too few servers. Repeating it is no progress.
+    has_failed_sync: bool,
     scrub: Scrub<RT::Instant>,
     lacks_space: bool,
     reported: Option<BlobFacts>,
@@ -90,7 +97,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         let must_sync = self.blobs.lock().runs.start();
         if must_sync {
             self.blobs.lock().syncs_begun += 1;
+            self.sync_slow_at = (!self.has_failed_sync).then(|| now::<RT>() + SLOW_SYNC);
             let report = self.sync().await;
+            self.sync_slow_at = None;
+            self.has_failed_sync =
+                self.blobs.reachable_servers().iter().any(|it| !report.sources.contains(it))
+                    || !has_majority(&report.sources, self.blobs.lock().peers.voters());
+
             self.blobs.lock().syncs_ended += 1;
             self.blobs.lock().runs.finish(report);
         } else if self.is_scan_due() {
@@ -103,6 +116,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         self.report(0);
         self.report_packs();
         self.scrub.step(&self.blobs).await;
+    }
+
+    fn is_sync_slow(&self) -> bool {
+        self.sync_slow_at.is_some_and(|at| now::<RT>() >= at)
     }
 
     fn is_scan_due(&self) -> bool {
@@ -306,6 +323,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         let mut listed = Vec::new();
         let mut legacy = BTreeSet::new();
         for peer in self.blobs.reachable_servers() {
+            if self.is_sync_slow() {
+                self.report(0);
+            }
             match self.blobs.protocol_of(peer).await {
                 Some(Protocol::Current) => {}
                 Some(Protocol::Legacy) => {
@@ -338,8 +358,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
         let mut sources: BTreeSet<_> = legacy.intersection(&fetch.answered).copied().collect();
         sources.insert(self.blobs.0.node);
         for (peer, undelivered) in listed {
-            // Another peer may have had them. If not, the next listing shows whether they are gone.
-            if self.blobs.lacking(&undelivered).await.is_empty() {
+            // A compaction may have deleted them. A new sync would only meet its next deletions.
+            if self.blobs.has_or_peer_lacks(peer, &undelivered).await {
                 sources.insert(peer);
             }
         }
@@ -390,7 +410,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Keeper<RT, D, W> {
             missing: to_u64(self.missing.len() + doubtful),
             lost: to_u64(self.lost.len()),
             examples: examples.copied().take(EXAMPLES_MAX).collect(),
-            copying: to_u64(copying),
+            copying: to_u64(copying).max(self.is_sync_slow().into()),
             lacks_space: self.lacks_space,
         };
 
@@ -457,6 +477,8 @@ pub(crate) async fn keep<RT: AsyncRuntime, D: Disk, W: Network>(
         scan_at: start,
         scan_from: start,
         retry_at: start,
+        sync_slow_at: None,
+        has_failed_sync: false,
         scrub: Scrub::new(start, first_folder),
         lacks_space: false,
         reported: None,

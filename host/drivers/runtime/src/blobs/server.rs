@@ -1,9 +1,10 @@
 //! Answers the peers' requests, with bounded concurrency.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures::future::join;
+use futures::future::{join, join_all};
 use openraft_rt::AsyncRuntime;
 use quorate_storage::VerifiedBlob;
 use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES};
@@ -11,7 +12,7 @@ use quorate_types::{Digest, Disk, Network, NodeId};
 
 use super::frame::{Frame, PROBE, Precedents};
 use super::pull::Pulled;
-use super::{BlobExchange, WHOLE_BYTES_MAX, to_u64};
+use super::{BlobExchange, WHOLE_BYTES_MAX, now, to_u64};
 
 pub(super) const SERVED_MAX: usize = 64;
 /// Limit on queued chunk reads. Each takes at most milliseconds, so the last is still on time.
@@ -23,6 +24,10 @@ const SETTLES_MAX: usize = 4096;
 const FETCHED_BYTES: u64 = 512 << 10;
 /// A `Listed` ends with the folder in which it reaches this many digests (256 KiB).
 const LISTED_DIGESTS: usize = 8192;
+/// A `Listed` also ends after this time, so that a slow disk cannot make every request time out.
+const LISTED_TIME: Duration = Duration::from_secs(1);
+/// The small folders that are listed at once.
+const LISTED_AT_ONCE: usize = 16;
 
 /// The kinds of requests that are refused when too many run. Each kind has its own limit, so that
 /// two nodes that wait for each other cannot starve each other.
@@ -297,13 +302,27 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     }
 
     async fn list_from(&self, id: u64, first: u8) -> Result<Frame, String> {
+        let until = now::<RT>() + LISTED_TIME;
         let mut digests = Vec::new();
-        let mut next = Some(first);
-        while let Some(folder) = next.filter(|_folder| digests.len() < LISTED_DIGESTS) {
-            digests.extend(self.list_valid(folder).await.map_err(|error| error.to_string())?);
-            next = folder.checked_add(1);
+        let mut folders = first..=u8::MAX;
+        let mut at_once = 1;
+        loop {
+            let some: Vec<u8> = folders.by_ref().take(at_once).collect();
+            let lists = join_all(some.iter().map(|folder| self.list_valid(*folder))).await;
+            for (folder, listed) in some.into_iter().zip(lists) {
+                let listed = listed.map_err(|error| error.to_string())?;
+                // The folders of a server that is still copying differ greatly in size.
+                if digests.len() >= LISTED_DIGESTS {
+                    return Ok(Frame::Listed { id, digests, next: Some(folder) });
+                }
+                at_once = (LISTED_DIGESTS / listed.len().max(1)).clamp(1, LISTED_AT_ONCE);
+                digests.extend(listed);
+            }
+
+            if folders.is_empty() || digests.len() >= LISTED_DIGESTS || now::<RT>() >= until {
+                return Ok(Frame::Listed { id, digests, next: folders.next() });
+            }
         }
-        Ok(Frame::Listed { id, digests, next })
     }
 
     async fn read_many(&self, id: u64, digests: &[Digest]) -> Frame {
