@@ -57,6 +57,9 @@ pub(crate) enum Operation {
     ReserveKeys { request: u64, shard: GroupId, keys: Vec<(usize, ScopedName)> },
     /// End that reservation once the shard is applied up to `index`. Needs feature level 27.
     ReleaseKeys { request: u64, index: Index },
+    /// Answer once no submission can commit any more under an earlier reservation of its keys. Needs
+    /// feature level 27.
+    FlushSubmissions,
 }
 
 /// The reason why a hosted agent's attempt ended without an answer from the agent.

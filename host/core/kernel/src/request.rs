@@ -398,6 +398,7 @@ impl Requests {
             Origin::ReadIndex(group) => self.on_read_index(cx, group, result),
             Origin::ReserveKeys(submission) => self.task_keys.on_answer(submission, result),
             Origin::ReleaseKeys => {}
+            Origin::Takeover(home) => self.on_takeover_step(cx, home, result),
             Origin::BlobGc => blob_gc::on_checked(cx, result),
         }
     }

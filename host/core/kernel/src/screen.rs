@@ -85,7 +85,9 @@ pub(crate) fn check_operation(
     let resources = match operation {
         Operation::NodeUp { .. } | Operation::Stopping(_) | Operation::Barrier => return Ok(()),
         Operation::Unused(_) | Operation::Leave => return Err(deny("it holds no blobs")),
-        Operation::ReserveKeys { .. } | Operation::ReleaseKeys { .. } => {
+        Operation::ReserveKeys { .. }
+        | Operation::ReleaseKeys { .. }
+        | Operation::FlushSubmissions => {
             return Err(deny("it leads no shard"));
         }
         Operation::SubmitBatches(_) => unreachable!("batches are expanded on arrival"),

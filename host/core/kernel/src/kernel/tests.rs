@@ -42,6 +42,7 @@ mod secrets;
 mod shards;
 mod stale_views;
 mod swarms;
+mod task_keys;
 mod task_limits;
 mod weights;
 mod worker_calls;

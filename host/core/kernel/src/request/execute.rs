@@ -99,14 +99,21 @@ impl Requests {
                 self.finish(cx, id, reject(misrouted(group)))
             }
             (Operation::SubmitBatches(_), _) => unreachable!("batches are expanded on arrival"),
-            (Operation::ReserveKeys { request, shard, keys }, _) => {
-                let refused = self.task_keys.reserve_for(cx, (from, request), shard, keys);
-                self.finish(cx, id, Ok(Response::ReserveKeys(refused)));
+            (Operation::ReserveKeys { request, shard, keys }, Some(home)) if is_shard(cx, home) => {
+                self.arbitrate(id, home, (from, request), shard, keys);
             }
-            (Operation::ReleaseKeys { request, index }, _) => {
-                self.task_keys.release_for((from, request), index);
-                self.finish(cx, id, reply(Reply::Done));
+            (Operation::FlushSubmissions, Some(shard)) if is_shard(cx, shard) => {
+                self.flush_submissions(cx, id, shard)
             }
+            (Operation::ReleaseKeys { request, index }, Some(home)) => {
+                self.end_reservation(cx, id, home, (from, request), index)
+            }
+            (
+                Operation::ReserveKeys { .. }
+                | Operation::ReleaseKeys { .. }
+                | Operation::FlushSubmissions,
+                _,
+            ) => self.finish(cx, id, reject(misrouted(GroupId::SYSTEM))),
             (Operation::Leave, _) => {
                 let leave = GroupChange::Leave(cx.config.node);
                 self.tickets.insert(cx.change_group(GroupId::SYSTEM, leave), id);
@@ -263,6 +270,10 @@ fn belongs_to(plan: &Plan, group: GroupId) -> bool {
         Some(Target::Leader(leader)) => leader == group,
         Some(Target::Node(_)) | None => !matches!(plan.action, Action::Split(_)),
     }
+}
+
+fn is_shard(cx: &Ctx<'_>, group: GroupId) -> bool {
+    cx.config.layout.shards().any(|shard| shard == group)
 }
 
 fn misrouted(group: GroupId) -> RequestError {

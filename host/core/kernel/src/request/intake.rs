@@ -191,5 +191,7 @@ impl Requests {
             self.intake.admit(id);
             self.dispatch(cx, id);
         }
+        // An arbiter on this node confirms its leadership before it reserves their keys.
+        self.request_read_indexes(cx);
     }
 }

@@ -36,6 +36,8 @@ pub(super) enum Origin {
     /// The submission whose idempotency keys this reserves.
     ReserveKeys(PendingId),
     ReleaseKeys,
+    /// A step of taking over the idempotency keys of this shard.
+    Takeover(GroupId),
 }
 
 /// A peer, or `None` for this node's API, with the id that it uses for a request.
@@ -53,6 +55,7 @@ impl Origin {
             | Self::ReadIndex(_)
             | Self::ReserveKeys(_)
             | Self::ReleaseKeys
+            | Self::Takeover(_)
             | Self::BlobGc => None,
         }
     }
@@ -149,6 +152,11 @@ impl PendingTable {
         Self { last_id: boot >> 32 << 32, ..Self::default() }
     }
 
+    pub(super) const fn unique_id(&mut self) -> PendingId {
+        self.last_id += 1;
+        self.last_id
+    }
+
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
@@ -216,8 +224,7 @@ impl PendingTable {
             skipped_tasks: 0,
             refused_tasks: Vec::new(),
         };
-        self.last_id += 1;
-        let id = self.last_id;
+        let id = self.unique_id();
         self.due.set(id, pending.due());
         self.by_requester.extend(origin.requester().map(|requester| (requester, id)));
         self.by_id.insert(id, pending);

@@ -6,82 +6,70 @@
 //! arbiter refuses a key that another shard has stored or reserved, and keeps each reservation until
 //! its own replica shows the outcome. For a plain task, the proposer is the arbiter.
 //!
-//! Reservations are not replicated, which would double the commits of a submission. If the arbiter
-//! changes or does not answer, only the replicas are checked, so no shard fails with another.
+//! Reservations are not replicated, which would double the commits of a submission. A new arbiter
+//! makes up for that with a [`takeover`].
 
 mod reservations;
+mod takeover;
+mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
+use quorate_ledger::ShardCommand;
 use quorate_types::feature_level::FEATURE_LEVEL_KEY_RESERVATIONS;
 use quorate_types::queue::ScopedName;
-use quorate_types::{GroupId, Index, NodeId, RequestError, ShardLayout, Submission};
+use quorate_types::{GroupId, Index, Reply, RequestError, ShardLayout, Submission, Term};
 
 use self::reservations::{Holder, Reservations};
-use super::Requests;
+use self::takeover::Takeovers;
+use self::waiting::{Waiting, order_keys};
 use super::pending::Origin;
-use crate::context::Ctx;
-use crate::frame::{OpResult, Operation, Response};
+use super::plan::Action;
+use super::{Requests, into_reply};
+use crate::context::{Ctx, INTERNAL_TIMEOUT};
+use crate::frame::{OpResult, Operation, Response, reject, reply};
 use crate::io::{LogFailure, ProposalResult, Ticket};
 use crate::message::{PendingId, Target};
 
-/// A submission waits for an arbiter for half of its time, and for at most this long.
-const ARBITER_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The refused tasks of a submission, by their position.
 type Refusals = BTreeMap<usize, RequestError>;
+/// Idempotency keys, each with its task's position in a submission.
+type Keys = Vec<(usize, ScopedName)>;
 
 /// The reservations of one submission that this node executes as a leader.
 #[derive(Debug, Default)]
 struct Claim {
-    remote_arbiters: Vec<NodeId>,
-    unanswered: usize,
+    /// Tells this claim from an earlier one of the same submission.
+    number: u64,
+    /// The shard's term and this node's flushes at the start. A change of either voids the claim.
+    term: Term,
+    flushes: u64,
+    /// The shards whose leaders were asked.
+    asked: Vec<GroupId>,
     refused: Refusals,
+    /// The reason why an arbiter gave no answer.
+    failure: Option<RequestError>,
     is_proposed: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct TaskKeys {
     reservations: Reservations,
+    takeovers: Takeovers,
     /// The pending requests and the proposals in flight bound this table.
     claims: BTreeMap<PendingId, Claim>,
-    /// They go on in the order of their arrival, which is that of an ordered key or a session.
-    waiting: BTreeSet<PendingId>,
+    waiting: Waiting,
+    flushes: u64,
 }
 
 impl TaskKeys {
-    /// Reserves keys for another leader, and returns the refusals.
-    pub(super) fn reserve_for(
-        &mut self,
-        cx: &Ctx<'_>,
-        holder: Holder,
-        shard: GroupId,
-        keys: Vec<(usize, ScopedName)>,
-    ) -> Vec<(usize, RequestError)> {
-        self.reservations.remove_ended(cx);
-
-        let mut refused = Vec::new();
-        for (position, ScopedName { namespace, name }) in keys {
-            let reserved = check_replicas(cx, shard, &namespace, &name).and_then(|()| {
-                self.reservations.reserve(cx.now.mono, holder, shard, &namespace, &name)
-            });
-            if let Err(error) = reserved {
-                refused.push((position, error));
-            }
-        }
-        refused
-    }
-
-    pub(super) fn release_for(&mut self, holder: Holder, index: Index) {
-        self.reservations.release(holder, index);
-    }
-
     pub(super) fn on_answer(&mut self, id: PendingId, result: OpResult) {
         let Some(claim) = self.claims.get_mut(&id) else { return };
-        claim.unanswered -= 1;
+        self.waiting.on_answer(id);
         if let Ok(Response::ReserveKeys(refused)) = result {
             claim.refused.extend(refused);
+        } else if let Err(error) = into_reply(result) {
+            claim.failure = Some(error);
         }
     }
 
@@ -91,68 +79,76 @@ impl TaskKeys {
         }
     }
 
-    /// Takes the oldest waiting submission, if all of its arbiters have answered.
+    /// Takes a submission that need not wait any longer.
     pub(super) fn next_reserved(&mut self) -> Option<PendingId> {
-        if self.claims[self.waiting.first()?].unanswered > 0 {
-            return None;
-        }
-        self.waiting.pop_first()
+        self.waiting.pop_ready()
     }
 
-    /// Reserves the keys that this node arbitrates, and returns the others by their arbiter.
+    fn remove_ended(&mut self, cx: &Ctx<'_>) {
+        self.reservations.remove_applied(cx);
+        // The submission behind an expired reservation may still commit.
+        if self.reservations.remove_expired(cx.now.mono) {
+            self.takeovers.void_all();
+        }
+    }
+
+    fn reserve(
+        &mut self,
+        cx: &Ctx<'_>,
+        holder: Holder,
+        shard: GroupId,
+        namespace: &str,
+        key: &str,
+    ) -> Result<(), RequestError> {
+        check_replicas(cx, shard, namespace, key)?;
+        if cx.config.faults.injected().key_not_reserved {
+            return Ok(());
+        }
+        self.reservations.reserve(cx.now.mono, holder, shard, namespace, key)
+    }
+
+    /// Reserves the keys that need no request, and returns the others by the shard of their arbiter.
     fn claim<'a>(
         &mut self,
         cx: &Ctx<'_>,
         id: PendingId,
+        number: u64,
         shard: GroupId,
         batch: impl IntoIterator<Item = &'a Submission>,
-    ) -> BTreeMap<NodeId, Vec<(usize, ScopedName)>> {
-        self.reservations.remove_ended(cx);
+    ) -> BTreeMap<GroupId, Keys> {
+        self.remove_ended(cx);
+        let is_arbiter = self.takeovers.is_complete(cx, shard);
+        let can_ask = cx.supports(FEATURE_LEVEL_KEY_RESERVATIONS);
 
-        let own = cx.config.node;
-        let mut claim = Claim::default();
-        let mut remote = BTreeMap::<NodeId, Vec<_>>::new();
-        let mut is_ordered = false;
+        let mut claim =
+            Claim { number, term: term_of(cx, shard), flushes: self.flushes, ..Claim::default() };
+        let mut to_ask = BTreeMap::<GroupId, Keys>::new();
+        let mut ordered_by = BTreeSet::new();
         for (position, Submission { spec, .. }) in batch.into_iter().enumerate() {
-            is_ordered |= spec.fairness_key.is_some() || spec.session.is_some();
+            ordered_by.extend(order_keys(spec));
             let Some(key) = &spec.idempotency_key else { continue };
             let namespace = &spec.namespace;
 
-            let reserved = check_replicas(cx, shard, namespace, key).and_then(|()| {
-                let arbiter = arbiter_of(cx, namespace, key);
-                if arbiter == own {
-                    return self.reservations.reserve(
-                        cx.now.mono,
-                        (own, id),
-                        shard,
-                        namespace,
-                        key,
-                    );
-                }
-                remote
-                    .entry(arbiter)
-                    .or_default()
-                    .push((position, ScopedName::new(namespace, key)));
-                Ok(())
-            });
-            if let Err(error) = reserved {
+            let home = cx.config.layout.group_of_key(&[namespace.as_bytes(), key.as_bytes()]);
+            if can_ask && !(home == shard && is_arbiter) {
+                to_ask.entry(home).or_default().push((position, ScopedName::new(namespace, key)));
+            } else if let Err(error) =
+                self.reserve(cx, (cx.config.node, number), shard, namespace, key)
+            {
                 claim.refused.insert(position, error);
             }
         }
 
-        claim.remote_arbiters = remote.keys().copied().collect();
-        claim.unanswered = remote.len();
+        claim.asked = to_ask.keys().copied().collect();
         self.claims.insert(id, claim);
-        if !remote.is_empty() || is_ordered && !self.waiting.is_empty() {
-            self.waiting.insert(id);
-        }
-        remote
+        self.waiting.enter(id, ordered_by, to_ask.len());
+        to_ask
     }
 }
 
 impl Requests {
-    /// Returns the tasks whose keys belong to another shard. `None` means that the request waits
-    /// for arbiters, and is then dispatched again.
+    /// Returns the tasks whose keys belong to another shard. `None` means that the request has
+    /// failed, or that it waits for arbiters and is then dispatched again.
     pub(super) fn reserve_keys<'a>(
         &mut self,
         cx: &mut Ctx<'_>,
@@ -163,19 +159,93 @@ impl Requests {
         if cx.config.layout == ShardLayout::ONE {
             return Some(Refusals::new());
         }
-
-        if !self.task_keys.claims.contains_key(&id) {
-            let timeout = ARBITER_TIMEOUT.min(self.time_left(cx, id)? / 2);
-            for (arbiter, keys) in self.task_keys.claim(cx, id, shard, batch) {
-                let operation = Operation::ReserveKeys { request: id, shard, keys };
-                self.start(cx, Origin::ReserveKeys(id), Target::Node(arbiter), operation, timeout);
-            }
+        if self.task_keys.waiting.contains(id) {
+            return None;
         }
 
-        if self.task_keys.waiting.contains(&id) {
+        if let Some(claim) = self.task_keys.claims.get_mut(&id) {
+            if let Some(error) = claim.failure.take() {
+                self.release_keys(cx, id, Index(0));
+                self.finish(cx, id, reject(error));
+                return None;
+            }
+            if claim.term == term_of(cx, shard) && claim.flushes == self.task_keys.flushes {
+                return Some(claim.refused.clone());
+            }
+            self.release_keys(cx, id, Index(0));
+        }
+
+        let timeout = self.time_left(cx, id)?;
+        let number = self.pending.unique_id();
+        for (home, keys) in self.task_keys.claim(cx, id, number, shard, batch) {
+            let operation = Operation::ReserveKeys { request: number, shard, keys };
+            self.start(cx, Origin::ReserveKeys(id), Target::Leader(home), operation, timeout);
+        }
+
+        if self.task_keys.waiting.contains(id) {
             return None;
         }
         Some(self.task_keys.claims[&id].refused.clone())
+    }
+
+    /// Answers a request to reserve keys of `home` for tasks of `shard`.
+    pub(super) fn arbitrate(
+        &mut self,
+        id: PendingId,
+        home: GroupId,
+        holder: Holder,
+        shard: GroupId,
+        keys: Keys,
+    ) {
+        let answer = Action::Run(Box::new(move |requests, cx, id| {
+            if !cx.state.leads(home) {
+                return requests.dispatch(cx, id);
+            }
+            requests.task_keys.remove_ended(cx);
+            if !requests.task_keys.takeovers.is_complete(cx, home) {
+                return requests.await_takeover(cx, id, home);
+            }
+
+            let mut refused = Vec::new();
+            for (position, ScopedName { namespace, name }) in keys {
+                if let Err(error) = requests.task_keys.reserve(cx, holder, shard, &namespace, &name)
+                {
+                    refused.push((position, error));
+                }
+            }
+            requests.finish(cx, id, Ok(Response::ReserveKeys(refused)));
+        }));
+
+        // A leader that has been replaced must not answer beside its successor.
+        self.reads.enqueue(id, [home], answer);
+    }
+
+    /// Answers a request to end a reservation.
+    pub(super) fn end_reservation(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        home: GroupId,
+        holder: Holder,
+        index: Index,
+    ) {
+        let release = Action::Run(Box::new(move |requests, cx, id| {
+            requests.task_keys.reservations.release(holder, index);
+            requests.finish(cx, id, reply(Reply::Done));
+        }));
+
+        // The reservation of a cancelled submission may still wait for its barrier.
+        if index == Index(0) {
+            self.reads.enqueue(id, [home], release);
+        } else {
+            self.act(cx, id, release, false);
+        }
+    }
+
+    /// Voids the claims that are not proposed yet, and answers once the proposed ones are decided.
+    pub(super) fn flush_submissions(&mut self, cx: &mut Ctx<'_>, id: PendingId, shard: GroupId) {
+        self.task_keys.flushes += 1;
+        self.propose(cx, id, shard, ShardCommand::Submit(Vec::new()));
     }
 
     /// Releases the keys of a request that has ended, unless its proposal is still in flight.
@@ -202,28 +272,18 @@ impl Requests {
 
     fn release_keys(&mut self, cx: &mut Ctx<'_>, id: PendingId, index: Index) {
         let Some(claim) = self.task_keys.claims.remove(&id) else { return };
-        self.task_keys.waiting.remove(&id);
+        self.task_keys.waiting.remove(id);
 
-        self.task_keys.release_for((cx.config.node, id), index);
-        for arbiter in claim.remote_arbiters {
-            let operation = Operation::ReleaseKeys { request: id, index };
-            self.start(cx, Origin::ReleaseKeys, Target::Node(arbiter), operation, ARBITER_TIMEOUT);
+        self.task_keys.reservations.release((cx.config.node, claim.number), index);
+        for home in claim.asked {
+            let operation = Operation::ReleaseKeys { request: claim.number, index };
+            self.start(cx, Origin::ReleaseKeys, Target::Leader(home), operation, INTERNAL_TIMEOUT);
         }
     }
 }
 
-/// This node stands in for an arbiter that it cannot ask.
-fn arbiter_of(cx: &Ctx<'_>, namespace: &str, key: &str) -> NodeId {
-    let home = cx.config.layout.group_of_key(&[namespace.as_bytes(), key.as_bytes()]);
-    match cx.state.leader(home) {
-        Some(leader)
-            if cx.state.connected.contains(&leader)
-                && cx.supports(FEATURE_LEVEL_KEY_RESERVATIONS) =>
-        {
-            leader
-        }
-        Some(_) | None => cx.config.node,
-    }
+fn term_of(cx: &Ctx<'_>, group: GroupId) -> Term {
+    cx.state.leadership.get(&group).map(|leadership| leadership.term).unwrap_or_default()
 }
 
 /// Looks for the key in this node's replicas of the other shards.

@@ -141,12 +141,18 @@ pub struct Bugs {
     pub changes_skipped: bool,
     /// ledger: a watch on a compacted revision continues without an error.
     pub compaction_unreported: bool,
+    /// ledger: a node that has announced its stop stays drained after its restart.
+    pub stopping_mark_kept: bool,
+    /// ledger: a workflow whose result or state exceeds a cap becomes a dead letter.
+    pub capped_workflow_failed: bool,
     /// gossip: a node skips the keys of an anti-entropy page, but records that it has seen them.
     pub gossip_repair_skipped: bool,
     /// kernel: no frames are relayed around a cut link.
     pub link_not_relayed: bool,
     /// kernel: the requests and frames of a restricted worker node are not checked.
     pub restriction_ignored: bool,
+    /// kernel: an arbiter checks an idempotency key against its replicas, but does not reserve it.
+    pub key_not_reserved: bool,
     /// runtime: an upload is acknowledged with two copies, whatever the number of voters.
     pub two_blob_copies: bool,
     /// runtime: the voters change before the new ones have the blobs.

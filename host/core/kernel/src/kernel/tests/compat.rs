@@ -842,6 +842,7 @@ fn control_frames_match_frozen_samples() {
         "reserve-keys" => ReserveKeys {
             request: 7, shard: quorate_types::GroupId(2), keys: vec![(1, key)],
         },
+        "flush-submissions" => FlushSubmissions,
         "release-keys" => ReleaseKeys { request: 7, index: INDEX },
         "submit-batches" => SubmitBatches(quorate_ledger::TaskBatch::group(submissions())),
         "crash" => Abort { task: task(), token: TOKEN, reason: "why".into(), cause: Abort::Crash },

@@ -8,14 +8,12 @@ use quorate_types::deadlines::Deadlines;
 use quorate_types::{GroupId, Index, NodeId, RequestError, Time};
 
 use crate::context::Ctx;
-use crate::message::PendingId;
 
-/// Ends a reservation that is never released, and so bounds the table. By then, a failover has
-/// decided whether the submission was committed.
+/// Ends a reservation that is never released, and so bounds the table.
 const RESERVATION_TTL: Duration = Duration::from_secs(30);
 
-/// A shard's leader, and its request.
-pub(in crate::request) type Holder = (NodeId, PendingId);
+/// A shard's leader, and the number of its claim.
+pub(in crate::request) type Holder = (NodeId, u64);
 
 const FIRST_HOLDER: Holder = (NodeId(0), 0);
 
@@ -72,11 +70,16 @@ impl Reservations {
         }
     }
 
-    pub(super) fn remove_ended(&mut self, cx: &Ctx<'_>) {
-        while let Some(holder) = self.expiry.pop_expired(cx.now.mono) {
+    /// Returns whether any reservation has expired.
+    pub(super) fn remove_expired(&mut self, now: Time) -> bool {
+        let before = self.by_holder.len();
+        while let Some(holder) = self.expiry.pop_expired(now) {
             self.remove(holder);
         }
+        self.by_holder.len() < before
+    }
 
+    pub(super) fn remove_applied(&mut self, cx: &Ctx<'_>) {
         for replica in cx.view.shards() {
             let first = (replica.group(), Index(0), FIRST_HOLDER);
             while let Some(&(shard, index, holder)) = self.released.range(first..).next()
