@@ -59,7 +59,13 @@ fn measure(source: &Source, agents: u64, capabilities: usize, count: usize) -> f
     let mut registry = Registry::default();
     for (candidate, name) in candidates(agents).into_iter().zip(names.iter().cycle()) {
         let (namespace, capabilities) = ("default".to_owned(), vec![name.clone()].into());
-        registry.insert(Entry { namespace, capabilities, passthrough: false, candidate });
+        registry.insert(Entry {
+            namespace,
+            capabilities,
+            passthrough: false,
+            is_last_resort: false,
+            candidate,
+        });
     }
     let named = |name: &str| PolicyRef { name: name.to_owned(), ..PolicyRef::default() };
     let mut failures = Failures::from(FailureControl::new(

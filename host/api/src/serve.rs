@@ -203,6 +203,10 @@ async fn respond(
     slot: Arc<Slot>,
     request: Request<Incoming>,
 ) -> Result<Response, Infallible> {
+    if request.uri().path().starts_with("/v1/http/") {
+        routes.hold_passthrough().await;
+    }
+
     let found = routes.direct().and_then(|all| all.find(request.method(), request.uri().path()));
     let mut response = match found {
         Some(found) => found.answer(&slot, request.map(Body::new)).await,

@@ -23,6 +23,8 @@ pub struct Entry {
     pub capabilities: CapabilitySet,
     /// Whether the agent takes HTTP requests.
     pub passthrough: bool,
+    /// Whether the agent gets calls only while no other one is eligible.
+    pub is_last_resort: bool,
     /// The agent's routing inputs.
     pub candidate: Candidate,
 }
@@ -177,7 +179,11 @@ impl Registry {
                 && (entry.passthrough || !wanted.passthrough)
                 && !wanted.excluded_nodes.contains(&entry.candidate.node)
         });
-        eligible.map(|entry| &entry.candidate)
+
+        let has_others = eligible.clone().any(|entry| !entry.is_last_resort);
+        eligible
+            .filter(move |entry| !(has_others && entry.is_last_resort))
+            .map(|entry| &entry.candidate)
     }
 
     /// The position of a reader that has just read [`Self::eligible`].

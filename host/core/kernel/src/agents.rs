@@ -9,27 +9,25 @@
 
 mod calls;
 mod deployments;
+mod drain;
 mod external;
 mod hosted;
+mod moves;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_ledger::{
-    AgentFeed, FEATURE_LEVEL_DRAINS, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, Tag,
-};
+use quorate_ledger::{AgentFeed, FEATURE_LEVEL_FAILURE_HANDLING, Ledger};
 use quorate_signing::attestation;
 use quorate_types::agent::Promote;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
-use quorate_types::doctor::DrainProgress;
 use quorate_types::health::ClusterEventKind;
 use quorate_types::progress::AgentUpdate;
 use quorate_types::rng::Rng;
-use quorate_types::service::NodePhase;
 use quorate_types::{
-    AgentId, CallId, EventKind, GroupId, Incarnation, Index, NodeId, Reply, Request, RequestError,
-    TaskId, TaskState, Time, Token,
+    AgentId, EventKind, GroupId, Incarnation, Index, NodeId, Reply, Request, RequestError, TaskId,
+    TaskState, Time, Token,
 };
 
 pub(crate) use self::calls::{CallAttempt, CallKey};
@@ -37,6 +35,7 @@ use self::deployments::Deployments;
 use self::external::ExternalWorkers;
 pub(crate) use self::external::{Backlog, OneWay};
 use self::hosted::HostedAgents;
+use self::moves::Moves;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{
@@ -56,9 +55,6 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Started tasks per frame. At about 20 B each, a frame stays below 128 KiB.
 const STARTS_BATCH: usize = 4096;
-/// The time for which a stopping node waits for calls that have no agent. Its own workers have moved
-/// by then, or cannot move.
-const REROUTE_WAIT: Duration = Duration::from_secs(3);
 
 type LeaseKey = (TaskId, Token);
 
@@ -78,6 +74,7 @@ pub(crate) struct Agents {
     pub(crate) hosted: HostedAgents,
     pub(crate) external: ExternalWorkers,
     pub(crate) deployments: Deployments,
+    pub(crate) moves: Moves,
     boot: u64,
     /// The source of call nonces, and of a new `boot` id after this node is fenced.
     rng: Rng,
@@ -100,6 +97,7 @@ impl Agents {
             hosted: HostedAgents::new(config),
             external: ExternalWorkers::default(),
             deployments: Deployments::default(),
+            moves: Moves::default(),
             boot: config.boot,
             rng,
             register_node_at: None,
@@ -193,10 +191,11 @@ impl Agents {
     }
 
     pub(crate) fn start_call(&mut self, cx: &mut Ctx<'_>, attempt: CallAttempt) {
-        if cx.state.is_stopping && attempt.key.is_routed() {
+        let hosted = self.hosted.index_of(attempt.agent.0, attempt.agent.1);
+        if attempt.key.is_routed() && !self.takes_routed_call(cx, hosted.is_some()) {
             return attempt.key.send(cx, CallUpdate::Busy);
         }
-        match self.hosted.index_of(attempt.agent.0, attempt.agent.1) {
+        match hosted {
             Some(index) => self.hosted.start_call(cx, index, attempt),
             None => self.external.start_call(cx, &mut self.rng, attempt),
         }
@@ -251,53 +250,6 @@ impl Agents {
         self.register_node_at = Some(cx.now.mono + RETRY_DELAY);
     }
 
-    /// Drains this node until it restarts, unless it has no agents that could move.
-    pub(crate) fn announce_stop(&mut self, cx: &mut Ctx<'_>) {
-        self.stopping_since = Some(cx.now.mono);
-
-        if let Some(incarnation) = self.node_incarnation()
-            && cx.supports(FEATURE_LEVEL_DRAINS)
-            && cx.view.find_agents(&[Tag::Node(cx.config.node)]).next().is_some()
-        {
-            self.announces_stop = true;
-            cx.report(Operation::Stopping(incarnation));
-        }
-    }
-
-    /// Counts the work of this node's agents, together with the calls that have `entered` here.
-    pub(crate) fn drain_progress(
-        &self,
-        cx: &Ctx<'_>,
-        entered: impl Iterator<Item = (CallId, bool)>,
-    ) -> DrainProgress {
-        let own = cx.config.node;
-        let logged = cx.view.system().phase(own);
-
-        let may_find_agent = self.stopping_since.is_none_or(|at| cx.now.mono < at + REROUTE_WAIT);
-        let entered = entered.filter(|(_call, is_at_agent)| *is_at_agent || may_find_agent);
-        let mut calls: BTreeSet<_> = entered.map(|(call, _is_at_agent)| (own, call)).collect();
-        calls.extend(self.hosted.running_calls().map(|key| (key.from, key.call)));
-        let mut pinned_calls = 0;
-        for (key, has_moved) in self.external.running_calls(cx) {
-            if has_moved {
-                calls.insert((key.from, key.call));
-            } else {
-                calls.remove(&(key.from, key.call));
-                pinned_calls += 1;
-            }
-        }
-
-        let workers = cx.view.find_agents(&[Tag::Node(own), Tag::External]);
-        DrainProgress {
-            is_unannounced: self.announces_stop && logged != NodePhase::Stopping,
-            workers: workers.filter(|worker| worker.down.is_none()).count(),
-            pinned_calls,
-            calls: calls.len(),
-            // Without a mark in the log, new tasks take the place of those that end.
-            tasks: if logged == NodePhase::Serving { 0 } else { self.hosted.task_count() },
-        }
-    }
-
     fn is_fenced(&self, cx: &Ctx<'_>) -> bool {
         self.node_incarnation().is_some_and(|own| cx.has_node_ended(cx.config.node, own))
     }
@@ -316,7 +268,9 @@ impl Agents {
         let Some(ledger) = cx.view.group(group) else { return };
         let before = self.applied.insert(group, Arc::clone(ledger));
         if group == GroupId::SYSTEM {
-            let mut changed: Vec<_> = self.records.poll(ledger).iter().map(|it| it.id).collect();
+            let changes = self.records.poll(ledger);
+            changes.iter().for_each(|change| self.moves.on_record_changed(cx, change));
+            let mut changed: Vec<_> = changes.iter().map(|change| change.id).collect();
             if before.as_ref().is_none_or(|it| it.feature_level() != ledger.feature_level()) {
                 changed.extend(self.hosted.registered());
             }
@@ -382,6 +336,7 @@ impl Agents {
         if self.register_node_at.take_if(|at| *at <= cx.now.mono).is_some() {
             self.register_node(cx);
         }
+        self.moves.expire(cx.now.mono);
         self.deployments.tick(cx, &mut self.hosted);
         self.hosted.tick(cx);
         self.external.tick(cx, &mut self.starts);

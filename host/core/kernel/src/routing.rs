@@ -277,8 +277,7 @@ impl Routing {
             let usable = system.agent(id).filter(|agent| {
                 agent.takes_calls()
                     && agent.is_active()
-                    && !system.is_draining(agent)
-                    && system.phase(agent.spec.node) != NodePhase::Stopping
+                    && (agent.spec.hosted || system.phase(agent.spec.node) != NodePhase::Stopping)
                     && !self.paused.contains(&(id, agent.incarnation))
                     && cluster.is_reachable(cx, agent.spec.node)
             });
@@ -287,6 +286,7 @@ impl Routing {
                     namespace: agent.spec.namespace.clone(),
                     capabilities: agent.spec.capabilities.clone(),
                     passthrough: system.profile_of(agent).passthrough,
+                    is_last_resort: system.is_draining(agent),
                     candidate: self.candidate(cx, cluster, agent),
                 }),
                 None => self.registry.remove(id),

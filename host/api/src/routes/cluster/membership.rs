@@ -110,8 +110,12 @@ pub(crate) async fn drain(input: &Input, drained: bool) -> ApiResult<NoContent> 
     Ok(NoContent)
 }
 
-fn still_draining(node: NodeId, DrainProgress { calls, tasks, .. }: DrainProgress) -> RequestError {
-    let left = format!("running calls: {calls}, running tasks: {tasks}");
+fn still_draining(node: NodeId, progress: DrainProgress) -> RequestError {
+    let DrainProgress { calls, tasks, deployments, .. } = progress;
+    let mut left = format!("running calls: {calls}, running tasks: {tasks}");
+    if deployments > 0 {
+        left = format!("{left}, deployments that are starting elsewhere: {deployments}");
+    }
     RequestError::Timeout(format!("node {node} is still draining ({left})"))
 }
 
@@ -136,7 +140,9 @@ async fn await_calls(input: &Input, node: NodeId, deadline: Instant) -> Result<(
 
         let now = Instant::now();
         let is_last_look = deadline <= now + 2 * DRAIN_INTERVAL;
-        if left.calls == 0 && (left.workers == 0 || moved_by <= now || is_last_look) {
+        if left.calls + left.deployments == 0
+            && (left.workers == 0 || moved_by <= now || is_last_look)
+        {
             return Ok(());
         }
         if is_last_look {

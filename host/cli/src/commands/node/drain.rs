@@ -48,7 +48,7 @@ pub(super) async fn drain(node: &Node, server: ApiServer, timeout: Duration) -> 
 }
 
 const fn is_idle(left: &DrainProgress) -> bool {
-    left.calls + left.pinned_calls + left.tasks == 0
+    left.calls + left.pinned_calls + left.tasks + left.deployments == 0
 }
 
 struct Drain<'a> {
@@ -85,7 +85,12 @@ impl Drain<'_> {
             {
                 logged = Instant::now();
                 let calls = left.calls + left.pinned_calls;
-                tracing::info!(calls, tasks = left.tasks, "waiting for running work");
+                tracing::info!(
+                    calls,
+                    tasks = left.tasks,
+                    deployments = left.deployments,
+                    "waiting for running work"
+                );
             }
             sleep(CHECK_INTERVAL).await;
         }

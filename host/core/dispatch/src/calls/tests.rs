@@ -34,6 +34,7 @@ fn calls() -> (Calls, Registry) {
         namespace: "default".to_owned(),
         capabilities: CapabilitySet::from(vec!["echo".to_owned()]),
         passthrough: true,
+        is_last_resort: false,
         candidate: Candidate {
             node: NodeId(number),
             capacity: 4,

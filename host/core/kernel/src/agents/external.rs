@@ -131,6 +131,14 @@ impl ExternalWorkers {
         self.calls.broadcast(cx, rng, message, workers)
     }
 
+    /// Takes the waiting broadcasts of these workers, with each worker's oldest first.
+    pub(crate) fn take_broadcasts(
+        &mut self,
+        is_wanted: impl Fn(AgentId) -> bool,
+    ) -> Vec<((AgentId, Incarnation), OneWay)> {
+        self.calls.take_broadcasts(is_wanted)
+    }
+
     pub(crate) fn backlog(&self, worker: (AgentId, Incarnation)) -> Backlog {
         self.calls.backlog(worker)
     }

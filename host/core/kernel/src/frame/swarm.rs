@@ -1,7 +1,7 @@
 //! The frames of a broadcast or a direct call on the `Call` lane. All need feature level 14.
 
 use bytes::Bytes;
-use quorate_types::{AgentId, Incarnation, Token, TraceId};
+use quorate_types::{AgentId, Incarnation, NodeId, Token, TraceId};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a message among those that one node has sent.
@@ -39,6 +39,9 @@ pub(crate) struct Content {
     /// Absent below feature level 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) parent: Option<quorate_types::span::SpanId>,
+    /// The first sender, if the recipient's previous node passes the message on. Needs feature level 27.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) forwarded_for: Option<NodeId>,
 }
 
 /// The reason why a recipient did not run a message.
@@ -65,6 +68,9 @@ pub(crate) enum MemberOutcome {
     Failed(String),
     /// The message was accepted, but never started.
     Refused(Refusal),
+    /// The message has followed its recipient to this node, which reports the outcome. Needs
+    /// feature level 27.
+    Moved(NodeId),
 }
 
 impl MemberOutcome {
@@ -73,7 +79,7 @@ impl MemberOutcome {
         64 + match self {
             Self::Replied(body) => body.len(),
             Self::Failed(reason) => reason.len(),
-            Self::Refused(_) => 0,
+            Self::Refused(_) | Self::Moved(_) => 0,
         }
     }
 }

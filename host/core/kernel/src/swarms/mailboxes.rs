@@ -5,6 +5,8 @@
 //! A message that has started is never started again. A broadcast that wants no reply skips the
 //! empty mailbox of an external worker, and waits for a poll without becoming a call.
 
+mod forward;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +53,11 @@ impl Received {
         self.content.body.len() + 256
     }
 
+    /// A forwarded message was sent before those that came here directly.
+    const fn place(&self) -> (bool, u64) {
+        (self.content.forwarded_for.is_none(), self.number)
+    }
+
     fn one_way(&self, received_at: Time) -> OneWay {
         let Content { swarm, capability, content_type, body, trace, parent, .. } =
             self.content.clone();
@@ -66,6 +73,13 @@ struct Mailbox {
     bytes: usize,
     /// The number of messages that ran when the agent last refused one, until the next sweep.
     throttle: Option<usize>,
+}
+
+impl Mailbox {
+    fn enqueue(&mut self, received: Arc<Received>) {
+        let at = self.queue.partition_point(|queued| queued.place() < received.place());
+        self.queue.insert(at, received);
+    }
 }
 
 #[derive(Debug)]
@@ -115,6 +129,8 @@ impl Mailboxes {
         content: Content,
     ) {
         let is_restarted = agents.node_incarnation() != Some(content.node_incarnation);
+        let is_forwarded = content.forwarded_for.is_some();
+        let from = content.forwarded_for.unwrap_or(from);
         self.last_number += 1;
         let number = self.last_number;
         let received = Arc::new(Received { from, message, number, deadline, content });
@@ -123,6 +139,7 @@ impl Mailboxes {
             match check(cx, recipient, &received.content) {
                 _ if is_restarted => refused.push((recipient.0, Refusal::Ended)),
                 Err(refusal) => refused.push((recipient.0, refusal)),
+                Ok(_record) if agents.moves.holds(recipient.0) => accepted.push(recipient),
                 Ok(Some(agent)) if self.can_skip(cx, agent, &received) => direct.push(recipient),
                 Ok(_record) => accepted.push(recipient),
             }
@@ -142,7 +159,20 @@ impl Mailboxes {
         });
         self.bytes += received.bytes();
         self.release(received);
-        cx.send_call(from, CallFrame::Swarm(SwarmFrame::Accepted { message, refused }));
+
+        if is_forwarded {
+            // The sender has heard from the previous node that the message was accepted.
+            for (agent, refusal) in refused {
+                self.dropped += 1;
+                self.finished.entry(from).or_default().push((
+                    message,
+                    agent,
+                    MemberOutcome::Refused(refusal),
+                ));
+            }
+        } else {
+            cx.send_call(from, CallFrame::Swarm(SwarmFrame::Accepted { message, refused }));
+        }
         for recipient in accepted {
             self.start_next(cx, agents, recipient);
         }
@@ -174,7 +204,7 @@ impl Mailboxes {
         }
         let mailbox = self.table.entry(recipient).or_default();
         mailbox.bytes += received.content.body.len();
-        mailbox.queue.push_back(Arc::clone(received));
+        mailbox.enqueue(Arc::clone(received));
         self.accepted += 1;
         Ok(())
     }
@@ -199,6 +229,7 @@ impl Mailboxes {
                 // The sender enforces the same deadline, so it needs no notice.
                 _ if next.deadline <= cx.now.mono => self.discard(recipient, next, None),
                 Err(refusal) => self.discard(recipient, next, Some(refusal)),
+                Ok(_) if agents.moves.holds(recipient.0) => return mailbox.queue.push_front(next),
                 Ok(Some(agent)) if mailbox.running < mailbox.throttle.unwrap_or(window(agent)) => {
                     mailbox.running += 1;
                     self.start(cx, agents, agent, next);
@@ -286,8 +317,7 @@ impl Mailboxes {
         let outcome = match (update, reply) {
             // The work did not start. An unknown agent's registration is still on its way here.
             (CallUpdate::Busy | CallUpdate::TooLate | CallUpdate::Unknown, _) => {
-                let at = mailbox.queue.partition_point(|queued| queued.number < received.number);
-                mailbox.queue.insert(at, received);
+                mailbox.enqueue(received);
                 mailbox.throttle = Some(mailbox.running);
                 return;
             }
@@ -310,6 +340,10 @@ impl Mailboxes {
     }
 
     pub(super) fn tick(&mut self, cx: &mut Ctx<'_>, agents: &mut Agents) {
+        if agents.moves.has_departures() {
+            self.forward(cx, agents);
+        }
+
         let now = cx.now.mono;
         if now < self.sweep_at || self.table.is_empty() {
             return;

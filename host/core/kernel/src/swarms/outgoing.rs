@@ -8,7 +8,7 @@ use quorate_types::deadlines::Deadlines;
 use quorate_types::swarm::{AgentAnswer, Envelope, Gather, Recipients, SwarmReply};
 use quorate_types::{AgentId, Incarnation, NodeId, RequestError, Time, Token};
 
-use super::report::Broadcast;
+use super::report::{Broadcast, may_report};
 use super::respond;
 use crate::cluster::Cluster;
 use crate::context::Ctx;
@@ -213,8 +213,15 @@ impl Outgoing {
                 self.advance(cx, message);
                 return None;
             }
-            State::Call(call) if (call.node, call.agent) != (from, agent) => return None,
-            State::Call(_) => {}
+            State::Call(call) if call.agent != agent || !may_report(cx, from, agent, call.node) => {
+                return None;
+            }
+            State::Call(call) => {
+                if let MemberOutcome::Moved(node) = outcome {
+                    call.node = node;
+                    return None;
+                }
+            }
         }
         let Some(Sent { id, deadline, state: State::Call(call), .. }) = self.remove(message) else {
             unreachable!("message {message} is a call")
@@ -223,6 +230,7 @@ impl Outgoing {
             MemberOutcome::Replied(body) => {
                 Ok(SwarmReply::Answer(AgentAnswer { agent, token: call.token, body }))
             }
+            MemberOutcome::Moved(_) => unreachable!("a call that has moved stays open"),
             MemberOutcome::Failed(reason) => Err(RequestError::Agent(reason)),
             MemberOutcome::Refused(Refusal::MailboxFull) => {
                 let what = format!("the mailbox of agent {agent}");
@@ -365,6 +373,7 @@ fn deliver(
         body: envelope.body.clone(),
         trace: envelope.trace,
         parent: envelope.parent,
+        forwarded_for: None,
     });
     let members: Vec<(AgentId, Incarnation)> =
         agents.iter().map(|agent| (agent.id, agent.incarnation)).collect();

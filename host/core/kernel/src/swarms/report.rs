@@ -74,13 +74,19 @@ impl Broadcast {
         outcome: MemberOutcome,
         bytes_left: usize,
     ) -> usize {
-        if self.has_enough() || self.awaited.get(&agent) != Some(&node) {
+        let is_awaited =
+            self.awaited.get(&agent).is_some_and(|asked| may_report(cx, node, agent, *asked));
+        if self.has_enough() || !is_awaited {
             return 0;
         }
         self.awaited.remove(&agent);
         let bytes = outcome.bytes();
         let fits = bytes <= bytes_left && self.reply_bytes + bytes <= BROADCAST_REPLY_BYTES_MAX;
         let (result, error) = match outcome {
+            MemberOutcome::Moved(node) => {
+                self.awaited.insert(agent, node);
+                return 0;
+            }
             MemberOutcome::Refused(refusal) => {
                 self.report.delivered -= 1;
                 self.report.missing.push(listed(cx, agent, refusal.reason()));
@@ -136,4 +142,9 @@ fn name_of(cx: &Ctx<'_>, agent: AgentId) -> String {
 
 fn listed(cx: &Ctx<'_>, agent: AgentId, reason: &str) -> MissingMember {
     MissingMember { agent, name: name_of(cx, agent), reason: reason.to_owned() }
+}
+
+/// Whether an outcome from this node counts. It can arrive before the news that its agent has moved.
+pub(super) fn may_report(cx: &Ctx<'_>, from: NodeId, agent: AgentId, asked: NodeId) -> bool {
+    from == asked || cx.view.agent(agent).is_some_and(|record| record.spec.node == from)
 }

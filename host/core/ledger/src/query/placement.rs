@@ -3,7 +3,7 @@
 //! A deployment's replicas are spread evenly over the nodes that can host them. A replica stays on
 //! its node for as long as that node can host it, whether or not its component runs well there.
 //! If a change of the deployment excludes its node, the replica is *outgoing*: it serves until a
-//! successor does.
+//! successor does. On a drained node, a replica stays while calls would find no other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use quorate_types::{AgentId, NodeId, Time};
 
 use crate::command::{ClusterMember, Placement};
 use crate::ledger::Ledger;
+use crate::system::agents::Tag;
 use crate::system::members::MemberList;
 use crate::system::records::{Deployment, Node, Replica};
 use crate::system::tables::Tables;
@@ -98,6 +99,7 @@ impl Ledger {
         let mut kept = Vec::new();
         let mut outgoing = Vec::new();
         let mut serving = 0;
+        let mut drained = Vec::new();
         for (&number, replica) in &deployment.replicas {
             let agent = deployment.replica_agent(number, self.system.agents());
             let agent = agent.filter(|agent| agent.retired.is_none());
@@ -116,6 +118,9 @@ impl Ledger {
                 (None, Some(_agent), None) if self.is_outgoing(deployment, replica) => {
                     outgoing.push((replica.placed, number));
                 }
+                (None, Some(_agent), None) if self.is_drained(replica.node) => {
+                    drained.push((number, replica.node))
+                }
                 (None, Some(_agent), None) => placement.stop.push(number),
                 (Some(since), Some(agent), _) => {
                     // A drain waits for running tasks, however long they take.
@@ -132,6 +137,17 @@ impl Ledger {
             Replicas::Count(count) => (usize::try_from(count).unwrap_or(usize::MAX), usize::MAX),
             Replicas::EveryNode => (hosts.len(), 1),
         };
+
+        if !drained.is_empty() && self.awaited_hosts(deployment).is_empty() {
+            // No successor is on its way, but the steps of the node's last tasks may call the replica.
+            let has_tasks = |node| {
+                self.find_agents(&[Tag::Node(node), Tag::Hosted]).any(|it| has_leases(it.id))
+            };
+            if self.lacks_undrained_replica(deployment) {
+                drained.retain(|(_number, node)| !has_tasks(*node));
+            }
+            placement.stop.extend(drained.into_iter().map(|(number, _node)| number));
+        }
 
         let needed = match replicas {
             Replicas::EveryNode if serving < wanted.max(1) => outgoing.len(),
@@ -164,7 +180,7 @@ impl Ledger {
     }
 
     /// Whether a plan may become due without a change of the [`PlacementInputs`]: a replica is
-    /// stopping, or the successor of an outgoing one has yet to register.
+    /// stopping or on a drained node, or the successor of an outgoing one has yet to register.
     pub fn has_moving_replicas(&self) -> bool {
         self.deployments().any(|deployment| {
             let replicas = &deployment.replicas;
@@ -175,9 +191,41 @@ impl Ledger {
             let has_outgoing =
                 replicas.values().any(|replica| self.is_outgoing(deployment, replica));
 
-            replicas.values().any(|replica| replica.stopping.is_some())
+            replicas
+                .values()
+                .any(|replica| replica.stopping.is_some() || self.is_drained(replica.node))
                 || has_outgoing && replicas.keys().any(is_absent)
         })
+    }
+
+    /// The nodes that can start a replica, if the deployment serves on no undrained node yet.
+    pub fn awaited_hosts(&self, deployment: &Deployment) -> Vec<NodeId> {
+        let has_failed = |replica: &Replica| {
+            matches!(self.load_status(deployment, replica.node), Some(LoadStatus::Failed(_)))
+        };
+        if !self.lacks_undrained_replica(deployment) || deployment.replicas.values().any(has_failed)
+        {
+            return Vec::new();
+        }
+
+        let hosts = self
+            .member_list()
+            .members()
+            .filter(|member| self.obstacle(deployment, member).is_none());
+        hosts.map(|member| member.id).collect()
+    }
+
+    /// Standbys are left out, because they take no calls.
+    fn lacks_undrained_replica(&self, deployment: &Deployment) -> bool {
+        let serves = |(number, replica): (&u32, &Replica)| {
+            let agent = deployment.replica_agent(*number, self.system.agents());
+            !self.is_drained(replica.node) && agent.is_some_and(|agent| agent.is_active())
+        };
+
+        let is_wanted = !deployment.undeployed && deployment.spec.replicas != Replicas::Count(0);
+        is_wanted
+            && deployment.spec.standby_for.is_none()
+            && !deployment.replicas.iter().any(serves)
     }
 
     /// Whether a replica can go on serving, although the deployment no longer suits its node.

@@ -164,6 +164,8 @@ pub struct DrainProgress {
     pub calls: usize,
     /// The tasks of hosted agents that the drain waits for.
     pub tasks: usize,
+    /// The deployments that serve here until their first replica on another node has started.
+    pub deployments: usize,
 }
 
 /// The state of one server's copies of the blobs that records refer to.

@@ -112,6 +112,7 @@ impl Node {
             namespace: "default".to_owned(),
             capabilities: capabilities.iter().map(|name| (*name).to_owned()).collect(),
             passthrough: false,
+            is_last_resort: false,
             candidate: Candidate::plain(agent),
         });
     }

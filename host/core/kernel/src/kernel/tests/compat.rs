@@ -166,14 +166,18 @@ fn swarm_frames() -> Samples<SwarmFrame> {
         body: "hello".into(),
         trace: TRACE,
         parent: None,
+        forwarded_for: None,
     });
     let refusals =
         variants!(Refusal; "ended" => Ended, "full" => MailboxFull, "deposed" => Deposed);
-    let outcomes = variants!(MemberOutcome;
+    let mut outcomes = variants!(MemberOutcome;
         "replied" => Replied("hello".into()),
         "failed" => Failed("why".into()),
         "refused" => Refused(Refusal::Ended),
+        "moved" => Moved(NODE),
     );
+    let moved = outcomes.split_off(3);
+    let forwarded = Box::new(Content { forwarded_for: Some(NODE), ..(*content).clone() });
     variants!(SwarmFrame;
         "deliver" => Deliver {
             message: 7, members: vec![(AGENT, INCARNATION)], timeout_ms: 500, content,
@@ -181,6 +185,10 @@ fn swarm_frames() -> Samples<SwarmFrame> {
         "accepted" => Accepted {
             message: 7, refused: all(refusals).into_iter().map(|one| (AGENT, one)).collect(),
         },
+        "forward" => Deliver {
+            message: 7, members: vec![(AGENT, INCARNATION)], timeout_ms: 500, content: forwarded,
+        },
+        "moved" => Finished(all(moved).into_iter().map(|one| (7, AGENT, one)).collect()),
         "finished" => Finished(all(outcomes).into_iter().map(|one| (7, AGENT, one)).collect()),
     )
 }

@@ -1,6 +1,8 @@
 //! Broadcasts, mailboxes, direct calls and the leaders of swarms.
 
-use quorate_ledger::{FEATURE_LEVEL_SWARMS, NodeUp};
+use quorate_ledger::{
+    AgentMove, ClusterCommand, FEATURE_LEVEL_DRAINS, FEATURE_LEVEL_SWARMS, NodeUp,
+};
 use quorate_membership::Config;
 use quorate_types::DisconnectReason;
 use quorate_types::agent::AgentOptions;
@@ -8,6 +10,7 @@ use quorate_types::swarm::{
     BroadcastReport, Envelope, Gather, MissingMember, Recipients, SwarmChange, SwarmLeader,
     SwarmReply, SwarmRequest,
 };
+use quorate_types::worker::{WorkPoll, WorkerRequest};
 
 use super::*;
 use crate::frame::CallFrame;
@@ -251,6 +254,7 @@ fn deposed_leader_refuses_a_call_and_the_next_one_gets_it() {
         body: Bytes::new(),
         trace: TraceId::default(),
         parent: None,
+        forwarded_for: None,
     });
     let members = vec![(first.agent, first.incarnation)];
     from_peer(&mut env, SwarmFrame::Deliver { message: 1, members, timeout_ms: 100, content });
@@ -400,4 +404,41 @@ fn absent_external_member_fills_only_its_own_queue_until_the_messages_expire() {
     assert_eq!(notify(&mut env, "later").delivered, 2);
     let poll = env.take(absent, 1_000);
     assert_eq!(polled(&mut env, poll), [Payload::Inline("later".into())]);
+}
+
+fn move_worker(env: &mut Harness, (agent, incarnation): Id, from: NodeId, node: NodeId) {
+    env.apply(SystemCommand::Cluster(ClusterCommand::Drain(from, true)));
+    env.apply(SystemCommand::MoveAgents(vec![AgentMove { agent, incarnation, node }]));
+    env.apply(SystemCommand::Cluster(ClusterCommand::Drain(from, false)));
+    assert_eq!(env.ledger().agent(agent).expect("a record").spec.node, node);
+}
+
+#[test]
+fn waiting_messages_follow_a_worker_and_keep_their_order() {
+    let mut env = cluster(&[], &[NODE, PEER]);
+    add_peer(&mut env, &[]);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_DRAINS));
+    worker_moves::list_members(&mut env, &[NODE, PEER]);
+    let worker = register_member(&mut env, "outside");
+    notify(&mut env, "1");
+    let question = broadcast(&mut env, Gather::All, "2");
+    notify(&mut env, "3");
+
+    move_worker(&mut env, worker, NODE, PEER);
+    let forwarded = swarm_frames(&mut env);
+    let [_, SwarmFrame::Deliver { message, .. }, _] = forwarded[..] else {
+        panic!("{forwarded:?}")
+    };
+    let outcome = (message, worker.0, MemberOutcome::Replied("yes".into()));
+    from_peer(&mut env, SwarmFrame::Finished(vec![outcome]));
+    assert_eq!(report(&mut env, question).replies.expect("gathered").len(), 1);
+
+    // The same frames now arrive at the worker's new node, behind a newer message.
+    move_worker(&mut env, worker, PEER, NODE);
+    notify(&mut env, "4");
+    forwarded.into_iter().for_each(|frame| from_peer(&mut env, frame));
+    env.advance(SECOND / 2);
+    let poll = env
+        .request(Request::Worker(WorkerRequest::Poll(WorkPoll::new(worker.0, worker.1, 4, 100))));
+    assert_eq!(polled(&mut env, poll), ["1", "2", "3", "4"].map(|it| Payload::Inline(it.into())));
 }

@@ -36,14 +36,14 @@ fn with_lease() -> (Harness, Worker, TaskId) {
 }
 
 /// Only a listed member can be drained.
-fn list_members(env: &mut Harness) {
+pub(super) fn list_members(env: &mut Harness, nodes: &[NodeId]) {
     let member = |id: NodeId| ClusterMember {
         id,
         name: format!("node-{}", id.0),
         peer: peer_of_key(&Digest(signer(id).key().0)),
         address: format!("127.0.0.1:{}", 7_000 + id.0),
     };
-    env.apply(SystemCommand::SeedMembers([NODE, HOME, PEER].map(member).into()));
+    env.apply(SystemCommand::SeedMembers(nodes.iter().copied().map(member).collect()));
 }
 
 fn lose_home(env: &mut Harness) {
@@ -131,7 +131,7 @@ fn detached_worker_that_registers_again_has_not_crashed() {
 #[test]
 fn worker_leaves_a_drained_node_only_for_one_that_serves() {
     let (mut env, worker, task) = with_lease();
-    list_members(&mut env);
+    list_members(&mut env, &[NODE, HOME, PEER]);
     let drain = |node, drained| SystemCommand::Cluster(ClusterCommand::Drain(node, drained));
     let node_after_contact = |env: &mut Harness| {
         env.reply(Request::Heartbeat(worker.0, worker.1, None));
@@ -151,7 +151,7 @@ fn worker_leaves_a_drained_node_only_for_one_that_serves() {
 #[test]
 fn restart_ends_the_drain_of_a_stop_but_not_that_of_an_operator() {
     let (mut env, ..) = with_lease();
-    list_members(&mut env);
+    list_members(&mut env, &[NODE, HOME, PEER]);
     let stopping = |node| SystemCommand::Cluster(ClusterCommand::Stopping(node, Incarnation(1)));
     env.apply(SystemCommand::Cluster(ClusterCommand::Drain(PEER, true)));
 
@@ -164,4 +164,21 @@ fn restart_ends_the_drain_of_a_stop_but_not_that_of_an_operator() {
 
     let phases = [HOME, PEER].map(|node| env.ledger().phase(node));
     assert_eq!(phases, [NodePhase::Serving, NodePhase::Drained]);
+}
+
+#[test]
+fn drained_node_answers_calls_without_another_agent_while_its_tasks_run() {
+    let mut env = Harness::at_level(quorate_ledger::FEATURE_LEVEL_SUPPORTED, &["flow", "tool"]);
+    list_members(&mut env, &[NODE]);
+    env.submit("flow");
+    env.apply(SystemCommand::Cluster(ClusterCommand::Drain(NODE, true)));
+    let is_served = |env: &mut Harness, id| {
+        env.feed(Input::Call { id: CallId(id), spec: Box::new(call("tool")) });
+        env.advance(SECOND / 10);
+        env.work.iter().any(|(_work, order)| order.capability == "tool")
+    };
+
+    assert!(is_served(&mut env, 1));
+    env.finish_all(&Ok(Payload::default()));
+    assert!(!is_served(&mut env, 2), "further calls would keep the drain from ending");
 }

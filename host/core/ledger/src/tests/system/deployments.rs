@@ -270,8 +270,26 @@ fn replicas_serve_on_excluded_nodes_until_their_successors_do() {
         world.apply(on(9));
         world.apply(SystemCommand::Cluster(ClusterCommand::Drain(NodeId(2), true)));
         world.place();
-        assert_eq!(world.replica_nodes(), [-1, -2], "a drain does not wait for a successor");
+        assert_eq!(world.replica_nodes(), [-1, 2], "the node's tasks may call the replica");
+        let when_idle = world.ledger.placements(world.now, |_agent| false);
+        assert_eq!(when_idle[0].stop, [2], "no node can host a successor");
     }
+}
+
+#[test]
+fn only_replica_stays_on_a_drained_node_until_its_successor_runs() {
+    let mut world = cluster();
+    world.apply(deploy(new(count(1))));
+    world.converge();
+
+    world.apply(SystemCommand::Cluster(ClusterCommand::Drain(N1, true)));
+    world.place();
+    assert_eq!(world.replica_nodes(), [1, 2]);
+    assert_eq!(world.ledger.placements(world.now, |_agent| false), []);
+
+    world.converge();
+    world.place();
+    assert_eq!(world.replica_nodes(), [-1, 2]);
 }
 
 #[test]

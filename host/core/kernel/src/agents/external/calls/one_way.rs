@@ -22,7 +22,7 @@ use crate::context::Ctx;
 const BYTES_MAX: usize = 16 * CALL_BYTES_MAX;
 
 /// A broadcast that wants no reply.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct OneWay {
     pub(crate) received_at: Time,
     pub(crate) deadline: Time,
@@ -80,6 +80,10 @@ impl Queue {
         self.bytes = bytes;
         self.waiting.push_back(Arc::clone(message));
         true
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.handed.is_empty()
     }
 
     pub(super) fn oldest(&self) -> Option<&OneWay> {
@@ -187,6 +191,26 @@ impl WorkerCalls {
         }
         self.one_way.release(message);
         Some(full)
+    }
+
+    pub(in crate::agents::external) fn take_broadcasts(
+        &mut self,
+        is_wanted: impl Fn(AgentId) -> bool,
+    ) -> Vec<(Worker, OneWay)> {
+        let mut taken = Vec::new();
+        if self.one_way.bytes == 0 {
+            return taken;
+        }
+
+        for (worker, inbox) in
+            self.inboxes.iter_mut().filter(|(worker, _inbox)| is_wanted(worker.0))
+        {
+            while let Some(message) = inbox.one_way.waiting.pop_front() {
+                taken.push((*worker, message.1.clone()));
+                inbox.one_way.release(&mut self.one_way, message);
+            }
+        }
+        taken
     }
 
     pub(in crate::agents::external) const fn dropped_broadcasts(&self) -> u64 {

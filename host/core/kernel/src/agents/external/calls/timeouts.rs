@@ -69,7 +69,7 @@ impl WorkerCalls {
             self.check_at = now + CHECK_INTERVAL;
             for (worker, inbox) in &mut self.inboxes {
                 inbox.pulls.retain(|(.., expires)| now < *expires);
-                let until = if has_left(cx, *worker) { Time(u64::MAX) } else { now };
+                let until = if has_ended(cx, *worker) { Time(u64::MAX) } else { now };
                 inbox.one_way.expire(&mut self.one_way, until);
             }
             let stranded = self
@@ -88,7 +88,9 @@ impl WorkerCalls {
                 self.end(cx, nonce, Some(update));
             }
             self.inboxes.retain(|worker, inbox| {
-                !inbox.pulls.is_empty() || !inbox.running.is_empty() || !has_left(cx, *worker)
+                let is_empty =
+                    inbox.pulls.is_empty() && inbox.running.is_empty() && inbox.one_way.is_empty();
+                !is_empty || !has_left(cx, *worker)
             });
         }
         if !self.changed.is_empty() {
