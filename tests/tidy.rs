@@ -259,6 +259,7 @@ const AGENT_MODULES: &[&str] = &[
     "state",
     "host_calls",
     "http_calls",
+    "back_pressure",
     "blobs",
     "cluster_calls",
     "action_calls",

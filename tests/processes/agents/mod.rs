@@ -1,6 +1,7 @@
 //! Hosted agents, their deployments, the registry and swarms.
 
 mod actions;
+mod back_pressure;
 mod deployments;
 mod egress;
 mod files;

@@ -31,7 +31,7 @@ async fn on_restricted_worker() -> TestCluster {
     cluster
 }
 
-async fn submit(cluster: &TestCluster, session: Option<&str>, script: &str) -> TaskId {
+pub(super) async fn submit(cluster: &TestCluster, session: Option<&str>, script: &str) -> TaskId {
     let body = json!({ "capabilities": ["chat"], "session": session, "input": script });
     let request = http().post(format!("{}/v1/tasks", cluster.urls()[0]));
     let response = request.bearer_auth(cluster.token()).body(body.to_string()).send().await;
@@ -47,7 +47,7 @@ async fn answers(cluster: &TestCluster, task: TaskId) -> String {
     String::from_utf8_lossy(result).into_owned()
 }
 
-async fn turn(cluster: &TestCluster, session: &str, script: &str) -> String {
+pub(super) async fn turn(cluster: &TestCluster, session: &str, script: &str) -> String {
     answers(cluster, submit(cluster, Some(session), script).await).await
 }
 

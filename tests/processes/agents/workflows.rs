@@ -26,11 +26,11 @@ fn spec(script: &str) -> TaskSpec {
     TaskSpec { capabilities: vec!["flow".to_owned()], input, ..TaskSpec::default() }
 }
 
-async fn start(cluster: &TestCluster, script: &str) -> TaskId {
+pub(super) async fn start(cluster: &TestCluster, script: &str) -> TaskId {
     cluster.client.submit(spec(script)).await.expect("submitted").id
 }
 
-async fn answers(cluster: &TestCluster, task: TaskId) -> String {
+pub(super) async fn answers(cluster: &TestCluster, task: TaskId) -> String {
     let task = finished(&cluster.client, task).await;
     let Some(Payload::Inline(result)) = &task.result else { panic!("{task:?}") };
     String::from_utf8_lossy(result).replace('\n', "; ")
@@ -46,7 +46,7 @@ async fn dead_letter(cluster: &TestCluster, script: &str) -> TaskView {
     task
 }
 
-async fn await_wait(cluster: &TestCluster, task: TaskId, name: &str) {
+pub(super) async fn await_wait(cluster: &TestCluster, task: TaskId, name: &str) {
     until_async(name, async || {
         let task = cluster.client.task_with_workflow(task, Linearizable).await.ok()?;
         (task.waiting?.on.join(" ") == name).then_some(())
@@ -129,7 +129,7 @@ async fn graceful_cancel_interrupts_every_attempt_at_one_place() {
     assert_eq!([has("undo"), has("tidy"), has("b")], [true, true, false], "{journal:?}");
 }
 
-async fn send(cluster: &TestCluster, task: TaskId, signal: &str) {
+pub(super) async fn send(cluster: &TestCluster, task: TaskId, signal: &str) {
     cluster.client.signal(task, signal, signal.to_owned().into()).await.expect("signalled");
 }
 

@@ -19,6 +19,7 @@
 
 mod action_calls;
 pub mod actions;
+mod back_pressure;
 mod bindings;
 mod blobs;
 mod cluster_calls;

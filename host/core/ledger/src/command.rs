@@ -4,6 +4,7 @@
 mod actor;
 mod deployment;
 mod entry;
+mod levels;
 mod schedule;
 mod shard;
 mod table;

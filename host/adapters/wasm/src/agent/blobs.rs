@@ -1,13 +1,12 @@
 //! The `quorate:host/blobs` interface: blob readers and writers, an agent's only file-like I/O.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, RequestError};
 use wasmtime::component::Resource;
 
+use super::env::is_outage;
 use super::host_calls::fault;
 use super::resources::{Reader, Writer};
 use super::state::AgentState;
@@ -63,19 +62,8 @@ impl AgentState {
             Err(error) if on_outage == OnOutage::Defer && is_outage(&error) => error,
             answer => return answer,
         };
-        let env = Arc::clone(&self.env);
-        let Some((run, journals)) = self.workflow.as_ref().zip(env.journals()) else {
-            return Err(error);
-        };
-
-        let deferral = run.deferral(UNAVAILABLE_DELAY_MS, format!("waiting for a blob: {error}"));
-        if journals.defer(deferral).await.is_err() {
-            return Err(error);
-        }
-
-        // The node drops this work once it sees that the lease has ended.
-        self.console.lock().flush();
-        std::future::pending().await
+        self.defer(UNAVAILABLE_DELAY_MS, format!("waiting for a blob: {error}")).await;
+        Err(error)
     }
 }
 
@@ -154,14 +142,6 @@ impl blobs::HostWriter for AgentState {
         self.release_bytes(length(writer.content.len()));
         Ok(())
     }
-}
-
-/// Whether a blob that could not be read may become readable without anybody's help.
-pub(super) const fn is_outage(error: &RequestError) -> bool {
-    matches!(
-        error,
-        RequestError::Unavailable(_) | RequestError::Timeout(_) | RequestError::Busy { .. }
-    )
 }
 
 /// Like `fault`, but a missing blob is retryable because it may still arrive.

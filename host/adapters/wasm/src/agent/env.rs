@@ -188,3 +188,11 @@ impl AgentEnv for NoEnv {
 
     fn log(&self, _level: Level, _text: &str) {}
 }
+
+/// Whether a read or write of a blob that has failed may succeed without anybody's help.
+pub(super) const fn is_outage(error: &RequestError) -> bool {
+    matches!(
+        error,
+        RequestError::Unavailable(_) | RequestError::Timeout(_) | RequestError::Busy { .. }
+    )
+}

@@ -20,7 +20,8 @@ use wasmtime_wasi::p2::bindings::Command;
 use wasmtime_wasi::p2::pipe::MemoryInputPipe;
 use wasmtime_wasi_http::p2::bindings::Proxy;
 
-use super::blobs::{OnOutage, is_outage};
+use super::blobs::OnOutage;
+use super::env::is_outage;
 use super::output::{Output, Relay};
 use super::settings::AgentSettings;
 use super::state::AgentState;

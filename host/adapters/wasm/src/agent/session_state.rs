@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::session::{STATE_KEYS_MAX, StateChanges};
-use quorate_types::{Payload, RequestError};
+use quorate_types::{Digest, Payload, RequestError};
 
-use super::env::AgentEnv;
+use super::env::{AgentEnv, is_outage};
 use crate::agent::bindings::quorate::common::types::Fault;
 use crate::memory::buffer::Buffer;
 
@@ -14,6 +15,7 @@ use crate::memory::buffer::Buffer;
 const CHANGES_MAX: usize = 2 * STATE_KEYS_MAX as usize;
 /// A bound on the encoding of a change, apart from its key and an inline value.
 const CHANGE_OVERHEAD_BYTES: usize = 96;
+const RETRY_PAUSE_MS: u64 = 200;
 
 /// The new values by key. `None` deletes its key.
 #[derive(Default)]
@@ -67,11 +69,21 @@ impl Changes {
                 }
                 Some(bytes) => {
                     let size = bytes.len() as u64;
-                    Some(Payload::Blob { digest: env.write_blob(bytes).await?, size })
+                    Some(Payload::Blob { digest: store_value(env, bytes).await?, size })
                 }
             };
             changes.insert(key, value);
         }
         Ok(changes)
+    }
+}
+
+/// Waits out a full disk or an election, because the turn has run.
+async fn store_value(env: &dyn AgentEnv, value: Bytes) -> Result<Digest, RequestError> {
+    loop {
+        match env.write_blob(value.clone()).await {
+            Err(error) if is_outage(&error) => env.sleep(RETRY_PAUSE_MS).await,
+            stored => return stored,
+        }
     }
 }

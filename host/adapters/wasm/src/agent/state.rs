@@ -149,7 +149,8 @@ impl AgentState {
         self.trace = work.trace;
         self.listener = listener;
         self.streamed_bytes = 0;
-        self.workflow = work.lease.map(|(task, token)| Box::new(Run::new(task, token)));
+        self.workflow =
+            work.lease.map(|(task, token)| Box::new(Run::new(task, token, work.attempt)));
         self.input_blob = match work.input {
             Payload::Blob { digest, .. } => Some(digest),
             Payload::Inline(_) => None,

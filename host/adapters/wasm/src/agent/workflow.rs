@@ -22,7 +22,7 @@ pub trait JournalEnv: Send + Sync {
     /// Reads a page of the journal of the agent's task.
     fn read(&self, task: TaskId, after: u64) -> Action<'_, JournalPage>;
 
-    /// Commits a write to the journal of the agent's task.
+    /// Commits a write to the journal of the agent's task. The caller repeats it after `Busy`.
     fn write(&self, write: JournalWrite) -> Action<'_, JournalWritten>;
 
     /// Reads the state that the agent's turn began with.

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::action_calls::{fault, submission};
 use super::blobs::OnOutage;
 use super::cluster_calls::{or_fault, parse};
-use super::host_calls::HostResult;
+use super::host_calls::{self, HostResult};
 use super::state::AgentState;
 use super::workflow_run::{Need, Settings, note_step};
 use super::workflow_writes::journals;
@@ -61,18 +61,8 @@ impl AgentState {
     /// Gives the task back if the node is stopping, because a step that the stop cut short would run
     /// twice. Never returns in that case.
     async fn hand_over_if_stopping(&mut self) -> Result<(), Fault> {
-        let env = Arc::clone(&self.env);
-        let journals = journals(&*env)?;
-        let run = self.run()?;
-        if !journals.is_stopping() || run.has_running_step() {
-            return Ok(());
-        }
-
-        let deferral = run.deferral(HANDOVER_DELAY_MS, "its node is stopping".to_owned());
-        if journals.defer(deferral).await.is_ok() {
-            // The node drops this work once it sees that the lease has ended.
-            self.console.lock().flush();
-            std::future::pending::<()>().await;
+        if journals(&*self.env)?.is_stopping() && !self.run()?.has_running_step() {
+            self.defer(HANDOVER_DELAY_MS, "its node is stopping".to_owned()).await;
         }
         Ok(())
     }
@@ -175,8 +165,12 @@ impl AgentState {
         if size <= INLINE_BYTES_MAX {
             return Ok(Payload::Inline(value.into()));
         }
-        let digest = self.held(size, self.env.write_blob(value.into())).await?;
-        Ok(Payload::Blob { digest, size: size as u64 })
+
+        let size = size as u64;
+        self.hold_bytes(size)?;
+        let stored = self.store_when_space(value.into()).await;
+        self.release_bytes(size);
+        Ok(Payload::Blob { digest: stored.map_err(host_calls::fault)?, size })
     }
 
     fn stored(&mut self, name: &str) -> Result<&JournalEntry, Fault> {

@@ -57,6 +57,7 @@ struct RunningStep {
 pub(crate) struct Run {
     pub(super) task: TaskId,
     pub(super) token: Token,
+    pub(super) attempt: u32,
     /// The time at which the stored journal was read, milliseconds.
     pub(super) loaded_ms: Option<u64>,
     pub(super) is_strict: bool,
@@ -110,10 +111,11 @@ fn invalid<T>(name: &str, defect: &str) -> Result<T, Fault> {
 }
 
 impl Run {
-    pub(crate) fn new(task: TaskId, token: Token) -> Self {
+    pub(crate) fn new(task: TaskId, token: Token, attempt: u32) -> Self {
         Self {
             task,
             token,
+            attempt,
             loaded_ms: None,
             is_strict: false,
             history: History::default(),
@@ -300,6 +302,16 @@ impl Run {
 
     pub(super) fn has_running_step(&self) -> bool {
         !self.running.is_empty()
+    }
+
+    /// Whether the agent uses its journal, and every step that it has begun is recorded.
+    pub(super) fn can_replay(&self) -> bool {
+        let is_result = |entry: &NewEntry| {
+            matches!(entry.content, EntryContent::Step { .. }) && !note::is_note(&entry.name)
+        };
+        !self.claimed.is_empty()
+            && !self.has_running_step()
+            && !self.unwritten.iter().any(is_result)
     }
 
     /// Returns the time that a running step has taken, milliseconds.

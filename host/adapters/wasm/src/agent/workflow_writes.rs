@@ -69,7 +69,7 @@ impl AgentState {
             }
 
             let has_notes = self.run()?.has_notes();
-            let written = match journals(&*env)?.write(write).await {
+            let written = match self.write_when_space(journals(&*env)?, write).await {
                 Err(error) if has_notes && error.code() == ErrorCode::NeedsUpgrade => {
                     self.run()?.drop_notes();
                     continue;
@@ -114,7 +114,7 @@ impl AgentState {
         let events = effects.events.lock().outside().to_vec();
 
         let write = JournalWrite { events, ..self.run()?.empty_write() };
-        journals(&*env)?.write(write).await.map_err(host_calls::fault)?;
+        self.write_when_space(journals(&*env)?, write).await.map_err(host_calls::fault)?;
         effects.events.lock().on_outside_stored();
         Ok(())
     }

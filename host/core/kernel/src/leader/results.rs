@@ -2,6 +2,7 @@
 
 use quorate_ledger::ShardCommand;
 use quorate_types::GroupId;
+use quorate_types::feature_level::FEATURE_LEVEL_BACK_PRESSURE;
 use quorate_types::worker::AttemptEnd;
 
 use super::Leader;
@@ -32,7 +33,12 @@ impl Leader {
         };
         let plans: Vec<_> = attempts.iter().map(&mut plan).collect();
         let attempts = attempts.into_iter().zip(plans).collect();
-        let ticket = cx.propose(group, ShardCommand::Finish { namespace, attempts });
+        let command = if cx.supports(FEATURE_LEVEL_BACK_PRESSURE) {
+            ShardCommand::FinishOrDefer { namespace, attempts }
+        } else {
+            ShardCommand::Finish { namespace, attempts }
+        };
+        let ticket = cx.propose(group, command);
         cx.post(ToRequests::Bind(ticket, id));
     }
 }

@@ -81,9 +81,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
             let renew = move |id| ToLeader::RenewTask(id, group, task, token);
             worker::under_lease(cx, task, token, renew)?
         }
-        Request::Complete(task, token, result) => {
-            Plan::propose(shard_of(task)?, ShardCommand::Complete { task, token, result })
-        }
+        Request::Complete(task, token, result) => tasks::complete(cx, task, token, result)?,
         Request::Attest(task, token, found, signature) => {
             Plan::propose(shard_of(task)?, ShardCommand::Attest { task, token, found, signature })
         }

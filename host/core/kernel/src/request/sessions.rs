@@ -93,7 +93,10 @@ pub(super) fn check_sends(cx: &Ctx<'_>, write: &JournalWrite) -> Result<(), Requ
     }
 
     let mut shards = by_shard.iter().filter_map(|(group, ids)| Some((cx.view.group(*group)?, ids)));
-    shards.try_for_each(|(shard, ids)| shard.check_sends(ids))
+    shards.try_for_each(|(shard, ids)| {
+        shard.check_own_session(write.task, ids)?;
+        shard.check_sends(ids)
+    })
 }
 
 fn state(cx: &Ctx<'_>, id: &SessionId, query: &StateQuery) -> Answer {

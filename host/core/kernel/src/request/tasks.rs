@@ -4,11 +4,12 @@ use quorate_ledger::{
     FEATURE_LEVEL_ARCHIVE, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_GRAPH_KEYS,
     FEATURE_LEVEL_TEMPLATES, Ledger, ShardCommand, TaskBatch, TaskRead,
 };
+use quorate_types::feature_level::FEATURE_LEVEL_BACK_PRESSURE;
 use quorate_types::queue::TaskSearch;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::service::Consistency;
 use quorate_types::task_info::TaskInfoPage;
-use quorate_types::{GroupId, Reply, RequestError, Submission, TaskId, Token};
+use quorate_types::{GroupId, Payload, Reply, RequestError, Submission, TaskId, Token};
 
 use super::plan::{Answer, Plan, Planned};
 use crate::context::{Ctx, needs_upgrade};
@@ -147,6 +148,17 @@ pub(super) fn progress(cx: &Ctx<'_>, task: TaskId) -> Plan {
         }
         (Some(_), None) | (None, _) => plan,
     }
+}
+
+pub(super) fn complete(cx: &Ctx<'_>, task: TaskId, token: Token, result: Payload) -> Planned {
+    // Only a blob can exceed a cap.
+    let command =
+        if matches!(result, Payload::Blob { .. }) && cx.supports(FEATURE_LEVEL_BACK_PRESSURE) {
+            ShardCommand::CompleteOrDefer(task, token, result)
+        } else {
+            ShardCommand::Complete { task, token, result }
+        };
+    Ok(Plan::propose(shard_of(cx, task)?, command))
 }
 
 pub(super) fn fail(

@@ -30,6 +30,10 @@ use quorate_types::{
 };
 
 use super::entry::{read, read_as, read_batch, read_keyed, write};
+use super::levels::{
+    adoption_level, cluster_level, deployment_level, finish_level, loss_level, registry_level,
+    schedule_level, submit_level,
+};
 use super::*;
 use crate::limits::TaskLimits;
 use crate::outcome::ApplyError;
@@ -381,6 +385,16 @@ commands! {
             => Self::SubmitGraph(tasks);
         /// Like `WriteWithNotes`, and each new child records all of its ancestors.
         WriteWithAncestors(change: JournalWrite) = 147 in Shared, FEATURE_LEVEL_ANCESTORS;
+        /// Like `Finish`, and defers a task with a journal whose result or state exceeds a cap.
+        FinishOrDefer {
+            /// The namespace that the tasks must be in, if any.
+            namespace: Option<String>,
+            /// The attempts.
+            attempts: Vec<(AttemptEnd, Option<RecoveryPlan>)>,
+        } = 148 in Shared, FEATURE_LEVEL_BACK_PRESSURE;
+        /// Like `Complete`, with the same difference.
+        CompleteOrDefer(task: TaskId, token: Token, result: Payload)
+            = 149 in Shared, FEATURE_LEVEL_BACK_PRESSURE;
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),
@@ -425,75 +439,4 @@ impl ShardOperation {
             None,
         )
     }
-}
-
-fn registry_level(change: &RegistryChange) -> u32 {
-    use RegistryChange::{Add, Distrust, Heed, Remove, Trust};
-    match change {
-        Trust(_) | Distrust(_) | Add(_) | Remove(..) => FEATURE_LEVEL_REGISTRY,
-        Heed(_) => FEATURE_LEVEL_COUNCIL,
-    }
-}
-
-fn cluster_level(command: &ClusterCommand) -> u32 {
-    use AccessChange::*;
-    use ClusterCommand::*;
-    match command {
-        ChangeAccess(CreateToken(_) | RevokeToken(_) | Invite(_) | RevokeInvitation(_))
-        | Join(..)
-        | SetAddress(..)
-        | Drain(..)
-        | ReserveChosen(_) => FEATURE_LEVEL_ACCESS,
-        ChangeAccess(InviteWorkers(_)) | JoinWorker(_) | AdmitWorker(_) | SetLabels(..) => {
-            FEATURE_LEVEL_WORKERS
-        }
-        ChangeAccess(InviteRestricted(..)) | Restrict(..) => FEATURE_LEVEL_RESTRICTIONS,
-        ChangeAccess(CreateBackupToken(_)) | RecordBackup(_) => FEATURE_LEVEL_BACKUPS,
-        Stopping(..) => FEATURE_LEVEL_DRAINS,
-    }
-}
-
-fn deployment_level(command: &DeploymentCommand) -> u32 {
-    use DeploymentCommand::{Deny, Deploy, Place, Report, Scale, Undeploy};
-    match command {
-        Deploy(new) => new.spec.level(),
-        Deny(..) | Scale(..) | Undeploy(_) | Report(..) | Place(_) => FEATURE_LEVEL_WORKERS,
-    }
-}
-
-fn schedule_level(command: &ScheduleCommand) -> u32 {
-    use ScheduleCommand::{Add, Advance, Remove, Replace, SetPaused};
-    match command {
-        Replace(_) => FEATURE_LEVEL_SETUP,
-        Advance(steps) if steps.iter().any(|step| step.applies_overlap) => FEATURE_LEVEL_QUOTAS,
-        Advance(steps) if steps.iter().any(|step| step.closes_period) => FEATURE_LEVEL_CLOCK,
-        Add(_) | SetPaused(..) | Remove(_) | Advance(_) => FEATURE_LEVEL_QUEUES,
-    }
-}
-
-fn submit_level(batch: &[Submission]) -> u32 {
-    if batch.iter().any(|one| one.spec.session.is_some()) {
-        FEATURE_LEVEL_SESSIONS
-    } else if batch.iter().any(|one| one.delay_ms > 0) {
-        FEATURE_LEVEL_QUEUES
-    } else if batch.iter().any(|one| one.counts_lost) {
-        FEATURE_LEVEL_FAILURE_HANDLING
-    } else {
-        FEATURE_LEVEL_FIRST
-    }
-}
-
-fn finish_level(attempts: &[(AttemptEnd, Option<RecoveryPlan>)]) -> u32 {
-    let has_effects = attempts.iter().any(|(end, _plan)| end.effects.is_some());
-    if has_effects { FEATURE_LEVEL_SESSIONS } else { FEATURE_LEVEL_WORKERS }
-}
-
-fn adoption_level(agents: &[AgentAdoption]) -> u32 {
-    let is_new = |one: &AgentAdoption| one.loss.is_some() || one.status == AdoptedStatus::Standby;
-    if agents.iter().any(is_new) { FEATURE_LEVEL_FAILURE_HANDLING } else { FEATURE_LEVEL_FIRST }
-}
-
-fn loss_level(attempts: &[LostAttempt]) -> u32 {
-    let spares = attempts.iter().any(|one| one.spares_suspect);
-    if spares { LostAttempt::FEATURE_LEVEL_SPARING } else { FEATURE_LEVEL_FAILURE_HANDLING }
 }

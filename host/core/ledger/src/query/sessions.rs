@@ -128,6 +128,24 @@ impl Ledger {
         self.shard.tasks().check_workflow_capacity(1, self.shard.journals().open_bytes())
     }
 
+    /// Checks that a turn does not wait for space in its own session, which only its end could make.
+    pub fn check_own_session(
+        &self,
+        sender: TaskId,
+        ids: &BTreeSet<SessionId>,
+    ) -> Result<(), RequestError> {
+        let Some(id) = self.session_of(sender) else { return Ok(()) };
+        let turns = self.shard.sessions().length(id);
+        if !ids.contains(id) || turns < 2 * TURNS_MAX {
+            return Ok(());
+        }
+
+        Err(RequestError::Invalid(format!(
+            "task {sender} cannot send to its own session `{id}`, which has {turns} unfinished turns \
+             that wait for this one; send fewer messages, or use another session"
+        )))
+    }
+
     /// Whether a task has recorded a step or a send under this name.
     pub fn has_step(&self, task: TaskId, name: &str) -> bool {
         self.shard.journals().entry(task, name).is_some_and(|it| it.content.kind == EntryKind::Step)

@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use quorate_types::quota::QuotaChange;
+use quorate_types::worker::AttemptEnd;
 use quorate_types::{Digest, RequestError, Time};
 
+use super::attempts::OnFull;
 use super::eviction::Eviction;
 use super::journals::Notes;
 use super::submit::{self, GraphKeys};
@@ -79,12 +81,23 @@ impl Shard {
                 Ok(attempts::assign(cx, epochs, assignments))
             }
             ShardOperation::Finish { namespace, attempts } => {
-                let finish =
-                    |(end, plan)| attempts::finish(cx, journals, namespace.as_deref(), end, plan);
-                Ok(Outcome::Finished(attempts.into_iter().map(finish).collect()))
+                Ok(attempts::finish_all(cx, journals, namespace.as_deref(), attempts, OnFull::Fail))
             }
+            ShardOperation::FinishOrDefer { namespace, attempts } => Ok(attempts::finish_all(
+                cx,
+                journals,
+                namespace.as_deref(),
+                attempts,
+                OnFull::Defer,
+            )),
             ShardOperation::FinishOne(end, plan) => {
-                attempts::finish(cx, journals, None, end, plan).map(|()| Outcome::Done)
+                attempts::finish(cx, journals, None, end, plan, OnFull::Fail)
+                    .map(|()| Outcome::Done)
+            }
+            ShardOperation::CompleteOrDefer(task, token, result) => {
+                let end = AttemptEnd::new(task, token, Ok(result));
+                attempts::finish(cx, journals, None, end, None, OnFull::Defer)
+                    .map(|()| Outcome::Done)
             }
             ShardOperation::Revoke(revocations) => {
                 Ok(attempts::revoke_all(cx, journals, revocations))

@@ -12,4 +12,4 @@ mod report;
 
 pub(super) use self::assign::assign;
 pub(super) use self::loss::{adopt_agents, revoke, revoke_all};
-pub(super) use self::report::{defer, finish};
+pub(super) use self::report::{OnFull, defer, finish, finish_all};

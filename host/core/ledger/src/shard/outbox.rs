@@ -67,7 +67,7 @@ impl Outbox {
         self.layout
     }
 
-    pub(super) fn check_space(&self, to: GroupId) -> Result<(), RequestError> {
+    pub(crate) fn check_space(&self, to: GroupId) -> Result<(), RequestError> {
         if self.links.get(&to).is_none_or(|link| link.messages.len() < MESSAGES_MAX) {
             return Ok(());
         }

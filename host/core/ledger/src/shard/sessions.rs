@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
 
-use quorate_types::session::{STATE_BYTES_MAX, STATE_KEYS_MAX, SessionId, StateChanges};
+use quorate_types::session::{STATE_BYTES_MAX, STATE_KEYS_MAX, SessionId, StateChanges, TURNS_MAX};
 use quorate_types::{Payload, RequestError, TaskId, Time};
 
 pub(crate) use self::records::{Place, Session, SessionRecord};
@@ -39,6 +39,8 @@ pub(crate) struct Sessions {
     /// The unfinished turns, and their number.
     lines: OrdSet<(SessionId, Place)>,
     lengths: OrdMap<SessionId, u64>,
+    /// The sessions that refuse clients' messages.
+    full: OrdSet<SessionId>,
     /// The sessions without a current turn, by the time of their next turn, or else of their expiry.
     timers: OrdSet<(Time, SessionId)>,
 }
@@ -122,6 +124,10 @@ impl Sessions {
 
     pub(crate) fn length(&self, id: &SessionId) -> u64 {
         self.lengths.get(id).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn full(&self) -> impl Iterator<Item = &Session> {
+        self.full.iter().filter_map(|id| self.get(id))
     }
 
     pub(super) fn next_due(&self) -> Option<&(Time, SessionId)> {
@@ -224,9 +230,15 @@ impl Sessions {
         match (key(transition.before), key(transition.after)) {
             (None, Some(key)) => self.retime(&key.0.clone(), |sessions| {
                 *sessions.lengths.entry(key.0.clone()).or_default() += 1;
+                if sessions.length(&key.0) == TURNS_MAX {
+                    sessions.full.insert(key.0.clone());
+                }
                 sessions.lines.insert(key);
             }),
             (Some(key), None) => self.retime(&key.0, |sessions| {
+                if sessions.length(&key.0) == TURNS_MAX {
+                    sessions.full.remove(&key.0);
+                }
                 count_down(&mut sessions.lengths, &key.0);
                 sessions.lines.remove(&key);
             }),

@@ -307,6 +307,12 @@ impl Tasks {
         Ok(())
     }
 
+    /// The tasks that wait for their next attempt, up to `limit` in each namespace.
+    pub(crate) fn retrying(&self, limit: usize) -> impl Iterator<Item = TaskId> {
+        let each = self.index.by_state.values().map(|tasks| tasks.of(TaskState::Retrying));
+        each.flat_map(move |tasks| tasks.iter().take(limit)).map(|((), id)| id)
+    }
+
     fn open_count(&self) -> u64 {
         u64::try_from(self.records.len() - self.index.expires.len()).unwrap_or(u64::MAX)
     }

@@ -64,6 +64,10 @@ impl Agents {
         Self { records_max, faults: faults.clone(), ..Self::default() }
     }
 
+    pub(super) const fn faults(&self) -> &Faults {
+        &self.faults
+    }
+
     pub(crate) const fn records(&self) -> &OrdMap<AgentId, Arc<Agent>> {
         &self.records
     }

@@ -120,6 +120,9 @@ impl System {
     }
 
     pub(super) fn set_stopping(&mut self, node: NodeId, stopping: bool) {
+        if !stopping && self.agents.faults().injected().stopping_mark_kept {
+            return;
+        }
         if self.tables_mut().drains.set_stopping(node, stopping) {
             self.agents.recheck_roles();
         }

@@ -232,6 +232,8 @@ fn shard_commands() -> Samples<ShardCommand> {
         "submit-turns" => SubmitTasks(crate::TaskBatch::group(vec![turn()])),
         "write-with-events" => WriteWithNotes(sending_write()),
         "finish-turn" => Finish { namespace: None, attempts: vec![(end_of_turn(), None)] },
+        "finish-or-defer" => FinishOrDefer { namespace: None, attempts: vec![(end_of_turn(), None)] },
+        "complete-or-defer" => CompleteOrDefer(task(), TOKEN, Default::default()),
         "configure-session" => ConfigureSession(session_id(), SESSION_SETTINGS),
         "remove-session" => RemoveSession(session_id(), true),
         "deliver" => Deliver(delivery()),

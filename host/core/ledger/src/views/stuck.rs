@@ -5,10 +5,14 @@ use std::time::Duration;
 
 use quorate_types::Time;
 use quorate_types::deployment::DeploymentState;
-use quorate_types::doctor::{Evictions, StuckDeployment, StuckQueue, StuckRollout, StuckWork};
+use quorate_types::doctor::{
+    Evictions, ReachedLimit, StuckDeployment, StuckQueue, StuckRollout, StuckWork,
+};
+use quorate_types::error::legacy::is_deferred_for_space;
 use quorate_types::queue::ScopedName;
 
 use super::Views;
+use crate::ledger::Ledger;
 
 /// The length of each list, so that a report fits a frame. Further items are left out.
 const LISTED_MAX: usize = 100;
@@ -33,6 +37,7 @@ impl Views {
             deployments: self.stuck_deployments(),
             rollouts: self.stuck_rollouts(now),
             evictions: self.evictions().filter(|it| now < it.last + EVICTIONS_REPORTED),
+            full: self.shards().flat_map(|shard| reached_limits(shard)).take(LISTED_MAX).collect(),
         }
     }
 
@@ -116,4 +121,40 @@ impl Views {
         });
         overdue.collect()
     }
+}
+
+fn reached_limits(ledger: &Ledger) -> Vec<ReachedLimit> {
+    let shard = &ledger.shard;
+    let mut reached = Vec::new();
+
+    let capacity = shard.tasks().check_workflow_capacity(1, shard.journals().open_bytes());
+    let outboxes = shard.outbox().recipients().map(|to| shard.outbox().check_space(to));
+    for error in outboxes.chain([capacity]).filter_map(Result::err) {
+        let subject = format!("shard {}", ledger.group());
+        reached.push(ReachedLimit { subject, reason: error.to_string(), task: None });
+    }
+
+    for session in shard.sessions().full().take(LISTED_MAX) {
+        let id = &session.id;
+        reached.push(ReachedLimit {
+            subject: format!("session `{id}` in namespace `{}`", id.namespace()),
+            reason: format!(
+                "its queue is full, with {} unfinished turns",
+                shard.sessions().length(id)
+            ),
+            task: session.current,
+        });
+    }
+
+    // Whether a cap or a disk refuses a write depends on its size, so look for a task that waits.
+    let mut retrying = shard.tasks().retrying(SCANNED_MAX / 4).take(SCANNED_MAX);
+    reached.extend(retrying.find_map(|task| {
+        let outcome = shard.task(task)?.progress().decisions.last()?.ended.as_ref()?;
+        is_deferred_for_space(outcome).then(|| ReachedLimit {
+            subject: format!("task {task}"),
+            reason: outcome.clone(),
+            task: Some(task),
+        })
+    }));
+    reached
 }

@@ -200,6 +200,20 @@ pub struct StuckWork {
     /// The evictions of all shards, if one was within the last hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evictions: Option<Evictions>,
+    /// The queues, tables and caps that refuse work.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub full: Vec<ReachedLimit>,
+}
+
+/// A limit at which tasks wait, or clients are refused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReachedLimit {
+    /// The session, shard or task that is affected.
+    pub subject: String,
+    /// The refusal.
+    pub reason: String,
+    /// A task whose explanation says more.
+    pub task: Option<TaskId>,
 }
 
 /// The finished tasks that a limit has removed before the end of their retention.

@@ -630,6 +630,7 @@ fn node_facts() -> doctor::NodeFacts {
             overdue_ms: 8,
         }],
         evictions: None,
+        full: Vec::new(),
     };
     doctor::NodeFacts {
         node: NODE,

@@ -22,6 +22,30 @@ use crate::shard::context::Ctx;
 use crate::shard::journals::Journals;
 use crate::shard::task::{Phase, Task, TaskLease};
 
+/// A workflow whose result or state has no space waits this long for each attempt in its record, which
+/// holds 16. The delay is part of the replicated state.
+const NO_SPACE_DELAY_MS: u64 = 2_000;
+
+/// The treatment of a task with a journal, if its result or state exceeds a cap.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard) enum OnFull {
+    /// Entries below feature level 27 must keep this outcome.
+    Fail,
+    Defer,
+}
+
+pub(in crate::shard) fn finish_all(
+    cx: &mut Ctx<'_>,
+    journals: &Journals,
+    namespace: Option<&str>,
+    attempts: Vec<(AttemptEnd, Option<RecoveryPlan>)>,
+    on_full: OnFull,
+) -> Outcome {
+    let each =
+        attempts.into_iter().map(|(end, plan)| finish(cx, journals, namespace, end, plan, on_full));
+    Outcome::Finished(each.collect())
+}
+
 /// Ends an attempt with its result or failure. The task must be in `namespace`, if one is given.
 pub(in crate::shard) fn finish(
     cx: &mut Ctx<'_>,
@@ -29,6 +53,7 @@ pub(in crate::shard) fn finish(
     namespace: Option<&str>,
     end: AttemptEnd,
     plan: Option<RecoveryPlan>,
+    on_full: OnFull,
 ) -> Result<(), RequestError> {
     let AttemptEnd { task, token, result, signature, effects } = end;
     if namespace.is_some_and(|own| cx.listing().namespace_of(task) != Some(own)) {
@@ -40,7 +65,7 @@ pub(in crate::shard) fn finish(
             "task {task} compares results, so it cannot have events"
         ))),
         (found, Some(signature)) => attest(cx, journals, task, token, found, signature),
-        (Ok(result), None) => complete(cx, journals, task, token, result, effects),
+        (Ok(result), None) => complete(cx, journals, task, token, result, effects, on_full),
         (Err(failure), None) => fail(cx, journals, task, token, failure, plan),
     }
 }
@@ -52,6 +77,7 @@ fn complete(
     token: Token,
     result: Payload,
     effects: Option<Box<Effects>>,
+    on_full: OnFull,
 ) -> Result<(), RequestError> {
     let task = cx.find(id)?;
     if matches!(task.progress().stage, Phase::Completed { token: ended, .. } if ended == token) {
@@ -71,6 +97,18 @@ fn complete(
         effects.map_or(Ok(()), |effects| commit_effects(cx, journals, &task, *effects))
     });
     if let Err(error) = committed {
+        // Without a recorded step, every further attempt would repeat all of the task's effects.
+        if matches!(error, RequestError::Full { .. })
+            && on_full == OnFull::Defer
+            && journals.has_work(id)
+            && !cx.faults.injected().capped_workflow_failed
+        {
+            let reason = error.to_string();
+            let delay_ms = NO_SPACE_DELAY_MS * task.progress().decisions.len() as u64;
+            defer(cx, Deferral { task: id, token, delay_ms, reason })?;
+            return Err(RequestError::Conflict(format!("task {id} is deferred, because {error}")));
+        }
+
         // Another attempt would replay to the same changes, and hold up the line meanwhile.
         let error = format!("its changes were refused: {error}");
         let refusal = RequestError::Conflict(format!("task {id} has failed, because {error}"));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use quorate_types::workflow::EntryKind;
 use quorate_types::{TaskId, Time};
 
 use super::records::{Entry, JournalSize, Parent, Record, Wait, Workflow};
@@ -63,6 +64,12 @@ impl Journals {
     /// The last `seq` that an entry of the task has got.
     pub(crate) fn seq(&self, task: TaskId) -> u64 {
         self.get(task).map_or(0, |workflow| workflow.seq)
+    }
+
+    /// Whether the task's handler has recorded a step, a message or a child.
+    pub(crate) fn has_work(&self, task: TaskId) -> bool {
+        self.entries(task, 0)
+            .any(|entry| matches!(entry.content.kind, EntryKind::Step | EntryKind::Child))
     }
 
     pub(crate) fn is_cancelling(&self, task: TaskId) -> bool {

@@ -226,7 +226,7 @@ impl Journals {
     }
 
     /// Checks the capacity for entries other than children and signals. Journals shrink only when
-    /// their tasks end, so waiting would not help, and the error is final.
+    /// their tasks end, which may take an operator, so the error is `Full` and not `Busy`.
     fn check_journal_capacity(&self, tasks: &Tasks) -> Result<(), RequestError> {
         if self.open_bytes() < tasks.limits().open_bytes_max.saturating_mul(3) {
             return Ok(());

@@ -93,3 +93,8 @@ pub fn is_fenced(reason: &str) -> bool {
 pub fn is_deferred(outcome: &str) -> bool {
     outcome.starts_with(DEFERRED)
 }
+
+/// Whether an attempt was deferred with the text of a `Busy` or `Full` error as its reason.
+pub fn is_deferred_for_space(outcome: &str) -> bool {
+    is_deferred(outcome) && outcome.contains(" is full; ")
+}

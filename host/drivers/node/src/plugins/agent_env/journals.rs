@@ -52,10 +52,18 @@ impl JournalEnv for AgentEnvironment {
     }
 
     fn write(&self, write: JournalWrite) -> Action<'_, JournalWritten> {
-        Box::pin(persist(move || {
-            let write = op::write_journal(write.clone());
-            async move { self.shared_env.service()?.send(write, REQUEST_TIMEOUT_MS).await }
-        }))
+        Box::pin(async move {
+            loop {
+                let request = op::write_journal(write.clone());
+                let sent =
+                    async { self.shared_env.service()?.send(request, REQUEST_TIMEOUT_MS).await };
+                match sent.await {
+                    Err(RequestError::Unavailable(_) | RequestError::Timeout(_)) => {}
+                    answer => return answer,
+                }
+                tokio::time::sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
+            }
+        })
     }
 
     fn state(&self, task: TaskId, token: Token, query: StateQuery) -> Action<'_, StatePage> {

@@ -1,7 +1,8 @@
 //! Checks of queues, deployments, rollouts and policies.
 
 use quorate_types::doctor::{
-    Evictions, Finding, SLOT_LOADING, StuckDeployment, StuckQueue, StuckRollout, StuckWork,
+    Evictions, Finding, ReachedLimit, SLOT_LOADING, StuckDeployment, StuckQueue, StuckRollout,
+    StuckWork,
 };
 use quorate_types::queue::ScopedName;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -12,6 +13,7 @@ use super::duration_text;
 pub(super) fn check(work: &StuckWork) -> impl Iterator<Item = Finding> {
     let queues = work.unserved.iter().map(unserved).chain(work.stalled.iter().map(stalled));
     queues
+        .chain(work.full.iter().map(limit))
         .chain(work.paused.iter().map(paused))
         .chain(work.deployments.iter().map(deployment))
         .chain(work.rollouts.iter().map(rollout))
@@ -61,6 +63,15 @@ fn stalled(StuckQueue { queue, task, reason, waited_ms }: &StuckQueue) -> Findin
         reason,
         repair,
     )
+}
+
+fn limit(ReachedLimit { subject, reason, task }: &ReachedLimit) -> Finding {
+    let look = task.map_or_else(|| "queue ls".to_owned(), |task| format!("task why {task}"));
+    let repair = format!(
+        "run `quorate {look}`; then add workers, remove records or raise the limit, and the \
+         waiting tasks go on by themselves"
+    );
+    Finding::new("limit-reached", format!("{subject} has reached a limit"), reason, repair)
 }
 
 fn paused(queue: &ScopedName) -> Finding {

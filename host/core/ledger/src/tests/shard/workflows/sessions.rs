@@ -254,21 +254,51 @@ fn idle_session_expires_but_one_with_a_delayed_turn_does_not() {
     assert_eq!(run.ledger.shard.sessions(), &Default::default());
 }
 
-#[test]
-fn send_makes_one_turn_in_either_shard_however_often_it_is_repeated() {
+fn shard(group: u32) -> Ledger {
+    Ledger::for_group(ShardLayout::new(2).unwrap(), GroupId(group), &Faults::none())
+}
+
+/// The first of two shards, and the name of a session in each.
+fn first_shard() -> (Run, [String; 2]) {
     let layout = ShardLayout::new(2).unwrap();
-    let shard = |group| Ledger::for_group(layout, GroupId(group), &Faults::none());
     let name_in = |group| {
         (0..)
             .map(|n| format!("s{n}"))
             .find(|it| session(it).group(layout) == GroupId(group))
             .unwrap()
     };
-    let [near, far] = [1, 2].map(name_in);
+
     let mut run = Run::new();
     let adoptions = crate::Adoptions::default().poll(&run.ledger, &shard(1));
     run.ledger = shard(1);
     adoptions.into_iter().for_each(|adoption| drop(run.apply(adoption)));
+    (run, [1, 2].map(name_in))
+}
+
+#[test]
+fn full_outbox_refuses_only_sends_to_its_shard_until_they_are_delivered() {
+    let (mut run, [near, far]) = first_shard();
+    let lease = run.begin();
+    let sends = |to: &str, numbers: std::ops::Range<u32>| {
+        let send = EntryContent::Send(Box::new(Submission::new(turn(to), (0, 0, 0))));
+        let entries = numbers.map(|number| NewEntry::new(format!("{to}/{number}"), send.clone()));
+        ShardCommand::WriteWithNotes(adds(lease, entries))
+    };
+    for first in (0..4096).step_by(1024) {
+        run.apply(sends(&far, first..first + 1024));
+    }
+
+    assert!(matches!(run.refusal(sends(&far, 4096..4097)), RequestError::Busy { .. }));
+    assert!(matches!(run.outcome(sends(&near, 0..1)), Outcome::JournalWritten(_)));
+
+    let through = run.ledger.delivery(GroupId(2), 0).messages[0].0;
+    run.apply(ShardCommand::Delivered(GroupId(2), through));
+    assert!(matches!(run.outcome(sends(&far, 4096..4097)), Outcome::JournalWritten(_)));
+}
+
+#[test]
+fn send_makes_one_turn_in_either_shard_however_often_it_is_repeated() {
+    let (mut run, [near, far]) = first_shard();
     let mut receiver = World::new();
     receiver.ledger = shard(2);
     let send = |name: &String| {

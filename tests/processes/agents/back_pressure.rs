@@ -1,0 +1,127 @@
+//! A hosted workflow meets each limit. Other work goes on, and so does the task once there is space.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use quorate_cli::local::LocalCluster;
+use quorate_node::builtin::testing::{SESSION_PROBE, WORKFLOW_PROBE};
+use quorate_types::{TaskId, TaskState};
+
+use super::sessions::{submit, turn};
+use super::workflows::{answers, await_wait, send, start};
+use crate::harness::{
+    TestCluster, agent, assert_mentions, create_cluster, read_task, until_async, write_file,
+};
+use crate::mounts::{Mount, need};
+
+fn server(dir: &Path, probe: &[u8], slots: u32, setting: &str) -> LocalCluster {
+    let plugin = write_file(dir, "probe.wasm", probe);
+    let cluster = create_cluster(dir, 1, vec![vec![agent("probe", &plugin, slots)]]);
+
+    let file = dir.join("node-1/node.toml");
+    let text = fs::read_to_string(&file).expect("a config file");
+    fs::write(file, text.replacen("[cluster]", &format!("[cluster]\n{setting}"), 1))
+        .expect("writable");
+    cluster
+}
+
+/// Waits until `doctor` reports that the task is deferred for this reason.
+async fn await_deferral(cluster: &TestCluster, task: TaskId, reason: &str) {
+    let report = until_async("a deferral", async || {
+        let view = read_task(&cluster.client, task).await;
+        assert!(view.failures == 0 && view.finished.is_none(), "{view:?}");
+        if view.state != TaskState::Retrying {
+            return None;
+        }
+        let (code, report) = cluster.try_run("doctor");
+        (code == Some(7) && report.contains(&format!("task {task} has reached"))).then_some(report)
+    })
+    .await;
+    assert_mentions(&report, &["limit-reached", reason]);
+}
+
+/// Waits until a step's result is refused for this reason.
+async fn await_refusal(cluster: &TestCluster, task: TaskId, reason: &str) {
+    until_async("a refusal", async || {
+        assert_eq!(read_task(&cluster.client, task).await.failures, 0);
+        let log = fs::read_to_string(cluster.log_file(0)).expect("a log");
+        log.lines()
+            .any(|line| line.contains("keeps its slot") && line.contains(reason))
+            .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn send_and_state_wait_for_space_under_the_caps() {
+    let cluster = TestCluster::launch(|dir| server(dir, SESSION_PROBE, 1, "")).await;
+    for (cap, script, reason) in [
+        ("--max-keys 1", "send hello bob 0 append log hello", "on keys"),
+        ("--max-key-bytes 20", "step model name; fill small 100", "the bytes of keys"),
+        ("--max-blob-bytes 1", "step model name; fill large 70000", "the bytes of blobs"),
+    ] {
+        cluster.run(&format!("quota set cap {cap}"));
+        let task = submit(&cluster, Some("ann"), script).await;
+        await_deferral(&cluster, task, reason).await;
+        assert_eq!(answers(&cluster, submit(&cluster, None, "name").await).await, "none");
+
+        cluster.run("quota rm cap");
+        answers(&cluster, task).await;
+        assert_eq!(turn(&cluster, "bob", "get log").await, "hello");
+    }
+    assert_eq!(turn(&cluster, "ann", "size small; size large").await, "100; 70000");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn child_waits_for_space_among_the_unfinished_tasks() {
+    let cluster =
+        TestCluster::launch(|dir| server(dir, WORKFLOW_PROBE, 1, "open_tasks_max = 2")).await;
+    let other = start(&cluster, "signal go").await;
+
+    // Workflows get twice the limit.
+    let script = "detach third nobody; detach fourth nobody; step a; detach fifth nobody";
+    let task = start(&cluster, script).await;
+    await_deferral(&cluster, task, "the queue is full").await;
+
+    send(&cluster, other, "go").await;
+    assert_eq!(answers(&cluster, other).await, "go");
+    assert_eq!(answers(&cluster, task).await, "a@1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn result_of_a_step_waits_for_space_among_the_journals() {
+    let cluster =
+        TestCluster::launch(|dir| server(dir, WORKFLOW_PROBE, 2, "open_tasks_mib = 1")).await;
+
+    // Journals get three times the limit, which holds one of these two.
+    let steps = Vec::from_iter((0..30).map(|number| format!("big {number} 60000"))).join("; ");
+    let task = start(&cluster, &format!("signal begin; {steps}; step last")).await;
+    await_wait(&cluster, task, "begin").await;
+    let other = start(&cluster, &format!("{steps}; signal end")).await;
+    await_wait(&cluster, other, "end").await;
+    send(&cluster, task, "begin").await;
+    await_refusal(&cluster, task, "memory for journals").await;
+
+    send(&cluster, other, "end").await;
+    answers(&cluster, other).await;
+    assert_mentions(&answers(&cluster, task).await, &["last@2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn result_of_a_step_waits_for_space_on_the_disk() {
+    let Some(mount) = need("a tmpfs", Mount::tmpfs(200)) else { return };
+    let cluster = TestCluster::launch(|_dir| server(&mount.point, WORKFLOW_PROBE, 2, "")).await;
+
+    // The log can use the last twentieth of the disk, and blobs cannot.
+    let mut ballast = File::create(mount.point.join("ballast")).expect("a file");
+    io::copy(&mut io::repeat(1).take(200 << 20), &mut ballast).expect_err("the disk fills up");
+    ballast.set_len(ballast.metadata().expect("a size").len() - (8 << 20)).expect("shortened");
+
+    let task = start(&cluster, "big large 200000; step last").await;
+    await_refusal(&cluster, task, "disk").await;
+    assert_eq!(answers(&cluster, start(&cluster, "step other").await).await, "other@1");
+
+    ballast.set_len(0).expect("emptied");
+    assert_eq!(answers(&cluster, task).await, "200000; last@1");
+}
