@@ -51,7 +51,7 @@ pub enum Invariant {
     /// A node gets one id however often it joins, an invitation admits no more than its uses, and
     /// voters grow to the configured odd count unless an operator has chosen them.
     Join,
-    /// A drained node leads no group and gets no work.
+    /// A drained node leads no group and gets no work. A stopping node is drained until it restarts.
     Drain,
     /// A worker node is in no Raft group and stores no log entries. After all faults are
     /// healed, its copy of the system state equals that of the servers.
@@ -80,6 +80,8 @@ pub enum Invariant {
     Timer,
     /// A workflow has the result that a sequential interpreter computes for its program.
     WorkflowResult,
+    /// A workflow whose state exceeds a cap waits without a failure, and completes once there is space.
+    BackPressure,
     /// A session's turns run one at a time, in the order in which they become due.
     TurnOrder,
     /// A session's state is that of a sequential run of its completed turns.
@@ -160,6 +162,7 @@ impl fmt::Display for Invariant {
             Self::Wakeup => "wakeup",
             Self::Timer => "timer",
             Self::WorkflowResult => "workflow result",
+            Self::BackPressure => "back-pressure",
             Self::TurnOrder => "turn order",
             Self::SessionState => "session state",
             Self::Delivery => "delivery",

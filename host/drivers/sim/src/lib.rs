@@ -15,7 +15,7 @@
 //! * `runner`: [`run_seed`] and [`run_batch`]. A seed that violates an invariant, panics or hangs
 //!   is reported with the command that replays it.
 //! * `scenarios`: scripted partitions, failovers, leader transfers, backlogs, upgrades, a rogue
-//!   worker node, and blobs under changes of the voters.
+//!   worker node, restarts, racing idempotency keys, caps, and blobs under changes of the voters.
 
 #![forbid(unsafe_code)]
 
@@ -44,6 +44,7 @@ pub use runner::batch::{Budget, Failure, Summary, run_batch};
 pub use runner::injected_bugs::{BUGS, Bug, Detection, RECORDED_SEEDS_PATH};
 pub use runner::shrink::{Shrunk, shrink};
 pub use runner::{COMMIT, Outcome, replay, run_seed};
+pub use scenarios::back_pressure::run_capped_workflow;
 pub use scenarios::blobs::run_blob_churn;
 pub use scenarios::failover::{Failover, LeaderExit, run_failover};
 pub use scenarios::growth::run_growth;
@@ -52,8 +53,10 @@ pub use scenarios::ordering::{run_backlog, run_transfers};
 pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,
 };
+pub use scenarios::restarts::run_restarts;
 pub use scenarios::rogue_worker::run_rogue_worker;
 pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};
+pub use scenarios::task_keys::run_key_races;
 pub use stats::{
     ARCHIVE_COUNTER, COMPACTION_COUNTERS, QUOTA_COUNTER, RARE_COUNTERS, SESSION_COUNTERS, Stats,
     WORKER_COUNTERS, WORKFLOW_COUNTERS,

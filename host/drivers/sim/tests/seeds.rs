@@ -19,11 +19,11 @@ use quorate_sim::{
     ARCHIVE_COUNTER, BUGS, Budget, Bug, COMPACTION_COUNTERS, Failover, Invariant, LEADERLESS_MAX,
     LeaderExit, Partition, PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER,
     RARE_COUNTERS, SESSION_COUNTERS, Summary, Violation, WORKER_COUNTERS, WORKFLOW_COUNTERS,
-    idle_elections, run_backlog, run_batch, run_blob_churn, run_failover, run_full_disk,
-    run_growth, run_hung_disk, run_partition, run_rogue_worker, run_rolling_upgrade, run_seed,
-    run_transfers, run_wrong_clocks, shrink,
+    idle_elections, run_backlog, run_batch, run_blob_churn, run_capped_workflow, run_failover,
+    run_full_disk, run_growth, run_hung_disk, run_key_races, run_partition, run_restarts,
+    run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
 };
-use quorate_types::{Faults, Lane};
+use quorate_types::{Faults, Lane, TaskState};
 
 /// The allocator of the `quorate` binary.
 #[global_allocator]
@@ -111,6 +111,9 @@ sweeps! {
     time_follows_the_majority_of_the_clocks,
     full_or_hung_disk_of_the_leader_stops_no_work,
     invited_nodes_become_voters_and_a_drained_node_stays_idle,
+    stopping_node_is_drained_until_it_restarts,
+    racing_submissions_of_one_key_make_one_task,
+    workflow_waits_at_a_cap,
     restricted_worker_gains_nothing_by_arbitrary_frames,
     blobs_survive_a_minority_after_any_change_of_voters,
 }
@@ -511,6 +514,49 @@ fn invited_nodes_become_voters_and_a_drained_node_stays_idle(tier: Tier) {
     for (seed, shards) in (1..=tier.count(2, 30)).zip([1, 2].into_iter().cycle()) {
         assert_eq!(run_growth(seed, shards).violations, [], "seed {seed}");
     }
+}
+
+#[track_caller]
+fn assert_detected(violations: &[Violation], invariant: Invariant, symptom: &str) {
+    let is_expected = |it: &Violation| it.invariant == invariant && it.message.contains(symptom);
+    assert!(violations.iter().any(is_expected), "{violations:#?}");
+}
+
+fn stopping_node_is_drained_until_it_restarts(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.count(2, 30)).zip([1, 2].into_iter().cycle()) {
+        assert_eq!(run_restarts(seed, shards, &Faults::none()).violations, [], "seed {seed}");
+    }
+
+    let bug = Faults::none().with(|bugs| bugs.stopping_mark_kept = true);
+    let violations = run_restarts(1, 1, &bug).violations;
+    assert_detected(&violations, Invariant::Drain, "serves again");
+}
+
+fn racing_submissions_of_one_key_make_one_task(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.count(2, 60)).zip([2, 3].into_iter().cycle()) {
+        assert_eq!(run_key_races(seed, shards, &Faults::none()).violations, [], "seed {seed}");
+    }
+
+    let bug = Faults::none().with(|bugs| bugs.key_not_reserved = true);
+    let violations = run_key_races(1, 2, &bug).violations;
+    assert_detected(&violations, Invariant::Idempotency, "several shards");
+}
+
+fn workflow_waits_at_a_cap(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.count(2, 10)).zip([1, 2].into_iter().cycle()) {
+        assert_eq!(
+            run_capped_workflow(seed, shards, &Faults::none()).violations,
+            [],
+            "seed {seed}"
+        );
+    }
+
+    let bug = Faults::none().with(|bugs| bugs.capped_workflow_failed = true);
+    let violations = run_capped_workflow(1, 1, &bug).violations;
+    assert_detected(&violations, Invariant::BackPressure, &format!("is {}", TaskState::DeadLetter));
 }
 
 fn blobs_survive_a_minority_after_any_change_of_voters(tier: Tier) {

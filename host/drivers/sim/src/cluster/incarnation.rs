@@ -12,7 +12,7 @@ use quorate_dispatch::NativeSource;
 use quorate_kernel::{
     Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberConfig, MemberInfo, WEIGHT_DEFAULT,
 };
-use quorate_ledger::Ledger;
+use quorate_ledger::{FEATURE_LEVEL_DRAINS, Ledger};
 use quorate_raft::{Observer, Profile, RaftOptions};
 use quorate_runtime::boot::{Admitted, Connector, OnFormerMembers, OpenedDir};
 use quorate_runtime::queue::Queue;
@@ -22,6 +22,7 @@ use quorate_types::member::{Labels, NodeRole};
 use quorate_types::plugin::SignatureStatus;
 use quorate_types::rng::Rng;
 use quorate_types::routing::AgentProfile;
+use quorate_types::service::{TypedRequest, op};
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::text::error_chain;
 use quorate_types::{
@@ -46,6 +47,8 @@ const SLOTS: u32 = 8;
 const READY_POLL: Duration = Duration::from_millis(50);
 /// How often a running node is polled for rejection by a peer or a log failure.
 const FAILURE_POLL: Duration = Duration::from_secs(1);
+const DRAIN_POLL: Duration = Duration::from_millis(5);
+const DRAIN_TIMEOUT_MS: u64 = 1_000;
 
 pub(super) struct NodeIncarnation {
     pub(super) id: NodeId,
@@ -115,6 +118,11 @@ impl NodeIncarnation {
         self.env.world.set_stable(BTreeSet::new());
         *self.health.lock() = Health::Stopped;
         drop(self.env.handles.lock().remove(&self.id));
+        // Older binaries stop without a drain.
+        let level = self.faults.injected().feature_level_known;
+        if level.is_none_or(|level| level >= FEATURE_LEVEL_DRAINS) {
+            SimRuntime::timeout(Duration::from_millis(DRAIN_TIMEOUT_MS), drain(&handle)).await.ok();
+        }
         handle.stop().await;
         admitted.log.close().await.map_err(|error| error_chain(&error))?;
         self.signal.close();
@@ -254,6 +262,23 @@ impl NodeIncarnation {
             policy_state: Vec::new(),
             faults: self.faults.clone(),
         }
+    }
+}
+
+/// Announces the node's stop, and waits for its running work.
+async fn drain(handle: &SimHandle) {
+    handle.begin_stop();
+
+    loop {
+        let TypedRequest { request, unwrap_reply } = op::examine(None);
+        let facts = handle.request(request, DRAIN_TIMEOUT_MS).await.and_then(unwrap_reply);
+        if let Some(left) = facts.ok().and_then(|facts| facts.drain)
+            && !left.is_unannounced
+            && left.calls + left.pinned_calls + left.tasks + left.deployments == 0
+        {
+            return;
+        }
+        SimRuntime::sleep(DRAIN_POLL).await;
     }
 }
 

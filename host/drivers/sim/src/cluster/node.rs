@@ -289,8 +289,8 @@ impl SimNode {
         drop(runtime::spawn_at(self.id, incarnation.run_to_exit()));
     }
 
-    /// Starts a graceful shutdown, as on SIGTERM: the node transfers its leaderships and closes its
-    /// log. The returned closure tells whether it has finished.
+    /// Starts a graceful shutdown, as on SIGTERM: the node drains, transfers its leaderships and
+    /// closes its log. The returned closure tells whether it has finished.
     pub(crate) fn terminate(&mut self) -> impl Fn() -> bool + use<> {
         let signal = self.signal.clone();
         signal.push_always(());

@@ -1,13 +1,17 @@
 //! Scripted scenarios, which draw no random faults, and the cluster fixture that they share.
 
+pub(crate) mod back_pressure;
 pub(crate) mod blobs;
 pub(crate) mod failover;
 pub(crate) mod growth;
 pub(crate) mod machines;
 pub(crate) mod ordering;
 pub(crate) mod partition;
+pub(crate) mod restarts;
 pub(crate) mod rogue_worker;
 pub(crate) mod rolling_upgrade;
+mod steps;
+pub(crate) mod task_keys;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -17,33 +17,33 @@ use quorate_types::member::{NodeRequest, NodeRole};
 use quorate_types::problem::PERMISSION_DENIED;
 use quorate_types::restriction::Restriction;
 use quorate_types::rng::Rng;
-use quorate_types::service::{Consistency, GossipKeys, TypedRequest, op};
+use quorate_types::service::{Consistency, GossipKeys, op};
 use quorate_types::session::Effects;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::LeaseView;
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::{
     AgentId, Faults, Incarnation, Lane, Network as _, NodeId, NodeService, Payload, Reply, Request,
-    ShardLayout, Submission, TaskDefinition, TaskId, TaskState,
+    ShardLayout, Submission, TaskDefinition, TaskState,
 };
 
 use self::requests::{
     FOREIGN, SECRET, Victim, first_event, kv, pick, put, request_frame, session, session_events,
     submission, turn,
 };
-use crate::cluster::node::{SimHandle, SimNode, address_of, capability_of, peer_of};
+use crate::cluster::node::{SimNode, address_of, capability_of, peer_of};
 use crate::config::{Knobs, Plan};
 use crate::invariant::Invariant;
 use crate::runner::{Outcome, simulate};
 use crate::runtime::{SimRuntime, spawn_at};
 use crate::scenarios::Fixture;
+use crate::scenarios::steps::{handle, send, submit};
 use crate::workload::workers::external_spec;
 use crate::world::World;
 
 const SERVERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const TRUSTED: NodeId = NodeId(4);
 const ROGUE: NodeId = NodeId(5);
-const TIMEOUT_MS: u64 = 5_000;
 const SETTLE: Duration = Duration::from_secs(1);
 /// By then the servers have spread their leaders, so no term changes without the rogue.
 const BALANCED: Duration = Duration::from_secs(45);
@@ -75,27 +75,6 @@ pub fn run_rogue_worker(
         fixture.end();
     };
     simulate(seed, &plan, false, run).0
-}
-
-fn handle(fixture: &Fixture, node: NodeId) -> Result<SimHandle, String> {
-    fixture.cluster.on(node, |it| it.handle()).flatten().ok_or_else(|| format!("{node} is down"))
-}
-
-async fn send<T>(
-    fixture: &Fixture,
-    node: NodeId,
-    request: impl Into<TypedRequest<T>>,
-) -> Result<T, String> {
-    let TypedRequest { request, unwrap_reply } = request.into();
-    let what = request.spec().name;
-    let reply = spawn_at(node, handle(fixture, node)?.request(request, TIMEOUT_MS)).await;
-    let reply = reply.map_err(|_stopped| format!("{node} stopped"))?;
-    reply.and_then(unwrap_reply).map_err(|error| format!("{what} at {node}: {error}"))
-}
-
-async fn submit(fixture: &Fixture, node: NodeId, submission: Submission) -> Result<TaskId, String> {
-    let accepted = send(fixture, node, op::submit(vec![submission])).await?.pop();
-    accepted.and_then(Result::ok).map(|it| it.id).ok_or_else(|| format!("{node} refused a task"))
 }
 
 /// Starts both workers, and checks that the restricted one does its honest work.
