@@ -14,6 +14,7 @@ use reqwest::Url;
 use crate::credentials::Setting;
 use crate::error::ClientError;
 use crate::http::connector::Connector;
+use crate::http::draining::DrainingNodes;
 use crate::http::leader::LeaderHint;
 use crate::http::merge::Merger;
 use crate::tasks::shared_waits::SharedWaits;
@@ -61,6 +62,7 @@ pub(crate) struct Shared {
     /// The index of the node that answered last, which is tried first.
     preferred: AtomicUsize,
     pub(crate) leader: LeaderHint,
+    pub(crate) draining: DrainingNodes,
     pub(crate) submissions: Merger<Submitted>,
     pub(crate) waits: SharedWaits,
     /// A random value that is unique to this client.
@@ -186,6 +188,7 @@ impl Client {
             timeout,
             preferred: AtomicUsize::new(0),
             leader: LeaderHint::default(),
+            draining: DrainingNodes::default(),
             submissions: Merger::new(SUBMIT_BATCH_MAX),
             waits: SharedWaits::new(),
             origin: u128::from_ne_bytes(origin),

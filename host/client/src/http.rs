@@ -1,6 +1,7 @@
 //! The HTTP transport under the client's methods: failover, responses, event streams and TLS.
 
 pub(crate) mod connector;
+pub(crate) mod draining;
 pub(crate) mod leader;
 pub(crate) mod merge;
 pub(crate) mod reconnect;

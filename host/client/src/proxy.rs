@@ -55,6 +55,7 @@ impl Proxy {
     #[cfg(unix)]
     pub async fn run(mut self, on_registered: impl Fn(Registered)) -> Result<(), ClientError> {
         self.profile.passthrough = true;
+        self.client.prefer_random_node();
         let stops = crate::worker_loop::stop_signals()?;
 
         tokio::select! {

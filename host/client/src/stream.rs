@@ -106,6 +106,14 @@ impl Client {
 }
 
 impl StreamSession {
+    /// Waits until every other handle is dropped, and every dropped lease is revoked. For the CLI.
+    #[doc(hidden)]
+    pub async fn close(self) {
+        let mut disconnected = self.0.disconnected.clone();
+        drop(self);
+        while disconnected.changed().await.is_ok() {}
+    }
+
     fn next_id(&self) -> u64 {
         self.0.next.fetch_add(1, Ordering::Relaxed)
     }

@@ -264,6 +264,8 @@ impl Worker {
     async fn serve(self, stops: impl Stream<Item = ()>) -> Result<(), ClientError> {
         let Self { client, mut registration, profile, metrics, functions, drain_timeout } = self;
         registration.capabilities = functions.capabilities().into_iter().collect();
+        client.prefer_random_node();
+
         let attempts = Attempts::new(client.clone(), functions, registration.slots);
         let mut poller = Poller::new(client, registration, profile, metrics, attempts);
         let mut stops = pin!(stops);

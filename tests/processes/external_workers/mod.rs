@@ -1,11 +1,13 @@
 //! External workers: the protocol, the Rust worker loop, moves between nodes, output and workflows.
 
+mod backpressure;
 mod changed_code;
 mod chat;
 mod draining;
 mod emitted_events;
 mod flow;
 mod moves;
+mod node_outages;
 mod output;
 mod protocol;
 mod push;

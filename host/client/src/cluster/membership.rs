@@ -208,7 +208,11 @@ impl Client {
     pub async fn follows_within(&self, node: NodeId, timeout: Duration) -> Result<(), ClientError> {
         let started = Instant::now();
         loop {
-            let nodes = self.cluster().await?;
+            // A short timeout still allows one answer.
+            let left = timeout.saturating_sub(started.elapsed()).max(Duration::from_secs(2));
+            let answer = tokio::time::timeout(left, self.cluster()).await;
+            let nodes = answer.unwrap_or_else(|_elapsed| Ok(Vec::new()))?;
+
             let status = nodes.iter().find(|view| view.node == node);
             let follows = status.is_some_and(|view| {
                 view.groups

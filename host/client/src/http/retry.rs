@@ -110,6 +110,7 @@ impl Client {
         let mut outages = 0;
         let may_detour = request.prefers_leader && total >= DETOUR_TIMEOUT_MIN;
         let mut leader = may_detour.then(|| self.0.leader.get()).flatten();
+        leader.take_if(|leader| self.0.draining.contains(*leader));
         loop {
             let hinted = leader.take().filter(|leader| *leader != self.preferred() % nodes);
             let node = hinted.unwrap_or_else(|| self.preferred() % nodes);
@@ -280,6 +281,10 @@ impl Client {
                 return retry_if(request.retry == RetryMode::Always, error, None);
             }
         };
+        if let Ok(response) = &answered {
+            self.leave_if_draining(response);
+        }
+
         match answered {
             Ok(response) if response.status().is_success() => Attempt::Succeeded(response),
             Ok(response) => classify_error(request, url, response).await,

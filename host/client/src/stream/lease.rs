@@ -9,14 +9,21 @@ use quorate_types::kv::{
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{RequestError, Token};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{KvStream, StreamSession};
 use crate::error::ClientError;
 
 const KEEPALIVES_PER_TTL: u32 = 3;
+/// A waiter that dies stays in the queue for its TTL, and may get the lock meanwhile. With a longer
+/// TTL than this, that costs more than a lost place, so the lease is bound from the start.
+const UNBOUND_WAITER_TTL_MAX: Duration = Duration::from_secs(60);
+/// The time that a call gets to join the queue, however short its wait is.
+const JOIN_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// The time that a call gets after its wait, to leave the queue and to name the holder.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A lease's TTL, whether it ends with the connection, and how long to wait for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +41,7 @@ impl LeaseOptions {
     }
 
     /// Limits the time spent waiting for a lock or for leadership. With zero, the call tries once.
+    /// Any other limit also holds during an outage, but the cluster gets at least 2 s to answer.
     #[must_use]
     pub const fn wait_timeout(self, wait: Duration) -> Self {
         Self { wait: Some(wait), ..self }
@@ -55,6 +63,8 @@ pub struct SessionLease {
     lease: LeaseId,
     lost: watch::Receiver<bool>,
     keepalive_task: JoinHandle<()>,
+    /// Tells that task which connection the lease ends with. Empty once the lease is bound.
+    on_bound: Option<oneshot::Sender<watch::Receiver<()>>>,
 }
 
 impl StreamSession {
@@ -69,12 +79,13 @@ impl StreamSession {
         let LeaseOptions { ttl, bound, wait: _only_for_locks } = options.into();
         let since = Instant::now();
         let lease = self.grant(namespace, name, ttl).await?.lease;
-        // Subscribe before binding, so that the end of the bound connection cannot be missed.
-        let mut disconnected = self.0.disconnected.clone();
-        disconnected.mark_unchanged();
-        if bound {
-            self.bind(namespace, lease).await;
-        }
+
+        let (on_bound, connection) = oneshot::channel::<watch::Receiver<()>>();
+        let disconnected = async move {
+            let mut connection = connection.await.ok()?;
+            connection.changed().await.ok();
+            Some(())
+        };
         let (lost_sender, lost) = watch::channel(false);
         let (session, task_namespace) = (self.clone(), namespace.to_owned());
         let keepalive_task = tokio::spawn(async move {
@@ -82,7 +93,7 @@ impl StreamSession {
                 () = session.keepalive_loop(lease, ttl, since) => {}
                 // The node revokes the lease. Querying its status would not be enough, because a
                 // keepalive could overtake the revocation.
-                _disconnected = disconnected.changed(), if bound => {}
+                Some(()) = disconnected => {}
                 () = lost_sender.closed() => {}
             }
             lost_sender.send_replace(true);
@@ -91,7 +102,19 @@ impl StreamSession {
             session.revoke(&task_namespace, lease).await.ok();
         });
         let namespace = namespace.to_owned();
-        Ok(SessionLease { session: self.clone(), namespace, lease, lost, keepalive_task })
+        let on_bound = Some(on_bound);
+        let mut lease = SessionLease {
+            session: self.clone(),
+            namespace,
+            lease,
+            lost,
+            keepalive_task,
+            on_bound,
+        };
+        if bound {
+            lease.bind().await;
+        }
+        Ok(lease)
     }
 
     /// Sends keepalives until the lease has ended or has nearly expired unconfirmed. The margin
@@ -117,7 +140,8 @@ impl StreamSession {
     }
 
     /// Waits for a lock in FIFO order, and holds it until the guard is released or the lease is
-    /// lost. If the connection breaks while waiting, the call rejoins the queue at the end.
+    /// lost. A waiter keeps its place if the connection breaks, unless its lease is to end with the
+    /// connection and has a TTL of more than a minute.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
@@ -163,37 +187,69 @@ impl StreamSession {
         options: LeaseOptions,
         value: Value,
     ) -> Result<LockGuard, ClientError> {
-        let until = options.wait.and_then(|wait| Instant::now().checked_add(wait));
+        let started = Instant::now();
+        let until = options.wait.and_then(|wait| started.checked_add(wait));
+        let limit = options.wait.filter(|wait| !wait.is_zero());
+        let limit = limit.map_or(Duration::MAX, |wait| wait.max(JOIN_TIMEOUT_MIN));
+        let left = || limit.saturating_sub(started.elapsed());
+        let no_answer = || ClientError::Timeout { url: self.0.url.clone(), after: limit };
+        let bound = options.bound && options.ttl > UNBOUND_WAITER_TTL_MAX;
+
         loop {
-            let lease = self.lease(namespace, name, options).await?;
+            let granting = self.lease(namespace, name, LeaseOptions { bound, ..options });
+            let mut lease = timeout(left(), granting).await.map_err(|_elapsed| no_answer())??;
             let waiting =
                 self.wait_for_lock(namespace, (kind, name), lease.lease, value.clone(), until);
             let token = tokio::select! {
                 biased;
                 // Losing the lease also lost the queue position.
                 () = lease.lost() => continue,
-                token = waiting => token,
+                token = timeout(left(), waiting) => token,
             };
-            match token {
+
+            // After a failure too, because the process may exit before the lease is revoked.
+            if options.bound || !matches!(token, Ok(Ok(Some(_)))) {
+                lease.bind().await;
+            }
+            match token.map_err(|_elapsed| no_answer())? {
                 Ok(Some(token)) => {
                     return Ok(LockGuard { lease, kind, name: name.to_owned(), token });
                 }
-                // Otherwise the lock could go to a caller that has stopped waiting.
-                Ok(None) => break lease.revoke().await?,
+                Ok(None) => return Err(self.give_up(lease, (kind, name), options).await),
                 // The node may report the lost lease first.
                 Err(error) if error.kind() == Some(ProblemKind::NotFound) => {}
                 Err(error) => return Err(error),
             }
         }
-        let (info, _as_of) = self.lock_info(namespace, kind, name).await?;
-        let holder = info.holder.map_or("another lease".to_owned(), |it| it.lease.to_string());
+    }
+
+    /// Leaves the queue, so that the lock cannot go to a caller that has stopped waiting.
+    async fn give_up(
+        &self,
+        lease: SessionLease,
+        (kind, name): (LockKind, &str),
+        options: LeaseOptions,
+    ) -> ClientError {
+        let namespace = lease.namespace.clone();
+        let leave = async {
+            lease.revoke().await?;
+            self.lock_info(&namespace, kind, name).await
+        };
+        let has_waited = options.wait != Some(Duration::ZERO);
+        let limit = if has_waited { LEAVE_TIMEOUT } else { Duration::MAX };
+        let holder = match timeout(limit, leave).await {
+            Ok(Ok((info, _revision))) => info.holder,
+            Ok(Err(error)) => return error,
+            Err(_elapsed) => None,
+        };
+
+        let holder = holder.map_or("another lease".to_owned(), |it| it.lease.to_string());
         let held = match kind {
             LockKind::Lock => format!("lock `{name}` is held by {holder}"),
             LockKind::Election => format!("the leadership of `{name}` is held by {holder}"),
         };
-        let has_waited = options.wait != Some(Duration::ZERO);
         let what = if has_waited { format!("timed out waiting: {held}") } else { held };
-        Err(Problem::from(RequestError::Conflict(what)).into())
+        Problem::from(RequestError::Conflict(what)).into()
     }
 
     /// Returns the fencing token, or `None` if another lease still holds the lock at `until`.
@@ -267,6 +323,17 @@ impl SessionLease {
     /// The lease's id.
     pub const fn id(&self) -> LeaseId {
         self.lease
+    }
+
+    /// Makes the lease end with the current connection.
+    async fn bind(&mut self) {
+        let Some(on_bound) = self.on_bound.take() else { return };
+
+        // Subscribe before binding, so that the end of the bound connection cannot be missed.
+        let mut disconnected = self.session.0.disconnected.clone();
+        disconnected.mark_unchanged();
+        on_bound.send(disconnected).ok();
+        self.session.bind(&self.namespace, self.lease).await;
     }
 
     /// Waits until the lease has ended or may have ended.

@@ -4,6 +4,8 @@
 //! heartbeats when idle, and about two seconds of silence count as a broken connection. If a node
 //! has no quorum for a request and for a follow-up probe, the task moves to a node that has one.
 
+mod departure;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -24,6 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use self::departure::Departure;
 use super::backoff::{Backoff, timeout_ms};
 use super::dial::{ROUND_PAUSE, Socket};
 use super::fallback;
@@ -95,6 +98,7 @@ pub(super) struct SessionTask {
     last_served: Instant,
     /// A running search for a node that has a quorum.
     search: Option<JoinHandle<Option<usize>>>,
+    departure: Departure,
 }
 
 enum Exit {
@@ -103,6 +107,8 @@ enum Exit {
     Broken(io::Error),
     /// The node with this index has a quorum, and the current node does not.
     Switch(usize),
+    /// The current node is draining, and the node with this index is not.
+    Leave(usize),
 }
 
 impl SessionTask {
@@ -124,6 +130,7 @@ impl SessionTask {
             node: 0,
             last_served: Instant::now(),
             search: None,
+            departure: Departure::default(),
         }
     }
 
@@ -134,18 +141,20 @@ impl SessionTask {
             self.read.clear();
             (self.node, self.last_served, self.search) = (socket.node, Instant::now(), None);
             let exit = match socket.upgraded {
-                Some(stream) => self.serve(stream).await,
+                Some(stream) => self.serve_connection(stream, &commands).await,
                 None => {
                     let pipe = fallback::open(self.client.clone(), socket.node, commands.clone());
-                    self.serve(pipe).await
+                    self.serve_connection(pipe, &commands).await
                 }
             };
-            match exit {
+            match &exit {
                 Exit::Done => return,
-                Exit::Broken(_error) => self.client.prefer(self.client.preferred() + 1),
-                Exit::Switch(node) => self.client.prefer(node),
+                Exit::Broken(_error) => self.client.prefer(self.node + 1),
+                Exit::Switch(node) | Exit::Leave(node) => self.client.prefer(*node),
             }
-            self.disconnects.send_replace(());
+            if !matches!(exit, Exit::Leave(_)) {
+                self.disconnects.send_replace(());
+            }
             self.fail_calls_in_doubt();
             let Some(next) = self.reconnect().await else { return };
             socket = next;
@@ -175,7 +184,10 @@ impl SessionTask {
             };
             while let Ok(command) = self.commands.try_recv() {
                 match command {
-                    Command::Notify(frame) => queue_frame(&mut untracked, &frame),
+                    Command::Notify(frame) => {
+                        self.departure.on_frame(&frame);
+                        queue_frame(&mut untracked, &frame);
+                    }
                     tracked @ (Command::Request { .. }
                     | Command::Forget(_)
                     | Command::Fail(..)
@@ -277,7 +289,11 @@ impl SessionTask {
                         return Exit::Switch(node);
                     }
                 }
+                node = self.departure.destination() => return Exit::Leave(node),
                 _due = heartbeats.tick() => {
+                    if self.advance_departure() {
+                        return Exit::Done;
+                    }
                     missed += 1;
                     if missed > MISSED_HEARTBEATS_MAX {
                         return Exit::Broken(io::ErrorKind::TimedOut.into());
@@ -292,6 +308,10 @@ impl SessionTask {
     }
 
     fn handle(&mut self, command: Command) {
+        if let Command::Request { frame, .. } | Command::Notify(frame) = &command {
+            self.departure.on_frame(frame);
+        }
+
         match command {
             Command::Request { id, mut frame, reply } => {
                 if reply.is_closed() {

@@ -25,7 +25,9 @@ use super::failure::JobError;
 use super::feed::{CHUNK_BYTES_MAX, FLUSH_WAIT, Feed};
 use super::grant::Leased;
 use super::job::Job;
-use super::persist::{OnOutage, has_ended, is_transient, load, persist, persist_upload};
+use super::persist::{
+    OnOutage, has_ended, is_transient, lacks_space, load, persist, persist_upload, space_delay,
+};
 use super::slots::{Slot, Slots};
 use super::turns::{Claim, Turns, superseded};
 use super::workflow::{Attempt, Link, Live, Mode, OpenRun, Run, TurnState, failure};
@@ -173,7 +175,9 @@ impl Attempts {
         let LeaseView { task, token, .. } = *lease;
         let reason = failure.reason.as_str();
 
-        if let Some(delay) = failure.delay {
+        let delay =
+            if failure.needs_space { Some(space_delay(lease.attempt)) } else { failure.delay };
+        if let Some(delay) = delay {
             let deferred = persist("defer a task", || client.defer(task, token, delay, reason));
             if deferred.await.is_ok() {
                 return Ok(());
@@ -397,7 +401,13 @@ impl Attempts {
         Returned { data, events }: Returned,
     ) -> Result<(Payload, ResultEffects), JobError> {
         let stored = persist_upload("store a result", || self.client.payload(data.clone())).await;
-        let result = stored.map_err(|error| JobError::retryable(error_chain(&error)))?;
+        let result = stored.map_err(|error| {
+            if lacks_space(&error) && run.is_workflow() {
+                JobError::no_space(error_chain(&error))
+            } else {
+                JobError::retryable(error_chain(&error))
+            }
+        })?;
 
         let state = match &run.turn {
             Some(turn) => turn.finish(&self.client).await?,

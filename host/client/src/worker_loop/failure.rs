@@ -27,6 +27,8 @@ pub struct JobError {
     pub(super) retry: bool,
     /// The delay of [`Self::retry_later`].
     pub(super) delay: Option<Duration>,
+    /// Whether the cluster has no space for a write. The worker chooses the delay.
+    pub(super) needs_space: bool,
     workflow: Option<Box<WorkflowFailure>>,
 }
 
@@ -66,7 +68,14 @@ impl JobError {
     /// A failure after which another attempt may succeed.
     pub fn retryable(reason: impl Into<String>) -> Self {
         let reason = clipped(reason.into(), REASON_BYTES_MAX);
-        Self { summary: one_line(&reason), reason, retry: true, delay: None, workflow: None }
+        Self {
+            summary: one_line(&reason),
+            reason,
+            retry: true,
+            delay: None,
+            needs_space: false,
+            workflow: None,
+        }
     }
 
     /// A failure that ends the task or call without another attempt.
@@ -81,6 +90,10 @@ impl JobError {
         // To a node, a delay of zero means that the worker has no free slot.
         let delay = delay.clamp(Duration::from_millis(1), DELAY_MAX);
         Self::deferred(format!("RetryLater: retry in {delay:?}"), delay)
+    }
+
+    pub(super) fn no_space(reason: String) -> Self {
+        Self { needs_space: true, ..Self::retryable(reason) }
     }
 
     pub(super) fn deferred(reason: impl Into<String>, delay: Duration) -> Self {
@@ -102,7 +115,7 @@ impl JobError {
         let named = |text| clipped(format!("the step `{name}` failed: {text}"), REASON_BYTES_MAX);
         let (reason, summary) = (named(&self.reason), named(&self.summary));
         let workflow = Some(Box::new(WorkflowFailure::Step { name, message: self.summary }));
-        Self { reason, summary, retry: self.retry, delay: self.delay, workflow }
+        Self { reason, summary, workflow, ..self }
     }
 
     /// Makes the error permanent, and adds advice to its first line.

@@ -21,6 +21,8 @@ const OUTAGE_TRIES: u32 = 2;
 /// The delay of a task whose blob is unavailable: about the time that a server takes to restart.
 const OUTAGE_DELAY: Duration = Duration::from_secs(5);
 
+const SPACE_DELAY_MIN: Duration = Duration::from_millis(190);
+
 /// The response of an attempt to a blob that no reachable server has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnOutage {
@@ -33,6 +35,17 @@ pub(crate) enum OnOutage {
 /// Whether the error says that a lease or a registration has ended.
 pub(crate) fn has_ended(error: &ClientError) -> bool {
     matches!(error.kind(), Some(ProblemKind::NotFound | ProblemKind::Conflict))
+}
+
+/// Whether a queue, a table or a disk is full.
+pub(crate) fn lacks_space(error: &ClientError) -> bool {
+    matches!(error.kind(), Some(ProblemKind::Busy | ProblemKind::Full))
+}
+
+/// The delay of a task that has found no space. It doubles with the attempts, up to between 3 and 6 s.
+pub(crate) fn space_delay(attempt: u32) -> Duration {
+    let least = SPACE_DELAY_MIN * (1_u32 << attempt.saturating_sub(1).min(4));
+    least + least * (getrandom::u32().unwrap_or(0) % 100) / 100
 }
 
 pub(crate) fn is_transient(error: &ClientError) -> bool {
@@ -73,10 +86,29 @@ pub(crate) async fn persist_upload<T, F>(
 where
     F: Future<Output = Result<T, ClientError>>,
 {
+    loop {
+        match persist_while_space(action, &request).await {
+            Err(error) if error.kind() == Some(ProblemKind::Busy) => {
+                tracing::warn!(%error, "cannot {action} yet")
+            }
+            answer => return answer,
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Like [`persist_upload`], but leaves it to the caller to wait for space.
+pub(crate) async fn persist_while_space<T, F>(
+    action: &'static str,
+    request: impl Fn() -> F,
+) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
     let mut too_large = 0;
     let may_pass = move |error: &ClientError| {
         too_large += u32::from(error.is_too_large_for_proxy());
-        too_large < TOO_LARGE_TRIES && is_transient(error)
+        too_large < TOO_LARGE_TRIES && is_transient(error) && !lacks_space(error)
     };
     repeat(action, request, may_pass).await
 }

@@ -157,6 +157,10 @@ impl Poller {
                     (exchange.max, exchange.wait_ms) = (lowest, LIMITED_WAIT_MS);
                 }
             }
+            if self.client.0.draining.is_searching() {
+                // The registration moves with the first poll at another node.
+                exchange.wait_ms = LIMITED_WAIT_MS;
+            }
             let has_limits = exchange.max_leases.or(exchange.max_calls).is_some();
 
             let is_limited = has_limits || !node_takes_limits;

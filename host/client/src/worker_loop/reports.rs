@@ -88,14 +88,16 @@ impl Reports {
         self.merge(lease, item, alone).await.map(drop)
     }
 
-    /// Writes to the journal of the lease's task.
+    /// Writes to the journal of the lease's task. Gives up once the cluster has been busy for `busy_max`.
     pub(super) async fn write(
         &self,
         lease: &LeaseView,
         body: &Value,
+        busy_max: Duration,
     ) -> Result<JournalWritten, ClientError> {
         let send = |left| async move {
-            self.client.send::<JournalWritten>(own_request(lease, "journal", body, left)?).await
+            let request = own_request(lease, "journal", body, left)?;
+            self.client.send::<JournalWritten>(request.busy_max(busy_max)).await
         };
         let is_refused = self.writes_refused_at().is_some_and(|at| at.elapsed() < WITHOUT_WRITES);
         if is_refused {

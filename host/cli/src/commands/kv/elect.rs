@@ -1,5 +1,6 @@
 //! `quorate elect`: campaigns in an election, or observes an election or a lock.
 
+use quorate_client::StreamSession;
 use quorate_types::Token;
 use quorate_types::kv::{Holder, LeaseId, LockKind, Revision, Value};
 use serde::Serialize;
@@ -34,11 +35,12 @@ impl Session<'_> {
             (None, Some(name)) => name,
             (None, None) => unreachable!("clap requires a name or a subcommand"),
         };
-        let link = self.client.connect_stream().await?;
         let value = Value::from(&*args.value);
         let (kind, namespace) = (LockKind::Election, self.global.namespace());
-        let campaign = async |options| link.campaign(namespace, name, options, value).await;
-        let lead = self.acquire((kind, name), &args.lease, campaign).await?;
+        let campaign = async |link: StreamSession, options| {
+            link.campaign(namespace, name, options, value).await
+        };
+        let (link, lead) = self.acquire((kind, name), &args.lease, campaign).await?;
         let held = Held { link: &link, kind, name, token: lead.token(), lease: lead.lease() };
         if !args.command.is_empty() {
             let result = self.run_while_held(&held, &args.lease, &to_strings(&args.command)).await;

@@ -1,12 +1,14 @@
 //! The steps of both `quorate lock` and `quorate elect`: waiting for a lock or for leadership,
 //! noticing its loss, and running a command in between.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_client::{ClientError, LeaseOptions, SessionLease, StreamSession};
 use quorate_types::Token;
 use quorate_types::kv::LockKind;
 use quorate_types::problem::ProblemKind;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::low_level::emulate_default_handler;
 
 use super::warn_of_dots;
 use crate::args::kv::HoldArgs;
@@ -16,9 +18,12 @@ use crate::deadline;
 use crate::exit::{Exit, fatal};
 use crate::output::{notice, quote, warn};
 use crate::process::Supervised;
+use crate::signals::{Signals, StopSignal};
 
 /// Time limit for releasing a lock that was already lost.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that the nodes get to accept a connection, however short `--wait` is.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Pause before watching the holder again after an error.
 const REWATCH_PAUSE: Duration = Duration::from_millis(200);
 /// Passes the fencing token, which increases with each holder, to the command.
@@ -34,13 +39,13 @@ pub(super) struct Held<'a> {
 }
 
 impl Session<'_> {
-    /// Runs `acquire` with the shorter of `--wait` and `--timeout`.
+    /// Connects, and runs `acquire` with the shorter of `--wait` and `--timeout`.
     pub(super) async fn acquire<T>(
         &self,
         (kind, name): (LockKind, &str),
         args: &HoldArgs,
-        acquire: impl AsyncFnOnce(LeaseOptions) -> Result<T, ClientError>,
-    ) -> anyhow::Result<T> {
+        acquire: impl AsyncFnOnce(StreamSession, LeaseOptions) -> Result<T, ClientError>,
+    ) -> anyhow::Result<(StreamSession, T)> {
         warn_of_dots(name);
         // QUORATE_TIMEOUT does not override an explicit --wait.
         let is_flag = self.global.is_flag("timeout");
@@ -53,13 +58,42 @@ impl Session<'_> {
             }
             LockKind::Election => format!("note: waiting to lead {name}; see `quorate elect ls`"),
         };
-        let acquiring = acquire(args.hold(timeout.or(args.wait)));
-        match with_hint(acquiring, async { notice(&hint) }).await {
+
+        let (link, wait) = self.connect_within(args.wait).await?;
+        let mut signals = Signals::listen()?;
+        let acquiring = acquire(link.clone(), args.hold(timeout.or(wait)));
+        let acquired = tokio::select! {
+            acquired = with_hint(acquiring, async { notice(&hint) }) => acquired,
+            signal = signals.next() => return Err(leave_queue_and_exit(link, signal).await),
+        };
+
+        match acquired {
             Err(error) if timeout.is_some() && error.kind() == Some(ProblemKind::Conflict) => {
                 Err(fatal(Exit::NoQuorum, error.to_string(), "pass a longer --timeout"))
             }
-            result => Ok(result?),
+            result => Ok((link, result?)),
         }
+    }
+
+    /// Connects within `--wait`, and returns the rest of that time.
+    async fn connect_within(
+        &self,
+        wait: Option<Duration>,
+    ) -> Result<(StreamSession, Option<Duration>), ClientError> {
+        let connecting = self.client.connect_stream();
+        let Some(limit) = wait.filter(|wait| !wait.is_zero()) else {
+            return Ok((connecting.await?, wait));
+        };
+
+        let started = Instant::now();
+        let after = limit.max(CONNECT_TIMEOUT_MIN);
+        let Ok(link) = tokio::time::timeout(after, connecting).await else {
+            return Err(ClientError::Timeout { url: self.client.nodes()[0].to_string(), after });
+        };
+
+        // Zero would mean one try without a time limit.
+        let left = limit.saturating_sub(started.elapsed()).max(Duration::from_millis(1));
+        Ok((link?, Some(left)))
     }
 
     /// Waits until the lock is lost or may be. Keepalives alone would notice a revocation only after
@@ -119,6 +153,18 @@ impl Session<'_> {
         running.kill().await;
         Err(error)
     }
+}
+
+/// Lets a signal end the process once the waiter's lease, which outlives the connection, is revoked.
+async fn leave_queue_and_exit(link: StreamSession, signal: StopSignal) -> anyhow::Error {
+    tokio::time::timeout(RELEASE_TIMEOUT, link.close()).await.ok();
+
+    let number = match signal {
+        StopSignal::Interrupt => SIGINT,
+        StopSignal::Terminate => SIGTERM,
+    };
+    emulate_default_handler(number).ok();
+    anyhow::Error::msg(signal.describe())
 }
 
 /// Releases the lock, and exits with the command's exit code.

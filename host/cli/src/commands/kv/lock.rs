@@ -1,6 +1,7 @@
-//! `quorate lock`: holds a lock while a command runs. By default the lock is bound to this
+//! `quorate lock`: holds a lock while a command runs. By default a held lock is bound to this
 //! process's stream, so it is released however the process exits.
 
+use quorate_client::StreamSession;
 use quorate_types::kv::{LockInfo, LockKind};
 
 use super::hold::{Held, release_and_exit};
@@ -22,10 +23,9 @@ impl Session<'_> {
             (None, Some(name)) => name,
             (None, None) => unreachable!("clap requires a name or a subcommand"),
         };
-        let link = self.client.connect_stream().await?;
         let (kind, namespace) = (LockKind::Lock, self.global.namespace());
-        let lock = async |options| link.lock(namespace, name, options).await;
-        let guard = self.acquire((kind, name), &args.lease, lock).await?;
+        let lock = async |link: StreamSession, options| link.lock(namespace, name, options).await;
+        let (link, guard) = self.acquire((kind, name), &args.lease, lock).await?;
         let held = Held { link: &link, kind, name, token: guard.token(), lease: guard.lease() };
         let result = self.run_while_held(&held, &args.lease, &to_strings(&args.command)).await;
         release_and_exit(result, guard.release()).await

@@ -25,6 +25,7 @@ pub(super) struct Addition {
     pub(super) events: Option<TryEvents>,
 }
 
+#[derive(Clone)]
 pub(super) enum Content {
     Step {
         data: Bytes,
@@ -57,6 +58,20 @@ pub(super) enum Content {
 impl Addition {
     pub(super) fn new(name: &str, content: Content) -> Self {
         Self { name: name.to_owned(), content, began_after: None, events: None }
+    }
+
+    /// Whether this is a child, send or wait, which a replay would add again. Any other addition
+    /// records something that has happened.
+    pub(super) fn begins_work(&self) -> bool {
+        match self.content {
+            Content::Child { .. } | Content::Send { .. } | Content::Signal { .. } => true,
+            Content::Sleep(_) => !note::is_note(&self.name),
+            Content::Step { .. } | Content::Failure { .. } | Content::Handled => false,
+        }
+    }
+
+    pub(super) fn without_events(&self) -> Self {
+        Self { began_after: self.began_after, ..Self::new(&self.name, self.content.clone()) }
     }
 
     pub(super) fn note(name: &str, value: &Value) -> Self {

@@ -18,11 +18,16 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::worker_loop::drain::Drain;
 use crate::worker_loop::failure::JobError;
-use crate::worker_loop::persist::{persist, persist_upload};
+use crate::worker_loop::persist::{lacks_space, persist, persist_while_space};
 use crate::worker_loop::reports::Reports;
 
 /// The time for which no notes are sent to a cluster that has refused them.
 const WITHOUT_NOTES: Duration = Duration::from_secs(60);
+/// The time for which a write waits for space in its slot.
+const BUSY_MAX: Duration = Duration::from_secs(1);
+/// For this long after such a wait was in vain, no write waits. Otherwise the tasks that take turns
+/// at waiting would keep the slots from the tasks that make space.
+const WITHOUT_WAITING: Duration = Duration::from_secs(10);
 
 pub(in crate::worker_loop) struct Link {
     pub(super) client: Client,
@@ -35,6 +40,7 @@ pub(in crate::worker_loop) struct Link {
 struct Memory {
     cache: Cache,
     notes_refused_at: Option<Instant>,
+    no_space_at: Option<Instant>,
 }
 
 impl Link {
@@ -112,7 +118,7 @@ impl Link {
     pub(super) async fn write(
         &self,
         lease: &LeaseView,
-        mut body: Value,
+        body: &mut Value,
     ) -> Result<JournalWritten, JobError> {
         let mut entries = body["entries"].as_array().into_iter().flatten();
         let has_patch = entries.any(|entry| name_of(entry).starts_with(note::PATCH));
@@ -120,13 +126,13 @@ impl Link {
         let takes_notes = refused_at.is_none_or(|at| at.elapsed() >= WITHOUT_NOTES);
 
         if takes_notes || has_patch {
-            let error = match self.send(lease, &body).await {
+            let error = match self.send(lease, body).await {
                 Ok(written) => return Ok(written),
                 Err(error) => error,
             };
             let is_unknown = error.kind() == Some(ProblemKind::Invalid)
                 || error.code() == Some(ErrorCode::NeedsUpgrade);
-            if !(is_unknown && remove_notes(&mut body)) {
+            if !(is_unknown && remove_notes(body)) {
                 return Err(refused(error));
             }
             if has_patch {
@@ -135,10 +141,10 @@ impl Link {
                 return Err(JobError::retryable(reason));
             }
         } else {
-            remove_notes(&mut body);
+            remove_notes(body);
         }
 
-        let written = self.send(lease, &body).await.map_err(refused)?;
+        let written = self.send(lease, body).await.map_err(refused)?;
         if takes_notes {
             self.memory().notes_refused_at = Some(Instant::now());
         }
@@ -146,7 +152,15 @@ impl Link {
     }
 
     async fn send(&self, lease: &LeaseView, body: &Value) -> Result<JournalWritten, ClientError> {
-        persist_upload("write to a journal", || self.reports.write(lease, body)).await
+        let was_full = self.memory().no_space_at.is_some_and(|at| at.elapsed() < WITHOUT_WAITING);
+        let busy_max = if was_full { Duration::ZERO } else { BUSY_MAX };
+
+        let write = || self.reports.write(lease, body, busy_max);
+        let written = persist_while_space("write to a journal", write).await;
+        if written.as_ref().is_err_and(lacks_space) {
+            self.memory().no_space_at = Some(Instant::now());
+        }
+        written
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
@@ -154,7 +168,7 @@ impl Link {
     }
 }
 
-fn name_of(entry: &Value) -> &str {
+pub(super) fn name_of(entry: &Value) -> &str {
     entry["name"].as_str().unwrap_or_default()
 }
 
@@ -178,6 +192,10 @@ fn refused(error: ClientError) -> JobError {
 
 pub(in crate::worker_loop) fn failure(what: &str, error: &ClientError) -> JobError {
     let reason = format!("{what}: {}", error_chain(error));
+    if lacks_space(error) {
+        return JobError::no_space(reason);
+    }
+
     let may_pass = matches!(error, ClientError::Refused(problem) if problem.status >= 500);
     if may_pass { JobError::retryable(reason) } else { JobError::permanent(reason) }
 }

@@ -163,7 +163,7 @@ impl Run {
         drain.begun().await;
 
         loop {
-            if self.state().scheduler.is_workflow() {
+            if self.is_workflow() {
                 let has_successor = drain.has_successor(client, grant).await;
                 self.state().scheduler.has_successor = has_successor;
                 self.has_work.notify_one();
@@ -183,12 +183,23 @@ impl Run {
         self.state().scheduler.on_returned();
         self.sync(0).await?;
 
-        let added = {
-            let scheduler = &mut self.state().scheduler;
-            scheduler.wind_up(outcome.as_ref().err());
-            if scheduler.mode == Mode::Check { 0 } else { scheduler.journal.added() }
-        };
-        self.sync(added).await?;
+        self.state().scheduler.wind_up(outcome.as_ref().err());
+        // Entries that found no space may be added again meanwhile, so that the count grows.
+        let mut synced = None;
+        loop {
+            let added = {
+                let scheduler = &mut self.state().scheduler;
+                let added =
+                    if scheduler.mode == Mode::Check { 0 } else { scheduler.journal.added() };
+                if synced == Some(added) {
+                    scheduler.defer_if_refused();
+                    break;
+                }
+                added
+            };
+            self.sync(added).await?;
+            synced = Some(added);
+        }
 
         if self.state().scheduler.ending().is_some() {
             // The writer ends the attempt.
@@ -196,6 +207,11 @@ impl Run {
             return std::future::pending().await;
         }
         outcome.map_err(|error| self.state().scheduler.explain(error))
+    }
+
+    /// Whether another attempt would replay this one, instead of repeating its side effects.
+    pub(in crate::worker_loop) fn is_workflow(&self) -> bool {
+        self.state().scheduler.is_workflow()
     }
 
     pub(super) const fn inherited(&self) -> &TaskSpec {

@@ -9,6 +9,7 @@
 //! A first run follows the same rules, so a replay is a run that happens to find more in its journal.
 
 mod asking;
+mod backpressure;
 mod divergence;
 mod ending;
 mod handover;
@@ -23,6 +24,7 @@ use quorate_types::{Payload, TaskId};
 use tokio::time::Instant;
 
 pub(super) use self::asking::{Delivery, Turn};
+use self::backpressure::Refused;
 use self::divergence::DOUBT_STRICT;
 use self::steps::Running;
 use super::cancellation::Cancellation;
@@ -96,6 +98,7 @@ pub(super) struct Scheduler {
     /// The end of the attempt, whatever the function does, and the time by which it has to come.
     ending: Option<(Result<(), JobError>, Instant)>,
 
+    refused: Option<Refused>,
     drain: Arc<Drain>,
     /// The ledger refuses to defer a task whose results are compared among nodes.
     pub(super) can_defer: bool,
@@ -134,6 +137,7 @@ impl Scheduler {
             failure_deadline: None,
             is_suspending: false,
             ending: None,
+            refused: None,
             drain,
             can_defer: spec.liars_max == 0,
             has_successor: false,
@@ -192,6 +196,8 @@ impl Scheduler {
         if self.may_begin() {
             self.begin();
         }
+        self.wait_for_space();
+
         let has_work = !self.new.is_empty() || !self.running.is_empty() || self.waits.has_offers();
         has_work || self.alarm.is_some() || self.ending.is_some()
     }
@@ -312,7 +318,7 @@ impl Scheduler {
         self.new = steps;
 
         // A step's side effect may depend on the children and decisions before it.
-        if !self.journal.holds_up_steps() {
+        if !self.journal.holds_up_steps() && self.refused.is_none() {
             for id in std::mem::take(&mut self.new) {
                 for wait in &self.operations[id].waits {
                     self.waits.offer(*wait, Offer::Start);

@@ -6,15 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_types::Payload;
+use quorate_types::view::LeaseView;
 use quorate_types::workflow::{
-    ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryKind, JournalEntry, WRITE_ENTRIES_MAX,
+    ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryKind, JournalEntry, JournalWritten, WRITE_ENTRIES_MAX,
 };
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::events::Batch;
 use super::journal::{Addition, Content};
-use super::link::failure;
+use super::link::{failure, name_of};
 use super::run::{Run, State};
 use super::scheduler::Mode;
 use super::suspension::Blocked;
@@ -24,7 +25,7 @@ use crate::tasks::{delayed_task_body, millis, task_body};
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::feed::Feed;
 use crate::worker_loop::grant::Leased;
-use crate::worker_loop::persist::{OnOutage, load, persist_upload};
+use crate::worker_loop::persist::{OnOutage, load, persist_while_space};
 
 /// With one more entry, a request stays below the 1 MiB to which proxies commonly limit a body.
 const WRITE_BYTES: usize = 768 << 10;
@@ -36,6 +37,8 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The blobs that one join fetches at a time.
 const FETCHES_MAX: usize = 8;
+/// The pause before a step's result is sent again, if the cluster has no space for it.
+const NO_SPACE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The parts of a real attempt, which a checked replay lacks.
 #[derive(Clone, Copy)]
@@ -241,6 +244,7 @@ impl Run {
         let seq = self.state().scheduler.journal.seq();
         let knows_cancel = self.state().scheduler.journal.entries().contains_key(ENTRY_CANCEL);
         let mut entries = Vec::new();
+        let mut new_work = Vec::new();
         let mut handled = Vec::new();
         let mut after = seq;
         let mut size = 0;
@@ -249,7 +253,7 @@ impl Run {
         while entries.len() < WRITE_ENTRIES_MAX && size + batch.weight < WRITE_BYTES {
             // The cluster would cancel the compensation's children along with the earlier ones.
             let end = (after < seq).then_some(ENTRY_INTERRUPTED);
-            let next = self.state().scheduler.journal.take(end)?;
+            let next = self.state().scheduler.next_addition(end)?;
             let Some(mut addition) = next else { break };
             if !self.take_events(&mut addition, &mut batch, size) {
                 self.state().scheduler.journal.put_back(addition);
@@ -260,7 +264,16 @@ impl Run {
             let began_after = addition.began_after.unwrap_or(u64::MAX);
             let is_late = addition.began_after.is_some() && (began_after < seq || size > 0);
 
-            let mut encoded = self.encode(addition).await?;
+            if addition.begins_work() {
+                new_work.push(addition.without_events());
+            }
+            let mut encoded = match self.encode(addition).await {
+                Err(error) if error.needs_space => {
+                    self.hold_back(std::mem::take(&mut new_work), &mut entries, error);
+                    continue;
+                }
+                encoded => encoded?,
+            };
             if kind == EntryKind::Step && is_late {
                 encoded["began_after"] = json!(began_after);
             } else if kind == EntryKind::Child && knows_cancel {
@@ -290,7 +303,7 @@ impl Run {
         }
 
         let live = live.ok_or_else(|| JobError::permanent("a checked replay cannot write"))?;
-        let mut written = self.link.write(&live.leased.grant.lease, body).await?;
+        let mut written = self.send(&live.leased.grant.lease, body, new_work).await?;
         if written.suspended {
             return Ok(true);
         }
@@ -302,6 +315,45 @@ impl Run {
         }
         self.merge(written.entries, Some(taken));
         Ok(false)
+    }
+
+    /// Sends a write. If the cluster has no space, the new work is held back. The rest waits in the
+    /// slot, because the next attempt would repeat a step whose result is lost.
+    async fn send(
+        &self,
+        lease: &LeaseView,
+        mut body: Value,
+        mut new_work: Vec<Addition>,
+    ) -> Result<JournalWritten, JobError> {
+        loop {
+            let error = match self.link.write(lease, &mut body).await {
+                Err(error) if error.needs_space => error,
+                written => return written,
+            };
+            if new_work.is_empty() {
+                self.pause_for_space(&error).await;
+                continue;
+            }
+
+            if let Some(fields) = body.as_object_mut() {
+                fields.remove("suspend");
+            }
+            if let Some(entries) = body["entries"].as_array_mut() {
+                self.hold_back(std::mem::take(&mut new_work), entries, error);
+            }
+        }
+    }
+
+    /// Takes the new work out of a write's entries, and returns it to the scheduler.
+    fn hold_back(&self, new_work: Vec<Addition>, entries: &mut Vec<Value>, error: JobError) {
+        let names: BTreeSet<&str> = new_work.iter().map(|it| it.name.as_str()).collect();
+        entries.retain(|entry| !names.contains(name_of(entry)));
+        self.state().scheduler.on_no_space(new_work, error);
+    }
+
+    async fn pause_for_space(&self, error: &JobError) {
+        tracing::warn!(task = %self.task, %error, "cannot record a step yet");
+        sleep(NO_SPACE_PAUSE).await;
     }
 
     /// Takes the events that precede an addition, and its own, for a write whose entries have `size`
@@ -350,7 +402,12 @@ impl Run {
     async fn encode(&self, Addition { name, content, .. }: Addition) -> Result<Value, JobError> {
         Ok(match content {
             Content::Step { data, took } => {
-                let value = self.store(&name, data).await?;
+                let value = loop {
+                    match self.store(&name, data.clone()).await {
+                        Err(error) if error.needs_space => self.pause_for_space(&error).await,
+                        stored => break stored?,
+                    }
+                };
                 json!({ "name": name, "value": value, "took_ms": whole_millis(took) })
             }
             Content::Failure { error, took, after } => {
@@ -383,7 +440,7 @@ impl Run {
 
     async fn store(&self, name: &str, data: Bytes) -> Result<Payload, JobError> {
         let client = &self.link.client;
-        let stored = persist_upload("store a value", || client.payload(data.clone())).await;
+        let stored = persist_while_space("store a value", || client.payload(data.clone())).await;
         stored.map_err(|error| failure(&format!("cannot store the value of `{name}`"), &error))
     }
 

@@ -1,0 +1,98 @@
+//! A Rust workflow that meets a limit gives up its slot, and goes on once there is space.
+
+use futures::future::try_join_all;
+use quorate_client::Job;
+use quorate_types::service::Consistency::Linearizable;
+use quorate_types::{TaskId, TaskState};
+
+use super::flow::Setup;
+use crate::harness::{TestNamespace, read_task, until_async};
+
+/// Leaves the namespace no space for another session.
+async fn fill_cap(setup: &Setup) {
+    setup.namespace.run("quota set cap --max-keys 1");
+    let session = setup.client.session("inbox", "old").in_namespace(&setup.namespace.name);
+    session.send("hi").await.expect("sent");
+}
+
+async fn deferred(setup: &Setup, id: TaskId) {
+    until_async("a deferral", async || {
+        let task = read_task(&setup.client, id).await;
+        assert_eq!(task.failures, 0, "{task:?}");
+        (task.state == TaskState::Retrying || task.attempts > 1).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_send_frees_the_slot_and_keeps_the_running_step() {
+    let setup = Setup::start(|job: Job, effects| async move {
+        let charge = job.step("charge", || async {
+            effects.note("charge");
+            effects.until("paid").await;
+            Ok(())
+        });
+        let notify = async {
+            effects.step(&job, "prepare").await?;
+            let sends = [("first", "new"), ("second", "old")];
+            try_join_all(sends.map(|(name, to)| job.send(name, "inbox", to, "hi"))).await?;
+            effects.step(&job, "finish").await
+        };
+        Ok(tokio::try_join!(biased; charge, notify)?.1)
+    })
+    .await;
+    fill_cap(&setup).await;
+    let id = setup.submit("").await;
+    let names = async || -> Vec<String> {
+        let journal = setup.client.journal(id, Linearizable).await.expect("the journal");
+        journal.into_iter().map(|entry| entry.name).filter(|name| !name.starts_with('$')).collect()
+    };
+
+    until_async("the first step", async || names().await.pop()).await;
+    setup.effects.note("paid");
+    deferred(&setup, id).await;
+    let other = setup.client.submit(setup.spec("copy", "other")).await.expect("submitted");
+    setup.completed(other.id, "other").await;
+    assert_eq!(names().await, ["prepare", "charge"]);
+
+    setup.namespace.run("quota set cap --max-keys 10");
+    assert_eq!(setup.completed(id, "finish").await.failures, 0);
+    assert_eq!(names().await, ["prepare", "charge", "first", "second", "finish"]);
+    assert_eq!(setup.effects.list(), "charge prepare paid finish");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn send_to_a_full_session_frees_the_slot_until_there_is_space() {
+    let setup = Setup::start_in(TestNamespace::alone().await, |job: Job, _effects| async move {
+        let count: u32 = job.parse()?;
+        let send = |number: u32| job.send(number.to_string(), "inbox", "full", "hi");
+        try_join_all((0..count).map(send)).await?;
+        Ok("sent".to_owned())
+    });
+    setup.completed(setup.submit("8192").await, "sent").await;
+
+    let id = setup.submit("1").await;
+    deferred(&setup, id).await;
+    let other = setup.client.submit(setup.spec("copy", "other")).await.expect("submitted");
+    setup.completed(other.id, "other").await;
+
+    setup.namespace.exits("doctor", 7, &["session `inbox/full`", "8192 unfinished turns"]);
+
+    let session = setup.client.session("inbox", "full").in_namespace(&setup.namespace.name);
+    session.delete(true).await.expect("deleted");
+    assert_eq!(setup.completed(id, "sent").await.failures, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn turn_that_fills_its_own_session_fails_and_says_so() {
+    let setup = Setup::start_in(TestNamespace::alone().await, |job: Job, _effects| async move {
+        let count = if job.text()?.contains("flood") { 10_000 } else { 0 };
+        let send = |number: u32| job.send(number.to_string(), "flow", "own", "hi");
+        try_join_all((0..count).map(send)).await?;
+        Ok("sent".to_owned())
+    });
+
+    let session = setup.client.session("flow", "own").in_namespace(&setup.namespace.name);
+    let turn = session.send("flood").await.expect("sent");
+    setup.dead(turn.id, "cannot send to its own session").await;
+}
