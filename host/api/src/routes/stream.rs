@@ -287,14 +287,13 @@ impl Session {
 
     async fn send_batch(self: Arc<Self>, batch: Batch, is_gated: bool) {
         let Batch { ids, requests, audit, timeout_ms, request_bytes, permits, .. } = batch;
-        let allowed = stream_access::check_writer(&self.api, &self.access, timeout_ms).await;
-        let result = if let Err(error) = allowed {
-            Err(error)
-        } else if is_gated {
-            let work = (NewWork::KeyWrite, request_bytes);
-            self.api.request_admitted(work, op::kv(requests), timeout_ms).await
-        } else {
-            self.api.request_raw(op::kv(requests), timeout_ms).await
+        let result = match stream_access::check_writer(&self.api, &self.access, timeout_ms).await {
+            Ok(left_ms) if is_gated => {
+                let work = (NewWork::KeyWrite, request_bytes);
+                self.api.request_admitted(work, op::kv(requests), left_ms).await
+            }
+            Ok(left_ms) => self.api.request_raw(op::kv(requests), left_ms).await,
+            Err(error) => Err(error),
         };
         audit.finish(&result);
 
@@ -422,12 +421,13 @@ impl Session {
         bytes: usize,
     ) -> ServerFrame {
         let allowed = stream_access::check_writer(&self.api, &self.access, bounded(timeout_ms));
-        if let Err(error) = allowed.await {
-            return ServerFrame::Submitted(id, Err(error));
-        }
-        let result =
-            stream_submit::submit(&self.api, self.trace, specs, bytes, bounded(timeout_ms));
-        ServerFrame::Submitted(id, result.await)
+        let result = match allowed.await {
+            Ok(left_ms) => {
+                stream_submit::submit(&self.api, self.trace, specs, bytes, left_ms).await
+            }
+            Err(error) => Err(error),
+        };
+        ServerFrame::Submitted(id, result)
     }
 
     async fn watch(self: Arc<Self>, id: u64, watch: KvWatch) {

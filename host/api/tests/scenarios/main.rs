@@ -16,6 +16,7 @@ mod keys;
 mod mcp;
 mod middleware;
 mod native;
+mod native_outages;
 mod openapi;
 mod outages;
 mod overload;

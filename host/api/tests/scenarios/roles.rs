@@ -283,7 +283,7 @@ async fn bodies_lists_and_events_stay_within_the_namespaces() {
     assert!(!seen(&server).contains("Complete"), "the id could soon be another namespace's");
 }
 
-async fn upgrade(server: &Server, token: &str) -> reqwest::Upgraded {
+pub(crate) async fn upgrade(server: &Server, token: &str) -> reqwest::Upgraded {
     let headers = [("connection", "upgrade"), ("upgrade", PROTOCOL)];
     server.send_as(token, "GET /v1/stream", &headers, "").await.upgrade().await.expect("upgraded")
 }
@@ -297,11 +297,19 @@ pub(crate) async fn exchange(
     let (mut stream, mut buffer) = (upgrade(server, token).await, bytes::BytesMut::new());
     frames.iter().for_each(|frame| put_frame(&mut buffer, frame).expect("small"));
     stream.write_all(&buffer.split()).await.expect("sent");
+    next_frame(&mut stream, &mut buffer).await
+}
+
+/// Returns the next frame that is no heartbeat, or `None` if the stream ends.
+pub(crate) async fn next_frame(
+    stream: &mut reqwest::Upgraded,
+    buffer: &mut bytes::BytesMut,
+) -> Option<ServerFrame> {
     loop {
-        match take_frame(&mut buffer).expect("a frame") {
+        match take_frame(buffer).expect("a frame") {
             Some(frame) if frame.is_empty() => {}
             Some(frame) => return Some(read_frame(&frame).expect("a reply")),
-            None => _ = stream.read_buf(&mut buffer).await.ok().filter(|count| *count > 0)?,
+            None => _ = stream.read_buf(buffer).await.ok().filter(|count| *count > 0)?,
         }
     }
 }

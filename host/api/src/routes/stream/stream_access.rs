@@ -4,6 +4,7 @@ use quorate_types::RequestError;
 use quorate_types::kv::{KvRead, KvReadResult, LeaseId};
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{ClientFrame, ServerFrame};
+use tokio::time::Instant;
 
 use crate::routes::frame_table::StreamRequest;
 use crate::server::Api;
@@ -98,12 +99,19 @@ pub(super) fn visible(access: &Access, found: KvReadResult) -> Result<KvReadResu
     Ok(found)
 }
 
-/// Checks that the caller's token was not revoked while this node was away.
+/// Checks that the caller's token was not revoked while this node was away. Returns the part of
+/// `timeout_ms` that is left for the write.
 pub(super) async fn check_writer(
     api: &Api,
     access: &Access,
     timeout_ms: u64,
-) -> Result<(), RequestError> {
+) -> Result<u64, RequestError> {
+    let started = Instant::now();
     access.await_revocations(api, timeout_ms).await?;
-    access.check_valid(api).map_err(|error| RequestError::Denied(error.problem().detail.clone()))
+    let waited_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+
+    access
+        .check_valid(api)
+        .map_err(|error| RequestError::Denied(error.problem().detail.clone()))?;
+    Ok(timeout_ms.saturating_sub(waited_ms).max(1))
 }

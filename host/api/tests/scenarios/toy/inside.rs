@@ -46,6 +46,12 @@ pub(crate) struct FakeState {
     pub(crate) not_ready: Option<String>,
     /// Whether keys under `slow/` block, like those of a group without a leader.
     pub(crate) slow: bool,
+    /// Whether read barriers block, like those of a node that is cut off.
+    pub(crate) is_cut_off: bool,
+    /// The timeouts of the read barriers so far, milliseconds.
+    pub(crate) barriers: Vec<u64>,
+    /// Whether the replies to calls are held back.
+    pub(crate) holds_replies: bool,
     /// Whether a backup that includes blobs fails midway.
     pub(crate) backup_fails: bool,
     pub(crate) blobs: BTreeMap<Digest, Bytes>,
@@ -72,6 +78,9 @@ impl Default for FakeState {
             errors: VecDeque::new(),
             not_ready: None,
             slow: true,
+            is_cut_off: false,
+            barriers: Vec::new(),
+            holds_replies: false,
             backup_fails: true,
             blobs: BTreeMap::new(),
             ledger: Ledger::new(&Faults::none()),

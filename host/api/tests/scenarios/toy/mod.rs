@@ -75,6 +75,9 @@ impl FakeNode {
         {
             self.until(|inside| !inside.slow).await;
         }
+        if matches!(request, Request::ReadBarrier(_)) {
+            self.until(|inside| !inside.is_cut_off).await;
+        }
         let Request::Take { agent, incarnation, max, wait_ms, .. } = request else {
             let answer = self.inside().answer(request);
             self.notify();
@@ -130,7 +133,9 @@ impl NodeService for FakeNode {
     ) -> ReplyFuture<Result<Reply, RequestError>> {
         let mut inside = self.inside();
         // Authentication sends barriers by the clock. They neither change nor reveal anything.
-        if !matches!(request, Request::ReadBarrier(_)) {
+        if matches!(request, Request::ReadBarrier(_)) {
+            inside.barriers.push(deadline_ms);
+        } else {
             inside.asked.push((request.clone(), deadline_ms));
         }
         let error = inside.errors.pop_front();
@@ -269,7 +274,10 @@ impl Source<Result<CallEvent, RequestError>> for Script {
         if self.stays {
             return Box::pin(future::pending());
         }
-        Box::pin(future::ready(self.script.pop_front()))
+        Box::pin(async move {
+            self.toy.until(|inside| !inside.holds_replies).await;
+            self.script.pop_front()
+        })
     }
 }
 
