@@ -18,7 +18,7 @@ use quorate_types::access::Role;
 use quorate_types::jwt::JwtError;
 use serde_json::{Value, json};
 
-use self::claims::{Mapping, Rule};
+use self::claims::{Mapping, Matching, Parties, Rule};
 use self::keys::KeySet;
 
 /// Within the lifetime of the samples.
@@ -63,7 +63,12 @@ fn check_token(keys: &KeySet, token: &str) {
 
 fn check_claims(claims: &Value) {
     let text = claims.to_string();
-    if claims::check_parties(claims, "https://issuer.example", "quorate").is_ok() {
+    let parties = Parties {
+        issuer: "https://issuer.example".to_owned(),
+        audience: "quorate".to_owned(),
+        audience_claim: "aud".to_owned(),
+    };
+    if parties.are_named_in(claims) {
         assert!(
             text.contains(r#""iss":"https://issuer.example""#) && text.contains(r#""quorate""#)
         );
@@ -73,9 +78,19 @@ fn check_claims(claims: &Value) {
     }
 
     let namespaces = ["team".to_owned()].into();
-    let rule = Rule { value: "staff".to_owned(), role: Role::Viewer, namespaces };
+    let rule = Rule {
+        value: "staff".to_owned(),
+        matching: Matching::Exact,
+        role: Role::Viewer,
+        namespaces,
+    };
     let rules = vec![rule.clone()];
-    let mapping = Mapping { name_claim: "sub".to_owned(), claim: "/groups".to_owned(), rules };
+    let mapping = Mapping {
+        name_prefix: "oidc".to_owned(),
+        name_claim: "sub".to_owned(),
+        claim: "/groups".to_owned(),
+        rules,
+    };
     let Ok(name) = mapping.name(claims) else { return };
     assert!(!name.contains(char::is_control), "{name:?} could forge a line of the audit log");
     if let Ok(rights) = mapping.rights(&name, claims) {

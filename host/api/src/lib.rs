@@ -17,6 +17,6 @@ mod server;
 mod ui;
 
 pub use serve::{ServeError, Startup, Tls, TlsError, serve, serve_starting};
-pub use server::audit::AUDIT_TARGET;
+pub use server::audit::{AUDIT_TARGET, INTENT_TARGET};
 pub use server::options::{ApiOptions, Secret};
 pub use server::params::unknown;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::IsTerminal as _;
 
-use quorate_api::AUDIT_TARGET;
+use quorate_api::{AUDIT_TARGET, INTENT_TARGET};
 use tracing::field::Field;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt as _;
@@ -54,7 +54,8 @@ pub(crate) fn init(cli: &Cli, output: Output) -> anyhow::Result<()> {
     let default = if is_proxy && !is_quiet { PROXY_LOG } else { default };
 
     // The most specific directive wins, so only one that names the audit trail can silence it.
-    let all = format!("{default},{SILENT_LIBRARIES},{AUDIT_TARGET}=info,{directives}");
+    let audit = format!("{AUDIT_TARGET}=info,{INTENT_TARGET}=info");
+    let all = format!("{default},{SILENT_LIBRARIES},{audit},{directives}");
     let filter = EnvFilter::try_new(all).map_err(|error| {
         let message = format!("invalid log filter {LOG_VARIABLE}=`{directives}`: {error}");
         let next =

@@ -1,5 +1,6 @@
 //! The HTTP API as a whole, and bad input to it and to the binary.
 
+mod audit;
 mod bad_input;
 mod oidc;
 mod revocation;

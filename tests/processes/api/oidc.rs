@@ -14,8 +14,8 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::harness::{
-    TIMEOUT, TestCluster, create_cluster_with_workers, http, log_lines_with, quorate, until_async,
-    worker,
+    TIMEOUT, TestCluster, assert_mentions, create_cluster_with_workers, http, log_lines_with,
+    quorate, until_async, worker, write_file,
 };
 
 const RULES: &str = "
@@ -38,10 +38,15 @@ struct MockIssuer {
 
 impl MockIssuer {
     async fn start() -> Self {
+        Self::requiring("").await
+    }
+
+    /// An issuer that answers 403 to a request without this text in its head.
+    async fn requiring(header: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         let published = Arc::default();
-        tokio::spawn(serve(listener, url.clone(), Arc::clone(&published)));
+        tokio::spawn(serve(listener, url.clone(), header, Arc::clone(&published)));
 
         let keys = std::array::from_fn(|_index| {
             let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
@@ -64,19 +69,29 @@ impl MockIssuer {
         for (name, value) in changes.as_object().expect("an object") {
             claims[name] = value.clone();
         }
+        claims.as_object_mut().expect("an object").retain(|_name, value| !value.is_null());
 
         let header = Header { kid: Some(key.to_string()), ..Header::new(Algorithm::ES256) };
         jsonwebtoken::encode(&header, &claims, &self.keys[key]).expect("a token")
     }
 }
 
-async fn serve(listener: TcpListener, url: String, published: Arc<Mutex<Option<Jwk>>>) {
+async fn serve(
+    listener: TcpListener,
+    url: String,
+    header: &str,
+    published: Arc<Mutex<Option<Jwk>>>,
+) {
     while let Ok((socket, _peer)) = listener.accept().await {
         let Some(key) = published.lock().clone() else { continue };
         let mut socket = BufReader::new(socket);
         let mut head = String::new();
         while socket.read_line(&mut head).await.is_ok_and(|count| count > "\r\n".len()) {}
 
+        if !head.contains(header) {
+            socket.write_all(b"HTTP/1.0 403 Forbidden\r\n\r\n").await.ok();
+            continue;
+        }
         let body = match head.split(' ').nth(1) {
             Some("/.well-known/openid-configuration") => {
                 json!({ "issuer": url, "jwks_uri": format!("{url}/keys") })
@@ -120,21 +135,29 @@ impl Streams {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn nodes_accept_jwts_through_an_outage_and_a_key_rotation() {
-    let issuer = MockIssuer::start().await;
-    let env = TestCluster::launch(|dir| {
+/// Starts a server and a worker node, with these tables in their configs.
+async fn launch(tables: &str) -> TestCluster {
+    TestCluster::launch(|dir| {
         let cluster = create_cluster_with_workers(dir, 1, &[worker(&[], Vec::new())]);
-        let table = format!("\n[oidc]\nissuer = '{}'\naudience = 'quorate'\n{RULES}", issuer.url);
         for folder in fs::read_dir(cluster.dir()).expect("a directory").flatten() {
             let file = folder.path().join("node.toml");
             if let Ok(config) = fs::read_to_string(&file) {
-                fs::write(file, config + &table).expect("writable");
+                fs::write(file, format!("{config}\n{tables}")).expect("writable");
             }
         }
         cluster
     })
-    .await;
+    .await
+}
+
+fn table_of(issuer: &MockIssuer, settings: &str) -> String {
+    format!("[oidc]\nissuer = '{}'\naudience = 'quorate'\n{settings}\n{RULES}", issuer.url)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_accept_jwts_through_an_outage_and_a_key_rotation() {
+    let issuer = MockIssuer::start().await;
+    let env = launch(&table_of(&issuer, "")).await;
     let nodes = env.urls();
     assert_eq!(nodes.len(), 2);
     let admin = issuer.mint(0, &json!({}));
@@ -195,5 +218,90 @@ fn assert_claim_sets_the_rights(issuer: &MockIssuer, node: &str) {
         let token = issuer.mint(0, &json!({ "groups": [group] }));
         let (code, output) = quorate(command, &[node.to_owned()], &token);
         assert_eq!(code, Some(expected), "{group}: {command}: {output}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn issuer_that_refuses_discovery_is_named_until_its_credential_is_right() {
+    let issuer = MockIssuer::requiring("authorization: Bearer current\r\n").await;
+    issuer.publish(0);
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = write_file(dir.path(), "token", b"outdated");
+    let env = launch(&table_of(&issuer, &format!("token_file = '{file}'"))).await;
+    let token = issuer.mint(0, &json!({}));
+
+    let refusal = get(&env.targets[0], "/v1/whoami", &token).send().await.expect("a response");
+    assert_eq!(refusal.status(), 503);
+    assert_mentions(
+        &refusal.text().await.expect("a body"),
+        &["OpenID issuer unavailable", &issuer.url],
+    );
+
+    let doctor_with = async |findings: usize| {
+        let (code, report) = env.try_run("doctor -o json");
+        (report.matches("issuer-unavailable").count() == findings).then_some((code, report))
+    };
+    let (code, report) =
+        until_async("a finding for each node", async || doctor_with(2).await).await;
+    assert_ne!(code, Some(0));
+    assert_mentions(&report, &[&issuer.url, "403 Forbidden", "token_file"]);
+
+    write_file(dir.path(), "token", b"current\r\n");
+    for node in &env.urls() {
+        until_async("the keys", async || (status(node, &token).await == 200).then_some(())).await;
+    }
+    until_async("no finding", async || doctor_with(0).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_issuer_has_its_own_keys_audience_and_rules() {
+    let staff = MockIssuer::start().await;
+    let apps = MockIssuer::start().await;
+    let ci = MockIssuer::start().await;
+    for issuer in [&staff, &apps, &ci] {
+        issuer.publish(0);
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let keys = json!({ "keys": [ci.published.lock().take()] }).to_string();
+    let keys = write_file(dir.path(), "keys.json", keys.as_bytes());
+
+    let tables = format!(
+        "{}
+        [[oidc.additional]]
+        name = 'apps'
+        issuer = '{}'
+        audience = 'shop'
+        audience_claim = 'client_id'
+        claim = 'scope'
+        rules = [{{ value = 'submit', match = 'word', role = 'worker' }}]
+
+        [[oidc.additional]]
+        name = 'ci'
+        issuer = '{}'
+        audience = 'quorate'
+        jwks_file = '{keys}'
+        claim = 'ref'
+        rules = [{{ value = 'refs/tags/*', match = 'glob', role = 'operator' }}]",
+        table_of(&staff, ""),
+        apps.url,
+        ci.url
+    );
+    let env = launch(&tables).await;
+
+    let access_token = json!({ "aud": null, "client_id": "shop", "scope": "openid submit" });
+    for (issuer, claims, expected, fragment) in [
+        (&staff, json!({}), 200, "oidc:ada"),
+        (&staff, json!({ "aud": null, "client_id": "quorate" }), 401, "audience_claim"),
+        (&staff, json!({ "groups": "not platform" }), 403, "no entry"),
+        (&apps, access_token, 200, "oidc-apps:ada"),
+        (&apps, json!({ "aud": "shop", "scope": "submit" }), 401, "client_id"),
+        (&ci, json!({ "ref": "refs/tags/v1" }), 200, "oidc-ci:ada"),
+        (&ci, json!({ "ref": "refs/heads/main" }), 403, "no entry"),
+        (&ci, json!({ "iss": staff.url }), 401, "signature"),
+    ] {
+        let request = get(&env.targets[0], "/v1/whoami", &issuer.mint(0, &claims));
+        let response = request.send().await.expect("a response");
+        assert_eq!(response.status(), expected, "{claims}");
+        assert_mentions(&response.text().await.expect("a body"), &[fragment]);
     }
 }

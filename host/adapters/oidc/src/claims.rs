@@ -22,8 +22,10 @@ const NAME_BYTES_MAX: usize = 255;
 /// The rights of the tokens whose claim has a certain value.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Rule {
-    /// The value that the claim must equal or, if it is a list, contain.
+    /// The value that the claim or, if it is a list, one of its items must match.
     pub value: String,
+    #[serde(default, rename = "match")]
+    pub(crate) matching: Matching,
     /// The role of these tokens.
     pub role: Role,
     /// The namespaces that they are limited to. Empty for all.
@@ -31,9 +33,52 @@ pub struct Rule {
     pub namespaces: BTreeSet<String>,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Matching {
+    #[default]
+    Exact,
+    /// The claim is a list of words with spaces between them, like OAuth's `scope`.
+    Word,
+    /// Each `*` in the value stands for any text.
+    Glob,
+}
+
+impl Rule {
+    /// Whether the value has a `*` that matches only itself, which is rarely meant.
+    pub fn has_literal_star(&self) -> bool {
+        self.matching != Matching::Glob && self.value.contains('*')
+    }
+
+    fn matches(&self, text: &str) -> bool {
+        match self.matching {
+            Matching::Exact => text == self.value,
+            Matching::Word => text.split(' ').any(|word| word == self.value),
+            Matching::Glob => matches_glob(&self.value, text),
+        }
+    }
+}
+
+fn matches_glob(pattern: &str, text: &str) -> bool {
+    let mut literals = pattern.split('*');
+    let Some(mut rest) = literals.next().and_then(|first| text.strip_prefix(first)) else {
+        return false;
+    };
+    let Some(last) = literals.next_back() else { return rest.is_empty() };
+
+    // The earliest match leaves the most for the later literals, so no backtracking is needed.
+    for literal in literals {
+        let Some((_skipped, after)) = rest.split_once(literal) else { return false };
+        rest = after;
+    }
+    rest.ends_with(last)
+}
+
 /// The meaning of a token's claims. A claim is given by its name, or by a JSON pointer.
 #[derive(Clone, Debug)]
 pub struct Mapping {
+    /// The start of each holder's name, which tells the issuers apart.
+    pub name_prefix: String,
     /// The claim that names the holder.
     pub name_claim: String,
     /// The claim that the rules match.
@@ -47,7 +92,7 @@ impl Mapping {
     pub(crate) fn name(&self, claims: &Value) -> Result<String, JwtError> {
         let name = find(claims, &self.name_claim)?.as_str().filter(|name| !name.is_empty());
         let name = name.ok_or_else(|| invalid(format!("it has no claim `{}`", self.name_claim)))?;
-        Ok(format!("oidc:{}", clipped(printable(name), NAME_BYTES_MAX)))
+        Ok(format!("{}:{}", self.name_prefix, clipped(printable(name), NAME_BYTES_MAX)))
     }
 
     /// The highest role of any matching rule, in the namespaces of the rules that give this role.
@@ -57,7 +102,7 @@ impl Mapping {
         claims: &Value,
     ) -> Result<(Role, BTreeSet<String>), JwtError> {
         let claim = find(claims, &self.claim)?;
-        let matching = self.rules.iter().filter(|rule| has_value(claim, &rule.value));
+        let matching = self.rules.iter().filter(|rule| texts(claim).any(|text| rule.matches(text)));
         let role = matching.clone().map(|rule| rule.role).max().ok_or_else(|| {
             let claim = &self.claim;
             JwtError::NoRole(format!(
@@ -86,18 +131,29 @@ fn find<'a>(claims: &'a Value, name: &str) -> Result<&'a Value, JwtError> {
     Ok(claims.pointer(name).unwrap_or(&claims[name]))
 }
 
-fn has_value(claim: &Value, value: &str) -> bool {
-    claim == value || claim.as_array().is_some_and(|items| items.iter().any(|item| item == value))
+/// A claim's text, or the texts in its list.
+fn texts(claim: &Value) -> impl Iterator<Item = &str> {
+    let items = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
+    items.iter().filter_map(Value::as_str)
 }
 
-pub(crate) fn check_parties(claims: &Value, issuer: &str, audience: &str) -> Result<(), JwtError> {
-    if claims["iss"] != issuer {
-        return Err(invalid("its issuer is not this node's `oidc.issuer`"));
+/// The issuer and the audience that a token must name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Parties {
+    /// The value of `iss`.
+    pub issuer: String,
+    /// The value that the audience's claim must equal or contain.
+    pub audience: String,
+    /// The claim that has the audience, which is `aud` for most issuers.
+    pub audience_claim: String,
+}
+
+impl Parties {
+    pub(crate) fn are_named_in(&self, claims: &Value) -> bool {
+        let audience = find(claims, &self.audience_claim);
+        claims["iss"] == self.issuer
+            && audience.is_ok_and(|claim| texts(claim).any(|text| text == self.audience))
     }
-    if !has_value(&claims["aud"], audience) {
-        return Err(invalid("its audience is not this node's `oidc.audience`"));
-    }
-    Ok(())
 }
 
 /// Returns the token's expiry. The library's check would use this machine's clock, and not `now`.

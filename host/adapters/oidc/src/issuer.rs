@@ -1,12 +1,13 @@
-//! Downloads an issuer's keys, which it finds by OpenID Connect Discovery.
+//! Gets an issuer's keys by OpenID Connect Discovery, or from a file.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_types::parse;
 use quorate_types::text::error_chain;
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, Url};
+use reqwest::{Certificate, Client, RequestBuilder, Url};
 use serde_json::Value;
 
 use crate::keys::KeySet;
@@ -16,18 +17,26 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Fits hundreds of keys with their certificates. A larger document fails the fetch.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
-/// An OpenID issuer.
-#[derive(Clone, Debug)]
+/// An OpenID issuer. Each fetch reads its files again, so they can be replaced.
+#[derive(Clone, Debug, Default)]
 pub struct Issuer {
     /// The issuer's URL, exactly as its tokens give it.
     pub url: String,
-    /// The certificates to trust instead of the system's, in PEM. Each fetch reads the file.
+    /// The certificates to trust instead of the system's, in PEM.
     pub ca_file: Option<PathBuf>,
+    /// The bearer token for an issuer that refuses anonymous requests.
+    pub token_file: Option<PathBuf>,
+    /// The issuer's JWK set. With it, the issuer is never contacted.
+    pub jwks_file: Option<PathBuf>,
 }
 
 impl Issuer {
     /// Checks that keys can be fetched safely from the URL.
     pub fn check_url(&self) -> Result<(), String> {
+        if self.jwks_file.is_some() {
+            return Ok(());
+        }
+
         let url = secure_url(&self.url)?;
         if url.query().is_some() || url.fragment().is_some() || url.path().contains("/.well-known")
         {
@@ -36,12 +45,20 @@ impl Issuer {
         Ok(())
     }
 
-    /// Checks that the CA file, if there is one, holds a certificate.
-    pub fn check_ca_file(&self) -> Result<(), String> {
-        self.roots().map(drop)
+    /// Checks that the files can be used.
+    pub fn check_files(&self) -> Result<(), String> {
+        self.roots()?;
+        self.token_file.as_deref().map(read_token).transpose()?;
+        self.jwks_file.as_deref().map(read_keys).transpose()?;
+        Ok(())
     }
 
     pub(crate) async fn fetch_keys(self) -> Result<KeySet, String> {
+        if let Some(file) = self.jwks_file {
+            let keys = tokio::task::spawn_blocking(move || read_keys(&file)).await;
+            return keys.map_err(|error| error.to_string())?;
+        }
+
         let base = self.url.trim_end_matches('/');
         let discovery = secure_url(&format!("{base}/.well-known/openid-configuration"))?;
         let metadata = self.get(&discovery).await?;
@@ -61,15 +78,15 @@ impl Issuer {
     }
 
     async fn get(&self, url: &Url) -> Result<Value, String> {
-        // Building a client reads certificates from disk.
+        // Building a request reads certificates and the token from disk.
         let issuer = self.clone();
         let target = url.clone();
-        let client = tokio::task::spawn_blocking(move || issuer.client(&target)).await;
-        let client = client.map_err(|error| error.to_string())??;
+        let request = tokio::task::spawn_blocking(move || issuer.request(target)).await;
+        let request = request.map_err(|error| error.to_string())??;
 
         let failed =
             |error: reqwest::Error| format!("{url}: {}", error_chain(&error.without_url()));
-        let mut response = client.get(url.clone()).send().await.map_err(failed)?;
+        let mut response = request.send().await.map_err(failed)?;
         if !response.status().is_success() {
             return Err(format!("{url} answered {}", response.status()));
         }
@@ -82,6 +99,14 @@ impl Issuer {
             }
         }
         serde_json::from_slice(&body).map_err(|error| format!("{url} is not JSON: {error}"))
+    }
+
+    fn request(&self, url: Url) -> Result<RequestBuilder, String> {
+        let request = self.client(&url)?.get(url);
+        Ok(match &self.token_file {
+            Some(file) => request.bearer_auth(read_token(file)?),
+            None => request,
+        })
     }
 
     fn client(&self, url: &Url) -> Result<Client, String> {
@@ -109,6 +134,30 @@ impl Issuer {
         let roots = Certificate::from_pem_bundle(&pem).ok().filter(|roots| !roots.is_empty());
         roots.map(Some).ok_or_else(|| bad("it has no certificate in PEM"))
     }
+}
+
+fn read_text(file: &Path) -> Result<String, String> {
+    let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
+    let text = parse::text(&bytes).map_err(|error| error.to_string())?;
+    Ok(parse::trim(&text).to_owned())
+}
+
+fn read_token(file: &Path) -> Result<String, String> {
+    let bad = |cause: &str| format!("cannot use oidc.token_file `{}`: {cause}", file.display());
+
+    let token = read_text(file).map_err(|cause| bad(&cause))?;
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(bad("it must hold one token, without spaces"));
+    }
+    Ok(token)
+}
+
+fn read_keys(file: &Path) -> Result<KeySet, String> {
+    let bad = |cause: &str| format!("cannot use oidc.jwks_file `{}`: {cause}", file.display());
+
+    let text = read_text(file).map_err(|cause| bad(&cause))?;
+    let keys = serde_json::from_str(&text).ok().and_then(|document| KeySet::parse(&document));
+    keys.ok_or_else(|| bad("it is not a JSON object with a list of `keys`"))
 }
 
 /// Anyone who can change the keys in transit can sign in, so plain HTTP stays on this machine.

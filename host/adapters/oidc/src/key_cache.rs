@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_types::text::clipped;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +22,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The time for which a request waits for keys: half of a client's default timeout.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// An error may quote the issuer's document, and is sent to other nodes.
+const ERROR_BYTES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 struct Fetched {
@@ -83,6 +87,11 @@ impl KeyCache {
 
     pub(crate) fn current(&self) -> Arc<KeySet> {
         Arc::clone(&self.fetched.borrow().keys)
+    }
+
+    /// The cause, if the last fetch has failed.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.fetched.borrow().error.clone().map(|error| clipped(error, ERROR_BYTES_MAX))
     }
 
     pub(crate) fn request_fetch(&self) {

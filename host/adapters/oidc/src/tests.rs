@@ -28,7 +28,12 @@ fn mapping(claim: &str) -> Mapping {
         { "value": "ops", "role": "operator" },
     ]);
     let rules = serde_json::from_value(rules).expect("rules");
-    Mapping { name_claim: "sub".to_owned(), claim: claim.to_owned(), rules }
+    Mapping {
+        name_prefix: "oidc".to_owned(),
+        name_claim: "sub".to_owned(),
+        claim: claim.to_owned(),
+        rules,
+    }
 }
 
 struct Fixture {
@@ -49,12 +54,13 @@ impl Fixture {
         });
         sleep(PAUSE).await;
 
-        let verifier = Verifier {
+        let parties = Parties {
             issuer: "https://issuer.example".to_owned(),
             audience: "quorate".to_owned(),
-            mapping: mapping("groups"),
-            keys,
+            audience_claim: "aud".to_owned(),
         };
+        let verifier =
+            Verifier { trusted: vec![Trusted { parties, mapping: mapping("groups"), keys }] };
         Self { verifier, published, fetches }
     }
 
@@ -92,7 +98,9 @@ async fn keys_outlast_an_outage_but_not_their_withdrawal() {
     let token = &samples()["valid"]["RS256"];
 
     fixture.published.send_replace(Value::Null);
-    assert!(!fixture.verifier.refresh().await);
+    let refresh = || fixture.verifier.refresh(token.as_str().expect("a token"));
+    let fault = refresh().await.expect_err("an outage");
+    assert_eq!(fixture.verifier.faults(), [fault]);
     sleep(10 * REFRESH_INTERVAL).await;
     let (key, _holder) = fixture.verify(token, NOW).expect("a cached key");
 
@@ -104,7 +112,8 @@ async fn keys_outlast_an_outage_but_not_their_withdrawal() {
     // A key that appears just after a fetch is awaited.
     sleep(PAUSE / 2).await;
     fixture.published.send_replace(samples());
-    assert!(fixture.verifier.refresh().await);
+    assert_eq!(refresh().await, Ok(()));
+    assert_eq!(fixture.verifier.faults(), []);
     assert!(fixture.verifier.has_key(&key));
 }
 
@@ -148,6 +157,36 @@ fn highest_role_applies_only_in_its_own_namespaces() {
 }
 
 #[test]
+fn rule_matches_words_and_globs_only_on_request() {
+    for (matching, value, claim, expected) in [
+        (None, "x", "openid x", false),
+        (None, "refs/tags/*", "refs/tags/v1", false),
+        (None, "refs/tags/*", "refs/tags/*", true),
+        (Some("word"), "x", "openid x", true),
+        (Some("word"), "x", "openid xy", false),
+        (Some("word"), "*", "openid", false),
+        (Some("glob"), "refs/tags/*", "refs/tags/app/v1", true),
+        (Some("glob"), "refs/tags/*", "refs/heads/refs/tags/v1", false),
+        (Some("glob"), "*@example.org", "ada@example.org.test", false),
+        (Some("glob"), "a*b*b", "a-b-b-b", true),
+        (Some("glob"), "a*b*b", "ab", false),
+        (Some("glob"), "a*a", "a", false),
+        (Some("glob"), "a", "ab", false),
+    ] {
+        let mut rule = json!({ "value": value, "role": "viewer" });
+        if let Some(matching) = matching {
+            rule["match"] = json!(matching);
+        }
+        let rules = vec![serde_json::from_value(rule).expect("a rule")];
+        let mapping = Mapping { rules, ..mapping("it") };
+
+        for claims in [json!({ "it": claim }), json!({ "it": [7, claim] })] {
+            assert_eq!(mapping.rights("ada", &claims).is_ok(), expected, "{value} {claims}");
+        }
+    }
+}
+
+#[test]
 fn unverified_email_gives_no_role() {
     for (flag, is_valid) in [(json!(true), true), (json!(false), false), (json!("false"), false)] {
         let claims = json!({ "email": "staff", "email_verified": flag });
@@ -166,7 +205,7 @@ fn issuer_needs_https_off_loopback() {
         ("https://user:password@issuer.example", false),
         ("https://issuer.example/.well-known/openid-configuration", false),
     ] {
-        let issuer = Issuer { url: url.to_owned(), ca_file: None };
+        let issuer = Issuer { url: url.to_owned(), ..Issuer::default() };
         assert_eq!(issuer.check_url().is_ok(), is_valid, "{url}");
     }
 }

@@ -48,6 +48,7 @@ pub(crate) async fn write_all(
 ) -> Result<KvResponse, ApiError> {
     if let Some(audit) = input.audit_line() {
         audit.note_deletions(&operations);
+        audit.write_intent();
     }
 
     let numbered = sequence::request_id(input, &namespace)?;

@@ -4,6 +4,8 @@
 //! its caller is checked. The line is written when it is dropped, so no refusal, early return or
 //! closed connection can skip it. A line holds names and ids, but no body and no error text, which
 //! may quote a body.
+//!
+//! A killed node drops nothing, so a permitted request also gets an *intent* line before it runs.
 
 mod keys;
 
@@ -20,6 +22,7 @@ use quorate_types::problem::Problem;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::text::{clipped, redact};
 use quorate_types::{Digest, ErrorCode, TraceId};
+use tracing::Level;
 
 pub(crate) use self::keys::deletes_keys;
 use crate::server::access::Access;
@@ -29,6 +32,9 @@ use crate::server::{ApiError, Input, Shared};
 
 /// The `tracing` target of the audit trail's lines, which have the level `INFO`.
 pub const AUDIT_TARGET: &str = "quorate_audit";
+/// The target of the intent lines. Collectors that select by the prefix [`AUDIT_TARGET`] expect one
+/// line for each request, so this target lacks that prefix.
+pub const INTENT_TARGET: &str = "quorate_intent";
 /// Applications may delete thousands of keys per second, so a filter can select those lines.
 const KEYS_TARGET: &str = "quorate_audit::keys";
 
@@ -241,6 +247,33 @@ impl AuditLine {
             Some(start) => format!("{}[hidden]", &text[..start]),
             None => text,
         }
+    }
+
+    /// Logs the request before it can take effect. A filter that drops its audit line drops this one too.
+    pub(crate) fn write_intent(&self) {
+        let fields = self.fields.lock();
+        let is_wanted = if self.audited == Audited::KeyDeletes {
+            fields.deletes_keys && tracing::enabled!(target: KEYS_TARGET, Level::INFO)
+        } else {
+            tracing::enabled!(target: AUDIT_TARGET, Level::INFO)
+        };
+        if !is_wanted {
+            return;
+        }
+
+        tracing::info!(
+            target: INTENT_TARGET,
+            parent: None,
+            actor = fields.actor,
+            operation = self.operation,
+            path = fields.path,
+            namespace = fields.namespace,
+            details = (!fields.details.is_empty()).then(|| fields.details.join(" ")),
+            transport = self.origin.transport.name(),
+            client = self.origin.client.map(tracing::field::display),
+            trace = %self.trace,
+            "audit intent"
+        );
     }
 
     /// Records success, unless a part of the request has failed.

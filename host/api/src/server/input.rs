@@ -26,7 +26,7 @@ use crate::server::access::Access;
 use crate::server::admission::{NewWork, Permit};
 use crate::server::params::{Params, Parse, parsed};
 use crate::server::preconditions::Preconditions;
-use crate::server::route::{BodyKind, Effect, Route};
+use crate::server::route::{Audited, BodyKind, Effect, Route};
 use crate::server::sequence::{self, HEADER_SEQUENCE};
 use crate::server::wire::Shape;
 use crate::server::{
@@ -164,6 +164,12 @@ impl Input {
         idempotency::warn_if_ineffective(route, self);
         if route.body == BodyKind::None {
             body::check_absent(&self.api, &self.parts.headers, self.take_body()).await?;
+        }
+        // A handler that deletes keys writes the line itself, once it knows the keys.
+        if route.audited == Audited::Always
+            && let Some(line) = self.audit_line()
+        {
+            line.write_intent();
         }
         if route.effect == Effect::Write && route.role >= Some(Role::Operator) {
             self.access.check_not_retired(&self.api, self.deadline()).await?;

@@ -197,10 +197,10 @@ async fn notify_status(startup: &StartupState) -> Infallible {
     }
 }
 
-/// Keeps the node informed of its disk's space and its certificate's expiry.
+/// Keeps the node informed of its disk's space, its certificate's expiry and its OpenID issuers.
 async fn report_resources(node: &Node, server: &ApiServer) -> Infallible {
     loop {
-        node.report_resources(server.certificate_expiry()).await;
+        node.report_resources(server.resources()).await;
         tokio::time::sleep(RESOURCES_INTERVAL).await;
     }
 }

@@ -88,7 +88,7 @@ pub struct NodeConfig {
     pub members: Vec<MemberSection>,
     /// The HTTP API.
     pub api: ApiSection,
-    /// The OpenID issuer whose tokens the API accepts.
+    /// The OpenID issuers whose tokens the API accepts.
     #[serde(default)]
     pub oidc: Option<OidcSection>,
     /// Further ways to find the members.

@@ -134,12 +134,12 @@ impl Node {
         &self.parts.retired
     }
 
-    /// Samples the data directory's space, and reports it with the expiry of the API's certificate.
-    pub fn report_resources(&self, certificate_expiry: Option<Time>) -> BorrowedFuture<'_, ()> {
+    /// Samples the data directory's space, and reports it with the API's part of the resources.
+    pub fn report_resources(&self, of_api: Resources) -> BorrowedFuture<'_, ()> {
         Box::pin(async move {
             let space = self.parts.disk.space().await.ok().flatten();
             let disk = space.map(|[free, size]| DiskSpace { free, size });
-            self.parts.handle.report_resources(Resources { disk, certificate_expiry });
+            self.parts.handle.report_resources(Resources { disk, ..of_api });
         })
     }
 

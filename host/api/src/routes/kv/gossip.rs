@@ -51,6 +51,7 @@ fn write_all(input: &Input, writes: Vec<GossipWrite>) -> Result<GossipResults, A
     if let Some(audit) = input.audit_line() {
         let deletes = writes.iter().filter(|write| write.delete);
         deletes.for_each(|write| audit.note_deletion("key", &write.key));
+        audit.write_intent();
     }
     let results = input.api.node.gossip()?.write(&input.namespace(), writes, identity)?;
     if let Some(audit) = input.audit_line()

@@ -44,7 +44,10 @@ pub(super) struct BatchLines(Vec<(usize, AuditLine)>);
 
 impl BatchLines {
     pub(super) fn insert(&mut self, position: usize, line: Option<AuditLine>) {
-        self.0.extend(line.map(|line| (position, line)));
+        if let Some(line) = line {
+            line.write_intent();
+            self.0.push((position, line));
+        }
     }
 
     pub(super) fn finish(self, result: &Result<Vec<KvResponse>, RequestError>) {

@@ -1,4 +1,4 @@
-//! Callers who present a JWT of the node's OpenID issuer.
+//! Callers who present a JWT of one of the node's OpenID issuers.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -41,17 +41,20 @@ pub(super) fn look_up(api: &Api, token: &str) -> Result<Option<Access>, ApiError
 pub(super) async fn look_up_with_new_keys(api: &Api, token: &str) -> Result<Access, ApiError> {
     let verifier = api.options.jwt.as_ref();
     let verifier = verifier.ok_or_else(|| invalid("this node has no `oidc.issuer`"))?;
-    let is_current = verifier.refresh().await;
+    let refreshed = verifier.refresh(token).await;
 
-    match look_up(api, token)? {
-        Some(access) => Ok(access),
-        None if is_current => Err(invalid("no key of the issuer has signed it")),
+    match (look_up(api, token)?, refreshed) {
+        (Some(access), _) => Ok(access),
+        (None, Ok(())) => Err(invalid("no key of the issuer has signed it")),
         // The token may be valid, and a 401 would stop a worker that another node could serve.
-        None => {
-            let cause = "this node cannot fetch the keys of the OpenID issuer";
-            let next = "try again, or use an issued token; the node's log has the cause";
+        (None, Err(fault)) => {
+            // The caller is not authenticated, and learns only the URL that its own token has.
+            let cause =
+                format!("this node cannot fetch the keys of the OpenID issuer {}", fault.issuer);
+            let next = "try again, or use an issued token; `quorate doctor` shows the cause";
             let problem = Problem::new(ProblemKind::Unavailable, cause, next);
-            Err(Problem { retry_after_ms: Some(1_000), ..problem }.into())
+            let title = "OpenID issuer unavailable".to_owned();
+            Err(Problem { title, retry_after_ms: Some(1_000), ..problem }.into())
         }
     }
 }

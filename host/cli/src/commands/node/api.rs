@@ -9,7 +9,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_api::{ApiOptions, Secret, ServeError, Startup, Tls, serve_starting};
 use quorate_node::{Certificates, Credentials, NodeConfig, PemPair, RetiredSecrets, StartupState};
-use quorate_types::{NodeService, Time};
+use quorate_types::NodeService;
+use quorate_types::doctor::Resources;
+use quorate_types::jwt::JwtVerifier;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -55,6 +57,7 @@ pub(super) struct ApiServer {
     drain: watch::Sender<()>,
     served: JoinHandle<Result<(), ServeError>>,
     token: Secret,
+    jwt: Option<Arc<dyn JwtVerifier>>,
     renewal: Option<(Arc<Mutex<Renewal>>, JoinSet<()>)>,
 }
 
@@ -77,7 +80,8 @@ impl ApiServer {
         let drain = watch::Sender::new(());
         options.drain = Some(drain.subscribe());
         options.cluster.clone_from(&config.cluster.id);
-        options.jwt = config.oidc.as_ref().map(|oidc| oidc.start_verifier());
+        let jwt = config.oidc.as_ref().map(|oidc| oidc.start_verifier());
+        options.jwt.clone_from(&jwt);
         let builtins = quorate_node::builtin_policies();
         options.builtins =
             builtins.map(|(name, bytes)| (name.to_owned(), Bytes::from_static(bytes))).collect();
@@ -113,12 +117,16 @@ impl ApiServer {
         });
         let listener = TcpListener::from_std(listener)?;
         let served = tokio::spawn(serve_starting(listener, startup, options, stopped));
-        Ok(Self { node: Some(node), close, drain, served, token, renewal })
+        Ok(Self { node: Some(node), close, drain, served, token, jwt, renewal })
     }
 
-    /// The expiry of the certificate in use, if the server uses TLS.
-    pub(super) fn certificate_expiry(&self) -> Option<Time> {
-        self.renewal.as_ref()?.0.lock().current.expiry()
+    /// The expiry of the certificate in use, and the faults of the OpenID issuers.
+    pub(super) fn resources(&self) -> Resources {
+        Resources {
+            disk: None,
+            certificate_expiry: self.renewal.as_ref().and_then(|it| it.0.lock().current.expiry()),
+            issuer_faults: self.jwt.as_ref().map(|jwt| jwt.faults()).unwrap_or_default(),
+        }
     }
 
     /// Accepts other admin tokens, and serves a certificate of another CA to new connections.

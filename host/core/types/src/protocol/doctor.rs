@@ -104,12 +104,24 @@ pub struct DiskSpace {
 }
 
 /// The state of a node's machine, which the driver samples for the kernel.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
     /// The data directory's space, if it is known.
     pub disk: Option<DiskSpace>,
     /// The expiry of the certificate that the API serves, if it uses TLS.
     pub certificate_expiry: Option<Time>,
+    /// The OpenID issuers whose keys the node cannot get.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub issuer_faults: Vec<IssuerFault>,
+}
+
+/// A failure to get the keys of an OpenID issuer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuerFault {
+    /// The issuer's URL.
+    pub issuer: String,
+    /// The error, which may name files and internal addresses.
+    pub cause: String,
 }
 
 /// One node's account of itself. The node needs no quorum to give it.

@@ -1,6 +1,7 @@
-//! The interface through which the API checks the JWTs of an OpenID issuer.
+//! The interface through which the API checks the JWTs of OpenID issuers.
 
 use crate::access::TokenInfo;
+use crate::doctor::IssuerFault;
 use crate::id::Digest;
 use crate::service::BorrowedFuture;
 use crate::time::Time;
@@ -16,14 +17,17 @@ pub enum JwtError {
     NoRole(String),
 }
 
-/// Verifies JWTs with the keys of one issuer.
+/// Verifies JWTs with the keys of the configured issuers.
 pub trait JwtVerifier: std::fmt::Debug + Send + Sync {
     /// Returns the fingerprint of the token's key, and the rights of its holder. Does no I/O.
     fn verify(&self, token: &str, now: Time) -> Result<(Digest, TokenInfo), JwtError>;
 
-    /// Waits a few seconds at most for the issuer's current keys. Returns whether they arrived.
-    fn refresh(&self) -> BorrowedFuture<'_, bool>;
+    /// Waits a few seconds at most for the current keys of the token's issuer.
+    fn refresh(&self, token: &str) -> BorrowedFuture<'_, Result<(), IssuerFault>>;
 
-    /// Whether the issuer still published this key at the last fetch.
+    /// The issuers whose last fetch has failed.
+    fn faults(&self) -> Vec<IssuerFault>;
+
+    /// Whether an issuer still published this key at the last fetch.
     fn has_key(&self, fingerprint: &Digest) -> bool;
 }

@@ -38,7 +38,7 @@ impl NodeConfig {
             problems.extend(read_genesis(&council.dir.join(GENESIS)).err());
             problems.extend(read_key(&council.dir.join(KEY)).err().map(|error| error.to_string()));
         }
-        problems.extend(self.oidc.as_ref().and_then(|oidc| oidc.issuer().check_ca_file().err()));
+        problems.extend(self.oidc.iter().flat_map(|oidc| oidc.file_problems()));
         let dir = &self.node.data_dir;
         if dir.ancestors().find(|path| path.exists()).is_some_and(|path| !path.is_dir()) {
             problems.push(format!("node.data_dir `{}` is not a directory", dir.display()));

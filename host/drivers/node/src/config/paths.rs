@@ -154,11 +154,12 @@ pub(super) fn resolve(
         ("api.credentials_file", config.api.credentials_file.as_mut()),
         ("api.tls_cert", config.api.tls_cert.as_mut()),
         ("api.tls_key", config.api.tls_key.as_mut()),
-        ("oidc.ca_file", config.oidc.as_mut().and_then(|oidc| oidc.ca_file.as_mut())),
         ("plugins.cache_dir", config.plugins.cache_dir.as_mut()),
         ("council.dir", config.council.as_mut().map(|council| &mut council.dir)),
     ];
-    for (key, path) in optional.into_iter().filter_map(|(key, path)| Some((key, path?))) {
+    let of_issuers = config.oidc.iter_mut().flat_map(|oidc| oidc.paths());
+    let optional = optional.into_iter().chain(of_issuers);
+    for (key, path) in optional.filter_map(|(key, path)| Some((key, path?))) {
         *path = resolver.resolve(key, path, Path::exists)?;
     }
     for agent in config.agents.iter_mut().filter(|agent| builtin::find(&agent.plugin).is_none()) {

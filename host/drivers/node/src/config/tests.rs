@@ -363,6 +363,29 @@ fn variables_add_tables_and_are_named_in_errors() {
 }
 
 #[test]
+fn additional_issuers_are_distinct_and_strict() {
+    for (keys, expected) in [
+        ("issuer = 'https://ci.example', name = 'ci'", None),
+        ("issuer = 'https://issuer.example', audience_claim = 'client_id'", None),
+        ("issuer = 'https://ci.example'", Some("its own `name`")),
+        ("issuer = 'https://ci.example', name = 'a:b'", Some("letters")),
+        ("issuer = 'https://issuer.example'", Some("same issuer and audience")),
+        ("issuer = 'http://ci.example', name = 'ci'", Some("https://")),
+        ("issuer = 'https://ci.example', name = 'ci', claims = 'sub'", Some("unknown key")),
+    ] {
+        let rules = "rules = [{ value = 'a', role = 'viewer' }]";
+        let list = format!("[{{ {keys}, audience = 'quorate', {rules} }}]");
+        let in_file = with_variables(&with("oidc", "additional", &list), &[]);
+        let in_variable = with_variables(&complete(), &[("QUORATE_OIDC_ADDITIONAL", &list)]);
+
+        for error in [in_file.err(), in_variable.err()] {
+            assert_eq!(error.is_some(), expected.is_some(), "{keys}: {error:?}");
+            assert!(error.unwrap_or_default().contains(expected.unwrap_or_default()), "{keys}");
+        }
+    }
+}
+
+#[test]
 fn oidc_rules_are_strict_in_the_file_and_in_a_variable() {
     let table = format!("{GOOD}\n[oidc]\nissuer = 'https://issuer.example'\naudience = 'quorate'");
     let read = |rules: &str| {

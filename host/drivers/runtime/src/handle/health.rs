@@ -37,7 +37,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
         write_groups(page, "quorate_raft_leader", help, leaders);
         let help = "Members that answer this node only through other members.";
         page.gauge("quorate_links_cut", help, health.links_cut);
-        write_resources(page, health.resources);
+        write_resources(page, &health.resources);
         if !self.parts.groups.is_worker() {
             let voters = health.voters.iter().map(|(group, count)| (*group, *count));
             write_groups(page, "quorate_raft_voters", "Voters of the group.", voters);
@@ -73,7 +73,7 @@ fn write_groups<V: std::fmt::Display>(
     page.gauges(name, help, values.iter().map(|(group, it)| ([("group", group.as_str())], it)));
 }
 
-fn write_resources(page: &mut Page, resources: Resources) {
+fn write_resources(page: &mut Page, resources: &Resources) {
     if let Some(DiskSpace { free, size }) = resources.disk {
         page.gauge("quorate_disk_free_bytes", "Free space for the data directory.", free);
         page.gauge("quorate_disk_size_bytes", "Size of the data directory's file system.", size);

@@ -83,7 +83,7 @@ impl Cluster {
             voters_wanted: voters_wanted(cx),
             links_cut: relayed.len(),
             unrecorded_down: down,
-            resources: self.health.gauges.resources,
+            resources: self.health.gauges.resources.clone(),
             unreadable_packs: self.health.gauges.unreadable_packs.clone(),
             blobs: self.health.gauges.blobs.clone(),
         });
@@ -97,7 +97,7 @@ impl Cluster {
             clock_skew_ms: cx.state.clock.skew_ms(),
             disk_full: cx.state.disk.full,
             disk_slow: cx.state.disk.slow,
-            resources: self.health.gauges.resources,
+            resources: self.health.gauges.resources.clone(),
             unreadable_packs: self.health.gauges.unreadable_packs.clone(),
             blobs: self.health.gauges.blobs.clone(),
             secret: self.health.gauges.secret.clone(),

@@ -638,7 +638,11 @@ fn node_facts() -> doctor::NodeFacts {
         clock_skew_ms: Some(-3),
         disk_full: true,
         disk_slow: false,
-        resources: doctor::Resources { disk: Some(disk), certificate_expiry: Some(Time(6)) },
+        resources: doctor::Resources {
+            disk: Some(disk),
+            certificate_expiry: Some(Time(6)),
+            issuer_faults: Vec::new(),
+        },
         not_ready: Some(reason()),
         unreachable: vec![NODE],
         voters_wanted: 3,

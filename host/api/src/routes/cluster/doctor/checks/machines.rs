@@ -17,7 +17,8 @@ const CERTIFICATE_MARGIN: Duration = Duration::from_secs(14 * 86_400);
 pub(super) fn check(facts: &NodeFacts) -> impl Iterator<Item = Finding> {
     let findings =
         [clock(facts), disk_space(facts), disk_speed(facts), certificate(facts), packs(facts)];
-    findings.into_iter().chain([secret(facts)]).flatten().map(|finding| finding.at(facts.node))
+    let findings = findings.into_iter().chain([secret(facts)]).flatten().chain(issuers(facts));
+    findings.map(|finding| finding.at(facts.node))
 }
 
 fn clock(&NodeFacts { node, clock_skew_ms, .. }: &NodeFacts) -> Option<Finding> {
@@ -31,7 +32,7 @@ fn clock(&NodeFacts { node, clock_skew_ms, .. }: &NodeFacts) -> Option<Finding> 
     ))
 }
 
-fn disk_space(&NodeFacts { node, disk_full, resources, .. }: &NodeFacts) -> Option<Finding> {
+fn disk_space(&NodeFacts { node, disk_full, ref resources, .. }: &NodeFacts) -> Option<Finding> {
     let (least, most) = FREE_BYTES_MIN;
     let is_low = resources.disk.is_some_and(|it| it.free < (it.size / 10).clamp(least, most));
     let (check, summary) = match (disk_full, is_low) {
@@ -67,7 +68,19 @@ fn disk_speed(&NodeFacts { node, disk_slow, .. }: &NodeFacts) -> Option<Finding>
     })
 }
 
-fn certificate(&NodeFacts { node, time, resources, .. }: &NodeFacts) -> Option<Finding> {
+fn issuers(facts: &NodeFacts) -> impl Iterator<Item = Finding> {
+    facts.resources.issuer_faults.iter().map(|fault| {
+        Finding::new(
+            "issuer-unavailable",
+            format!("{} cannot get the keys of the OpenID issuer {}", facts.node, fault.issuer),
+            &fault.cause,
+            "check the issuer and the node's [oidc] table; if the issuer refuses anonymous \
+             requests, set `token_file` or `jwks_file` there",
+        )
+    })
+}
+
+fn certificate(&NodeFacts { node, time, ref resources, .. }: &NodeFacts) -> Option<Finding> {
     let expiry = resources.certificate_expiry.filter(|at| *at < time + CERTIFICATE_MARGIN)?;
     let span = duration_text(expiry.as_millis().abs_diff(time.as_millis()));
     let when =
