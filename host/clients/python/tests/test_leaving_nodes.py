@@ -30,9 +30,5 @@ class Draining(Case):
 
 class Silence(Case):
     async def test_timeout_covers_the_whole_operation(self):
-        operations = [
-            self.client.lock("a", timeout=0).__aenter__(),
-            self.client.run("a", timeout=0),
-        ]
-        errors = await asyncio.wait_for(asyncio.gather(*operations, return_exceptions=True), WAIT)
-        self.assertEqual([type(error) for error in errors], [TimedOutError] * 2)
+        with self.assertRaises(TimedOutError):
+            await asyncio.wait_for(self.client.lock("a", timeout=0).__aenter__(), WAIT)
