@@ -74,7 +74,10 @@ fn proxy_with(cluster: &TestCluster, arguments: &str, variables: &[(&str, &str)]
     static STARTED: AtomicU32 = AtomicU32::new(0);
     let log = cluster.path(&format!("proxy-{}.log", STARTED.fetch_add(1, Ordering::Relaxed)));
 
-    let urls = cluster.urls().join(",");
+    // With all three URLs, the proxy could start at the node through which the requests enter.
+    let mut urls = cluster.urls();
+    urls.truncate(2);
+    let urls = urls.join(",");
     let mut environment = vec![("QUORATE_URL", urls.as_str()), ("QUORATE_TOKEN", cluster.token())];
     environment.extend(variables);
     let command = format!("agent proxy {arguments} -o jsonl");
