@@ -134,7 +134,7 @@ pub(super) async fn archiving_cluster() -> TestCluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_customer_is_in_no_file_and_no_new_backup() {
     let mut cluster = archiving_cluster().await;
-    let handlers = Worker::new(cluster.connect()).task("order", order).session("chat", chat);
+    let handlers = Worker::new(cluster.at(0)).task("order", order).session("chat", chat);
     let handlers = handlers.task("work", |_job: Job| async { Ok("done".to_owned()) });
     let handlers = tokio::spawn(handlers.run_until(std::future::pending()));
     store_customer(&cluster, ERASED).await;

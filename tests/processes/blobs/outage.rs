@@ -155,7 +155,7 @@ async fn tasks_wait_without_a_slot_until_the_holder_returns() {
     let mut cluster = cluster_with_agents().await;
     let client = cluster.at(0);
     let mut running = JoinSet::new();
-    running.spawn(external_worker(cluster.connect()).run_until(pending()));
+    running.spawn(external_worker(cluster.at(0)).run_until(pending()));
     let held = hold_inputs(&cluster).await;
     let suspended = suspend_workflows(&client).await;
 

@@ -97,6 +97,8 @@ async fn fifty_senders_count_each_message_once_under_kills() {
     let mut cluster = TestCluster::sharded(3, 2).await;
     cluster.run("cluster feature-level raise");
     let client = cluster.connect();
+    // With two URLs, the worker starts at the node that is killed first.
+    cluster.targets.truncate(2);
     let turns = Arc::new(AtomicU64::new(0));
 
     let kills = async {

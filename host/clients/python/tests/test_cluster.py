@@ -311,7 +311,8 @@ class Workers(Case):
 
     # The name sorts last, because the cluster has one node less afterwards.
     def test_zz_killed_node_loses_nothing(self):
-        worker, client = self.worker(), self.client
+        # With two URLs, the worker starts at the node that is killed.
+        worker, client = self.worker(url=URLS[:2]), self.client
         changes = client.watch("survivor/", prefix=True)
         client.put("survivor/before", "")
         self.assertEqual(next(changes).key, "survivor/before")

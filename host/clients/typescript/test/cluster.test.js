@@ -293,7 +293,9 @@ scenario("a trace continues through handlers", async ({ name, start }) => {
 
 // This test is the last, because the cluster has one node less afterwards.
 scenario("a killed node loses nothing", async ({ name, start, submit }) => {
-  const [worker, own] = [start(), new Client(patient)];
+  // With two URLs, the worker starts at the node that is killed.
+  const url = process.env.QUORATE_URL.split(",").slice(0, 2);
+  const [worker, own] = [start({ url }), new Client(patient)];
   const changes = await own.watch("survivor/", { prefix: true });
   await own.put("survivor/before", "");
   assert.equal((await next(changes)).key, "survivor/before");
