@@ -1,9 +1,11 @@
-//! A token that was revoked while a node was away.
+//! A token that was revoked while a node was away, or while a worker polled with it.
 
+use quorate_client::CallRequest;
 use quorate_types::access::Role;
+use quorate_types::http::{CallReport, Exchange, Registration};
 use reqwest::{Method, StatusCode};
 
-use crate::harness::{TestCluster, http, send_signal, until, until_async};
+use crate::harness::{TIMEOUT, TestCluster, http, send_signal, until, until_async};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn returning_node_commits_no_write_of_a_revoked_token() {
@@ -48,4 +50,56 @@ async fn returning_node_commits_no_write_of_a_revoked_token() {
     let [refused, accepted] = writes;
     assert_eq!(refused.await.expect("no panic"), Some(StatusCode::UNAUTHORIZED));
     assert!(accepted.await.expect("no panic").is_some_and(|it| it.is_success()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn call_that_reaches_the_poll_of_a_revoked_token_is_handed_out_again() {
+    let cluster = TestCluster::of(1).await;
+    let client = &cluster.client;
+    let registration = Registration { calls: true, ..Registration::new("echo", ["echo"], 4) };
+    let worker = client.register_worker(&registration).await.expect("registered");
+    let poll = Exchange::new(worker.incarnation, 1, 60_000);
+
+    let call = |input: &'static str| {
+        let client = client.clone();
+        let request = CallRequest { deadline: TIMEOUT, ..CallRequest::new("echo", input) };
+        tokio::spawn(async move { client.call(&request).await.expect("a reply").body })
+    };
+    let take_call = async || {
+        let mut work = client.exchange(worker.id, &poll).await.expect("an answer");
+        work.calls.pop().expect("a call")
+    };
+
+    for name in ["polled", "pushed"] {
+        let token = client.create_token(name, Role::Worker, &[], None).await.expect("issued").token;
+        let url = format!("{}/v1/agents/{}/exchange", cluster.urls()[0], worker.id.0);
+        let request = http().post(url).bearer_auth(token);
+
+        // The first call shows that the node has accepted the token.
+        let first = call("first");
+        let open_poll = if name == "pushed" {
+            let response = request.header("quorate-push-ms", "4000").json(&poll).send().await;
+            first.abort();
+            tokio::spawn(response.expect("a stream").text())
+        } else {
+            let taken = take_call().await;
+            let mut exchange = poll.clone();
+            exchange.replies.push(CallReport::new(taken.id, Ok(taken.input)));
+            let sent = request.json(&exchange).send();
+            let open_poll = tokio::spawn(async { sent.await?.text().await });
+            first.await.expect("no panic");
+            open_poll
+        };
+
+        client.revoke_token(name).await.expect("revoked");
+        let second = call("confidential");
+        let answer = open_poll.await.expect("no panic").expect("a body");
+        assert!(!answer.contains("confidential"), "{answer}");
+        // A pushed stream can also reach the end of its window first.
+        assert!(answer.contains("was revoked") || answer.contains("event: end"), "{answer}");
+
+        let taken = take_call().await;
+        client.reply(taken.id, Ok(taken.input)).await.expect("accepted");
+        assert_eq!(second.await.expect("no panic"), "confidential");
+    }
 }

@@ -6,6 +6,7 @@ pub(super) mod calls;
 pub(super) mod deployments;
 pub(super) mod exchange;
 pub(super) mod passthrough;
+mod poll;
 mod push;
 pub(super) mod registration;
 pub(super) mod secrets;
@@ -58,20 +59,18 @@ pub(crate) async fn take(
             format!("set max to at least 1 and wait_ms to at most {DEADLINE_MS_MAX}"),
         ));
     }
-    let request = op::untyped(Request::Take { agent, incarnation, max, wait_ms, holding });
+    let request = Request::Take { agent, incarnation, max, wait_ms, holding };
     // The request deadline starts after the long poll's wait.
     let deadline_ms = wait_ms + input.deadline();
-    let mut closing = input.api.closing();
-    let reply = tokio::select! {
-        reply = input.api.request(request, deadline_ms) => reply?,
-        // End the long poll at shutdown, so that the worker moves to another node.
-        () = closing.wait() => Reply::Leases(Vec::new()),
-    };
+    let worker = (agent, incarnation);
+    let reply = poll::await_work(&input.api, &input.access, worker, request, deadline_ms).await?;
+
     if let Reply::Work(work) = reply {
         return Ok(Either::Left(Json(WorkBody::new(work, input.shape, &input.api.broadcasts))));
     }
     let Reply::Leases(leases) = reply else {
         return Err(ApiError::unexpected("Leases"));
     };
+    input.access.check_valid(&input.api)?;
     Ok(Either::Right(Json(LeasesBody::new(leases, input.shape))))
 }

@@ -216,10 +216,10 @@ pub(crate) static ROUTES: &[Route] = &[
         "replace the metrics that policies see: {incarnation, metrics}").effect(Effect::Liveness),
     route!(Post "/v1/agents/{id}/leases", WORKER, Agent, agents::take(body),
         "long-poll for tasks and calls: {incarnation, max, wait_ms, holding}")
-        .effect(Effect::Liveness),
+        .effect(Effect::Liveness).rechecks_token(),
     route!(Post "/v1/agents/{id}/exchange", WORKER, Agent, exchange::exchange(body),
         "report, then poll: {incarnation, results, replies, writes, max, wait_ms, holding, running}")
-        .effect(Effect::Liveness).names_leader(),
+        .effect(Effect::Liveness).names_leader().rechecks_token(),
     route!(Post "/v1/agents/{id}/promote", OPERATOR, Agent, agents::promote(),
         "make a standby the primary, and fence the previous one"),
 

@@ -90,7 +90,7 @@ pub(crate) async fn dispatch(
                 response.headers_mut().insert(HEADER_SEQUENCE, HeaderValue::from_static("1"));
             }
             body = input.take_body();
-            input.access.guard(input.api, response)
+            if route.rechecks_token { response } else { input.access.guard(input.api, response) }
         }
         Err(error) => error.into_response(),
     };
@@ -181,7 +181,7 @@ impl Input {
         ownership::check(route.scope, self).await?;
         let work = (route.handler)(self);
         // A write is not abandoned, because its caller must learn whether it happened.
-        if route.effect == Effect::Write {
+        if route.effect == Effect::Write || route.rechecks_token {
             return work.await;
         }
         self.access.while_valid(&self.api, work).await?

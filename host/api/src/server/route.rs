@@ -211,6 +211,9 @@ pub(crate) struct Route {
     /// Whether a successful response names the leader, to which a client may send its next request.
     #[serde(skip)]
     pub(crate) names_leader: bool,
+    /// Whether the handler notices the end of its token itself, so that no response is withheld.
+    #[serde(skip)]
+    pub(crate) rechecks_token: bool,
     #[serde(skip)]
     pub(crate) handler: RouteFn,
     #[serde(skip)]
@@ -266,6 +269,7 @@ impl Route {
             lenient: false,
             gate: None,
             names_leader: false,
+            rechecks_token: false,
             handler,
             describe,
             parses: None,
@@ -305,6 +309,10 @@ impl Route {
 
     pub(crate) const fn names_leader(self) -> Self {
         Self { names_leader: true, ..self }
+    }
+
+    pub(crate) const fn rechecks_token(self) -> Self {
+        Self { rechecks_token: true, ..self }
     }
 
     pub(crate) const fn shared(self) -> Self {

@@ -6,6 +6,7 @@
 //! grants the new ones. With several shards, a slow one would hold up leases that are running out.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 
 use futures::future::{join, join_all, join3};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
@@ -21,10 +22,9 @@ use quorate_types::text::clipped;
 use quorate_types::worker::{
     AttemptEnd, EXCHANGE_ITEMS_MAX, PolledWork, WorkPoll, WorkerCallId, WorkerRequest,
 };
-use quorate_types::{
-    AgentId, Payload, Reply, Request, RequestError, ShardLayout, TaskId, Token, cbor,
-};
+use quorate_types::{AgentId, Payload, Request, RequestError, ShardLayout, TaskId, Token, cbor};
 
+use super::poll::{hand_back, take_work};
 use super::push::{Push, PushEvent};
 use crate::routes::blobs::check_payload_within;
 use crate::routes::tasks::effects::checked_effects;
@@ -58,12 +58,21 @@ pub(crate) async fn exchange(
     let agent = input.id()?;
     let push = Push::requested(input, agent, &exchange)?;
     if !exchange.writes.is_empty() {
-        let body = Box::pin(report_with_writes(input, agent, exchange)).await?;
+        // The request's body may have taken long to arrive.
+        input.access.check_valid(&input.api)?;
+        let reported = Box::pin(report_with_writes(input, agent, exchange));
+        let body = input.access.while_valid(&input.api, reported).await??;
         return Ok(Either::Left(Json(body)));
     }
 
-    let outcome = run(&input.api, &input.access, agent, exchange, input.deadline()).await?;
-    let has_work = !outcome.work.leases.is_empty() || !outcome.work.calls.is_empty();
+    let outcome = run(&input.api, &input.access, agent, exchange, input.deadline()).await;
+    let has_work =
+        outcome.as_ref().is_ok_and(|it| !it.work.leases.is_empty() || !it.work.calls.is_empty());
+    if !has_work {
+        input.access.check_valid(&input.api)?;
+    }
+
+    let outcome = outcome?;
     Ok(match push.filter(|_push| has_work) {
         Some(push) => Either::Right(push.start(outcome.results, outcome.replies, outcome.work)),
         None => Either::Left(Json(outcome.into_body(input))),
@@ -155,7 +164,8 @@ pub(crate) async fn run(
     let max = if has_reports && api.node.phase() == NodePhase::Stopping { 0 } else { max };
     let is_heartbeat = is_empty || holding.as_ref().is_some_and(|tokens| !tokens.is_empty());
     let effects = effects_by_lease(effects, &results)?;
-    let results = check_results(api, results, effects, deadline_ms).await;
+    let results = pin!(check_results(api, results, effects, deadline_ms));
+    let results = while_valid(api, access, results).await?;
     let overlaps =
         replies.is_empty() && results.is_one_request() && api.node.layout() == ShardLayout::ONE;
     let finish = |attempts| WorkerRequest::Finish { namespace: namespace.clone(), attempts };
@@ -191,22 +201,28 @@ pub(crate) async fn run(
             }
             (results, replies, heartbeat)
         };
-        let ((results, replies, heartbeat), work) =
-            join(reports, take_work(api, poll, deadline_ms)).await;
+        let reports = pin!(reports);
+        let reports = while_valid(api, access, reports);
+        let (receipts, work) = join(reports, take_work(api, access, poll, deadline_ms)).await;
         let work = work?;
+        let (results, replies, heartbeat) = receipts.inspect_err(|_ended| hand_back(api, &work))?;
+
         // An error would lose the work that the poll has taken.
         if work == PolledWork::default() {
             heartbeat?;
         }
         (results, replies, work)
     } else {
-        let (results, replies, heartbeat) = reports.await;
+        let (results, replies, heartbeat) = while_valid(api, access, pin!(reports)).await?;
         heartbeat?;
         if is_refused(&results) || is_refused(&replies) {
             poll.wait_ms = 0;
         }
-        let work =
-            if max > 0 { take_work(api, poll, deadline_ms).await? } else { PolledWork::default() };
+        let work = if max > 0 {
+            take_work(api, access, poll, deadline_ms).await?
+        } else {
+            PolledWork::default()
+        };
         (results, replies, work)
     };
 
@@ -218,25 +234,14 @@ pub(crate) async fn run(
     Ok(Outcome { results, replies, work })
 }
 
-pub(super) async fn take_work(
+/// Abandons `work` when the token ends, so that it cannot commit later.
+async fn while_valid<T>(
     api: &Api,
-    poll: WorkPoll,
-    deadline_ms: u64,
-) -> Result<PolledWork, RequestError> {
-    let (deadline_ms, mut closing) = (poll.wait_ms + deadline_ms, api.closing());
-    let reply = tokio::select! {
-        // Work that has been handed over would be lost.
-        biased;
-        reply = api.request_raw(op::untyped(Request::Worker(WorkerRequest::Poll(poll))), deadline_ms) => reply?,
-        () = closing.wait() => Reply::Leases(Vec::new()),
-    };
-    if let Reply::Leases(leases) = reply {
-        Ok(PolledWork { leases, ..PolledWork::default() })
-    } else if let Reply::Work(work) = reply {
-        Ok(work)
-    } else {
-        Err(op::unexpected_reply())
-    }
+    access: &Access,
+    work: impl Future<Output = T>,
+) -> Result<T, RequestError> {
+    let done = access.while_valid(api, work).await;
+    done.map_err(|ended| RequestError::Denied(ended.problem().detail.clone()))
 }
 
 fn check_limits(exchange: &Exchange) -> Result<(), RequestError> {

@@ -18,7 +18,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::exchange::take_work;
+use super::poll::take_work;
+use crate::server::access::Access;
 use crate::server::sse::{EventData, Events, sse};
 use crate::server::wire::{ExchangedBody, Shape, WorkBody};
 use crate::server::{ApiError, ApiResult, Input, Shared, headers};
@@ -48,6 +49,7 @@ impl EventData for PushEvent {
 
 pub(super) struct Push {
     api: Shared,
+    access: Access,
     shape: Shape,
     deadline_ms: u64,
     window: Duration,
@@ -69,6 +71,7 @@ impl Push {
 
         Ok(window.filter(|_window| !is_limited).map(|window| Self {
             api: Arc::clone(&input.api),
+            access: input.access.clone(),
             shape: input.shape,
             deadline_ms: input.deadline(),
             window,
@@ -105,12 +108,14 @@ impl Push {
         let wait_ms = micros(self.window.saturating_sub(started.elapsed())) / 1000;
         if wait_ms > 0 && self.messages < MESSAGES_MAX {
             let poll = WorkPoll { wait_ms, ..self.poll.clone() };
-            let work = take_work(&self.api, poll, self.deadline_ms).await?;
+            let work = take_work(&self.api, &self.access, poll, self.deadline_ms).await?;
             if work != PolledWork::default() {
                 let work = self.deliver(work);
                 return Ok(PushEvent::Work(ExchangedBody::new(Vec::new(), Vec::new(), work)));
             }
         }
+
+        self.access.check_valid(&self.api)?;
         Ok(PushEvent::End(PushEnd::new(micros(started.elapsed()) / 1000)))
     }
 
