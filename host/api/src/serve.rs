@@ -7,8 +7,8 @@ mod tls;
 use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -109,7 +109,13 @@ async fn accept_loop(
     let ids = IdGenerator::new().map_err(ServeError::Entropy)?;
     let (close, closing) = watch::channel(false);
     let (budget, limit) = (ConnectionBudget::new(&options), options.connections_max);
-    let (tls, routes) = (options.tls.clone(), Arc::new(Routes::new(waiting_for, ids.trace())));
+    let routes = Arc::new(Routes::new(waiting_for, ids.trace()));
+    let shared_options = Arc::new(options.clone());
+    let connect = |slot| Connection {
+        routes: Arc::clone(&routes),
+        options: Arc::clone(&shared_options),
+        slot,
+    };
     let for_api = closing.clone();
     let drained = options.drained();
     let mut opened: Option<Arc<Api>> = None;
@@ -135,7 +141,7 @@ async fn accept_loop(
                 continue;
             }
         };
-        let connection = Connection { routes: Arc::clone(&routes), tls: tls.clone(), slot };
+        let connection = connect(slot);
         if !connection.slot.is_surplus() {
             connections.spawn(connection.serve(stream, Closing::new(closing.clone())));
             continue;
@@ -150,8 +156,7 @@ async fn accept_loop(
     for _waiting in 0..BACKLOG_MAX {
         let accepted = tokio::time::timeout(BACKLOG_WAIT, accept(&listener, &budget)).await;
         let Ok(Ok((stream, slot))) = accepted else { break };
-        let connection = Connection { routes: Arc::clone(&routes), tls: tls.clone(), slot };
-        connections.spawn(connection.serve(stream, Closing::new(closing.clone())));
+        connections.spawn(connect(slot).serve(stream, Closing::new(closing.clone())));
     }
     // Surplus connections end with the budget.
     drop((listener, budget));
@@ -198,12 +203,16 @@ fn http() -> http1::Builder {
     builder
 }
 
+fn is_passthrough(request: &Request<Incoming>) -> bool {
+    request.uri().path().starts_with("/v1/http/")
+}
+
 async fn respond(
     routes: Arc<Routes>,
     slot: Arc<Slot>,
     request: Request<Incoming>,
 ) -> Result<Response, Infallible> {
-    if request.uri().path().starts_with("/v1/http/") {
+    if is_passthrough(&request) {
         routes.hold_passthrough().await;
     }
 
@@ -239,23 +248,27 @@ async fn through_router(
 
 struct Connection {
     routes: Arc<Routes>,
-    tls: Option<Tls>,
+    options: Arc<ApiOptions>,
     slot: Arc<Slot>,
 }
 
 impl Connection {
     async fn serve(self, stream: TcpStream, mut closing: Closing) {
-        let Self { routes, tls, slot } = self;
+        let Self { routes, options, slot } = self;
         let socket = tokio::select! {
             biased;
-            socket = tls::establish(tls.as_ref(), stream) => socket,
+            socket = tls::establish(options.tls.as_ref(), stream) => socket,
             () = closing.wait() => None,
         };
         let Some(socket) = socket else { return };
 
         let is_close_delimited = Arc::new(AtomicBool::new(false));
         let socket = ResetOnCut::new(socket, Arc::clone(&is_close_delimited));
-        let service = service_fn(move |request: Request<Incoming>| {
+        let passthrough = OnceLock::new();
+        let service = service_fn(|request: Request<Incoming>| {
+            if is_passthrough(&request) {
+                passthrough.get_or_init(|| options.passthrough_connections.subscribe());
+            }
             let lacks_chunks = request.version() == Version::HTTP_10;
             let flag = lacks_chunks.then(|| Arc::clone(&is_close_delimited));
             respond(Arc::clone(&routes), Arc::clone(&slot), request).inspect_ok(move |response| {
@@ -267,9 +280,15 @@ impl Connection {
 
         let mut connection =
             pin!(http().serve_connection(TokioIo::new(socket), service).with_upgrades());
+        let must_close = async {
+            closing.wait().await;
+            if passthrough.get().is_some() {
+                options.drained().await;
+            }
+        };
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = closing.wait() => {
+            () = must_close => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -281,7 +300,7 @@ impl Connection {
 
     /// Answers one request on a connection beyond the budget. A silent client gets 503 unasked.
     async fn serve_surplus(self, stream: TcpStream, mut crowded: watch::Receiver<bool>) {
-        let Self { routes, tls, slot } = self;
+        let Self { routes, options, slot } = self;
         let mut evicted = pin!(async {
             tokio::time::sleep(SURPLUS_TIMEOUT_CROWDED).await;
             let waiting = async { crowded.wait_for(|crowded| *crowded).await.is_ok() };
@@ -289,7 +308,7 @@ impl Connection {
         });
         let socket = tokio::select! {
             biased;
-            socket = tls::establish(tls.as_ref(), stream) => socket,
+            socket = tls::establish(options.tls.as_ref(), stream) => socket,
             () = &mut evicted => None,
         };
         let Some(mut socket) = socket else { return };

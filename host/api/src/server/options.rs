@@ -133,6 +133,9 @@ pub struct ApiOptions {
     pub sessions_max: usize,
     /// At shutdown, no request is cut until the node has drained and drops the sender of this.
     pub drain: Option<tokio::sync::watch::Receiver<()>>,
+    /// Has a receiver for each connection that has carried `/v1/http`. Its client may not repeat a
+    /// request that crosses the close, so it stays open until the node has drained.
+    pub passthrough_connections: tokio::sync::watch::Sender<()>,
 }
 
 impl ApiOptions {
@@ -159,6 +162,7 @@ impl ApiOptions {
             streams_max: STREAMS_MAX,
             sessions_max: SESSIONS_MAX,
             drain: None,
+            passthrough_connections: tokio::sync::watch::Sender::new(()),
         }
     }
 

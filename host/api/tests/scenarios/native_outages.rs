@@ -150,3 +150,24 @@ async fn shutdown_finishes_open_calls_and_refuses_new_ones() {
     assert_eq!(busy.reply().await, None);
     closing.await.expect("no panic");
 }
+
+#[tokio::test]
+async fn idle_passthrough_connection_is_served_until_the_node_has_drained() {
+    let (draining, drain) = watch::channel(());
+    let mut options = ApiOptions::new(TOKEN);
+    options.drain = Some(drain);
+    let server = Server::with(FakeNode::default(), options).await;
+    let mut idle = Stream::open(&server, TOKEN).await;
+
+    let pool = server.http.clone();
+    let url = format!("{}/v1/http/model/health", server.url);
+    let before = pool.head(&url).send().await.expect("an answer").status();
+
+    // The listener closes before the idle stream does, so only the open connection can answer.
+    let closing = tokio::spawn(server.close());
+    assert_eq!(idle.reply().await, None);
+    assert_eq!(pool.head(&url).send().await.expect("an answer").status(), before);
+
+    drop(draining);
+    closing.await.expect("no panic");
+}

@@ -55,6 +55,7 @@ pub(super) struct ApiServer {
     node: Option<oneshot::Sender<Arc<dyn NodeService>>>,
     close: oneshot::Sender<()>,
     drain: watch::Sender<()>,
+    passthrough_connections: watch::Sender<()>,
     served: JoinHandle<Result<(), ServeError>>,
     token: Secret,
     jwt: Option<Arc<dyn JwtVerifier>>,
@@ -79,6 +80,7 @@ impl ApiServer {
         );
         let drain = watch::Sender::new(());
         options.drain = Some(drain.subscribe());
+        let passthrough_connections = options.passthrough_connections.clone();
         options.cluster.clone_from(&config.cluster.id);
         let jwt = config.oidc.as_ref().map(|oidc| oidc.start_verifier());
         options.jwt.clone_from(&jwt);
@@ -117,7 +119,16 @@ impl ApiServer {
         });
         let listener = TcpListener::from_std(listener)?;
         let served = tokio::spawn(serve_starting(listener, startup, options, stopped));
-        Ok(Self { node: Some(node), close, drain, served, token, jwt, renewal })
+        Ok(Self {
+            node: Some(node),
+            close,
+            drain,
+            passthrough_connections,
+            served,
+            token,
+            jwt,
+            renewal,
+        })
     }
 
     /// The expiry of the certificate in use, and the faults of the OpenID issuers.
@@ -147,6 +158,12 @@ impl ApiServer {
         self.token.check_with(move |secret| retired.contains(secret));
         // A server that has failed reports its error when it is closed.
         self.node.take().and_then(|node| node.send(service).ok());
+    }
+
+    /// Completes when every connection that has carried `/v1/http` is closed.
+    pub(super) fn passthrough_closed(&self) -> impl Future<Output = ()> + use<> {
+        let connections = self.passthrough_connections.clone();
+        async move { connections.closed().await }
     }
 
     /// Stops listening. Requests in flight go on until shortly after `drained` completes.
