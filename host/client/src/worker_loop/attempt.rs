@@ -83,7 +83,7 @@ impl Attempts {
         }
     }
 
-    /// Runs a task while it renews the lease. Returns whether the outcome was recorded.
+    /// Runs a task while it renews the lease. Returns whether the lease is known to have ended.
     pub(super) async fn task(&self, leased: &Leased) -> bool {
         let grant = &leased.grant;
         if self.task_slots.is_full() {
@@ -95,7 +95,11 @@ impl Attempts {
             biased;
             never = report_stalls(grant.lease.task, term) => match never {},
             reported = self.run_and_report(leased) => reported,
-            ended = self.renew(&grant.lease) => Err(ended),
+            error = self.renew(&grant.lease) => {
+                // This attempt's own result may have ended the lease, before its receipt arrived.
+                tracing::info!(task = %grant.lease.task, %error, "the lease has ended");
+                return error.kind() == Some(ProblemKind::Conflict);
+            }
         };
         if let Err(error) = &reported {
             tracing::info!(task = %grant.lease.task, %error, "the outcome was not recorded");

@@ -48,7 +48,8 @@ type LeaseKey = (TaskId, Token);
 /// A lease whose job has ended.
 struct Ended {
     lease: LeaseKey,
-    is_recorded: bool,
+    /// Whether the cluster has ended the lease too.
+    is_final: bool,
 }
 
 struct RunningCall {
@@ -68,7 +69,7 @@ pub(super) struct Poller {
     jobs: JoinSet<Option<Ended>>,
     leases: BTreeMap<LeaseKey, AbortHandle>,
     calls: BTreeMap<WorkerCallId, RunningCall>,
-    /// The latest recorded leases, because a node that lags may deliver one again.
+    /// The latest leases that the cluster has ended, because a node that lags may deliver one again.
     reported: VecDeque<LeaseKey>,
     /// The latest other leases. Such a node may also lack the steps of their first run.
     abandoned: VecDeque<LeaseKey>,
@@ -214,7 +215,7 @@ impl Poller {
 
             let attempts = Arc::clone(&self.attempts);
             let job = self.jobs.spawn(async move {
-                Some(Ended { lease: key, is_recorded: attempts.task(&leased).await })
+                Some(Ended { lease: key, is_final: attempts.task(&leased).await })
             });
             self.leases.insert(key, job);
         }
@@ -250,8 +251,8 @@ impl Poller {
     }
 
     fn remember(&mut self, joined: Option<Result<Option<Ended>, JoinError>>) {
-        if let Some(Ok(Some(Ended { lease, is_recorded }))) = joined {
-            let latest = if is_recorded { &mut self.reported } else { &mut self.abandoned };
+        if let Some(Ok(Some(Ended { lease, is_final }))) = joined {
+            let latest = if is_final { &mut self.reported } else { &mut self.abandoned };
             latest.truncate(EXCHANGE_ITEMS_MAX - 1);
             latest.push_front(lease);
         }

@@ -79,6 +79,23 @@ def lease_in_a_cut_stream_is_delivered_again(t: Trial) -> None:
 
 
 @case()
+def lease_that_has_ended_is_not_started_again(t: Trial) -> None:
+    """A node that lags can deliver a lease whose end the worker has learned from a renewal."""
+    t.worker()
+    job = t.start()
+    job.do("await-cancel")
+    task = t.task(job.id)
+    t.cancel(job.id)
+    job.await_stop()
+
+    work = NO_WORK | {"leases": [{"lease": task["lease"], "spec": task["spec"]}]}
+    header = f"quorate-trace: {task['spec']['trace']}\r\n"
+    t.proxy.inject("exchange", [answer(200, json.dumps(work), "application/json", header)])
+    t.until("the delivery", lambda: not t.proxy.remaining("exchange"))
+    t.complete(t.start())
+
+
+@case()
 def broken_streams_cancel_no_job(t: Trial) -> None:
     t.worker()
     job = t.start()

@@ -49,8 +49,8 @@ export class Runner {
   readonly #jobs = new Map<AbortController, { id: string; termMs: number }>();
   readonly #leases = new Map<string, number>();
   readonly #calls = new Map<string, AbortController>();
-  // A node that lags may deliver a lease again shortly after its result.
-  readonly #reported = new Set<string>();
+  // A node that lags may deliver a lease again shortly after its end.
+  readonly #ended = new Set<string>();
   // Leases that ended here without a result. A node that lags may deliver them with an old journal.
   readonly #abandoned = new Set<string>();
   readonly #stopping = new AbortController();
@@ -250,16 +250,18 @@ export class Runner {
     for (const grant of leases) {
       const { task: id, token, term_ms: termMs } = grant.lease;
       const key = `${id}/${token}`;
-      if (this.#leases.has(key) || this.#reported.has(key)) continue;
+      if (this.#leases.has(key) || this.#ended.has(key)) continue;
       grant.isRepeat = this.#abandoned.has(key);
 
       this.#leases.set(key, token);
       const run = async (job: AbortController) => {
-        if (await this.#attempts.runTask(grant, job)) remember(this.#reported, key);
+        if (await this.#attempts.runTask(grant, job)) remember(this.#ended, key);
       };
-      this.#start(id, termMs, run, () => {
+      const { signal } = this.#start(id, termMs, run, () => {
         this.#leases.delete(key);
-        if (!this.#reported.has(key)) remember(this.#abandoned, key);
+        // The job's own result may have ended the lease, before its receipt arrived.
+        if (hasKind(signal.reason, "conflict")) remember(this.#ended, key);
+        if (!this.#ended.has(key)) remember(this.#abandoned, key);
       });
     }
 
