@@ -77,7 +77,7 @@ def report(verdict: str, name: str, who: str, detail: str = "") -> str:
     return verdict
 
 
-def attempt(name: str, body: Callable[[], None], trials: list[Trial]) -> str:
+def attempt(name: str, body: Callable[[], None], trials: list[Trial], failures: list[str]) -> str:
     started, who = time.monotonic(), ",".join(str(trial.subject) for trial in trials)
     with ExitStack() as stack:
         for trial in trials:
@@ -87,6 +87,7 @@ def attempt(name: str, body: Callable[[], None], trials: list[Trial]) -> str:
             for trial in trials:
                 trial.check_workers()
         except (Exception, SystemExit):  # noqa: BLE001 - any error fails the case
+            failures.append(f"{traceback.format_exc()}FAILED {name} {who}")
             evidence = "".join(trial.evidence() for trial in trials)
             return report("FAILED", name, who, f"\n{traceback.format_exc()}{evidence}\n")
     return report("ok", name, who, f"{time.monotonic() - started:.1f} s")
@@ -101,6 +102,7 @@ def main(stack: ExitStack) -> int:
         return any(pattern in name for pattern in arguments.patterns or [""])
 
     verdicts: Counter[str] = Counter()
+    failures: list[str] = []
     plan: list[tuple[Case, Subject]] = []
     order = [module.__name__.rpartition(".")[2] for module in MODULES]
     for case in sorted(CASES, key=lambda case: order.index(case.name.partition(".")[0])):
@@ -132,18 +134,19 @@ def main(stack: ExitStack) -> int:
 
     def run(case: Case, subject: Subject) -> str:
         trial = Trial(cluster, subject, arguments.timeout)
-        return attempt(case.name, partial(case.body, trial), [trial])
+        return attempt(case.name, partial(case.body, trial), [trial], failures)
 
     with ThreadPoolExecutor(arguments.jobs) as pool:
         verdicts.update(pool.map(lambda planned: run(*planned), plan))
     for name, body in last.items():
         subjects = [Subject(one, STYLES[one][0], line, polls) for one, line in commands.items()]
         trials = [Trial(cluster, subject, arguments.timeout) for subject in subjects]
-        verdicts[attempt(name, partial(body, cluster, trials), trials)] += 1
+        verdicts[attempt(name, partial(body, cluster, trials), trials, failures)] += 1
     if any(node.poll() is not None for node in cluster.nodes.values()):
         verdicts[report("FAILED", "a node has exited", "")] += 1
     if verdicts["FAILED"]:
         cluster.print_logs()
+        print("== the failures", *failures, sep="\n")
     print(
         f"conformance: {verdicts['ok']} passed; {verdicts['FAILED']} failed;",
         f"{verdicts['n/a']} not expressible; in {time.monotonic() - started:.0f} s",

@@ -1,12 +1,12 @@
 """Fixed workflows, which `trial.py` describes. The checker in `replay` runs random ones."""
 
 import time
-from signal import SIGTERM
+from signal import SIGCONT, SIGSTOP, SIGTERM
 
 from ..api import Json, expect
 from ..proxy import Fault, Request, problem
 from ..table import case
-from ..trial import Job, Trial
+from ..trial import Job, Trial, Worker
 
 HOUR_MS = 3_600_000
 
@@ -160,17 +160,23 @@ def lease_carries_a_short_journal(t: Trial) -> None:
     assert t.proxy.saw_slow_node or not t.proxy.requests("read-journal"), "the journal was read"
 
 
+def finish_together(worker: Worker, jobs: list[Job]) -> None:
+    """A worker that runs could report each job before the suite has finished the next."""
+    worker.process.send_signal(SIGSTOP)
+    for job in jobs:
+        job.finish()
+    worker.process.send_signal(SIGCONT)
+
+
 def run_steps_together(t: Trial) -> None:
     """Ends steps and plain tasks at the same moment, so that their reports are merged."""
-    t.worker(concurrency=16)
+    worker = t.worker(concurrency=16)
     ids = [t.submit("workflow", b"upload") for _ in range(8)] + [t.submit() for _ in range(8)]
-    for job in [t.job() for _ in ids]:
-        job.finish()
+    finish_together(worker, [t.job() for _ in ids])
 
     last_steps = [t.job() for _ in range(8)]
     expect({job.step for job in last_steps}, {"tidy"})
-    for job in last_steps:
-        job.finish()
+    finish_together(worker, last_steps)
     expect({t.result(id) for id in ids}, {b"done"})
 
 
