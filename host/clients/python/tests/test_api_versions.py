@@ -39,6 +39,12 @@ class Errors(Case):
             return web.json_response({"tasks": [{"problem": self.problem}]})
         return web.json_response(self.problem, status=409)
 
+    async def test_advice_is_given_once(self):
+        for detail in ("no", "no; wait"):
+            self.problem = CONFLICT | {"detail": detail, "next": "wait"}
+            with self.assertRaisesRegex(ConflictError, "^no; wait$"):
+                await self.client.task("t1")
+
     async def test_code_is_the_problems_or_else_its_kind(self):
         client = self.client
         for self.problem, code in ((REFINED, "needs-upgrade"), (CONFLICT, "conflict")):

@@ -13,7 +13,7 @@ export interface Problem {
   type: string;
   code?: string;
   status: number;
-  detail: string;
+  detail?: string;
   next?: string;
   trace?: string;
   retry_after_ms?: number;
@@ -34,7 +34,10 @@ export function classOf(kind: string): typeof QuorateError {
 
 export function fromProblem(problem: Problem): QuorateError {
   const kind = problem.type.slice(TYPE_PREFIX.length);
-  const message = [problem.detail, problem.next].filter(Boolean).join("; ");
+  // The detail of a full table ends with its advice.
+  const advice = problem.detail?.endsWith(`; ${problem.next ?? ""}`) ? undefined : problem.next;
+  const message = [problem.detail, advice].filter(Boolean).join("; ");
+
   const Class = classOf(kind);
   const error = new Class(message, kind, problem.status, problem.trace);
   error.retryAfterMs = Number(problem.retry_after_ms) || 0;

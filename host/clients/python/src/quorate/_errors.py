@@ -168,7 +168,12 @@ def from_problem(problem: dict[str, Any]) -> QuorateError:
     if not (problem["type"].startswith(_PROBLEM) and isinstance(problem["status"], int)):
         raise ValueError("not one of Quorate's problem documents")
     kind = problem["type"].removeprefix(_PROBLEM)
-    detail = "; ".join(filter(None, [problem["detail"], problem.get("next")]))
+    detail = problem["detail"]
+    advice = problem.get("next")
+    # The detail of a full table ends with its advice.
+    if advice and not detail.endswith(f"; {advice}"):
+        detail = "; ".join(filter(None, [detail, advice]))
+
     error = _CLASSES.get(kind, QuorateError)(detail, kind, problem["status"], problem.get("trace"))
     error.retry_after = (problem.get("retry_after_ms") or 0) / 1000
     if isinstance(code := problem.get("code"), str):
