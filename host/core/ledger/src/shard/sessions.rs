@@ -23,7 +23,7 @@ use crate::maps::count_down;
 use crate::set_hash::SetHash;
 
 /// The memory of a shard's sessions with their inline state. Growth beyond it gets `Full`.
-const MEMORY_MAX: u64 = 1 << 30;
+const MEMORY_MAX: u64 = if cfg!(test) { 2 << 20 } else { 1 << 30 };
 /// The memory of a session and of a value, apart from their text. They decide admission, so they
 /// can change only with a feature level.
 const SESSION_OVERHEAD_BYTES: u64 = 400;

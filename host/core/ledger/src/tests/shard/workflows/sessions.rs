@@ -352,3 +352,31 @@ fn turn_that_a_clock_step_moves_into_the_future_gives_way() {
     run.assert_held_back(dated);
     run.lease(next);
 }
+
+#[test]
+fn turn_with_steps_waits_for_memory_while_other_turns_complete() {
+    let mut run = Run::new();
+    let over_half = || {
+        let values = (0..20).map(|key| (key.to_string(), Some(text(&"x".repeat(60_000)))));
+        Effects { state: values.collect(), events: Vec::new() }
+    };
+    let finish = |run: &mut Run, (id, token): Lease| {
+        let end = AttemptEnd::new(id, token, Ok(text("done")));
+        let attempts = vec![(AttemptEnd { effects: Some(Box::new(over_half())), ..end }, None)];
+        run.apply(ShardCommand::FinishOrDefer { namespace: None, attempts });
+        run.ledger.task(id).unwrap().state
+    };
+    let first = run.begin_turn("ann");
+    assert_eq!(finish(&mut run, first), TaskState::Completed);
+
+    let waiting = run.begin_turn("bob");
+    run.write(adds(waiting, [step("model", "answer")]));
+    assert_eq!(finish(&mut run, waiting), TaskState::Retrying);
+    let other = run.begin_turn("cem");
+    run.set(other, Some(text("small"))).unwrap();
+
+    run.apply(ShardCommand::RemoveSession(session("ann"), false));
+    run.sweep_after(60_000);
+    let resumed = run.lease(waiting.0);
+    assert_eq!(finish(&mut run, resumed), TaskState::Completed);
+}
