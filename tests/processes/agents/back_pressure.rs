@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
+use std::ops::Range;
 use std::path::Path;
 
 use quorate_cli::local::LocalCluster;
@@ -89,23 +90,70 @@ async fn child_waits_for_space_among_the_unfinished_tasks() {
     assert_eq!(answers(&cluster, task).await, "a@1");
 }
 
+fn steps(numbers: Range<u32>, bytes: usize) -> String {
+    Vec::from_iter(numbers.map(|number| format!("big {number} {bytes}"))).join("; ")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_results_beyond_the_memory_for_journals_hold_no_slot() {
+    let cluster =
+        TestCluster::launch(|dir| server(dir, WORKFLOW_PROBE, 1, "open_tasks_mib = 1")).await;
+    cluster.run("quota set cap --max-blob-bytes 1");
+
+    let script = format!("signal begin; {}; signal end", steps(0..30, 60_000));
+    let tasks = [start(&cluster, &script).await, start(&cluster, &script).await];
+    for task in tasks {
+        await_wait(&cluster, task, "begin").await;
+    }
+    for task in tasks {
+        send(&cluster, task, "begin").await;
+        await_wait(&cluster, task, "end").await;
+    }
+    // The shard takes no new tasks meanwhile.
+    assert_mentions(&cluster.try_run("doctor").1, &["limit-reached", "inline content"]);
+
+    for task in tasks {
+        send(&cluster, task, "end").await;
+        assert_eq!(answers(&cluster, task).await, format!("begin; {}end", "60000; ".repeat(30)));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn result_of_a_step_waits_for_space_among_the_journals() {
     let cluster =
         TestCluster::launch(|dir| server(dir, WORKFLOW_PROBE, 2, "open_tasks_mib = 1")).await;
 
-    // Journals get three times the limit, which holds one of these two.
-    let steps = Vec::from_iter((0..30).map(|number| format!("big {number} 60000"))).join("; ");
-    let task = start(&cluster, &format!("signal begin; {steps}; step last")).await;
-    await_wait(&cluster, task, "begin").await;
-    let other = start(&cluster, &format!("{steps}; signal end")).await;
+    // Journals get three times the limit, which holds one of these two. Small values stay in memory.
+    // The signals divide the many commits among several waits.
+    let [a, b, c] = [0..400, 400..800, 800..1600].map(|numbers| steps(numbers, 1024));
+    let script = format!("signal a; {a}; signal b; {b}; signal c; {c}; step last");
+    let task = start(&cluster, &script).await;
+    let other = start(&cluster, &format!("{}; signal end", steps(0..30, 60_000))).await;
     await_wait(&cluster, other, "end").await;
-    send(&cluster, task, "begin").await;
+    for signal in ["a", "b", "c"] {
+        await_wait(&cluster, task, signal).await;
+        send(&cluster, task, signal).await;
+    }
     await_refusal(&cluster, task, "memory for journals").await;
 
     send(&cluster, other, "end").await;
     answers(&cluster, other).await;
-    assert_mentions(&answers(&cluster, task).await, &["last@2"]);
+    assert_mentions(&answers(&cluster, task).await, &["last@4"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn result_of_a_step_waits_for_space_under_the_cap_on_blobs() {
+    let cluster = TestCluster::launch(|dir| server(dir, WORKFLOW_PROBE, 2, "")).await;
+    cluster.run("quota set cap --max-blob-bytes 1");
+
+    let task = start(&cluster, "big large 200000; step last").await;
+    await_refusal(&cluster, task, "the bytes of blobs").await;
+    assert_mentions(&cluster.try_run("doctor").1, &["limit-reached", "the bytes of blobs"]);
+    assert_eq!(answers(&cluster, start(&cluster, "step other").await).await, "other@1");
+
+    cluster.run("quota rm cap");
+    assert_eq!(answers(&cluster, task).await, "200000; last@1");
+    assert!(!cluster.try_run("doctor").1.contains("limit-reached"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,7 @@ mod execute;
 mod fan_out;
 mod forward;
 mod intake;
+mod journal_writes;
 mod keyed;
 mod kv;
 mod pending;
@@ -41,6 +42,7 @@ use quorate_types::{GroupId, Index, Lane, NodeId, Reply, Request, RequestError, 
 use self::archive::ArchiveReads;
 use self::fan_out::FanOut;
 use self::intake::Intake;
+use self::journal_writes::JournalWrites;
 use self::kv::KvBatches;
 use self::pending::{BACKOFF_INITIAL, Origin, Pending, PendingTable, Stage};
 use self::read_index::Reads;
@@ -73,6 +75,7 @@ pub(crate) struct Requests {
     kv: KvBatches,
     intake: Intake,
     task_keys: TaskKeys,
+    pub(crate) journal_writes: JournalWrites,
     /// The server that this worker node follows.
     upstream: Option<NodeId>,
 }

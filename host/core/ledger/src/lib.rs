@@ -72,6 +72,7 @@ pub use query::PlacementInputs;
 pub use query::{AttemptInfo, AttemptTiming, Backlog, LiveEvents, ReadyTask, TaskRouting};
 pub use quorate_types::feature_level::*;
 pub use shard::fairness::{Claims, Turn};
+pub use shard::journals::large_values::{large_step_value, large_values_refusal};
 pub use shard::packs::{Drafts, ListedPack, PackDraft, PackError, pack_mentions};
 pub use shard::schedules::{Schedule, check_schedule};
 pub use shard::spec::SharedSpec;

@@ -6,6 +6,7 @@ mod call_stream;
 pub(crate) mod compaction;
 mod health;
 mod kv_watch;
+mod large_values;
 mod metrics;
 mod submitter;
 mod waiters;
@@ -208,7 +209,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
     fn request(&self, request: Request, deadline_ms: u64) -> ReplyFuture<Response> {
-        let send = |request| self.submitter().request(request, deadline_ms);
+        let send = |request| self.submit(request, deadline_ms);
         match self.telemetry.tracer() {
             Some(tracer) => spans::request(tracer, request, || self.peers_trace(), send),
             None => send(request),

@@ -55,9 +55,13 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
         }
         Message::WorkerPaused(worker, true) => {
             s.routing.on_worker_paused(worker);
+            s.requests.journal_writes.on_worker_paused(worker);
             s.agents.external.on_worker_paused();
         }
-        Message::WorkerPaused(worker, false) => s.routing.on_worker_resumed(worker),
+        Message::WorkerPaused(worker, false) => {
+            s.routing.on_worker_resumed(worker);
+            s.requests.journal_writes.on_worker_resumed(worker);
+        }
         Message::NodeSuspected(node) => {
             s.routing.refresh(cx, &s.cluster);
             s.routing.on_node_suspected(cx, node);
@@ -92,6 +96,9 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
         Message::Examine(id) => {
             let mut facts = s.cluster.facts(cx, s.ready(cx.state));
             facts.drain = s.drain_progress(cx);
+            if let Some(work) = &mut facts.work {
+                work.full.extend(s.requests.journal_writes.reached_limit(cx));
+            }
             cx.reply(id, Reply::NodeFacts(Box::new(facts)));
         }
         Message::ListDecisions(id, limit) => {

@@ -5,7 +5,7 @@ use quorate_ledger::{
 };
 use quorate_types::idempotency::Idempotency;
 use quorate_types::member::NodeRequest;
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, WorkflowRequest};
 use quorate_types::{GroupId, NodeId, Reply, Request, RequestError};
 
 use super::pending::Origin;
@@ -210,6 +210,9 @@ impl Requests {
         match (request, &outcome) {
             (Some(&Request::Drain(node, true)), Outcome::Done) => {
                 return cx.post(ToCluster::AwaitDrain(id, node));
+            }
+            (Some(Request::Workflow(WorkflowRequest::Write(write))), _) => {
+                self.journal_writes.on_outcome(cx.now.mono, write, &outcome);
             }
             // Another node took the id first.
             (

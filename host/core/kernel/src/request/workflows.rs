@@ -2,18 +2,15 @@
 
 use quorate_ledger::{Ledger, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
-use quorate_types::feature_level::{
-    FEATURE_LEVEL_ANCESTORS, FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_REPLAY,
-};
+use quorate_types::feature_level::FEATURE_LEVEL_CLOCK_CORRECTION;
 use quorate_types::queue::TaskSearch;
 use quorate_types::service::{Consistency, LINKS_MAX, LinkQuery, WorkflowRequest};
-use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, EntryKind, GraphTask, WRITE_BYTES_MAX};
+use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, GraphTask, WRITE_BYTES_MAX};
 use quorate_types::{GroupId, Reply, RequestError, TaskId, cbor};
 
 use super::plan::{Plan, Planned};
-use super::sessions::check_sends;
 use super::tasks::{list, missing, selected, shard_of};
-use crate::context::{Ctx, needs_upgrade};
+use crate::context::Ctx;
 use crate::frame::reject;
 use crate::message::Target;
 
@@ -25,22 +22,14 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
     Ok(match request {
         WorkflowRequest::Write(write) => {
             check_size("the write", cbor::length(&write), WRITE_BYTES_MAX)?;
-            Plan::propose_with(shard_of(cx, write.task)?, move |cx| {
-                if cx.supports(FEATURE_LEVEL_REPLAY) {
-                    check_sends(cx, &write)?;
-                    let spawns =
-                        write.entries.iter().any(|new| new.content.kind() == EntryKind::Child);
-                    if spawns && cx.supports(FEATURE_LEVEL_ANCESTORS) {
-                        return Ok(ShardCommand::WriteWithAncestors(write).into());
-                    }
-                    return Ok(ShardCommand::WriteWithNotes(write).into());
+            let shard = shard_of(cx, write.task)?;
+            let plan = Plan::run(move |requests, cx, id| {
+                match requests.journal_writes.command(cx, write) {
+                    Ok(command) => requests.propose(cx, id, shard, command),
+                    Err(error) => requests.finish(cx, id, reject(error)),
                 }
-                // The node that admitted the write may know of the new level before this one does.
-                if write.level() == FEATURE_LEVEL_REPLAY {
-                    return Err(needs_upgrade("an event, a send or a note in a journal"));
-                }
-                Ok(ShardCommand::WriteJournal(write).into())
-            })
+            });
+            plan.at(Target::Leader(shard))
         }
         WorkflowRequest::Signal(signal) => {
             Plan::propose(shard_of(cx, signal.task)?, ShardCommand::Signal(signal))

@@ -383,7 +383,8 @@ commands! {
         /// Like `SubmitGraph`, at a level whose records tell a delay from a chosen start time.
         SubmitTimedGraph(tasks: Vec<GraphTask>) = 146 in Shared, FEATURE_LEVEL_CLOCK_CORRECTION
             => Self::SubmitGraph(tasks);
-        /// Like `WriteWithNotes`, and each new child records all of its ancestors.
+        /// Like `WriteWithNotes`, and each new child records all of its ancestors. Large values
+        /// are refused while memory is short.
         WriteWithAncestors(change: JournalWrite) = 147 in Shared, FEATURE_LEVEL_ANCESTORS;
         /// Like `Finish`, and defers a task with a journal whose result or state exceeds a cap.
         FinishOrDefer {
@@ -395,6 +396,8 @@ commands! {
         /// Like `Complete`, with the same difference.
         CompleteOrDefer(task: TaskId, token: Token, result: Payload)
             = 149 in Shared, FEATURE_LEVEL_BACK_PRESSURE;
+        /// Like `WriteWithAncestors`, from an agent that drains. Its steps may exceed the limits.
+        WriteWhileLeaving(change: JournalWrite) = 150 in Shared, FEATURE_LEVEL_BACK_PRESSURE;
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),

@@ -9,7 +9,7 @@ use quorate_types::{Digest, RequestError, Time};
 
 use super::attempts::OnFull;
 use super::eviction::Eviction;
-use super::journals::Notes;
+use super::journals::{Notes, Space};
 use super::submit::{self, GraphKeys};
 use super::task::{Phase, Task};
 use super::{Lent, Shard, attempts, select, turns};
@@ -116,9 +116,18 @@ impl Shard {
                 Ok(Outcome::Done)
             }
 
-            ShardOperation::WriteJournal(write) => journals.write(cx, write, Notes::Refused),
-            ShardOperation::WriteWithNotes(write) => journals.write(cx, write, Notes::Accepted),
-            ShardOperation::WriteWithAncestors(write) => journals.write_with_ancestors(cx, write),
+            ShardOperation::WriteJournal(write) => {
+                journals.write(cx, write, Notes::Refused, Space::Legacy)
+            }
+            ShardOperation::WriteWithNotes(write) => {
+                journals.write(cx, write, Notes::Accepted, Space::Legacy)
+            }
+            ShardOperation::WriteWithAncestors(write) => {
+                journals.write_with_ancestors(cx, write, Space::Usual)
+            }
+            ShardOperation::WriteWhileLeaving(write) => {
+                journals.write_with_ancestors(cx, write, Space::Leaving)
+            }
             ShardOperation::SkipTime(namespace, ms) => journals.skip_time(cx, &namespace, ms),
             ShardOperation::Signal(signal) => journals.signal(cx, signal),
             ShardOperation::Schedule(command) => {

@@ -9,6 +9,7 @@
 
 mod cascade;
 mod graph;
+pub(crate) mod large_values;
 mod notes;
 mod read;
 mod records;
@@ -18,10 +19,12 @@ mod send;
 mod settle;
 mod signal;
 mod skip;
+mod space;
 mod table;
 mod write;
 
 pub(super) use self::notes::Notes;
 pub(crate) use self::read::PAGE_BYTES_MAX;
 pub(crate) use self::records::{Entry, Record};
+pub(super) use self::space::Space;
 pub(crate) use self::table::Journals;

@@ -271,7 +271,7 @@ impl Tasks {
         self.limits
     }
 
-    pub(super) fn check_capacity(&self, journal_bytes: u64) -> Result<(), RequestError> {
+    pub(crate) fn check_capacity(&self, journal_bytes: u64) -> Result<(), RequestError> {
         self.check_within(self.limits(), 1, journal_bytes)
     }
 

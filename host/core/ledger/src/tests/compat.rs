@@ -229,6 +229,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         "submit-tasks" => SubmitTasks(crate::TaskBatch::group(batched_submissions())),
         "write-with-notes" => WriteWithNotes(noted_write()),
         "write-with-ancestors" => WriteWithAncestors(noted_write()),
+        "write-while-leaving" => WriteWhileLeaving(noted_write()),
         "submit-turns" => SubmitTasks(crate::TaskBatch::group(vec![turn()])),
         "write-with-events" => WriteWithNotes(sending_write()),
         "finish-turn" => Finish { namespace: None, attempts: vec![(end_of_turn(), None)] },

@@ -127,7 +127,7 @@ fn reached_limits(ledger: &Ledger) -> Vec<ReachedLimit> {
     let shard = &ledger.shard;
     let mut reached = Vec::new();
 
-    let capacity = shard.tasks().check_workflow_capacity(1, shard.journals().open_bytes());
+    let capacity = shard.tasks().check_capacity(shard.journals().open_bytes());
     let outboxes = shard.outbox().recipients().map(|to| shard.outbox().check_space(to));
     for error in outboxes.chain([capacity]).filter_map(Result::err) {
         let subject = format!("shard {}", ledger.group());

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 
 use quorate_types::access::TokenInfo;
-use quorate_types::doctor::{Diagnosis, FEATURE_LEVEL_DOCTOR, Finding, NodeFacts};
+use quorate_types::doctor::{Diagnosis, FEATURE_LEVEL_DOCTOR, Finding, NodeFacts, StuckWork};
 use quorate_types::feature_level::FEATURE_LEVEL_RESTRICTIONS;
 use quorate_types::member::MemberDetail;
 use quorate_types::view::{GroupView, NodeView};
@@ -72,8 +72,8 @@ impl Facts {
             let unexplained = replication::readiness(self, &findings);
             findings.extend(unexplained);
         }
-        match self.reference().and_then(|facts| facts.work.as_ref()).filter(|_work| has_leader) {
-            Some(work) => findings.extend(work::check(work)),
+        match self.stuck_work().filter(|_work| has_leader) {
+            Some(work) => findings.extend(work::check(&work)),
             None => diagnosis.skipped.push(format!(
                 "queues, deployments and rollouts: {}",
                 if has_leader { "no server was examined" } else { "the cluster has no leader" }
@@ -163,6 +163,22 @@ impl Facts {
             groups.map(|group| group.applied_index.0).sum::<u64>()
         };
         self.nodes().filter(|facts| facts.work.is_some()).max_by_key(applied)
+    }
+
+    fn stuck_work(&self) -> Option<StuckWork> {
+        let mut work = self.reference()?.work.clone()?;
+
+        // Only a shard's leader knows of the writes that it has refused.
+        let leads = |facts: &&NodeFacts| {
+            let mut groups = self.view(facts.node).into_iter().flat_map(|view| &view.groups);
+            groups.any(|group| group.leader == Some(facts.node))
+        };
+        for limit in self.nodes().filter(leads).flat_map(|it| &it.work).flat_map(|it| &it.full) {
+            if work.full.iter().all(|known| known.subject != limit.subject) {
+                work.full.push(limit.clone());
+            }
+        }
+        Some(work)
     }
 
     /// Whether a member has answered, directly or through the failure detector's relays.

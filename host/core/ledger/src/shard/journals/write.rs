@@ -15,12 +15,12 @@ use quorate_types::{Payload, RequestError, Submission, TaskId, Time};
 use super::notes::{Notes, check_note};
 use super::records::{Entry, JournalSize, Parent, inline_bytes};
 use super::send::{check_send, send};
+use super::space::{Space, payload_of};
 use super::table::Journals;
 use crate::limits::{check_payload, check_task, check_timer, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::context::Ctx;
 use crate::shard::task::{Phase, SUSPENDED, Task, TaskLease};
-use crate::shard::tasks::Tasks;
 
 fn invalid<T>(reason: String) -> Result<T, RequestError> {
     Err(RequestError::Invalid(reason))
@@ -89,22 +89,13 @@ pub(super) fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
     ))
 }
 
-fn payload_of(entry: &NewEntry) -> Option<&Payload> {
-    match &entry.content {
-        EntryContent::Step { result, .. } => result.as_ref().ok(),
-        EntryContent::Child { submission, .. } | EntryContent::Send(submission) => {
-            Some(&submission.spec.input)
-        }
-        EntryContent::Signal { .. } | EntryContent::Sleep { .. } => None,
-    }
-}
-
 impl Journals {
     pub(in crate::shard) fn write(
         &mut self,
         cx: &mut Ctx<'_>,
         write: JournalWrite,
         notes: Notes,
+        space: Space,
     ) -> StepResult {
         let JournalWrite { task: id, after, .. } = write;
         let task = cx.find(id)?;
@@ -118,7 +109,7 @@ impl Journals {
         } else {
             let unfenced = task.lease().filter(|_lease| cx.faults.injected().journal_unfenced);
             let lease = unfenced.map_or_else(|| cx.check_token(&task, write.token), Ok)?;
-            self.check_write(cx, &task, &write, notes)?;
+            self.check_write(cx, &task, &write, notes, space)?;
             self.apply_write(cx, &task, lease, write, notes)
         };
 
@@ -132,6 +123,7 @@ impl Journals {
         task: &Task,
         write: &JournalWrite,
         notes: Notes,
+        space: Space,
     ) -> Result<(), RequestError> {
         let id = task.id;
         if task.spec.liars_max > 0 {
@@ -199,7 +191,7 @@ impl Journals {
             ));
         }
         write.suspend.as_ref().map_or(Ok(()), check_wait)?;
-        cx.check_blob_cap(&task.spec.namespace, write.entries.iter().filter_map(payload_of), [])?;
+        self.check_values(cx, &task.spec.namespace, write, space)?;
 
         if added + added_notes == 0 {
             return Ok(());
@@ -221,20 +213,8 @@ impl Journals {
         if children > 0 {
             cx.tasks().check_workflow_capacity(children, self.open_bytes())
         } else {
-            self.check_journal_capacity(cx.tasks())
+            self.check_journal_capacity(cx.tasks(), space)
         }
-    }
-
-    /// Checks the capacity for entries other than children and signals. Journals shrink only when
-    /// their tasks end, which may take an operator, so the error is `Full` and not `Busy`.
-    fn check_journal_capacity(&self, tasks: &Tasks) -> Result<(), RequestError> {
-        if self.open_bytes() < tasks.limits().open_bytes_max.saturating_mul(3) {
-            return Ok(());
-        }
-        Err(RequestError::Full {
-            what: "the shard's memory for journals".to_owned(),
-            next: "cancel unfinished workflows, or raise `cluster.open_tasks_mib`".to_owned(),
-        })
     }
 
     /// Like [`Self::write`], and records the writer's ancestors in each new child.
@@ -242,10 +222,11 @@ impl Journals {
         &mut self,
         cx: &mut Ctx<'_>,
         write: JournalWrite,
+        space: Space,
     ) -> StepResult {
         let writer = write.task;
         let first_new = cx.tasks().next_id();
-        let outcome = self.write(cx, write, Notes::Accepted)?;
+        let outcome = self.write(cx, write, Notes::Accepted, space)?;
         let Some(above) = self.parent(writer) else { return Ok(outcome) };
 
         let ancestors = [&[above.task], above.ancestors.as_slice()].concat();
