@@ -20,7 +20,7 @@ from .verdict import Verdict, Violation, describe
 _CHECK_SECONDS = 2
 _FAILED_CHECKS_MAX = 3
 # As in the manual's configuration of nginx.
-_KEEPALIVE_SECONDS = 15
+_KEEPALIVE_SECONDS = 4
 
 
 @functools.cache

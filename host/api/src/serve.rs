@@ -118,6 +118,8 @@ async fn accept_loop(
     };
     let for_api = closing.clone();
     let drained = options.drained();
+    // Until `close`, any connection can bring its first request to `/v1/http`.
+    let takes_requests = options.passthrough_connections.subscribe();
     let mut opened: Option<Arc<Api>> = None;
     let mut started = node.map(|node| Api::new(node, options, ids, for_api)).fuse();
     let mut connections = JoinSet::new();
@@ -165,6 +167,7 @@ async fn accept_loop(
         tokio::time::timeout(IDLE_GRACE, all_closed(&mut connections)).await.ok();
     }
     close.send_replace(true);
+    drop(takes_requests);
 
     let finished = async {
         all_closed(&mut connections).await;

@@ -134,7 +134,8 @@ pub struct ApiOptions {
     /// At shutdown, no request is cut until the node has drained and drops the sender of this.
     pub drain: Option<tokio::sync::watch::Receiver<()>>,
     /// Has a receiver for each connection that has carried `/v1/http`. Its client may not repeat a
-    /// request that crosses the close, so it stays open until the node has drained.
+    /// request that crosses the close, so it stays open until the node has drained. The server holds
+    /// another receiver for as long as there can be more such connections.
     pub passthrough_connections: tokio::sync::watch::Sender<()>,
 }
 

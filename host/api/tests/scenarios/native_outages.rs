@@ -171,3 +171,16 @@ async fn idle_passthrough_connection_is_served_until_the_node_has_drained() {
     drop(draining);
     closing.await.expect("no panic");
 }
+
+#[tokio::test]
+async fn drain_cannot_end_while_a_first_passthrough_request_can_arrive() {
+    let options = ApiOptions::new(TOKEN);
+    let connections = options.passthrough_connections.clone();
+    let server = Server::with(FakeNode::default(), options).await;
+
+    assert_eq!(server.send("GET /healthz", &[], "").await.status(), 200);
+    assert!(!connections.is_closed());
+
+    server.close().await;
+    assert!(connections.is_closed());
+}
