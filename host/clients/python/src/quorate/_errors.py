@@ -168,7 +168,7 @@ def from_problem(problem: dict[str, Any]) -> QuorateError:
     if not (problem["type"].startswith(_PROBLEM) and isinstance(problem["status"], int)):
         raise ValueError("not one of Quorate's problem documents")
     kind = problem["type"].removeprefix(_PROBLEM)
-    detail = problem["detail"]
+    detail = problem["detail"] or ""
     advice = problem.get("next")
     # The detail of a full table ends with its advice.
     if advice and not detail.endswith(f"; {advice}"):
