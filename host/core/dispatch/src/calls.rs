@@ -313,10 +313,10 @@ impl Calls {
         self.calls.len()
     }
 
-    /// The calls that started no later than `until`, and whether each is at an agent.
-    pub fn started_by(&self, until: Time) -> impl Iterator<Item = (CallId, bool)> {
+    /// The calls that started no later than `until`. One that waits for an agent has its requirements.
+    pub fn started_by(&self, until: Time) -> impl Iterator<Item = (CallId, Option<&Requirements>)> {
         let started = self.calls.iter().filter(move |(_id, call)| call.started_at <= until);
-        started.map(|(id, call)| (*id, call.current.is_some()))
+        started.map(|(id, call)| (*id, call.current.is_none().then_some(&*call.wanted)))
     }
 
     /// Returns the next effect. Call until it returns `None`.

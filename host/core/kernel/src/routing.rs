@@ -80,6 +80,22 @@ impl Routing {
         &self.calls
     }
 
+    /// The calls that started no later than `until`, and whether each has an agent: it runs on one,
+    /// or waits for a slot on a node that keeps running.
+    pub(crate) fn started_by(
+        &self,
+        cx: &Ctx<'_>,
+        until: Time,
+    ) -> impl Iterator<Item = (CallId, bool)> {
+        let stays = move |agent: &Candidate| {
+            agent.node != cx.config.node
+                && cx.view.system().phase(agent.node) != NodePhase::Stopping
+        };
+        self.calls.started_by(until).map(move |(call, awaited)| {
+            (call, awaited.is_none_or(|wanted| self.registry.eligible(wanted).any(stays)))
+        })
+    }
+
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         self.calls.poll_timeout()
     }

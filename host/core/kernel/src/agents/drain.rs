@@ -40,8 +40,8 @@ impl Agents {
         let logged = cx.view.system().phase(own);
 
         let may_find_agent = self.stopping_since.is_none_or(|at| cx.now.mono < at + REROUTE_WAIT);
-        let entered = entered.filter(|(_call, is_at_agent)| *is_at_agent || may_find_agent);
-        let mut calls: BTreeSet<_> = entered.map(|(call, _is_at_agent)| (own, call)).collect();
+        let entered = entered.filter(|(_call, has_agent)| *has_agent || may_find_agent);
+        let mut calls: BTreeSet<_> = entered.map(|(call, _has_agent)| (own, call)).collect();
         calls.extend(self.hosted.running_calls().map(|key| (key.from, key.call)));
         let mut pinned_calls = 0;
         for (key, has_moved) in self.external.running_calls(cx) {

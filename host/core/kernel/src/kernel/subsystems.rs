@@ -51,6 +51,6 @@ impl Subsystems {
         // A drained node still takes calls, so waiting for the later ones might never end.
         let until =
             if cx.state.is_stopping { cx.now.mono } else { self.cluster.drained_since()? };
-        Some(self.agents.drain_progress(cx, self.routing.calls().started_by(until)))
+        Some(self.agents.drain_progress(cx, self.routing.started_by(cx, until)))
     }
 }

@@ -582,3 +582,22 @@ fn only_a_node_with_a_replica_gets_the_secrets_that_it_names() {
     let listed = nodes.ask(PLAIN, op::secrets("default".to_owned(), Consistency::Stale)).secrets;
     assert_eq!(listed.iter().filter(|secret| secret.decryptable).count(), 2);
 }
+
+#[test]
+fn stopping_node_waits_for_calls_that_wait_for_a_busy_agent_elsewhere() {
+    const CALLS: usize = 100;
+    let mut nodes = Nodes::new(ShardLayout::ONE);
+    nodes.raise(FEATURE_LEVEL_SUPPORTED);
+
+    // The agent's slots and queue hold only a few of these. The last call has no agent at all.
+    for (id, capability) in (1..).zip(std::iter::repeat_n("echo", CALLS).chain(["nobody"])) {
+        let spec = Box::new(CallSpec { deadline_ms: 60_000, ..call(capability) });
+        nodes.queue.push_back((PLAIN, Input::Call { id: CallId(id), spec }));
+    }
+    nodes.queue.push_back((PLAIN, Input::Stopping));
+    nodes.advance(5 * SECOND);
+
+    let reply = nodes.reply(PLAIN, Request::Examine(None));
+    let Reply::NodeFacts(facts) = reply else { panic!("{reply:?}") };
+    assert_eq!(facts.drain.expect("a drain").calls, CALLS);
+}
