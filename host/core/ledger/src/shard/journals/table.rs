@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use quorate_types::workflow::EntryKind;
+use quorate_types::workflow::{EntryKind, note};
 use quorate_types::{TaskId, Time};
 
 use super::records::{Entry, JournalSize, Parent, Record, Wait, Workflow};
@@ -68,8 +68,11 @@ impl Journals {
 
     /// Whether the task's handler has recorded a step, a message or a child.
     pub(crate) fn has_work(&self, task: TaskId) -> bool {
-        self.entries(task, 0)
-            .any(|entry| matches!(entry.content.kind, EntryKind::Step | EntryKind::Child))
+        self.entries(task, 0).any(|Entry { content, .. }| {
+            // Most notes have the kind of a step.
+            matches!(content.kind, EntryKind::Step | EntryKind::Child)
+                && !note::is_note(&content.name)
+        })
     }
 
     pub(crate) fn is_cancelling(&self, task: TaskId) -> bool {

@@ -375,6 +375,11 @@ fn turn_with_steps_waits_for_memory_while_other_turns_complete() {
     let other = run.begin_turn("cem");
     run.set(other, Some(text("small"))).unwrap();
 
+    // Each further attempt of a turn without steps would repeat its effects.
+    let stepless = run.begin_turn("dee");
+    run.write_with_notes(adds(stepless, [step("$patch/0/v2", "true")]));
+    assert_eq!(finish(&mut run, stepless), TaskState::DeadLetter);
+
     run.apply(ShardCommand::RemoveSession(session("ann"), false));
     run.sweep_after(60_000);
     let resumed = run.lease(waiting.0);
