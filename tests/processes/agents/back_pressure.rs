@@ -7,6 +7,7 @@ use std::path::Path;
 
 use quorate_cli::local::LocalCluster;
 use quorate_node::builtin::testing::{SESSION_PROBE, WORKFLOW_PROBE};
+use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{TaskId, TaskState};
 
 use super::sessions::{submit, turn};
@@ -157,14 +158,52 @@ async fn result_of_a_step_waits_for_space_under_the_cap_on_blobs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn surplus_replica_records_a_result_that_waits_at_a_cap() {
+    let cluster = TestCluster::of(1).await;
+    let plugin = write_file(cluster.dir(), "probe.wasm", WORKFLOW_PROBE);
+    cluster.run(&format!("agent deploy {plugin} --name probe --timeout 2m"));
+    cluster.run("quota set cap --max-blob-bytes 1");
+
+    let task = start(&cluster, "big large 200000; signal end").await;
+    await_refusal(&cluster, task, "the bytes of blobs").await;
+    cluster.run("agent scale probe --replicas 0 --timeout 2m");
+
+    let journal = cluster.client.journal(task, Linearizable).await.expect("the journal");
+    assert!(journal.iter().any(|entry| entry.name == "large"), "{journal:?}");
+}
+
+/// Fills a disk of 200 MiB with a file, except for this much.
+fn leave_free(mount: &Mount, mib: u64) -> File {
+    let mut ballast = File::create(mount.point.join("ballast")).expect("a file");
+    io::copy(&mut io::repeat(1).take(200 << 20), &mut ballast).expect_err("the disk fills up");
+    ballast.set_len(ballast.metadata().expect("a size").len() - (mib << 20)).expect("shortened");
+    ballast
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn results_that_become_blobs_leave_space_for_the_uploads_of_clients() {
+    let Some(mount) = need("a tmpfs", Mount::tmpfs(200)) else { return };
+    let setting = "open_tasks_mib = 1";
+    let cluster =
+        TestCluster::launch(|_dir| server(&mount.point, WORKFLOW_PROBE, 1, setting)).await;
+
+    // Agents leave twice as much free as clients do.
+    let ballast = leave_free(&mount, 19);
+    let task = start(&cluster, &steps(0..30, 60_000)).await;
+    await_refusal(&cluster, task, "disk").await;
+    cluster.client.put_blob(vec![1; 100_000].into()).await.expect("space for a client");
+
+    ballast.set_len(0).expect("emptied");
+    assert_eq!(answers(&cluster, task).await, ["60000"; 30].join("; "));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn result_of_a_step_waits_for_space_on_the_disk() {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(200)) else { return };
     let cluster = TestCluster::launch(|_dir| server(&mount.point, WORKFLOW_PROBE, 2, "")).await;
 
     // The log can use the last twentieth of the disk, and blobs cannot.
-    let mut ballast = File::create(mount.point.join("ballast")).expect("a file");
-    io::copy(&mut io::repeat(1).take(200 << 20), &mut ballast).expect_err("the disk fills up");
-    ballast.set_len(ballast.metadata().expect("a size").len() - (8 << 20)).expect("shortened");
+    let ballast = leave_free(&mount, 8);
 
     let task = start(&cluster, "big large 200000; step last").await;
     await_refusal(&cluster, task, "disk").await;

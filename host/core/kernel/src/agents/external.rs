@@ -78,6 +78,10 @@ impl ExternalWorkers {
         }
         // This also sends those workers to another node that know nothing of drains.
         if cx.state.is_stopping {
+            // The worker may have no other node to tell that it drains.
+            if poll.is_paused() {
+                self.liveness.on_poll(cx, &poll);
+            }
             let reason = "this node is stopping; poll another node".to_owned();
             return cx.reject(poll.id, RequestError::Unavailable(reason));
         }

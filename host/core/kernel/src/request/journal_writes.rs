@@ -68,6 +68,7 @@ impl JournalWrites {
         let Some(holder) = holder else { return false };
 
         cx.view.system().is_draining(holder)
+            || cx.view.system().is_stopping_replica(holder)
             || self.paused_workers.contains(&(holder.id, holder.incarnation))
     }
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use quorate_types::NodeId;
 use quorate_types::deployment::{
     DeploymentName, DeploymentState, DeploymentView, LoadStatus, ReplicaView, Replicas,
+    split_replica_name,
 };
 use quorate_types::plugin::{Release, Version};
 
 use super::placement::{NODE_REPLICAS_MAX, Obstacle, Occupancy};
 use crate::ledger::Ledger;
 use crate::system::deployments::REPLICA_STOPPED;
-use crate::system::records::{Deployment, Replica};
+use crate::system::records::{Agent, Deployment, Replica};
 
 /// The nodes whose obstacles a reason lists.
 const LISTED_MAX: usize = 3;
@@ -25,6 +26,15 @@ impl Ledger {
     /// Looks up a deployment.
     pub fn deployment(&self, id: &DeploymentName) -> Option<&Arc<Deployment>> {
         self.system.tables().deployments.get(id)
+    }
+
+    /// Whether the agent is a replica that is removed once its work has finished.
+    pub fn is_stopping_replica(&self, agent: &Agent) -> bool {
+        let replica = split_replica_name(&agent.spec.name).and_then(|(name, number)| {
+            let deployment = self.deployment(&DeploymentName::new(&agent.spec.namespace, name))?;
+            deployment.replicas.get(&number)
+        });
+        replica.is_some_and(|replica| replica.stopping.is_some())
     }
 
     /// A node's report on a deployment's current revision, from the node's current incarnation.

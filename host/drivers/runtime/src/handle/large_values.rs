@@ -40,7 +40,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
                     && let EntryContent::Step { result, .. } = &mut entry.content
                 {
                     let size = value.len() as u64;
-                    *result = Ok(Payload::Blob { digest: blobs.put(value).await?, size });
+                    let digest = blobs.put_for_agent(value).await?;
+                    *result = Ok(Payload::Blob { digest, size });
                 }
             }
             submitter.request(request(write), deadline_ms).await

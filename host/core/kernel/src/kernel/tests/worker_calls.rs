@@ -432,6 +432,19 @@ fn pause_is_reported_to_peers_and_ends_unless_it_is_repeated() {
 }
 
 #[test]
+fn stopping_node_notes_the_pause_of_a_worker_whose_poll_it_refuses() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let worker @ (agent, _incarnation) = register(&mut env, "w", 1);
+    env.feed(Input::Stopping);
+
+    let refused = poll_for_nothing(&mut env, worker);
+    assert!(matches!(env.response(refused), Some(Err(RequestError::Unavailable(_)))));
+
+    let reply = env.reply(Request::AgentRouting(vec![agent]));
+    assert!(matches!(&reply, Reply::AgentRouting(all) if all[&agent].paused), "{reply:?}");
+}
+
+#[test]
 fn drain_ends_the_polls_that_can_take_calls() {
     let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let worker @ (agent, incarnation) = register(&mut env, "w", 4);
