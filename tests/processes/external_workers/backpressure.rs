@@ -1,12 +1,21 @@
 //! A Rust workflow that meets a limit gives up its slot, and goes on once there is space.
 
-use futures::future::try_join_all;
-use quorate_client::Job;
-use quorate_types::service::Consistency::Linearizable;
-use quorate_types::{TaskId, TaskState};
+use std::fs::File;
+use std::io;
+use std::time::Duration;
 
-use super::flow::Setup;
-use crate::harness::{TestNamespace, read_task, until_async};
+use futures::future::try_join_all;
+use quorate_client::{CallRequest, Job, Worker};
+use quorate_types::service::Consistency::Linearizable;
+use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
+
+use super::flow::{Effects, Setup, spec};
+use super::relay::{Relay, contains};
+use crate::harness::{
+    TIMEOUT, TestCluster, TestNamespace, client, client_with_timeout, create_cluster, finished,
+    read_task, until_async,
+};
+use crate::mounts::{Mount, need};
 
 /// Leaves the namespace no space for another session.
 async fn fill_cap(setup: &Setup) {
@@ -95,4 +104,70 @@ async fn turn_that_fills_its_own_session_fails_and_says_so() {
     let session = setup.client.session("flow", "own").in_namespace(&setup.namespace.name);
     let turn = session.send("flood").await.expect("sent");
     setup.dead(turn.id, "cannot send to its own session").await;
+}
+
+/// Notes that the node has refused a request for lack of space.
+async fn note_full_disk(bytes: Vec<u8>, effects: Effects) -> Option<Vec<u8>> {
+    if contains(&bytes, "disk is full") {
+        effects.note("refused");
+    }
+    Some(bytes)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn result_of_a_step_waits_while_the_log_has_no_space() {
+    let Some(mount) = need("a tmpfs", Mount::tmpfs(100)) else { return };
+    let cluster = TestCluster::launch(|_dir| create_cluster(&mount.point, 1, Vec::new())).await;
+    let (effects, traffic) = (Effects::default(), Effects::default());
+    let relay = Relay::start(&cluster.urls()[0], &traffic, note_full_disk).await;
+
+    let of_handler = effects.clone();
+    let worker = Worker::new(client([relay.url.clone()], cluster.token())).concurrency(2);
+    let worker = worker.task("copy", |job: Job| async move { Ok(job.data) });
+    let worker = worker.task("flow", move |job: Job| {
+        let effects = of_handler.clone();
+        async move {
+            let charge = job.step("charge", || async {
+                effects.note("charge");
+                effects.until("full").await;
+                Ok("x".repeat(60_000))
+            });
+            charge.await?;
+            effects.step(&job, "finish").await
+        }
+    });
+
+    let check = async {
+        let id = cluster.client.submit(spec("flow", "")).await.expect("submitted").id;
+        effects.until("charge").await;
+
+        let mut ballast = File::create(mount.point.join("ballast")).expect("a file");
+        io::copy(&mut io::repeat(1), &mut ballast).expect_err("the disk fills up");
+        fill_log(&cluster).await;
+        effects.note("full");
+        traffic.until("refused").await;
+
+        // A call needs no space.
+        let call = CallRequest { deadline: TIMEOUT, ..CallRequest::new("copy", "other") };
+        assert_eq!(cluster.client.call(&call).await.expect("a reply").body, "other");
+
+        ballast.set_len(0).expect("emptied");
+        let task = finished(&cluster.client, id).await;
+        assert_eq!((task.state, task.failures), (TaskState::Completed, 0), "{task:?}");
+        assert_eq!(effects.list(), "charge full finish");
+    };
+    worker.run_until(check).await.expect("a clean exit");
+}
+
+/// Uses up the space that the log had allocated before the disk filled.
+async fn fill_log(cluster: &TestCluster) {
+    let impatient = client_with_timeout(cluster.urls(), cluster.token(), Duration::from_secs(1));
+    let input = Payload::Inline(vec![b'x'; 60_000].into());
+    let batch = vec![TaskSpec { input, ..spec("nobody", "") }; 8];
+
+    until_async("a full log", async || {
+        let refusal = impatient.submit_many(batch.clone()).await.err()?;
+        refusal.to_string().contains("disk is full").then_some(())
+    })
+    .await;
 }

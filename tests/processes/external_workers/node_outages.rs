@@ -1,16 +1,18 @@
-//! The Rust client and `quorate lock`, while their node drains or is down.
+//! The Rust client and `quorate lock`, while their node drains, is frozen or is down.
 
 use std::time::Duration;
 
 use quorate_client::{CallRequest, ClientError, Job, LeaseOptions, StreamSession, Worker};
+use quorate_types::TaskState;
 use quorate_types::kv::{LockInfo, LockKind};
+use quorate_types::service::Consistency::Linearizable;
 use tokio::time::timeout;
 
-use super::flow::{DAY, Effects};
+use super::flow::{DAY, Effects, spec};
 use super::relay::{Relay, contains};
 use crate::harness::{
-    Program, TIMEOUT, TestNamespace, assert_mentions, client, client_with_timeout, quorate,
-    until_async,
+    Program, TIMEOUT, TestCluster, TestNamespace, agent, assert_mentions, client,
+    client_with_timeout, create_cluster, finished, quorate, send_signal, until_async,
 };
 
 const TTL: Duration = Duration::from_secs(60);
@@ -96,6 +98,45 @@ async fn native_stream_leaves_a_draining_node_and_its_open_call_finishes() {
         session.call(&call("short")).await.expect("a reply");
     };
     worker.run_until(check).await.expect("a clean exit");
+}
+
+/// Notes that a worker has asked to be registered.
+async fn registering(bytes: Vec<u8>, requests: Effects) -> Option<Vec<u8>> {
+    if contains(&bytes, "POST /v1/agents") {
+        requests.note("registration");
+    }
+    Some(bytes)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_that_starts_at_a_frozen_server_serves_once_the_server_resumes() {
+    let agents = vec![Vec::new(), Vec::new(), vec![agent("witness", "dev-echo", 1)]];
+    let cluster = TestCluster::launch(|dir| create_cluster(dir, 3, agents)).await;
+    let healthy = client(cluster.urls().into_iter().take(2), cluster.token());
+    let has_witness = async || {
+        let agents = healthy.agents(&[], Linearizable).await.ok()?;
+        Some(agents.iter().any(|agent| agent.spec.name == "witness"))
+    };
+    until_async("the witness", async || has_witness().await?.then_some(())).await;
+
+    // The log ends the node's incarnation, together with its agent, and the node does not know.
+    let frozen = cluster.pid(2).expect("a running node");
+    send_signal(frozen, "STOP");
+    until_async("the node's end", async || (!has_witness().await?).then_some(())).await;
+
+    let requests = Effects::default();
+    let relay = Relay::start(&cluster.urls()[2], &requests, registering).await;
+    let worker = Worker::new(client([relay.url.clone()], cluster.token()));
+    let worker = worker.task("copy", |job: Job| async move { Ok(job.data) });
+
+    let check = async {
+        requests.until("registration").await;
+        send_signal(frozen, "CONT");
+
+        let id = healthy.submit(spec("copy", "hi")).await.expect("submitted").id;
+        assert_eq!(finished(&healthy, id).await.state, TaskState::Completed);
+    };
+    worker.run_until(check).await.expect("no final error");
 }
 
 async fn lock_state(session: &StreamSession, namespace: &str) -> LockInfo {
