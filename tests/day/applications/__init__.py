@@ -27,6 +27,7 @@ class Applications:
             self.streams,
             self.attachments,
             office.Reports(site),
+            office.Payments(site),
         ]
         self.fleets = [chat.fleet, python_orders.fleet, typescript_orders.fleet, office.fleet(site)]
         self._site = site

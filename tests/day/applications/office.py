@@ -1,4 +1,4 @@
-"""The users of programs/office.py: long reports, and attachments in every kind of record."""
+"""The users of programs/office.py: long reports, short calls, and attachments in every kind of record."""
 
 import itertools
 import math
@@ -49,6 +49,21 @@ class Reports(Application):
         expect_equal("the report", result.json(), ["".join(Order(it).tokens()) for it in sections])
         for section in sections:
             self.site.effects.expect(f"write {section}")
+
+
+class Payments(Application):
+    """Calls, which have no journal. The client repeats none that may have run."""
+
+    name = "payments"
+    pause_seconds = 0.2
+
+    async def request(self, number: int, random: Random) -> None:
+        payment = f"pay invoice-{number}"
+        client = self.site.client(NAMESPACE)
+        reply = await client.call("pay", payment, timeout=self.site.options.hang_limit)
+
+        expect_equal("the receipt", reply.json(), {"receipt": payment})
+        self.site.effects.expect(payment)
 
 
 @dataclass(frozen=True)

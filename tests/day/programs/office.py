@@ -1,4 +1,4 @@
-"""A worker for what the manual describes without a program: long runs, attachments and bursts.
+"""A worker for what the manual describes without a program: long runs, calls, attachments and bursts.
 
 Usage: office.py CONCURRENCY DRAIN_TIMEOUT
 """
@@ -32,6 +32,12 @@ def write(section: str) -> str:
 @worker.task("report", strict=True)
 async def report(job: Job) -> list[str]:
     return [await job.step(section, write, section) for section in job.json()]
+
+
+@worker.task("pay")
+def pay(job: Job) -> bytes:
+    with urllib.request.urlopen(os.environ["BANK_URL"], job.data) as response:
+        return bytes(response.read())
 
 
 @worker.session("file")

@@ -3,6 +3,7 @@
 mod balancers;
 mod cheapest;
 mod js_agents;
+mod manual;
 mod npm_programs;
 mod ordinary_code;
 mod policy_errors;

@@ -6,6 +6,7 @@ mod chat;
 mod draining;
 mod emitted_events;
 mod flow;
+mod manual;
 mod moves;
 mod node_outages;
 mod output;

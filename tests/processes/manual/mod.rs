@@ -10,7 +10,7 @@ mod page;
 mod workers;
 
 pub(crate) use self::host::{Host, Running, relocate};
-pub(crate) use self::page::DEPLOYMENT;
+pub(crate) use self::page::{DEPLOYMENT, code_block};
 use self::page::{OPERATIONS, WORKERS};
 
 /// The tests that take commands from the pages.

@@ -1,4 +1,4 @@
-//! Reads commands from the pages of the manual.
+//! Reads commands and code from the pages of the manual.
 
 use std::collections::VecDeque;
 
@@ -13,6 +13,15 @@ pub(crate) const OPERATIONS: Page = Page(concat!(
 ));
 pub(crate) const DEPLOYMENT: Page = Page(include_str!("../../../docs/operate/deployment.md"));
 pub(crate) const WORKERS: Page = Page(include_str!("../../../docs/operate/workers.md"));
+
+/// The first block of code in this language that contains `fragment`.
+#[track_caller]
+pub(crate) fn code_block<'a>(page: &'a str, language: &str, fragment: &str) -> &'a str {
+    let blocks = page.split("```").skip(1).step_by(2);
+    let mut sources = blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
+    let found = sources.find(|source| source.contains(fragment));
+    found.unwrap_or_else(|| panic!("the page has no {language} block with `{fragment}`"))
+}
 
 /// The text of a page.
 #[derive(Clone, Copy)]

@@ -22,6 +22,7 @@ from quorate import AsyncClient, Client, QuorateError, TaskFailedError, TimedOut
 from quorate._transport import Transport
 
 HERE = Path(__file__).parent
+README = HERE.parents[3] / "README.md"
 URLS = os.environ["QUORATE_URL"].split(",")
 WAIT = 120
 # A stalled machine can miss a short TTL, so a test that waits one out tries again with a longer one.
@@ -202,7 +203,7 @@ class Clients(Case):
 
 class Workers(Case):
     def test_readme_worker(self):
-        readme = (HERE.parents[3] / "README.md").read_text().split("## Five-minute tour")[1]
+        readme = README.read_text().split("## Five-minute tour")[1]
         blocks = re.search(r"```python\n(.*?)```" + r".*?```sh\n(.*?)```" * 2, readme, re.DOTALL)
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         (folder / "worker.py").write_text(blocks[1])
@@ -217,6 +218,17 @@ class Workers(Case):
         output = subprocess.check_output(["sh", "-ec", script], cwd=folder, env=env, text=True)
         self.assertIn("HELLO", output)
         self.assertIn("AGAIN", output)
+
+    def test_readme_workflow(self):
+        source = re.search(r"```python\n(.*?)```", README.read_text(), re.DOTALL)[1]
+        setup = "from quorate import Worker\nworker = Worker()\ncharge_card = refund = str\n"
+        ship = 'worker.task("ship")(lambda job: job.text)\nworker.run()'
+        self.python("-c", setup + source + ship, QUORATE_NAMESPACE="readme")
+
+        client = self.enterContext(Client(namespace="readme", timeout=WAIT))
+        order = client.submit("order", {"items": ["book", "pen"]})
+        client.signal(order, "approval")
+        self.assertEqual(client.result(order, timeout=WAIT).text, "done")
 
     def test_tasks_calls_and_broadcasts(self):
         client, echo = self.client, f"{self.name}.echo"
