@@ -2,6 +2,7 @@
 
 import { inspect, types } from "node:util";
 
+import { parseDuration } from "./durations.js";
 import { QuorateError } from "./errors.js";
 import { warnOnce } from "./warnings.js";
 
@@ -21,10 +22,12 @@ export function ignored(name: string, value: unknown): undefined {
   return undefined;
 }
 
-/** Converts a number that is written as a string, as in an environment variable. */
+/** Converts a duration that is written as a string, as in an environment variable. */
 function numeric(name: string, value: unknown): unknown {
-  const isNumeric = typeof value === "string" && value.trim() && !Number.isNaN(Number(value));
-  if (!isNumeric) return value;
+  if (typeof value !== "string") return value;
+
+  const isNumeric = value.trim() && !Number.isNaN(Number(value));
+  if (!isNumeric) return parseDuration(value) ?? value;
 
   warnOnce(`\`${name}\` should be ${MILLISECONDS}, not a string; converting it`);
   return Number(value);

@@ -16,13 +16,8 @@ const UNITS: [RegExp, bigint][] = [
   [/^(y|yrs?|years?)$/i, 31_557_600n * SECOND],
 ];
 
-/** Converts such a spelling to milliseconds, and leaves any other value to the caller's check. */
-export function fromSpelling(value: unknown): unknown {
-  return typeof value === "string" ? (parseDuration(value) ?? value) : value;
-}
-
 /** Returns milliseconds, or `undefined` unless the text is a sum of numbers with distinct units. */
-function parseDuration(text: string): number | undefined {
+export function parseDuration(text: string): number | undefined {
   let rest = text.trim().replace(/^\+/, "");
   const seen = new Set<bigint>();
   let nanos = 0n;

@@ -10,7 +10,6 @@ import { createInterface } from "node:readline";
 
 import { duration, noOtherOptions, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
-import { fromSpelling } from "./durations.js";
 import { QuorateError, TimedOutError } from "./errors.js";
 import type { ClientOptions, WorkerOptions } from "./options.js";
 import { waitAtMost } from "./time.js";
@@ -107,7 +106,7 @@ export class LocalCluster {
   async skipTime(ms: number | string, options: { namespace?: string } = {}): Promise<void> {
     const { namespace, ...others } = options;
     noOtherOptions("skipTime", others);
-    let leftMs = duration("ms", fromSpelling(ms) ?? NaN) ?? 0;
+    let leftMs = duration("ms", ms ?? NaN) ?? 0;
 
     const { http } = this.client({ timeoutMs: SKIP_TIMEOUT_MS, ...(namespace && { namespace }) });
     const shape = { skipped_ms: "number" } as const;

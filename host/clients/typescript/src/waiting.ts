@@ -24,9 +24,9 @@ export function taskFailed({ id, state, error }: Task): TaskFailedError {
 }
 
 function limitOf(id: string, { timeoutMs, signal }: WaitOptions, spentMs = 0) {
-  const message = `task ${id} has not ended after ${timeoutMs} ms`;
-  const expired = () => new TimedOutError(message, "timeout");
   const limitMs = looseTimeLimit("timeoutMs", timeoutMs) ?? Infinity;
+  const message = `task ${id} has not ended after ${limitMs} ms`;
+  const expired = () => new TimedOutError(message, "timeout");
   return withTimeLimit(signal, Math.max(limitMs - spentMs, 0), expired);
 }
 

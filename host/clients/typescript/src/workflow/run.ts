@@ -3,7 +3,6 @@
 import { setMaxListeners } from "node:events";
 
 import { duration, invalid, noOtherOptions } from "../checks.js";
-import { fromSpelling } from "../durations.js";
 import { PermanentError } from "../errors.js";
 import type { Emitter } from "../events/emitter.js";
 import { heldAcrossWaits } from "../held.js";
@@ -194,7 +193,7 @@ export class Run {
 
   sleep(name: string, ms: number | string): Promise<unknown> {
     return this.#one("sleep", name, () => {
-      const fields = { sleep_ms: duration("ms", fromSpelling(ms) ?? NaN) };
+      const fields = { sleep_ms: duration("ms", ms ?? NaN) };
       return new Operation(name, "sleep", { name, kind: "sleep", fields });
     });
   }

@@ -128,7 +128,7 @@ scenario("a limit that is no number is ignored", async ({ client, serve }) => {
   const warnings = await warningsOf(async () => {
     serve({ echo: (job) => job.data }, { drainTimeoutMs: NaN });
     const id = await client.submit("echo", "a", { runTimeoutMs: NaN, backoffMs: Infinity });
-    assert.equal((await client.result(id, { timeoutMs: "60s" })).text, "a");
+    assert.equal((await client.result(id, { timeoutMs: "a minute" })).text, "a");
     const { spec } = await client.wait(id, { timeoutMs: NaN });
     assert.deepEqual([spec.timeouts, spec.retry.backoff_ms], [{}, 200]);
   });

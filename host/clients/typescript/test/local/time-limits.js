@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 
-import { TimedOutError, UnavailableError } from "quorate";
+import { RetryLater, TimedOutError, UnavailableError } from "quorate";
 
 import { scenario, until } from "./support.js";
 
@@ -27,6 +27,19 @@ scenario("a sleep takes the command line's spellings", async ({ client, serve })
   for (const text of ["-1s", "s", "1.2.3s", "1 5s", "1,5s", "1h30", "1M", "1m1m", "3 fortnights"]) {
     await assert.rejects(client.run("nap", text), /`ms` must be/, text);
   }
+});
+
+scenario("every option for a duration takes those spellings", async ({ client }) => {
+  const options = { delayMs: "1h", backoffMs: "1.5s", runTimeoutMs: "2m" };
+  const id = await client.submit("nobody", "", options);
+  const { created, spec } = await client.task(id);
+  assert.deepEqual(
+    [(spec.not_before - created) / 1_000, spec.retry.backoff_ms, spec.timeouts.run_ms],
+    [3_600_000, 1_500, 120_000],
+  );
+
+  assert.equal(new RetryLater("1m30s").delayMs, 90_000);
+  await assert.rejects(client.wait(id, { timeoutMs: "20ms" }), /has not ended after 20 ms/);
 });
 
 scenario("a time limit covers every request of an operation", async ({ client, serve, proxy }) => {

@@ -90,7 +90,7 @@ test("JSON may start with a byte order mark", () => {
 
 scenario("a duration or time of the wrong type names its option", async ({ client }) => {
   const ofSubmit = ["delayMs", "backoffMs", "backoffMaxMs", "queueTimeoutMs", "startTimeoutMs"];
-  for (const wrong of ["5s", "", new Date(), 5n]) {
+  for (const wrong of ["5 fortnights", "", new Date(), 5n]) {
     for (const [name, use] of [
       ...[...ofSubmit, "runTimeoutMs", "heartbeatTimeoutMs"].map((name) => [
         name,
