@@ -5,6 +5,7 @@ import time
 import unittest
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from waiting import WAIT
 
@@ -43,7 +44,9 @@ class Outages(unittest.TestCase):
 
     def test_node_is_down(self):
         client = self.enterContext(Client(self.url))
+        impatient = self.enterContext(Client(self.url, timeout=TIMEOUT))
         self.check(
+            large_submit=lambda: impatient.submit("a", bytes(100_000)),
             run=lambda: client.run("a", timeout=TIMEOUT),
             large_run=lambda: client.run("a", bytes(100_000), timeout=TIMEOUT),
         )
@@ -51,6 +54,15 @@ class Outages(unittest.TestCase):
     def test_node_is_silent(self):
         self.node.listen()
         self.check()
+
+    def test_run_gives_up_on_a_silent_node(self):
+        self.node.listen()
+        client = self.enterContext(Client(self.url, timeout=60))
+
+        # Only ten seconds of silence tell a stalled node from one that is storing the input.
+        for input in (b"", bytes(100_000)):
+            took = self.seconds_to_fail(partial(client.run, "a", input, timeout=TIMEOUT))
+            self.assertLess(took, 10 + SECONDS_MAX)
 
 
 class Bursts(unittest.TestCase):

@@ -129,6 +129,22 @@ scenario("time limits hold while the server is down or silent", async ({ t, clus
   );
 });
 
+scenario("a transfer leaves a silent node for the next", async ({ t, cluster, client }) => {
+  const silent = createServer((socket) => socket.resume().on("error", () => undefined));
+  await once(silent.listen(0, "127.0.0.1"), "listening");
+  t.after(() => void silent.close());
+
+  const url = [`http://127.0.0.1:${silent.address().port}`, cluster.url];
+  const connect = () => new Client({ url, token: cluster.token });
+  const content = Buffer.alloc(100_000, 7);
+  const digest = await client.putBlob(content);
+
+  // A transfer that waits for its whole limit takes a minute.
+  const late = setTimeout(30_000, "late", { ref: false });
+  const transfers = Promise.all([connect().putBlob(content), connect().getBlob(digest)]);
+  assert.deepEqual(await Promise.race([transfers, late]), [digest, content]);
+});
+
 scenario("a burst of 100 x 100 messages to one session ends", async ({ cluster, client }) => {
   const received = range(100).map(() => []);
   const worker = cluster.worker({ concurrency: 8, drainTimeoutMs: 0 });

@@ -34,6 +34,8 @@ import * as workflows from "./workflow/requests.js";
 
 // The time for which one node may transfer a blob.
 const BLOB_WAIT_MS = 60_000;
+// A transfer that stands still for this long, plus a second for each MiB of an upload, has stalled.
+const BLOB_STALL_MS = 10_000;
 
 const AGENT: Shape = { id: "number", status: "string", spec: { name: "string" } };
 const QUEUE: Shape = { name: "string", depth: "number" };
@@ -456,7 +458,9 @@ export class Client {
 
   async #putBlob(data: Uint8Array, more?: Partial<Request>): Promise<string> {
     const body = encode(data, warnOnce);
-    const request = { method: "PUT", path: "/v1/blobs", ...body, waitMs: BLOB_WAIT_MS, ...more };
+    const stallMs = BLOB_STALL_MS + (1_000 * body.data.byteLength) / 2 ** 20;
+    const limits = { waitMs: BLOB_WAIT_MS, stallMs, pausesMsMax: this.http.timeoutMs };
+    const request = { method: "PUT", path: "/v1/blobs", ...body, ...limits, ...more };
     const shape = { sha256: "string" } as const;
     return (await this.http.json<{ sha256: string }>({ ...request, shape })).sha256;
   }
@@ -468,7 +472,8 @@ export class Client {
 
   async #getBlob(sha256: string, more?: Partial<Request>): Promise<Uint8Array> {
     const path = `/v1/blobs/${segment(sha256)}`;
-    return this.http.bytes({ method: "GET", path, waitMs: BLOB_WAIT_MS, ...more }, (data) => {
+    const limits = { waitMs: BLOB_WAIT_MS, stallMs: BLOB_STALL_MS };
+    return this.http.bytes({ method: "GET", path, ...limits, ...more }, (data) => {
       if (sha256.toLowerCase().endsWith(createHash("sha256").update(data).digest("hex"))) return;
       throw new UnavailableError(`blob ${sha256} arrived corrupt; fetch it again`, "unavailable");
     });

@@ -24,6 +24,7 @@ export class RoundTrip {
   readonly response: Promise<http.IncomingMessage>;
   readonly #request: http.ClientRequest;
   #timer?: NodeJS.Timeout;
+  #silenceTimer?: NodeJS.Timeout;
 
   constructor(url: string, options: https.RequestOptions, limitMs: number, data?: Uint8Array) {
     const secure = url.startsWith("https:");
@@ -58,10 +59,32 @@ export class RoundTrip {
     const expire = () => {
       // Timers run before I/O, so after a blocked event loop the answer may be waiting unread.
       if (performance.now() - due > STALL_MS) return this.limit(Math.min(ms, CONNECT_TIMEOUT_MS));
-      this.timedOut = true;
-      this.#request.destroy(new Error("timed out"));
+      this.#expire();
     };
     this.#timer = setTimeout(expire, Math.min(Math.max(ms, 1), TIMER_MS_MAX));
+  }
+
+  /** Also times out once no byte has moved in either direction for this long. */
+  limitSilence(ms: number): void {
+    this.#request.setTimeout(ms).on("socket", (socket) => {
+      const onIdle = () => {
+        // As in `limit`, bytes may be waiting unread.
+        const { bytesRead } = socket;
+        this.#silenceTimer = setTimeout(() => {
+          if (socket.bytesRead === bytesRead) this.#expire();
+        }, STALL_MS);
+      };
+      socket.on("timeout", onIdle);
+      this.#request.once("close", () => {
+        socket.off("timeout", onIdle);
+        clearTimeout(this.#silenceTimer);
+      });
+    });
+  }
+
+  #expire(): void {
+    this.timedOut = true;
+    this.#request.destroy(new Error("timed out"));
   }
 
   async body(): Promise<Buffer> {

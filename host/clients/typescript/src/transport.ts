@@ -50,6 +50,10 @@ export interface Request {
   waitMs?: number;
   /** Like `waitMs`, but a node's own timeout is no answer, so the request is repeated. */
   graceMs?: number;
+  /** The part of `waitMs` for which a transfer may stand still. */
+  stallMs?: number;
+  /** Limits the sum of the pauses between attempts, so that `waitMs` goes only to the attempts. */
+  pausesMsMax?: number;
   timeoutMs?: number;
   /** Passes the remaining time on to the node. */
   call?: boolean;
@@ -235,7 +239,7 @@ export class Transport {
     // The error of an attempt that may have had an effect, which a later `busy` must not deny.
     let { uncertain } = request;
     let previous: QuorateError | undefined;
-    for (let failures = 1, tooLarge = 0, outages = 0; ; failures++) {
+    for (let failures = 1, tooLarge = 0, outages = 0, pausesMs = 0; ; failures++) {
       const hinted = request.toLeader && failures === 1 ? this.#leader.node : undefined;
       const node = hinted ?? this.nodes.preferred;
       const left = Math.max(Math.ceil(deadline - performance.now()), 1);
@@ -248,6 +252,7 @@ export class Transport {
       // nothing ran. A request with only one chance gets the newest token instead.
       const target = this.#target(node, !repeatable);
       const trip = this.#start(target, { ...request, query }, headers, limitMs);
+      if (request.stallMs) trip.limitSilence(request.stallMs * 2 ** round);
       let error: QuorateError;
       try {
         const response = await this.#success(trip, node);
@@ -286,9 +291,14 @@ export class Transport {
       const mayRepeat = !request.singleAttempt && (repeatable || hadNoEffect);
       const reported = uncertain && error.kind === "busy" ? uncertain : error;
       if (!mayRepeat || performance.now() + pause >= deadline) throw reported;
+      pausesMs += pause;
+      if (pausesMs > (request.pausesMsMax ?? Infinity)) throw reported;
 
-      // Even a short limit has to get past a node that is silent or slow.
-      if (failures > this.urls.length && performance.now() + pause >= retryUntil) {
+      // Even a short limit has to get past a node that is silent or slow. A stalled transfer has
+      // waited long enough for a slow one.
+      const hasStalled = request.stallMs !== undefined && trip.connected && trip.timedOut;
+      const failuresMin = this.urls.length + (hasStalled ? 0 : 1);
+      if (failures >= failuresMin && performance.now() + pause >= retryUntil) {
         // To such a caller, `TimedOutError` means that its task exists and goes on.
         if (reported.kind === "timeout") throw new UnavailableError(reported.message, "unavailable");
         throw reported;

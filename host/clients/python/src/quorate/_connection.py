@@ -72,6 +72,7 @@ class Connection:
             content_type=media,
             wait=_BLOB_WAIT,
             silence=_BLOB_SILENCE + len(data) / 2**20,
+            pauses_max=self._http.timeout,
             **options,
         )
 

@@ -269,6 +269,7 @@ class Transport:
         silence: float | None = None,
         timeout: float | None = None,
         retry_until: float = math.inf,
+        pauses_max: float = math.inf,
         call: bool = False,
         repeatable: bool = True,
         retries_busy: bool = True,
@@ -292,6 +293,7 @@ class Transport:
         `on_headers` sees those of a successful response.
 
         `retry_until` is a caller's own deadline. It ends the retries, but never an open attempt.
+        `pauses_max` limits the sum of the pauses between attempts, so that only attempts use up `wait`.
         """
         deadline = time.monotonic() + wait + linger + (self.timeout if timeout is None else timeout)
         headers = self._headers() | (headers or {})
@@ -300,6 +302,7 @@ class Transport:
         if once:
             headers["Idempotency-Key"] = uuid.uuid4().hex
         failures = too_large = outages = 0
+        pauses = 0.0
         errors = errors or RetryErrors()
         refusal: QuorateError | None = None
         while True:
@@ -320,6 +323,7 @@ class Transport:
             # A node also answers 401 to a call that outlasts its token, so a refusal does not prove
             # that nothing ran. A request with only one chance gets the newest token instead.
             used = self._credentials(reread=not repeatable)
+            has_stalled = False
             try:
                 response = await self._open(node, method, path, query, headers, limits, used, body)
                 self._leave_if_draining(node, response)
@@ -352,6 +356,7 @@ class Transport:
             except NETWORK_ERRORS as cause:
                 error = self._network_error(node, used, cause, failures)
                 had_no_effect = isinstance(cause, _NOT_SENT)
+                has_stalled = isinstance(cause, aiohttp.SocketTimeoutError)
                 # The last attempt may have had very little time, so an earlier answer says more.
                 if refusal and refusal.kind != "busy" and isinstance(cause, TimeoutError):
                     error = refusal
@@ -369,9 +374,14 @@ class Transport:
                 raise error
             if not (repeatable or had_no_effect) or time.monotonic() + pause >= deadline:
                 raise reported
+            pauses += pause
+            if pauses > pauses_max:
+                raise reported
 
-            # Even a short limit has to get past a node that is silent or slow.
-            if failures > len(self._config.urls) and time.monotonic() + pause >= retry_until:
+            # Even a short limit has to get past a node that is silent or slow. A stalled transfer
+            # has waited long enough for a slow one.
+            failures_min = len(self._config.urls) + (0 if has_stalled else 1)
+            if failures >= failures_min and time.monotonic() + pause >= retry_until:
                 # To such a caller, `TimedOutError` means that its task exists and goes on.
                 if reported.kind == "timeout":
                     raise UnavailableError(str(reported), "unavailable") from reported
