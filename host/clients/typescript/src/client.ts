@@ -459,7 +459,7 @@ export class Client {
   async #putBlob(data: Uint8Array, more?: Partial<Request>): Promise<string> {
     const body = encode(data, warnOnce);
     const stallMs = BLOB_STALL_MS + (1_000 * body.data.byteLength) / 2 ** 20;
-    const limits = { waitMs: BLOB_WAIT_MS, stallMs, pausesMsMax: this.http.timeoutMs };
+    const limits = { waitMs: BLOB_WAIT_MS, stallMs };
     const request = { method: "PUT", path: "/v1/blobs", ...body, ...limits, ...more };
     const shape = { sha256: "string" } as const;
     return (await this.http.json<{ sha256: string }>({ ...request, shape })).sha256;
@@ -482,7 +482,10 @@ export class Client {
   /** @internal */
   async store(data: Uint8Array, more?: Partial<Request>, mayInline = true): Promise<Stored> {
     if (mayInline && data.byteLength <= INLINE_BYTES_MAX) return toInline(data);
-    return { blob: await this.#putBlob(data, more), size: data.byteLength };
+
+    // During an outage, a request with a large value fails as soon as one with a small value.
+    const blob = await this.#putBlob(data, { pausesMsMax: this.http.timeoutMs, ...more });
+    return { blob, size: data.byteLength };
   }
 
   /** @internal */

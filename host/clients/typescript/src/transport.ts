@@ -292,7 +292,8 @@ export class Transport {
       const reported = uncertain && error.kind === "busy" ? uncertain : error;
       if (!mayRepeat || performance.now() + pause >= deadline) throw reported;
       pausesMs += pause;
-      if (pausesMs > (request.pausesMsMax ?? Infinity)) throw reported;
+      const hasPausedEnough = pausesMs > (request.pausesMsMax ?? Infinity);
+      if (failures > this.urls.length && hasPausedEnough) throw reported;
 
       // Even a short limit has to get past a node that is silent or slow. A stalled transfer has
       // waited long enough for a slow one.

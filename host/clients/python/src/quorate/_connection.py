@@ -72,7 +72,6 @@ class Connection:
             content_type=media,
             wait=_BLOB_WAIT,
             silence=_BLOB_SILENCE + len(data) / 2**20,
-            pauses_max=self._http.timeout,
             **options,
         )
 
@@ -104,7 +103,10 @@ class Connection:
     async def _store(self, data: bytes, **options: Any) -> dict[str, Any]:
         if len(data) <= _INLINE_BYTES_MAX:
             return to_inline(data)
-        return {"blob": await self._upload(data, **options), "size": len(data)}
+
+        # During an outage, a request with a large value fails as soon as one with a small value.
+        digest = await self._upload(data, pauses_max=self._http.timeout, **options)
+        return {"blob": digest, "size": len(data)}
 
     async def _load(self, payload: dict[str, Any], **options: Any) -> bytes:
         if "blob" in payload:

@@ -375,7 +375,7 @@ class Transport:
             if not (repeatable or had_no_effect) or time.monotonic() + pause >= deadline:
                 raise reported
             pauses += pause
-            if pauses > pauses_max:
+            if failures > len(self._config.urls) and pauses > pauses_max:
                 raise reported
 
             # Even a short limit has to get past a node that is silent or slow. A stalled transfer
