@@ -33,6 +33,8 @@ class Site:
         self.closing = asyncio.Event()
         # Makes the names of requests and effects unique.
         self.numbers = itertools.count(1000)
+        # The numbers of the calls that are running, which a revocation of their token would end.
+        self.open_calls: set[int] = set()
         self.clients: dict[str, AsyncClient] = {}
 
         self.waits = Waits(options.hang_limit)

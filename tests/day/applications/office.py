@@ -60,7 +60,11 @@ class Payments(Application):
     async def request(self, number: int, random: Random) -> None:
         payment = f"pay invoice-{number}"
         client = self.site.client(NAMESPACE)
-        reply = await client.call("pay", payment, timeout=self.site.options.hang_limit)
+        self.site.open_calls.add(number)
+        try:
+            reply = await client.call("pay", payment, timeout=self.site.options.hang_limit)
+        finally:
+            self.site.open_calls.remove(number)
 
         expect_equal("the receipt", reply.json(), {"receipt": payment})
         self.site.effects.expect(payment)

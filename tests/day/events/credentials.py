@@ -11,6 +11,8 @@ async def rotate_token(site: Site) -> None:
     cluster.token_name = f"applications-{next(site.numbers)}"
 
     replace_file(cluster.token_file, await cluster.create_token(cluster.token_name))
+    earlier = set(site.open_calls)
+    await site.waits.until("the old token's calls", lambda: earlier.isdisjoint(site.open_calls))
     await cluster.run(f"token revoke {former}")
 
 
