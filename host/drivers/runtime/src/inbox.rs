@@ -170,12 +170,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Router<RT, D, W> {
     /// Attaches the Raft groups and the blob exchange.
     pub fn open(&self, groups: Groups<RT, D>, blobs: BlobExchange<RT, D, W>) {
         let mut early = self.early();
-        let peers = early.take(RT::Instant::now());
-        for peer in peers.keys() {
-            groups.peer_up(*peer);
-            blobs.peer_up(*peer);
+        for peer in early.take_peers() {
+            groups.peer_up(peer);
+            blobs.peer_up(peer);
         }
-        for (peer, frames) in peers {
+        for (peer, frames) in early.take_frames(RT::Instant::now()) {
             frames.iter().for_each(|(_arrived, frame)| blobs.deliver(peer, frame));
         }
 

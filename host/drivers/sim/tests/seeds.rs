@@ -511,7 +511,7 @@ fn full_or_hung_disk_of_the_leader_stops_no_work(tier: Tier) {
 
 fn invited_nodes_become_voters_and_a_drained_node_stays_idle(tier: Tier) {
     let _serial = serialize();
-    for (seed, shards) in (1..=tier.count(2, 30)).zip([1, 2].into_iter().cycle()) {
+    for (seed, shards) in (1..=tier.count(3, 30)).zip([1, 2].into_iter().cycle()) {
         assert_eq!(run_growth(seed, shards).violations, [], "seed {seed}");
     }
 }

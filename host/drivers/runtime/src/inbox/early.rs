@@ -2,8 +2,9 @@
 //!
 //! A peer asks for blobs as soon as it connects. Unlike Raft, it does not repeat a request soon, so
 //! a dropped one would stall its copies, and any change of the voters, for a whole timeout.
+//! The request can even arrive before the peer has accepted this node, and so before `PeerUp`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use openraft_rt::Instant;
@@ -15,40 +16,48 @@ use crate::blobs::REQUEST_TIMEOUT;
 const FRAMES_MAX: usize = 64;
 const BYTES_MAX: usize = 1 << 20;
 
-/// The frames of each connected peer, with the times of their arrival.
-pub(super) struct EarlyPeers<I>(BTreeMap<NodeId, Vec<(I, Bytes)>>);
+pub(super) struct EarlyPeers<I> {
+    up: BTreeSet<NodeId>,
+    /// Each peer's frames, with the times of their arrival.
+    frames: BTreeMap<NodeId, Vec<(I, Bytes)>>,
+}
 
 impl<I: Instant> EarlyPeers<I> {
     pub(super) const fn new() -> Self {
-        Self(BTreeMap::new())
+        Self { up: BTreeSet::new(), frames: BTreeMap::new() }
     }
 
     pub(super) fn connect(&mut self, peer: NodeId) {
-        self.0.entry(peer).or_default();
+        self.up.insert(peer);
     }
 
     /// Forgets the peer's requests, because it may restart and use their ids again.
     pub(super) fn disconnect(&mut self, peer: NodeId) {
-        self.0.remove(&peer);
+        self.up.remove(&peer);
+        self.frames.remove(&peer);
     }
 
     pub(super) fn keep(&mut self, now: I, peer: NodeId, frame: Bytes) {
         self.expire(now);
-        let Some(frames) = self.0.get_mut(&peer) else { return };
+        let frames = self.frames.entry(peer).or_default();
         let bytes: usize = frames.iter().map(|(_arrived, kept)| kept.len()).sum();
         if frames.len() < FRAMES_MAX && bytes + frame.len() <= BYTES_MAX {
             frames.push((now, frame));
         }
     }
 
-    pub(super) fn take(&mut self, now: I) -> BTreeMap<NodeId, Vec<(I, Bytes)>> {
+    pub(super) fn take_peers(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.up)
+    }
+
+    pub(super) fn take_frames(&mut self, now: I) -> BTreeMap<NodeId, Vec<(I, Bytes)>> {
         self.expire(now);
-        std::mem::take(&mut self.0)
+        std::mem::take(&mut self.frames)
     }
 
     /// A request that its sender has given up could start work that nobody ends.
     fn expire(&mut self, now: I) {
-        for frames in self.0.values_mut() {
+        for frames in self.frames.values_mut() {
             frames.retain(|(arrived, _frame)| now < *arrived + REQUEST_TIMEOUT);
         }
     }
@@ -78,7 +87,12 @@ mod tests {
         early.disconnect(NodeId(3));
         early.connect(NodeId(3));
 
-        let counts: Vec<_> = early.take(now).values().map(Vec::len).collect();
-        assert_eq!(counts, [FRAMES_MAX, 2, 0, 0]);
+        // This peer has yet to accept the node.
+        early.keep(now, NodeId(5), Bytes::new());
+
+        let frames = early.take_frames(now);
+        let counts: Vec<_> = frames.iter().map(|(peer, kept)| (peer.0, kept.len())).collect();
+        assert_eq!(counts, [(1, FRAMES_MAX), (2, 2), (4, 0), (5, 1)]);
+        assert_eq!(early.take_peers(), [1, 2, 3, 4].map(NodeId).into());
     }
 }

@@ -127,6 +127,8 @@ struct AdmissionState<RT: AsyncRuntime, D: Disk, W> {
     network: OnceLock<W>,
     /// Peers that have accepted this incarnation.
     accepted: BlockingMutex<BTreeSet<NodeId>>,
+    /// Connected peers that sent a blob frame before they had accepted this incarnation.
+    early_senders: BlockingMutex<BTreeSet<NodeId>>,
     /// Wakes [`Admission::admit`] to check its condition again.
     changed: Queue<()>,
     rejection: OnceLock<AdmissionError>,
@@ -162,6 +164,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
             directories: RT::Mutex::new(directories),
             network: OnceLock::new(),
             accepted: BlockingMutex::default(),
+            early_senders: BlockingMutex::default(),
             changed: Queue::new(1),
             rejection: OnceLock::new(),
             up: BlockingMutex::default(),
@@ -268,7 +271,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
         self.0.send_claim(peer);
     }
 
-    /// Handles a disconnect. Returns whether the peer had accepted this node.
+    /// A starting node keeps a peer's blob requests until that peer disconnects, so it must hear of
+    /// the disconnect even if it never saw the peer come up.
+    fn on_blob_frame(&self, peer: NodeId) {
+        if !self.0.accepted.lock().contains(&peer) && !self.is_foreign(peer) {
+            self.0.early_senders.lock().insert(peer);
+        }
+    }
+
+    /// Handles a disconnect. Returns whether the next inbox knows of the peer.
     fn peer_gone(&self, peer: NodeId, gone: DisconnectReason) -> bool {
         self.0.up.lock().remove(&peer);
         self.0.foreign.lock().forget(peer);
@@ -276,7 +287,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
             // The process is known to be dead, so its successor need not wait.
             self.0.heartbeats.lock().remove(&peer);
         }
-        self.0.accepted.lock().remove(&peer)
+
+        let had_sent = self.0.early_senders.lock().remove(&peer);
+        self.0.accepted.lock().remove(&peer) || had_sent
     }
 
     /// Handles a message. Returns whether its sender has just accepted this node.

@@ -77,6 +77,9 @@ impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Network> Inbox for AdmissionFilter<
                     return;
                 }
             }
+            NetworkEvent::Frame { from, lane: Lane::Blob, .. } => {
+                self.admission.on_blob_frame(*from);
+            }
             NetworkEvent::Frame { from, lane, .. } => {
                 if is_fenced(*lane) && !self.admission.is_accepted_by(*from) {
                     return;

@@ -352,3 +352,25 @@ fn only_raft_frames_are_fenced_until_accepted() {
         drop(two);
     });
 }
+
+#[test]
+fn disconnect_passes_for_a_peer_that_sent_a_blob_frame_before_accepting() {
+    run(async {
+        let directories = VoterDirectories::open(MemoryDisk::default()).await.expect("valid");
+        let admission = SimNode::new(local(1, FIRST, 1, 0), directories);
+        let passed = Queue::new(IN_FLIGHT_MAX);
+        let filter = AdmissionFilter { admission, inner: Collector(passed.clone()) };
+        let down = |peer| NetworkEvent::PeerDown(NodeId(peer), DisconnectReason::Closed);
+        let request =
+            NetworkEvent::Frame { from: NodeId(2), lane: Lane::Blob, frame: Bytes::new() };
+
+        for event in [request, down(3), down(2), down(2)] {
+            filter.deliver(event).await;
+        }
+
+        passed.close();
+        assert!(matches!(passed.pop().await, Some(NetworkEvent::Frame { .. })));
+        assert!(matches!(passed.pop().await, Some(NetworkEvent::PeerDown(NodeId(2), _))));
+        assert!(passed.pop().await.is_none());
+    });
+}
