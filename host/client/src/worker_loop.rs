@@ -178,7 +178,8 @@ impl Worker {
     /// Sets the time that running jobs get to finish at shutdown. The default is 25 s.
     ///
     /// A workflow is handed over between steps: at once if another worker can take it, and otherwise
-    /// when less than twice this worker's longest step is left.
+    /// when less than twice this worker's longest step is left. The worker stays beyond the timeout
+    /// while the cluster has no space for the result of a step.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.drain_timeout = timeout;
         self
@@ -267,6 +268,7 @@ impl Worker {
         client.prefer_random_node();
 
         let attempts = Attempts::new(client.clone(), functions, registration.slots);
+        let drain = Arc::clone(&attempts.link.drain);
         let mut poller = Poller::new(client, registration, profile, metrics, attempts);
         let mut stops = pin!(stops);
         let outcome = tokio::select! {
@@ -275,7 +277,9 @@ impl Worker {
         };
         if outcome.is_ok() {
             tokio::select! {
-                _ = tokio::time::timeout(drain_timeout, poller.drain(drain_timeout)) => {}
+                biased;
+                () = poller.drain(drain_timeout) => {}
+                () = drain.timed_out(drain_timeout) => {}
                 _ = stops.next() => {}
             }
         }

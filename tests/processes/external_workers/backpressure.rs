@@ -4,8 +4,10 @@ use std::fs::File;
 use std::io;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::channel::oneshot;
 use futures::future::try_join_all;
-use quorate_client::{CallRequest, Job, Worker};
+use quorate_client::{CallRequest, Job, JobError, Worker};
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{Payload, TaskId, TaskSpec, TaskState};
 
@@ -115,48 +117,60 @@ async fn note_full_disk(bytes: Vec<u8>, effects: Effects) -> Option<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn result_of_a_step_waits_while_the_log_has_no_space() {
+async fn result_of_a_step_outlasts_a_deploy_while_the_log_has_no_space() {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(100)) else { return };
     let cluster = TestCluster::launch(|_dir| create_cluster(&mount.point, 1, Vec::new())).await;
     let (effects, traffic) = (Effects::default(), Effects::default());
     let relay = Relay::start(&cluster.urls()[0], &traffic, note_full_disk).await;
 
-    let of_handler = effects.clone();
-    let worker = Worker::new(client([relay.url.clone()], cluster.token())).concurrency(2);
-    let worker = worker.task("copy", |job: Job| async move { Ok(job.data) });
-    let worker = worker.task("flow", move |job: Job| {
-        let effects = of_handler.clone();
-        async move {
-            let charge = job.step("charge", || async {
-                effects.note("charge");
-                effects.until("full").await;
-                Ok("x".repeat(60_000))
-            });
-            charge.await?;
-            effects.step(&job, "finish").await
-        }
-    });
+    let worker = |url: &str| {
+        let of_handler = effects.clone();
+        let worker = Worker::new(client([url.to_owned()], cluster.token())).concurrency(2);
+        let worker = worker.task("copy", |job: Job| async move { Ok(job.data) });
+        worker.task("flow", move |job: Job| charge_when_full(job, of_handler.clone()))
+    };
+    let id = cluster.client.submit(spec("flow", "")).await.expect("submitted").id;
+    let mut ballast = File::create(mount.point.join("ballast")).expect("a file");
+    let (deploy, deployed) = oneshot::channel();
 
-    let check = async {
-        let id = cluster.client.submit(spec("flow", "")).await.expect("submitted").id;
+    let operate = async {
         effects.until("charge").await;
-
-        let mut ballast = File::create(mount.point.join("ballast")).expect("a file");
         io::copy(&mut io::repeat(1), &mut ballast).expect_err("the disk fills up");
         fill_log(&cluster).await;
         effects.note("full");
-        traffic.until("refused").await;
+        // A write is tried at most twice before the worker looks at its refusal.
+        let refusals = || traffic.list().matches("refused").count();
+        until_async("a repeated write", async || (refusals() > 2).then_some(())).await;
 
         // A call needs no space.
         let call = CallRequest { deadline: TIMEOUT, ..CallRequest::new("copy", "other") };
         assert_eq!(cluster.client.call(&call).await.expect("a reply").body, "other");
 
+        // The old worker goes on trying, although its drain has no time at all.
+        let before = refusals();
+        deploy.send(()).expect("the old worker runs");
+        until_async("further tries", async || (refusals() > before + 2).then_some(())).await;
         ballast.set_len(0).expect("emptied");
+    };
+    let old = worker(&relay.url).drain_timeout(Duration::ZERO).run_until(deployed.map(drop));
+    tokio::join!(old, operate).0.expect("a clean exit");
+
+    let check = async {
         let task = finished(&cluster.client, id).await;
         assert_eq!((task.state, task.failures), (TaskState::Completed, 0), "{task:?}");
         assert_eq!(effects.list(), "charge full finish");
     };
-    worker.run_until(check).await.expect("a clean exit");
+    worker(&cluster.urls()[0]).run_until(check).await.expect("a clean exit");
+}
+
+async fn charge_when_full(job: Job, effects: Effects) -> Result<String, JobError> {
+    let charge = job.step("charge", || async {
+        effects.note("charge");
+        effects.until("full").await;
+        Ok("x".repeat(60_000))
+    });
+    charge.await?;
+    effects.step(&job, "finish").await
 }
 
 /// Uses up the space that the log had allocated before the disk filled.

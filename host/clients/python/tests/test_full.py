@@ -27,6 +27,7 @@ class Limits(test_workflows.Case):
         super().setUp()
         self.enterContext(mock.patch("quorate._workflow.space._WAIT_IN_SLOT", 0))
         self.refused = threading.Event()
+        self.refusals = 0
 
     def refuse(self, part, kind="busy", status=429):
         """Refuses the requests whose body has `part`. Returns a function that makes space."""
@@ -35,6 +36,7 @@ class Limits(test_workflows.Case):
 
         def refusing(*request):
             if part in (request[-1] or b"") and not has_space.is_set():
+                self.refusals += 1
                 self.refused.set()
                 raise QuorateError("it is full", kind, status)
             return send(*request)
@@ -132,3 +134,26 @@ class Limits(test_workflows.Case):
         make_space()
         self.assertEqual(self.result(id).text, LARGE)
         self.assertEqual(self.ran, ["only"])
+
+    def test_drain_outlasts_its_timeout_while_a_steps_result_has_no_space(self):
+        for value, part in ("small", b'"charge"'), (LARGE, LARGE.encode()):
+
+            def pay(job, value=value):
+                return len(job.step("charge", self.note, value))
+
+            with self.subTest(size=len(value)):
+                self.setUp()
+                make_space = self.refuse(part, "full", 507)
+                old = cluster.worker(namespace=self.namespace, drain_timeout=0)
+                old.task(pay)
+                cluster.start(old)
+                id = self.submit("pay")
+                until(lambda: self.refusals >= 3)
+
+                old.stop()
+                enough = self.refusals + 3
+                until(lambda enough=enough: self.refusals >= enough)
+                self.serve(pay)
+                make_space()
+                self.assertEqual(self.result(id).json(), len(value))
+                self.assertEqual(len(self.ran), 1)

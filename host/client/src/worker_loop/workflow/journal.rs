@@ -154,6 +154,12 @@ impl Journal {
         !self.buffer.is_empty()
     }
 
+    pub(super) fn has_buffered_outcome(&self) -> bool {
+        self.buffer
+            .iter()
+            .any(|it| matches!(it.content, Content::Step { .. } | Content::Failure { .. }))
+    }
+
     pub(super) fn entry(
         &self,
         name: &str,

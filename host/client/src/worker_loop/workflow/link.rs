@@ -154,9 +154,22 @@ impl Link {
     async fn send(&self, lease: &LeaseView, body: &Value) -> Result<JournalWritten, ClientError> {
         let was_full = self.memory().no_space_at.is_some_and(|at| at.elapsed() < WITHOUT_WAITING);
         let busy_max = if was_full { Duration::ZERO } else { BUSY_MAX };
+        let write = |busy_max| {
+            let request = move || self.reports.write(lease, body, busy_max);
+            persist_while_space("write to a journal", request)
+        };
 
-        let write = || self.reports.write(lease, body, busy_max);
-        let written = persist_while_space("write to a journal", write).await;
+        // A drain must hear at once that a step's result waits, or it could end meanwhile.
+        let mut entries = body["entries"].as_array().into_iter().flatten();
+        let has_outcome = entries.any(|entry| entry.get("took_ms").is_some());
+        let mut written = write(if has_outcome { Duration::ZERO } else { busy_max }).await;
+        if has_outcome && written.as_ref().is_err_and(lacks_space) {
+            self.drain.on_result_refused();
+            if !was_full {
+                written = write(busy_max).await;
+            }
+        }
+
         if written.as_ref().is_err_and(lacks_space) {
             self.memory().no_space_at = Some(Instant::now());
         }

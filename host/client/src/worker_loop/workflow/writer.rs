@@ -330,6 +330,10 @@ impl Run {
                 Err(error) if error.needs_space => error,
                 written => return written,
             };
+            if self.state().scheduler.journal.has_buffered_outcome() {
+                self.link.drain.on_result_refused();
+            }
+
             if new_work.is_empty() {
                 self.pause_for_space(&error).await;
                 continue;
@@ -404,7 +408,10 @@ impl Run {
             Content::Step { data, took } => {
                 let value = loop {
                     match self.store(&name, data.clone()).await {
-                        Err(error) if error.needs_space => self.pause_for_space(&error).await,
+                        Err(error) if error.needs_space => {
+                            self.link.drain.on_result_refused();
+                            self.pause_for_space(&error).await;
+                        }
                         stored => break stored?,
                     }
                 };

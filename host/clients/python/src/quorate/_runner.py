@@ -118,6 +118,7 @@ class Runner:
 
             chores.append(finishing := asyncio.create_task(self._finish_jobs(polling, paused)))
             await _first_of(finishing, aborting, timeout=self._drain.seconds_left)
+            await self._await_results(finishing, aborting)
         finally:
             for task in chores:
                 task.cancel()
@@ -136,6 +137,21 @@ class Runner:
 
         while self._jobs:
             await asyncio.wait(self._jobs)
+
+    async def _await_results(self, *ends: asyncio.Future[None]) -> None:
+        """Outlasts the drain timeout, because a step whose result is dropped would run again."""
+
+        def must_wait() -> bool:
+            is_over = not self._jobs or any(end.done() for end in ends)
+            return self._attempts.link.has_waiting_result and not is_over
+
+        if must_wait():
+            log.warning(
+                "not exiting until the cluster has space for the result of a step; "
+                "another signal gives up, and that step then runs again"
+            )
+        while must_wait():
+            await _first_of(*ends, timeout=_BEAT)
 
     async def _deregister(self) -> None:
         """Hands the unfinished tasks to other agents at once."""

@@ -127,6 +127,19 @@ export class Runner {
 
     const mayGetWork = () => this.#isPolling && performance.now() < pollDeadline;
     while (!this.#aborting && this.#drain.leftMs > 0 && (this.busy || mayGetWork())) await sleep(20);
+    await this.#awaitResults();
+  }
+
+  /** Outlasts the drain timeout, because a step whose result is dropped would run again. */
+  async #awaitResults(): Promise<void> {
+    const mustWait = () => !this.#aborting && this.busy && this.#link.backPressure.hasWaitingResult;
+    if (!mustWait()) return;
+
+    this.#link.warn(
+      "not exiting until the cluster has space for the result of a step; " +
+        "another signal gives up, and that step then runs again",
+    );
+    while (mustWait()) await sleep(20);
   }
 
   #cancelAll(reason: Error): void {

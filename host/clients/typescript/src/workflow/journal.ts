@@ -295,8 +295,15 @@ export class Journal {
 
   /** May commit nothing if the cluster has no space, so each caller checks what is left. */
   async #write(suspension?: Suspension): Promise<void> {
+    const { backPressure } = this.link;
+    const noteRefusal = (error: unknown): never => {
+      const isResult = error instanceof NoSpace && this.#queue.some(isStepOutcome);
+      if (isResult) backPressure.onResultRefused();
+      throw error;
+    };
+
     try {
-      await this.link.backPressure.briefly(this.signal, () => this.#tryWrite(suspension));
+      await backPressure.briefly(this.signal, () => this.#tryWrite(suspension).catch(noteRefusal));
     } catch (error) {
       if (!(error instanceof NoSpace)) throw error;
       await this.#onNoSpace(error, suspension !== undefined);

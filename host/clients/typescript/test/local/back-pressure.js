@@ -109,6 +109,24 @@ scenario("a step's result is kept until there is space", async (context) => {
   assert.equal(runs, 2);
 });
 
+scenario("a drain outlasts its timeout while a step's result has no space", async (context) => {
+  const { client, serve, proxy } = context;
+  const limit = await limited(proxy, '"charge"', "full", "no space");
+  let charges = 0;
+  const work = (job) => job.step("charge", () => ++charges);
+  const old = serve({ work }, { url: limit.url, drainTimeoutMs: 0 });
+
+  const id = await client.submit("work");
+  await until(() => limit.refusals >= 3);
+  const stopped = old.stop();
+  const before = limit.refusals;
+  await until(() => limit.refusals >= before + 3);
+  serve({ work });
+  limit.isFull = false;
+  await Promise.all([stopped, client.result(id)]);
+  assert.equal(charges, 1);
+});
+
 scenario("a running step gets its message once there is space", async (context) => {
   const { client, serve, proxy, warnings } = context;
   const limit = await limited(proxy, '"send"', "busy", "no space");

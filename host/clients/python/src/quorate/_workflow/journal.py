@@ -400,7 +400,7 @@ class Journal:
             except NoSpace as refusal:
                 deferral = wait.deferral(refusal)
                 if not (can_wait and deferral and self._try_defer(deferral)):
-                    await wait.pause(refusal)
+                    await self._pause(wait, refusal, [addition.fields])
         return None
 
     async def _write_when_space(self, write: _Write) -> list[Json] | None:
@@ -416,14 +416,23 @@ class Journal:
             except NoSpace as refusal:
                 deferral = wait.deferral(refusal)
                 if not (deferral and self._leave_to_next_attempt(body["entries"], deferral)):
-                    await wait.pause(refusal)
+                    await self._pause(wait, refusal, body["entries"])
         return None
+
+    async def _pause(self, wait: SpaceWait, refusal: NoSpace, entries: list[Json]) -> None:
+        if self._has_unwritten_outcome(entries):
+            self._link().on_result_refused()
+        await wait.pause(refusal)
+
+    def _has_unwritten_outcome(self, refused: list[Json]) -> bool:
+        with self.lock:
+            unwritten = [*refused, *(addition.fields for addition in self._buffer)]
+        return any("took_ms" in fields for fields in unwritten)
 
     def _leave_to_next_attempt(self, entries: list[Json], deferral: RetryLater) -> bool:
         """Returns false if all of a refused write may be needed by a step."""
         with self.lock:
-            unwritten = [*entries, *(addition.fields for addition in self._buffer)]
-            has_outcome = any("took_ms" in fields for fields in unwritten)
+            has_outcome = self._has_unwritten_outcome(entries)
             self._skips_writes = self.is_between_steps() and not has_outcome
             if not (self._skips_writes or any(map(_creates_task, entries))):
                 return False
