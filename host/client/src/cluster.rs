@@ -82,7 +82,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn put_blob(&self, content: Bytes) -> Result<Stored, ClientError> {
-        self.upload(content, None).await
+        self.upload(content, None, self.0.timeout).await
     }
 
     /// Like [`Self::put_blob`], and keeps the number of bytes sent so far in `sent`.
@@ -91,18 +91,19 @@ impl Client {
         content: Bytes,
         sent: Arc<AtomicU64>,
     ) -> Result<Stored, ClientError> {
-        self.upload(content, Some(sent)).await
+        self.upload(content, Some(sent), self.0.timeout).await
     }
 
-    async fn upload(
+    pub(crate) async fn upload(
         &self,
         content: Bytes,
         sent: Option<Arc<AtomicU64>>,
+        busy_max: Duration,
     ) -> Result<Stored, ClientError> {
         let mut request = HttpRequest::new(Method::PUT, &["v1", "blobs"])
             .timeout(self.0.timeout.max(BLOB_TIMEOUT));
         request.sent = sent;
-        let request = request.attempt_timeout_min(BLOB_TIMEOUT / 4).busy_max(self.0.timeout);
+        let request = request.attempt_timeout_min(BLOB_TIMEOUT / 4).busy_max(busy_max);
         self.send(request.body("application/octet-stream", content)).await
     }
 

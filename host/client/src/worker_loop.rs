@@ -258,6 +258,8 @@ impl Worker {
     }
 
     /// Serves until `shutdown` completes, and then drains. Installs no signal handler.
+    ///
+    /// Drop the future to end the drain early. The worker's tasks then move when their leases expire.
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<(), ClientError> {
         self.serve(stream::once(shutdown).chain(stream::pending())).await
     }

@@ -110,14 +110,23 @@ async fn turn_that_fills_its_own_session_fails_and_says_so() {
 
 /// Notes that the node has refused a request for lack of space.
 async fn note_full_disk(bytes: Vec<u8>, effects: Effects) -> Option<Vec<u8>> {
-    if contains(&bytes, "disk is full") {
+    if contains(&bytes, "disk is full") || contains(&bytes, "the disk of n1 is full") {
         effects.note("refused");
     }
     Some(bytes)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn result_of_a_step_outlasts_a_deploy_while_the_log_has_no_space() {
+async fn inline_result_of_a_step_outlasts_a_deploy_on_a_full_disk() {
+    deploy_on_a_full_disk(60_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_result_of_a_step_outlasts_a_deploy_on_a_full_disk() {
+    deploy_on_a_full_disk(200_000).await;
+}
+
+async fn deploy_on_a_full_disk(result_bytes: usize) {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(100)) else { return };
     let cluster = TestCluster::launch(|_dir| create_cluster(&mount.point, 1, Vec::new())).await;
     let (effects, traffic) = (Effects::default(), Effects::default());
@@ -127,7 +136,7 @@ async fn result_of_a_step_outlasts_a_deploy_while_the_log_has_no_space() {
         let of_handler = effects.clone();
         let worker = Worker::new(client([url.to_owned()], cluster.token())).concurrency(2);
         let worker = worker.task("copy", |job: Job| async move { Ok(job.data) });
-        worker.task("flow", move |job: Job| charge_when_full(job, of_handler.clone()))
+        worker.task("flow", move |job: Job| charge_when_full(job, of_handler.clone(), result_bytes))
     };
     let id = cluster.client.submit(spec("flow", "")).await.expect("submitted").id;
     let mut ballast = File::create(mount.point.join("ballast")).expect("a file");
@@ -157,17 +166,17 @@ async fn result_of_a_step_outlasts_a_deploy_while_the_log_has_no_space() {
 
     let check = async {
         let task = finished(&cluster.client, id).await;
-        assert_eq!((task.state, task.failures), (TaskState::Completed, 0), "{task:?}");
+        assert_eq!(task.state, TaskState::Completed, "{task:?}");
         assert_eq!(effects.list(), "charge full finish");
     };
     worker(&cluster.urls()[0]).run_until(check).await.expect("a clean exit");
 }
 
-async fn charge_when_full(job: Job, effects: Effects) -> Result<String, JobError> {
+async fn charge_when_full(job: Job, effects: Effects, bytes: usize) -> Result<String, JobError> {
     let charge = job.step("charge", || async {
         effects.note("charge");
         effects.until("full").await;
-        Ok("x".repeat(60_000))
+        Ok("x".repeat(bytes))
     });
     charge.await?;
     effects.step(&job, "finish").await

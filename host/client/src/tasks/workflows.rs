@@ -131,10 +131,19 @@ impl Client {
 
     /// Returns small data as it is, and stores large data as a blob.
     pub(crate) async fn payload(&self, data: Bytes) -> Result<Payload, ClientError> {
+        self.payload_within(data, self.0.timeout).await
+    }
+
+    /// Like [`Self::payload`], but gives up once the cluster has been busy for `busy_max`.
+    pub(crate) async fn payload_within(
+        &self,
+        data: Bytes,
+        busy_max: Duration,
+    ) -> Result<Payload, ClientError> {
         if data.len() <= INLINE_BYTES_MAX {
             return Ok(Payload::Inline(data));
         }
-        let stored = self.put_blob(data).await?;
+        let stored = self.upload(data, None, busy_max).await?;
         Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
     }
 

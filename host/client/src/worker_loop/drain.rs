@@ -11,7 +11,7 @@ use quorate_types::view::LeaseGrant;
 use quorate_types::{AgentId, TaskSpec};
 use serde::Deserialize;
 use tokio::sync::{Mutex, Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::agents::list_request;
 use crate::client::Client;
@@ -21,8 +21,13 @@ use crate::tasks::millis;
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The end of a drain is reserved for recording the last step and giving the task back.
 const RESERVE_MAX: Duration = Duration::from_secs(1);
-/// A step's result that found no space is sent again and answered within this time.
-const RESULT_WAIT: Duration = Duration::from_secs(15);
+/// The time in which a task is handed over once the result for which a drain has waited is recorded.
+const HANDOVER_TIME: Duration = Duration::from_secs(5);
+
+/// Keeps a drain from timing out, for as long as the result of a step waits for space.
+pub(super) struct WaitingResult {
+    _receiver: watch::Receiver<()>,
+}
 
 #[derive(Default)]
 pub(super) struct Drain {
@@ -31,8 +36,8 @@ pub(super) struct Drain {
     on_begin: Notify,
     /// The longest step that this worker has run.
     longest_step_ms: AtomicU64,
-    /// The last time at which the cluster had no space for the result of a step.
-    result_refused_at: watch::Sender<Option<Instant>>,
+    /// Each [`WaitingResult`] is a receiver.
+    waiting_results: watch::Sender<()>,
     /// The latest agents with each set of capabilities, and the time at which they were listed.
     peers: Mutex<BTreeMap<Vec<String>, (Instant, Peers)>>,
 }
@@ -70,28 +75,21 @@ impl Drain {
         self.longest_step_ms.fetch_max(millis(took), Ordering::Relaxed);
     }
 
-    pub(super) fn on_result_refused(&self) {
-        self.result_refused_at.send_replace(Some(Instant::now()));
+    pub(super) fn on_result_waiting(&self) -> WaitingResult {
+        WaitingResult { _receiver: self.waiting_results.subscribe() }
     }
 
     /// Waits for `length`, and then for as long as the result of a step waits for space. A step
     /// whose result is dropped would run again.
     pub(super) async fn timed_out(&self, length: Duration) {
         sleep(length).await;
+        if self.waiting_results.is_closed() {
+            return;
+        }
 
-        let waits_until = || {
-            let until = (*self.result_refused_at.borrow())? + RESULT_WAIT;
-            (Instant::now() < until).then_some(until)
-        };
-        if waits_until().is_some() {
-            tracing::warn!(
-                "not exiting until the cluster has space for the result of a step; another signal \
-                 gives up, and that step then runs again"
-            );
-        }
-        while let Some(until) = waits_until() {
-            sleep_until(until).await;
-        }
+        tracing::warn!("not exiting until the cluster has space for the result of a step");
+        self.waiting_results.closed().await;
+        sleep(HANDOVER_TIME).await;
     }
 
     /// Whether the end of the drain might cut off a step that starts now.

@@ -4,8 +4,10 @@ The soak suite `deployed` fills a real session's queue.
 """
 
 import asyncio
+import tempfile
 import threading
 import unittest
+from pathlib import Path
 from unittest import mock
 
 import test_workflows
@@ -27,7 +29,6 @@ class Limits(test_workflows.Case):
         super().setUp()
         self.enterContext(mock.patch("quorate._workflow.space._WAIT_IN_SLOT", 0))
         self.refused = threading.Event()
-        self.refusals = 0
 
     def refuse(self, part, kind="busy", status=429):
         """Refuses the requests whose body has `part`. Returns a function that makes space."""
@@ -36,7 +37,6 @@ class Limits(test_workflows.Case):
 
         def refusing(*request):
             if part in (request[-1] or b"") and not has_space.is_set():
-                self.refusals += 1
                 self.refused.set()
                 raise QuorateError("it is full", kind, status)
             return send(*request)
@@ -135,25 +135,70 @@ class Limits(test_workflows.Case):
         self.assertEqual(self.result(id).text, LARGE)
         self.assertEqual(self.ran, ["only"])
 
-    def test_drain_outlasts_its_timeout_while_a_steps_result_has_no_space(self):
-        for value, part in ("small", b'"charge"'), (LARGE, LARGE.encode()):
 
-            def pay(job, value=value):
-                return len(job.step("charge", self.note, value))
+class DrainsWithoutSpace(test_workflows.Case):
+    """The test's state is in files, which a handler's child process shares."""
 
-            with self.subTest(size=len(value)):
-                self.setUp()
-                make_space = self.refuse(part, "full", 507)
-                old = cluster.worker(namespace=self.namespace, drain_timeout=0)
-                old.task(pay)
-                cluster.start(old)
-                id = self.submit("pay")
-                until(lambda: self.refusals >= 3)
+    def setUp(self):
+        super().setUp()
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.log = folder / "log"
+        self.log.touch()
+        self.space = folder / "space"
 
-                old.stop()
-                enough = self.refusals + 3
-                until(lambda enough=enough: self.refusals >= enough)
-                self.serve(pay)
-                make_space()
-                self.assertEqual(self.result(id).json(), len(value))
-                self.assertEqual(len(self.ran), 1)
+    def note(self, value):
+        with self.log.open("a") as log:
+            log.write(value[0])
+        return value
+
+    def start_old(self, handler, refused, **settings):
+        """Returns a worker without any time to drain, once it has looked at a refusal."""
+        send = Transport._open
+
+        def refusing(*request):
+            if refused in (request[-1] or b"") and not self.space.exists():
+                self.note("refusal")
+                raise QuorateError("it is full", "full", 507)
+            return send(*request)
+
+        self.enterContext(mock.patch.object(Transport, "_open", refusing))
+        old = cluster.worker(namespace=self.namespace, drain_timeout=0)
+        old.task(handler, **settings)
+        cluster.start(old)
+        id = self.submit(handler.__name__)
+        self.await_refusals()
+        return old, id
+
+    def await_refusals(self):
+        enough = self.log.read_text().count("r") + 3
+        until(lambda: self.log.read_text().count("r") >= enough)
+
+    def check_one_charge(self, value, refused, **settings):
+        def pay(job):
+            return len(job.step("charge", self.note, value))
+
+        old, id = self.start_old(pay, refused, **settings)
+        old.stop()
+        self.await_refusals()
+
+        self.serve(pay)
+        self.space.touch()
+        self.assertEqual(self.result(id).json(), len(value))
+        self.assertEqual(self.log.read_text().count("x"), 1)
+
+    def test_small_result_outlasts_the_timeout(self):
+        self.check_one_charge("x", b'"charge"')
+
+    def test_large_result_outlasts_the_timeout(self):
+        self.check_one_charge(LARGE, LARGE.encode())
+
+    def test_result_in_a_child_process_outlasts_the_timeout(self):
+        self.check_one_charge("x", b'"charge"', process=True)
+
+    def test_step_without_a_result_does_not_keep_the_worker(self):
+        async def hang(job):
+            await job.step("stuck", asyncio.Event().wait)
+
+        old, _ = self.start_old(hang, b"$running/")
+        old.stop()
+        until(lambda: all(one.status != "up" for one in self.client.agents(capability="hang")))

@@ -39,7 +39,10 @@ export interface WorkerOptions extends ClientOptions {
    * block the event loop. While it fails, nothing is reported.
    */
   metrics?: () => Metrics | PromiseLike<Metrics>;
-  /** The time that running jobs get to finish at shutdown. The default is 25 seconds. */
+  /**
+   * The time that running jobs get to finish at shutdown. The default is 25 seconds. The worker
+   * stays longer while the cluster has no space for the result of a step.
+   */
   drainTimeoutMs?: number;
   /** Receives warnings. The default is `console`. */
   logger?: { warn(message: string): void };

@@ -1,6 +1,7 @@
 //! One attempt's copy of its task's journal, and the additions that it has yet to write.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use quorate_types::workflow::{EntryKind, JournalEntry, note};
 use serde_json::Value;
 
 use super::events::TryEvents;
+use crate::worker_loop::drain::{Drain, WaitingResult};
 use crate::worker_loop::failure::JobError;
 
 /// The entries of a journal, by name.
@@ -117,6 +119,11 @@ pub(super) struct Journal {
     committed: usize,
     /// The number of additions that must be committed before a step may start.
     barrier: usize,
+    /// The number of additions up to the latest outcome of a step.
+    last_outcome: usize,
+    /// The worker's drain, if a request has found no space since the last commit.
+    drain: Option<Arc<Drain>>,
+    waiting_result: Option<WaitingResult>,
 }
 
 impl Journal {
@@ -154,12 +161,6 @@ impl Journal {
         !self.buffer.is_empty()
     }
 
-    pub(super) fn has_buffered_outcome(&self) -> bool {
-        self.buffer
-            .iter()
-            .any(|it| matches!(it.content, Content::Step { .. } | Content::Failure { .. }))
-    }
-
     pub(super) fn entry(
         &self,
         name: &str,
@@ -185,6 +186,11 @@ impl Journal {
     /// Buffers an addition that holds up no step, such as the result of another step.
     pub(super) fn add_beside_steps(&mut self, addition: Addition) {
         self.added += 1;
+        let is_step = matches!(addition.content, Content::Step { .. } | Content::Failure { .. });
+        if is_step && !addition.name.starts_with('$') {
+            self.last_outcome = self.added;
+            self.report_waiting_result();
+        }
         self.buffer.push_back(addition);
     }
 
@@ -212,8 +218,27 @@ impl Journal {
     }
 
     /// Notes that the first `count` additions are committed.
-    pub(super) const fn commit(&mut self, count: usize) {
+    pub(super) fn commit(&mut self, count: usize) {
         self.committed = count;
+        self.drain = None;
+        self.waiting_result = None;
+    }
+
+    /// Whether a request has found no space since the last commit.
+    pub(super) const fn lacks_space(&self) -> bool {
+        self.drain.is_some()
+    }
+
+    /// From now until the next commit, the outcome of any step keeps `drain` from timing out.
+    pub(super) fn on_no_space(&mut self, drain: Arc<Drain>) {
+        self.drain = Some(drain);
+        self.report_waiting_result();
+    }
+
+    fn report_waiting_result(&mut self) {
+        if self.committed < self.last_outcome {
+            self.waiting_result = self.drain.as_deref().map(Drain::on_result_waiting);
+        }
     }
 
     pub(super) fn merge(&mut self, changed: &[JournalEntry]) {

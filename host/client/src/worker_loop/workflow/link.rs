@@ -114,11 +114,13 @@ impl Link {
         persist("renew a lease", renew).await.map(drop).map_err(refused)
     }
 
-    /// A cluster below feature level 26 refuses notes, so it gets the write without them.
+    /// A cluster below feature level 26 refuses notes, so it gets the write without them. With
+    /// `may_wait`, a busy cluster gets a moment to make space.
     pub(super) async fn write(
         &self,
         lease: &LeaseView,
         body: &mut Value,
+        may_wait: bool,
     ) -> Result<JournalWritten, JobError> {
         let mut entries = body["entries"].as_array().into_iter().flatten();
         let has_patch = entries.any(|entry| name_of(entry).starts_with(note::PATCH));
@@ -126,7 +128,7 @@ impl Link {
         let takes_notes = refused_at.is_none_or(|at| at.elapsed() >= WITHOUT_NOTES);
 
         if takes_notes || has_patch {
-            let error = match self.send(lease, body).await {
+            let error = match self.send(lease, body, may_wait).await {
                 Ok(written) => return Ok(written),
                 Err(error) => error,
             };
@@ -144,33 +146,25 @@ impl Link {
             remove_notes(body);
         }
 
-        let written = self.send(lease, body).await.map_err(refused)?;
+        let written = self.send(lease, body, may_wait).await.map_err(refused)?;
         if takes_notes {
             self.memory().notes_refused_at = Some(Instant::now());
         }
         Ok(written)
     }
 
-    async fn send(&self, lease: &LeaseView, body: &Value) -> Result<JournalWritten, ClientError> {
+    async fn send(
+        &self,
+        lease: &LeaseView,
+        body: &Value,
+        may_wait: bool,
+    ) -> Result<JournalWritten, ClientError> {
         let was_full = self.memory().no_space_at.is_some_and(|at| at.elapsed() < WITHOUT_WAITING);
-        let busy_max = if was_full { Duration::ZERO } else { BUSY_MAX };
-        let write = |busy_max| {
-            let request = move || self.reports.write(lease, body, busy_max);
-            persist_while_space("write to a journal", request)
-        };
+        let busy_max = if may_wait && !was_full { BUSY_MAX } else { Duration::ZERO };
 
-        // A drain must hear at once that a step's result waits, or it could end meanwhile.
-        let mut entries = body["entries"].as_array().into_iter().flatten();
-        let has_outcome = entries.any(|entry| entry.get("took_ms").is_some());
-        let mut written = write(if has_outcome { Duration::ZERO } else { busy_max }).await;
-        if has_outcome && written.as_ref().is_err_and(lacks_space) {
-            self.drain.on_result_refused();
-            if !was_full {
-                written = write(busy_max).await;
-            }
-        }
-
-        if written.as_ref().is_err_and(lacks_space) {
+        let write = || self.reports.write(lease, body, busy_max);
+        let written = persist_while_space("write to a journal", write).await;
+        if may_wait && written.as_ref().is_err_and(lacks_space) {
             self.memory().no_space_at = Some(Instant::now());
         }
         written

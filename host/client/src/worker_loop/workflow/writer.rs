@@ -1,6 +1,7 @@
 //! Sends the requests of one attempt's journal, one at a time, and suspends its task.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ use crate::tasks::{delayed_task_body, millis, task_body};
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::feed::Feed;
 use crate::worker_loop::grant::Leased;
-use crate::worker_loop::persist::{OnOutage, load, persist_while_space};
+use crate::worker_loop::persist::{OnOutage, lacks_space, load, persist_while_space};
 
 /// With one more entry, a request stays below the 1 MiB to which proxies commonly limit a body.
 const WRITE_BYTES: usize = 768 << 10;
@@ -326,14 +327,15 @@ impl Run {
         mut new_work: Vec<Addition>,
     ) -> Result<JournalWritten, JobError> {
         loop {
-            let error = match self.link.write(lease, &mut body).await {
+            let may_wait = self.state().scheduler.journal.lacks_space();
+            let error = match self.link.write(lease, &mut body, may_wait).await {
+                Err(error) if error.needs_space && !may_wait => {
+                    self.on_first_refusal();
+                    continue;
+                }
                 Err(error) if error.needs_space => error,
                 written => return written,
             };
-            if self.state().scheduler.journal.has_buffered_outcome() {
-                self.link.drain.on_result_refused();
-            }
-
             if new_work.is_empty() {
                 self.pause_for_space(&error).await;
                 continue;
@@ -353,6 +355,11 @@ impl Run {
         let names: BTreeSet<&str> = new_work.iter().map(|it| it.name.as_str()).collect();
         entries.retain(|entry| !names.contains(name_of(entry)));
         self.state().scheduler.on_no_space(new_work, error);
+    }
+
+    /// The first request does not wait for space, so that a drain hears of the lack before it ends.
+    fn on_first_refusal(&self) {
+        self.state().scheduler.journal.on_no_space(Arc::clone(&self.link.drain));
     }
 
     async fn pause_for_space(&self, error: &JobError) {
@@ -408,10 +415,7 @@ impl Run {
             Content::Step { data, took } => {
                 let value = loop {
                     match self.store(&name, data.clone()).await {
-                        Err(error) if error.needs_space => {
-                            self.link.drain.on_result_refused();
-                            self.pause_for_space(&error).await;
-                        }
+                        Err(error) if error.needs_space => self.pause_for_space(&error).await,
                         stored => break stored?,
                     }
                 };
@@ -447,7 +451,19 @@ impl Run {
 
     async fn store(&self, name: &str, data: Bytes) -> Result<Payload, JobError> {
         let client = &self.link.client;
-        let stored = persist_while_space("store a value", || client.payload(data.clone())).await;
+        let store = |busy_max| {
+            let data = &data;
+            persist_while_space("store a value", move || {
+                client.payload_within(data.clone(), busy_max)
+            })
+        };
+
+        let may_wait = self.state().scheduler.journal.lacks_space();
+        let mut stored = store(if may_wait { client.0.timeout } else { Duration::ZERO }).await;
+        if !may_wait && stored.as_ref().is_err_and(lacks_space) {
+            self.on_first_refusal();
+            stored = store(client.0.timeout).await;
+        }
         stored.map_err(|error| failure(&format!("cannot store the value of `{name}`"), &error))
     }
 

@@ -41,6 +41,10 @@ class Drain:
         elapsed = 0 if self._started is None else time.monotonic() - self._started
         return self._timeout - elapsed
 
+    @property
+    def has_waiting_result(self) -> bool:
+        return any(gate.is_result_waiting for gate in self._gates)
+
     def begin(self) -> None:
         self._started = time.monotonic()
 
@@ -91,9 +95,13 @@ class TaskGate:
     spec: Json
     has_steps: bool = False
     has_successor: bool = False
+    is_result_waiting: bool = False
 
     def on_step(self, seconds: float) -> None:
         self.drain.on_step(self.capability, seconds)
+
+    def on_result_waiting(self, is_waiting: bool) -> None:
+        self.is_result_waiting = is_waiting
 
     def is_closed(self) -> bool:
         # The ledger refuses to defer a task whose results are compared among nodes.

@@ -74,6 +74,8 @@ class InChild:
                     channel.send(None)
                 case "step", seconds if job._run:
                     job._run.gate.on_step(seconds)
+                case "waiting", is_waiting if job._run:
+                    job._run.gate.on_result_waiting(is_waiting)
                 case "gate", _ if job._run:
                     channel.send(job._run.gate.is_closed())
                 case "effects", effects if job._run:
@@ -127,6 +129,9 @@ class _Parent:
 
     def on_step(self, seconds: float) -> None:
         self.send("step", seconds)
+
+    def on_result_waiting(self, is_waiting: bool) -> None:
+        self.send("waiting", is_waiting)
 
     def is_closed(self) -> bool:
         return bool(self.ask("gate"))

@@ -46,6 +46,8 @@ _EXCHANGE_ITEMS_MAX = 1024
 _BACKLOG_MAX = 256
 # Seconds for which the reply to a call that has ended may finish, which keeps its connection.
 _REPLY_GRACE = 1.0
+# Seconds in which a task is handed over once the result for which a drain has waited is recorded.
+_HANDOVER_WAIT = 5.0
 
 
 class Runner:
@@ -118,7 +120,8 @@ class Runner:
 
             chores.append(finishing := asyncio.create_task(self._finish_jobs(polling, paused)))
             await _first_of(finishing, aborting, timeout=self._drain.seconds_left)
-            await self._await_results(finishing, aborting)
+            if self._drain.has_waiting_result and not aborting.done():
+                await self._await_results(finishing, aborting)
         finally:
             for task in chores:
                 task.cancel()
@@ -140,18 +143,10 @@ class Runner:
 
     async def _await_results(self, *ends: asyncio.Future[None]) -> None:
         """Outlasts the drain timeout, because a step whose result is dropped would run again."""
-
-        def must_wait() -> bool:
-            is_over = not self._jobs or any(end.done() for end in ends)
-            return self._attempts.link.has_waiting_result and not is_over
-
-        if must_wait():
-            log.warning(
-                "not exiting until the cluster has space for the result of a step; "
-                "another signal gives up, and that step then runs again"
-            )
-        while must_wait():
+        log.warning("not exiting until the cluster has space for the result of a step")
+        while self._drain.has_waiting_result and not any(end.done() for end in ends):
             await _first_of(*ends, timeout=_BEAT)
+        await _first_of(*ends, timeout=_HANDOVER_WAIT)
 
     async def _deregister(self) -> None:
         """Hands the unfinished tasks to other agents at once."""

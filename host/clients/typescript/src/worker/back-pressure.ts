@@ -10,8 +10,6 @@ const RETRY_PAUSE_MS = 200;
 const DELAY_MS_MAX = 5_000;
 // A limit that has refused no task for this long is taken to have space again.
 const FORGET_MS = 2 * DELAY_MS_MAX;
-// A step's result that found no space is sent again and answered within this time.
-const RESULT_WAIT_MS = 3 * DELAY_MS_MAX;
 
 /** A node has refused a write with 429 or 507. The `reason` is the node's. */
 export class NoSpace extends RetryLater {}
@@ -25,15 +23,12 @@ export function throwIfNoSpace(error: unknown): never {
 export class BackPressure {
   // The lasting refusals by their reason, with the least recent first. Each expires.
   readonly #refusals = new Map<string, { since: number; last: number }>();
-  #resultRefusedAt = -Infinity;
+  /** The journals that are being written. */
+  readonly writers = new Set<{ hasWaitingResult: boolean }>();
 
-  /** Whether the cluster has just had no space for the result of a step. */
+  /** Whether the result of any step waits until the cluster has space. */
   get hasWaitingResult(): boolean {
-    return performance.now() - this.#resultRefusedAt < RESULT_WAIT_MS;
-  }
-
-  onResultRefused(): void {
-    this.#resultRefusedAt = performance.now();
+    return [...this.writers].some((writer) => writer.hasWaitingResult);
   }
 
   /** Repeats `write` while its `NoSpace` is recent, and then throws that with a growing delay. */

@@ -28,6 +28,8 @@ const LIMITED_POLL_WAIT_MS = 250;
 const PAUSING_POLL_WAIT_MS = 100;
 // A node of an earlier release ends no poll, so an idle worker waits only this long for that.
 const LAST_POLL_MS = 1_000;
+// The time in which a task is handed over once the result for which a drain has waited is recorded.
+const HANDOVER_MS = 5_000;
 // Most cancelled handlers stop within this time, so the next poll need not ask for less.
 const CANCEL_GRACE_MS = 20;
 // The longest pause between registrations that end before their first poll is answered.
@@ -127,19 +129,16 @@ export class Runner {
 
     const mayGetWork = () => this.#isPolling && performance.now() < pollDeadline;
     while (!this.#aborting && this.#drain.leftMs > 0 && (this.busy || mayGetWork())) await sleep(20);
-    await this.#awaitResults();
+    if (!this.#aborting && this.#link.backPressure.hasWaitingResult) await this.#awaitResults();
   }
 
   /** Outlasts the drain timeout, because a step whose result is dropped would run again. */
   async #awaitResults(): Promise<void> {
-    const mustWait = () => !this.#aborting && this.busy && this.#link.backPressure.hasWaitingResult;
-    if (!mustWait()) return;
+    this.#link.warn("not exiting until the cluster has space for the result of a step");
+    while (!this.#aborting && this.#link.backPressure.hasWaitingResult) await sleep(20);
 
-    this.#link.warn(
-      "not exiting until the cluster has space for the result of a step; " +
-        "another signal gives up, and that step then runs again",
-    );
-    while (mustWait()) await sleep(20);
+    const deadline = performance.now() + HANDOVER_MS;
+    while (!this.#aborting && this.busy && performance.now() < deadline) await sleep(20);
   }
 
   #cancelAll(reason: Error): void {

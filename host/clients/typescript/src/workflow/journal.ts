@@ -113,6 +113,8 @@ export class Journal {
   #barrier = 0;
   // Whether children and sends are left to the next attempt. All are, so that they keep their order.
   #skipsTasks = false;
+  // Whether a request has found no space since the last commit.
+  #lacksSpace = false;
   #request?: Promise<void>;
   #failure?: { error: unknown };
 
@@ -153,6 +155,11 @@ export class Journal {
   /** Whether a new step has to wait for `flush`. */
   get holdsSteps(): boolean {
     return this.#committed < this.#barrier || this.isSuspending;
+  }
+
+  /** Whether the result of a step waits until the cluster has space. */
+  get hasWaitingResult(): boolean {
+    return this.#lacksSpace && this.#queue.some(isStepOutcome);
   }
 
   /** Commits additions that no other step has to wait for. Those made together share a write. */
@@ -297,16 +304,19 @@ export class Journal {
   async #write(suspension?: Suspension): Promise<void> {
     const { backPressure } = this.link;
     const noteRefusal = (error: unknown): never => {
-      const isResult = error instanceof NoSpace && this.#queue.some(isStepOutcome);
-      if (isResult) backPressure.onResultRefused();
+      this.#lacksSpace ||= error instanceof NoSpace;
       throw error;
     };
 
+    backPressure.writers.add(this);
     try {
       await backPressure.briefly(this.signal, () => this.#tryWrite(suspension).catch(noteRefusal));
+      this.#lacksSpace = false;
     } catch (error) {
       if (!(error instanceof NoSpace)) throw error;
       await this.#onNoSpace(error, suspension !== undefined);
+    } finally {
+      backPressure.writers.delete(this);
     }
   }
 

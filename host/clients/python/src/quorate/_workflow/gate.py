@@ -9,6 +9,9 @@ class Gate(Protocol):
     def on_step(self, seconds: float) -> None:
         """Reports how long a step has taken, or has been running."""
 
+    def on_result_waiting(self, is_waiting: bool) -> None:
+        """Reports whether the result of a step waits until the cluster has space."""
+
     def is_closed(self) -> bool:
         """Whether the next step has to be left to another worker."""
 
@@ -17,6 +20,9 @@ class OpenGate:
     """For a run that no worker serves."""
 
     def on_step(self, seconds: float) -> None:
+        pass
+
+    def on_result_waiting(self, is_waiting: bool) -> None:
         pass
 
     def is_closed(self) -> bool:

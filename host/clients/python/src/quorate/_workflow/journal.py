@@ -112,6 +112,10 @@ class Journal:
         # Whether no step is running. A handler that is no workflow would lose its work, so never is.
         self.is_between_steps: Callable[[], bool] = lambda: False
         self.has_executing_step: Callable[[], bool] = lambda: False
+        self.on_result_waiting: Callable[[bool], None] = lambda _: None
+        self._is_result_waiting = False
+        # Whether a request has found no space since the last commit.
+        self._lacks_space = False
         self._deferrals = deferrals
         self._skips_writes = False
         # Resolves once `check` raises.
@@ -122,6 +126,8 @@ class Journal:
         self._buffer: deque[Addition] = deque()
         # Counts of additions: all, those committed, and those that must precede the next step.
         self._added = self._committed = self._barrier = 0
+        # The count up to the latest outcome of a step.
+        self._last_outcome = 0
         # One request at a time, so that the copy never has a gap below `seq`.
         self._turn = asyncio.Lock()
         self._has_required_note = False
@@ -173,6 +179,9 @@ class Journal:
             self._added += 1
             if precedes_steps:
                 self._barrier = self._added
+            if "took_ms" in addition.fields and not addition.name.startswith("$"):
+                self._last_outcome = self._added
+                self._report_waiting_result()
 
     @property
     def has_work(self) -> bool:
@@ -330,6 +339,7 @@ class Journal:
 
                 with self.lock:
                     self._committed += write.count
+                    self._set_lacks_space(False)
                     self.events.on_stored(write.events)
                     if changes is not None:
                         self._merge(changes)
@@ -398,9 +408,10 @@ class Journal:
             try:
                 return await self._encode(addition)
             except NoSpace as refusal:
+                self._set_lacks_space(True)
                 deferral = wait.deferral(refusal)
                 if not (can_wait and deferral and self._try_defer(deferral)):
-                    await self._pause(wait, refusal, [addition.fields])
+                    await wait.pause(refusal)
         return None
 
     async def _write_when_space(self, write: _Write) -> list[Json] | None:
@@ -414,25 +425,29 @@ class Journal:
             try:
                 return await self._write(body, write.size)
             except NoSpace as refusal:
+                self._set_lacks_space(True)
                 deferral = wait.deferral(refusal)
                 if not (deferral and self._leave_to_next_attempt(body["entries"], deferral)):
-                    await self._pause(wait, refusal, body["entries"])
+                    await wait.pause(refusal)
         return None
 
-    async def _pause(self, wait: SpaceWait, refusal: NoSpace, entries: list[Json]) -> None:
-        if self._has_unwritten_outcome(entries):
-            self._link().on_result_refused()
-        await wait.pause(refusal)
-
-    def _has_unwritten_outcome(self, refused: list[Json]) -> bool:
+    def _set_lacks_space(self, lacks_space: bool) -> None:
         with self.lock:
-            unwritten = [*refused, *(addition.fields for addition in self._buffer)]
-        return any("took_ms" in fields for fields in unwritten)
+            self._lacks_space = lacks_space
+            self._report_waiting_result()
+
+    def _report_waiting_result(self) -> None:
+        is_unwritten = self._committed < self._last_outcome
+        is_waiting = self._lacks_space and is_unwritten and not self.stopped.done()
+        if is_waiting != self._is_result_waiting:
+            self._is_result_waiting = is_waiting
+            self.on_result_waiting(is_waiting)
 
     def _leave_to_next_attempt(self, entries: list[Json], deferral: RetryLater) -> bool:
         """Returns false if all of a refused write may be needed by a step."""
         with self.lock:
-            has_outcome = self._has_unwritten_outcome(entries)
+            unwritten = [*entries, *(addition.fields for addition in self._buffer)]
+            has_outcome = any("took_ms" in fields for fields in unwritten)
             self._skips_writes = self.is_between_steps() and not has_outcome
             if not (self._skips_writes or any(map(_creates_task, entries))):
                 return False
@@ -549,6 +564,7 @@ class Journal:
                 if task:
                     _loops.post(task.get_loop(), task.cancel)
             self._requests.clear()
+            self._report_waiting_result()
 
 
 def _creates_task(fields: Json) -> bool:

@@ -22,8 +22,6 @@ Json = dict[str, Any]
 
 # Seconds for which no notes are sent to a cluster that has refused them.
 _WITHOUT_NOTES = 60.0
-# Seconds within which a step's result that found no space is sent again and answered.
-_RESULT_WAIT = 15.0
 
 
 class Link:
@@ -35,7 +33,6 @@ class Link:
         self.writes = WriteQueue(self._http, loop)
         self.cache = JournalCache()
         self._notes_refused_until = 0.0
-        self._result_waits_until = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._ticks: set[Callable[[], None]] = set()
         _loops.post(loop, self._tick)
@@ -47,14 +44,6 @@ class Link:
 
     def on_notes_refused(self) -> None:
         self._notes_refused_until = time.monotonic() + _WITHOUT_NOTES
-
-    @property
-    def has_waiting_result(self) -> bool:
-        """Whether the cluster has just had no space for the result of a step."""
-        return time.monotonic() < self._result_waits_until
-
-    def on_result_refused(self) -> None:
-        self._result_waits_until = time.monotonic() + _RESULT_WAIT
 
     def add_tick(self, callback: Callable[[], None]) -> None:
         """Calls back on the loop once a second. Any thread may call this, without waking the loop."""
