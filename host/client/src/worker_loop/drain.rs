@@ -11,7 +11,7 @@ use quorate_types::view::LeaseGrant;
 use quorate_types::{AgentId, TaskSpec};
 use serde::Deserialize;
 use tokio::sync::{Mutex, Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::agents::list_request;
 use crate::client::Client;
@@ -23,6 +23,8 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 const RESERVE_MAX: Duration = Duration::from_secs(1);
 /// The time in which a task is handed over once the result for which a drain has waited is recorded.
 const HANDOVER_TIME: Duration = Duration::from_secs(5);
+/// After this time without a refusal, the cluster counts as gone, so that a stop can end.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Keeps a drain from timing out, for as long as the result of a step waits for space.
 pub(super) struct WaitingResult {
@@ -38,6 +40,8 @@ pub(super) struct Drain {
     longest_step_ms: AtomicU64,
     /// Each [`WaitingResult`] is a receiver.
     waiting_results: watch::Sender<()>,
+    /// Notified at each refusal while a result waits.
+    refused: Notify,
     /// The latest agents with each set of capabilities, and the time at which they were listed.
     peers: Mutex<BTreeMap<Vec<String>, (Instant, Peers)>>,
 }
@@ -76,6 +80,7 @@ impl Drain {
     }
 
     pub(super) fn on_result_waiting(&self) -> WaitingResult {
+        self.refused.notify_waiters();
         WaitingResult { _receiver: self.waiting_results.subscribe() }
     }
 
@@ -88,7 +93,12 @@ impl Drain {
         }
 
         tracing::warn!("not exiting until the cluster has space for the result of a step");
-        self.waiting_results.closed().await;
+        let silence =
+            async { while timeout(SILENCE_MAX, self.refused.notified()).await.is_ok() {} };
+        tokio::select! {
+            () = self.waiting_results.closed() => {}
+            () = silence => return,
+        }
         sleep(HANDOVER_TIME).await;
     }
 

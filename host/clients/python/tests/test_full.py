@@ -195,6 +195,15 @@ class DrainsWithoutSpace(test_workflows.Case):
     def test_result_in_a_child_process_outlasts_the_timeout(self):
         self.check_one_charge("x", b'"charge"', process=True)
 
+    def test_old_refusal_does_not_keep_the_worker(self):
+        def pay(job):
+            job.step("charge", self.note, "x")
+
+        self.enterContext(mock.patch("quorate._drain._SILENCE_MAX", 0))
+        old, _ = self.start_old(pay, b'"charge"')
+        old.stop()
+        until(lambda: all(one.status != "up" for one in self.client.agents(capability="pay")))
+
     def test_step_without_a_result_does_not_keep_the_worker(self):
         async def hang(job):
             await job.step("stuck", asyncio.Event().wait)

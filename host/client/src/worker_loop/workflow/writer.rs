@@ -40,6 +40,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const FETCHES_MAX: usize = 8;
 /// The pause before a step's result is sent again, if the cluster has no space for it.
 const NO_SPACE_PAUSE: Duration = Duration::from_millis(500);
+/// An upload reports a lack of space at least this often, because a drain gives up on a silent cluster.
+const STORE_BUSY_MAX: Duration = Duration::from_secs(10);
 
 /// The parts of a real attempt, which a checked replay lacks.
 #[derive(Clone, Copy)]
@@ -330,7 +332,7 @@ impl Run {
             let may_wait = self.state().scheduler.journal.lacks_space();
             let error = match self.link.write(lease, &mut body, may_wait).await {
                 Err(error) if error.needs_space && !may_wait => {
-                    self.on_first_refusal();
+                    self.on_refusal();
                     continue;
                 }
                 Err(error) if error.needs_space => error,
@@ -357,13 +359,14 @@ impl Run {
         self.state().scheduler.on_no_space(new_work, error);
     }
 
-    /// The first request does not wait for space, so that a drain hears of the lack before it ends.
-    fn on_first_refusal(&self) {
+    /// Tells the drain. A first request does not wait for space, or the drain could end meanwhile.
+    fn on_refusal(&self) {
         self.state().scheduler.journal.on_no_space(Arc::clone(&self.link.drain));
     }
 
     async fn pause_for_space(&self, error: &JobError) {
         tracing::warn!(task = %self.task, %error, "cannot record a step yet");
+        self.on_refusal();
         sleep(NO_SPACE_PAUSE).await;
     }
 
@@ -458,11 +461,12 @@ impl Run {
             })
         };
 
+        let patience = client.0.timeout.min(STORE_BUSY_MAX);
         let may_wait = self.state().scheduler.journal.lacks_space();
-        let mut stored = store(if may_wait { client.0.timeout } else { Duration::ZERO }).await;
+        let mut stored = store(if may_wait { patience } else { Duration::ZERO }).await;
         if !may_wait && stored.as_ref().is_err_and(lacks_space) {
-            self.on_first_refusal();
-            stored = store(client.0.timeout).await;
+            self.on_refusal();
+            stored = store(patience).await;
         }
         stored.map_err(|error| failure(&format!("cannot store the value of `{name}`"), &error))
     }

@@ -19,6 +19,8 @@ _LOOKUP_INTERVAL = 1.0
 _LOOKUP_TIMEOUT = 4.0
 # Seconds that even the shortest step needs on a busy machine. At most a quarter of the drain.
 _RESERVE = 1.0
+# Seconds without a refusal after which the cluster counts as gone, so that a stop can end.
+_SILENCE_MAX = 60.0
 
 
 class Drain:
@@ -43,7 +45,7 @@ class Drain:
 
     @property
     def has_waiting_result(self) -> bool:
-        return any(gate.is_result_waiting for gate in self._gates)
+        return any(time.monotonic() < gate.result_waits_until for gate in self._gates)
 
     def begin(self) -> None:
         self._started = time.monotonic()
@@ -95,13 +97,13 @@ class TaskGate:
     spec: Json
     has_steps: bool = False
     has_successor: bool = False
-    is_result_waiting: bool = False
+    result_waits_until: float = 0
 
     def on_step(self, seconds: float) -> None:
         self.drain.on_step(self.capability, seconds)
 
     def on_result_waiting(self, is_waiting: bool) -> None:
-        self.is_result_waiting = is_waiting
+        self.result_waits_until = time.monotonic() + _SILENCE_MAX if is_waiting else 0
 
     def is_closed(self) -> bool:
         # The ledger refuses to defer a task whose results are compared among nodes.

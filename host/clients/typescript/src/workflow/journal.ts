@@ -23,6 +23,8 @@ const BATCH_ENTRIES_MAX = 1_024;
 const BATCH_BYTES_MAX = 450 << 10;
 // The blobs that one wait fetches at a time.
 const FETCHES_MAX = 8;
+// After this time without a refusal, the cluster counts as gone, so that a stop can end.
+const SILENCE_MS_MAX = 60_000;
 
 export const CANCEL = "$cancel";
 export const INTERRUPTED = "$interrupted";
@@ -113,8 +115,8 @@ export class Journal {
   #barrier = 0;
   // Whether children and sends are left to the next attempt. All are, so that they keep their order.
   #skipsTasks = false;
-  // Whether a request has found no space since the last commit.
-  #lacksSpace = false;
+  // The latest time at which a request has found no space since the last commit.
+  #refusedAt = -Infinity;
   #request?: Promise<void>;
   #failure?: { error: unknown };
 
@@ -159,7 +161,7 @@ export class Journal {
 
   /** Whether the result of a step waits until the cluster has space. */
   get hasWaitingResult(): boolean {
-    return this.#lacksSpace && this.#queue.some(isStepOutcome);
+    return performance.now() - this.#refusedAt < SILENCE_MS_MAX && this.#queue.some(isStepOutcome);
   }
 
   /** Commits additions that no other step has to wait for. Those made together share a write. */
@@ -304,14 +306,14 @@ export class Journal {
   async #write(suspension?: Suspension): Promise<void> {
     const { backPressure } = this.link;
     const noteRefusal = (error: unknown): never => {
-      this.#lacksSpace ||= error instanceof NoSpace;
+      if (error instanceof NoSpace) this.#refusedAt = performance.now();
       throw error;
     };
 
     backPressure.writers.add(this);
     try {
       await backPressure.briefly(this.signal, () => this.#tryWrite(suspension).catch(noteRefusal));
-      this.#lacksSpace = false;
+      this.#refusedAt = -Infinity;
     } catch (error) {
       if (!(error instanceof NoSpace)) throw error;
       await this.#onNoSpace(error, suspension !== undefined);

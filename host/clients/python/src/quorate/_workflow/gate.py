@@ -10,7 +10,7 @@ class Gate(Protocol):
         """Reports how long a step has taken, or has been running."""
 
     def on_result_waiting(self, is_waiting: bool) -> None:
-        """Reports whether the result of a step waits until the cluster has space."""
+        """Reports each refusal while a step's result waits for space, and the end of the wait."""
 
     def is_closed(self) -> bool:
         """Whether the next step has to be left to another worker."""

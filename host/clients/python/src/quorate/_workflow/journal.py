@@ -439,7 +439,7 @@ class Journal:
     def _report_waiting_result(self) -> None:
         is_unwritten = self._committed < self._last_outcome
         is_waiting = self._lacks_space and is_unwritten and not self.stopped.done()
-        if is_waiting != self._is_result_waiting:
+        if is_waiting or self._is_result_waiting:
             self._is_result_waiting = is_waiting
             self.on_result_waiting(is_waiting)
 
