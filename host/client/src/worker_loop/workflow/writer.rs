@@ -461,12 +461,12 @@ impl Run {
             })
         };
 
-        let patience = client.0.timeout.min(STORE_BUSY_MAX);
+        let wait_max = client.0.timeout.min(STORE_BUSY_MAX);
         let may_wait = self.state().scheduler.journal.lacks_space();
-        let mut stored = store(if may_wait { patience } else { Duration::ZERO }).await;
+        let mut stored = store(if may_wait { wait_max } else { Duration::ZERO }).await;
         if !may_wait && stored.as_ref().is_err_and(lacks_space) {
             self.on_refusal();
-            stored = store(patience).await;
+            stored = store(wait_max).await;
         }
         stored.map_err(|error| failure(&format!("cannot store the value of `{name}`"), &error))
     }
