@@ -41,6 +41,17 @@ class Agent:
             record=record,
         )
 
+    @property
+    def version(self) -> str | None:
+        """The version of a worker's code, if it has named one."""
+        version: str | None = self.record.get("version")
+        return version
+
+    @property
+    def version_runs(self) -> int:
+        """The number of unfinished runs that are tied to that version."""
+        return int(self.record.get("version_runs", 0))
+
 
 class Agents(Connection):
     async def agents(self, *, capability: str | None = None) -> list[Agent]:

@@ -29,7 +29,7 @@ from ._values import fairness_key_of, shaped, to_inline
 from ._workflow.journal import Journal
 from ._workflow.link import Link
 from ._workflow.run import Run
-from ._workflow.scheduler import Settings
+from ._workflow.settings import Settings
 from ._workflow.space import NoSpace, SpaceWait, needing_space
 
 T = TypeVar("T")
@@ -41,6 +41,8 @@ log = logging.getLogger("quorate")
 _RENEW_INTERVAL_MAX = 1.0
 # Seconds for which a failure's report or a suspension waits for the output that preceded it.
 _FLUSH_WAIT = 2.0
+# Seconds for which a run is deferred in place of a pause, below feature level 27.
+_PAUSE_DELAY = 30.0
 # The tasks whose deferrals are counted. Beyond that, the oldest starts again with a short delay.
 _DEFERRED_MAX = 16_384
 
@@ -133,6 +135,10 @@ class Attempts:
                 outcome = await self._complete(reports, id, token, result, run)
                 if outcome is None:
                     return True
+            if _pauses(outcome, settings):
+                if settings.has_level_27 and await _pause(post, id, outcome):
+                    return True
+                outcome = replace(outcome, deferral=(_PAUSE_DELAY, outcome.summary))
             if outcome.deferral:
                 self._count_deferral(id, settings.deferrals + 1)
             if not (outcome.deferral and await _defer(post, *outcome.deferral)):
@@ -190,6 +196,7 @@ class Attempts:
             is_replay=grant["lease"]["attempt"] > 1,
             run_timeout=None if run_ms is None else run_ms / 1000,
             turn=Turn(grant["lease"]["task"], session, grant.get("state")) if session else None,
+            feature_level=grant.get("feature_level", 0),
             is_repeat=is_repeat,
             deferrals=self._deferrals.pop(grant["lease"]["task"], 0),
             # A node that lags may lack the steps of the earlier job, which would then run again.
@@ -339,6 +346,25 @@ class Attempts:
         if may_defer and not work.get("liars_max"):
             load = partial(load_or_defer, self._client, work["input"])
         return await self.persist("fetch an input", load)
+
+
+def _pauses(failure: Failure, settings: Settings) -> bool:
+    is_abandoned = not (failure.retry or failure.ends_run)
+    return failure.pauses_run or (settings.pauses and is_abandoned)
+
+
+async def _pause(post: Callable[..., Awaitable[None]], id: str, failure: Failure) -> bool:
+    """Returns whether the node has taken the report. Raises if the lease has ended."""
+    try:
+        await post("pause", reason=failure.reason)
+    except QuorateError as error:
+        if isinstance(error, ConflictError) and error.code != "needs-upgrade":
+            raise
+        log.warning("cannot pause task %s: %s", id, error)
+        return False
+
+    _log_failure(id, failure)
+    return True
 
 
 async def _defer(post: Callable[..., Awaitable[None]], delay: float, reason: str) -> bool:

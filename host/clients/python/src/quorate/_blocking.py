@@ -102,6 +102,7 @@ class Session:
 
     send = _in_session(AsyncSession.send)
     signal = _in_session(AsyncSession.signal)
+    stop = _in_session(AsyncSession.stop)
     state = _in_session(AsyncSession.state)
     info = _in_session(AsyncSession.info)
     configure = _in_session(AsyncSession.configure)

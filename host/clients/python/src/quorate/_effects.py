@@ -26,6 +26,9 @@ class Effects:
 
     async def encode(self, put_blob: Callable[[bytes], Awaitable[str]]) -> Json:
         """Returns the completion's fields, after storing the largest values as blobs."""
+        return {"state": await self.encode_state(put_blob), "events": self.events}
+
+    async def encode_state(self, put_blob: Callable[[bytes], Awaitable[str]]) -> Json:
         state: Json = {}
         large: dict[str, bytes] = {}
         space = _INLINE_BYTES_MAX
@@ -48,4 +51,4 @@ class Effects:
 
         if large:
             await asyncio.gather(*(upload() for _ in range(_UPLOADS_MAX)))
-        return {"state": state, "events": self.events}
+        return state

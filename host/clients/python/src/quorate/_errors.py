@@ -80,6 +80,19 @@ class SubmitManyError(QuorateError):
 class PermanentError(Exception):
     """Raise this in a handler to fail the task or call without another attempt."""
 
+    # Whether it also ends a run that pauses on failure. If `None`, that depends on who raised it.
+    _ends_run: bool | None = None
+    # Whether it says that the task's input does not decode.
+    _is_about_input = False
+    # Whether it pauses a run even if the handler does not pause on failure.
+    _pauses_run = False
+
+    @classmethod
+    def _of_input(cls, message: str) -> Self:
+        error = cls(message)
+        error._is_about_input = True
+        return error
+
 
 class StepFailed(Exception):
     """The step `name` has failed, after its own retries. `message` describes the error.
@@ -95,17 +108,19 @@ class StepFailed(Exception):
         self.message = message
         self._original: Exception | None = None
         self._is_recorded = False
+        # The original or its copy. Unlike `__cause__`, no `raise ... from` replaces it.
+        self._cause: Exception | None = None
 
     @classmethod
     def _of(cls, name: str, message: str, original: Exception) -> Self:
         error = cls(name, message)
-        error.__cause__ = error._original = original
+        error.__cause__ = error._cause = error._original = original
         return error
 
     @classmethod
     def _recorded(cls, name: str, message: str, copy: Exception | None) -> Self:
         error = cls(name, message)
-        error.__cause__ = copy
+        error.__cause__ = error._cause = copy
         error._is_recorded = True
         return error
 
@@ -125,6 +140,12 @@ class ChildFailed(PermanentError):
         self.id = id
         self.error = error
 
+    @classmethod
+    def _of(cls, name: str, id: str, error: str, *, is_permanent: bool) -> Self:
+        failure = cls(name, id, error)
+        failure._ends_run = is_permanent
+        return failure
+
     def __str__(self) -> str:
         summary = self.error.partition("\n")[0]
         task = f" (task {self.id})" if self.id else ""
@@ -132,7 +153,21 @@ class ChildFailed(PermanentError):
 
 
 class Cancelled(PermanentError):
-    """The task was cancelled with a grace period. Catch this to compensate, and raise it again."""
+    """The task was stopped, or cancelled with a grace period. Catch this to compensate.
+
+    Raise it again to end the task as `cancelled`, or return a result to complete it.
+
+    `events` has what the aborted interruptible steps of this wait had emitted. `in_doubt` has the
+    sorted names of the steps that have no result, but may have had their effect. Every replay gets
+    the same lists.
+    """
+
+    _ends_run = True
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        self.events: list[Any] = []
+        self.in_doubt: list[str] = []
 
 
 _CLASSES = {

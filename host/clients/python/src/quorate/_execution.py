@@ -5,6 +5,7 @@ import inspect
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, aclosing, closing
+from dataclasses import replace
 from typing import Any, Protocol
 
 from . import _handover, _loops, _trace
@@ -78,6 +79,9 @@ async def _leave(job: Job, outcome: Outcome) -> Outcome:
         return Failure.of(error)
     finally:
         run.leave()
+
+    if isinstance(outcome, Failure) and run.has_bad_input:
+        return replace(outcome, ends_run=True)
     return outcome
 
 

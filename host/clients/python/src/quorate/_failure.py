@@ -35,6 +35,10 @@ class Failure:
     deferral: tuple[float, str] | None = None
     # For the log. An exception does not leave a child process.
     error: BaseException | None = None
+    # Whether the handler means to end the run. Any other failure without `retry` may pause it.
+    ends_run: bool = False
+    # Whether the run pauses even if its handler does not pause on failure.
+    pauses_run: bool = False
 
     @classmethod
     def of(cls, error: BaseException) -> Self:
@@ -54,7 +58,23 @@ class Failure:
 
         # A step's failure that is left here is in the journal, so every attempt would raise it.
         retry = not isinstance(sole, PermanentError | StepFailed)
-        return cls(summary, reason, details, retry, deferral, error)
+        pauses_run = isinstance(sole, PermanentError) and sole._pauses_run
+        return cls(summary, reason, details, retry, deferral, error, ends_run(error), pauses_run)
+
+
+def ends_run(error: BaseException) -> bool:
+    """Whether an error ends a run although its handler pauses on failure."""
+    sole = _unwrapped(error)
+    if isinstance(sole, StepFailed):
+        return sole._cause is not None and ends_run(sole._cause)
+    if not isinstance(sole, PermanentError):
+        return False
+    return _is_deliberate(sole) if sole._ends_run is None else sole._ends_run
+
+
+def is_about_input(error: BaseException | None) -> bool:
+    sole = error and _sole_member(error)
+    return isinstance(sole, PermanentError) and sole._is_about_input
 
 
 def _sole_member(error: BaseException) -> BaseException:

@@ -104,9 +104,9 @@ class Job(Payload):
         try:
             return decode(self.json())
         except Mismatch as error:
-            raise PermanentError(f"the input is invalid: {error}") from None
+            raise PermanentError._of_input(f"the input is invalid: {error}") from None
         except (ValueError, RecursionError) as error:
-            raise PermanentError(f"the input is not JSON: {error}") from None
+            raise PermanentError._of_input(f"the input is not JSON: {error}") from None
 
     def wait_cancelled(self, timeout: Duration | None = None) -> bool:
         """Blocks until the job is cancelled or `timeout` passes. Returns `cancelled`."""
@@ -151,6 +151,7 @@ class Job(Payload):
         backoff: Duration = 1,
         timeout: Duration | None = None,
         returns: object = None,
+        interruptible: bool = False,
     ) -> Any:
         """Calls `function(*args)` and records its result, unless the journal already has it.
 
@@ -159,12 +160,15 @@ class Job(Payload):
         is called up to `retries` more times, with a pause that doubles from `backoff`; then
         `StepFailed` is raised. The function may be `async`. An `async` handler runs any other
         function on a thread, which a timeout cannot stop.
+
+        A stop or a graceful cancel aborts an `interruptible` step at once, and lets any other step
+        finish. The events that it has emitted stay, and are in the `events` of `Cancelled`. A plain
+        function runs on a thread of its own, which is then left behind.
         """
         run = self._workflow("step")
         retries = run.settings.step_retries if retries is _RETRIES else retries
-        return run.call(
-            partial(arguments.step, name, function, args, retries, backoff, timeout, returns)
-        )
+        options = retries, backoff, timeout, returns, interruptible
+        return run.call(partial(arguments.step, name, function, args, *options))
 
     @property
     def start(self) -> "Starter":
@@ -278,11 +282,11 @@ class Starter:
         backoff: Duration = 1,
         timeout: Duration | None = None,
         returns: object = None,
+        interruptible: bool = False,
     ) -> Handle:
         retries = self._run.settings.step_retries if retries is _RETRIES else retries
-        return self._handle(
-            arguments.step(name, function, args, retries, backoff, timeout, returns)
-        )
+        options = retries, backoff, timeout, returns, interruptible
+        return self._handle(arguments.step(name, function, args, *options))
 
     def signal(self, name: str, timeout: Duration | None = None) -> Handle:
         return self._handle(arguments.signal(name, timeout))

@@ -38,7 +38,7 @@ def task_handler(handler: SessionHandler) -> Handler:
 
     def run(job: Job) -> object:
         if job.session is None:
-            raise PermanentError(
+            raise PermanentError._of_input(
                 f"{job.capability!r} takes only the messages of a session;"
                 " use `client.session(...).send` or `job.send`"
             )
@@ -65,4 +65,4 @@ def _parse(decode: Decoder, job: Job) -> object:
         if not media_type.endswith("json"):
             with suppress(ValueError):
                 return decode(job.text)
-        raise PermanentError(f"the message is invalid: {error}") from None
+        raise PermanentError._of_input(f"the message is invalid: {error}") from None

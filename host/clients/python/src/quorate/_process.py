@@ -18,9 +18,13 @@ from ._execution import Outcome, Write, run_blocking
 from ._failure import Failure
 from ._fork_server import ForkServer, flush_streams, kill_group
 from ._job import Handler, Job
+from ._workflow.cancel_watch import CancelWatch
 from ._workflow.journal import Journal
 from ._workflow.link import Link
 from ._workflow.run import Run
+
+# Seconds between a child's questions whether its task is being cancelled. They cause no request.
+_CANCEL_INTERVAL = 0.05
 
 
 class InChild:
@@ -78,6 +82,8 @@ class InChild:
                     job._run.gate.on_result_waiting(is_waiting)
                 case "gate", _ if job._run:
                     channel.send(job._run.gate.is_closed())
+                case "cancelling", _ if job._run:
+                    channel.send(job._run.polls_as_cancelling())
                 case "effects", effects if job._run:
                     job._run.effects = effects
                 case "replayable", _ if job._run:
@@ -157,7 +163,13 @@ def run_child(
         # The child uses its journal directly. Only a workflow pays for the connection.
         # The job shows that the cluster has accepted the worker since the fork.
         client._http.on_accepted()
-        return Link(client, _background.loop())
+        own = Link(client, _background.loop())
+        own.cancels = CancelWatch(own.loop, cancelling, _CANCEL_INTERVAL)
+        return own
+
+    async def cancelling(tasks: list[str]) -> list[str]:
+        """The worker polls for all of its children together."""
+        return tasks if await asyncio.to_thread(parent.ask, "cancelling") else []
 
     async def flush_reports() -> None:
         """The worker answers once the cluster has the progress and output."""

@@ -1,9 +1,9 @@
-"""Replays the cluster's waiting runs against a worker's handlers, without any step or write."""
+"""Replays the waiting and paused runs against a worker's handlers, without any step or write."""
 
 import asyncio
 from collections.abc import Mapping
 from contextlib import aclosing, closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from . import _trace
 from ._client import AsyncClient
@@ -11,12 +11,15 @@ from ._errors import NotFoundError
 from ._execution import InProcess
 from ._failure import Failure
 from ._job import Handler, Job
+from ._registration import highest_level
 from ._turn import SessionId, Turn
 from ._values import Task, fairness_key_of
+from ._workflow import event_notes
 from ._workflow.journal import Journal
 from ._workflow.link import Link
 from ._workflow.run import Run
-from ._workflow.scheduler import Replayed, Settings
+from ._workflow.scheduler import Replayed
+from ._workflow.settings import LEVEL_PAUSES, Settings
 
 # The runs that are replayed at a time.
 _RUNS_MAX = 16
@@ -35,7 +38,10 @@ class ReplayProblem:
 
 
 async def check(
-    client: AsyncClient, handlers: Mapping[str, Handler], timeout: float
+    client: AsyncClient,
+    handlers: Mapping[str, Handler],
+    settings: Mapping[str, Settings],
+    timeout: float,
 ) -> list[ReplayProblem]:
     async with client, aclosing(Link(client, asyncio.get_running_loop())) as link:
         runs: dict[str, tuple[Task, str]] = {}
@@ -47,11 +53,15 @@ async def check(
                         runs[task.id] = task, next(name for name in wanted if name in handlers)
 
         turns = asyncio.Semaphore(_RUNS_MAX)
+        level = await highest_level(client, "feature_level") if runs else None
 
         async def check_one(task: Task, capability: str) -> ReplayProblem | None:
+            # Only a cluster with that level describes a run.
+            own_level = LEVEL_PAUSES if task.run else level or 0
+            own = replace(settings[capability], feature_level=own_level)
             async with turns:
                 reason = await _replay(
-                    client, link, task, capability, handlers[capability], timeout
+                    client, link, task, capability, handlers[capability], own, timeout
                 )
             return ReplayProblem(task.id, capability, reason) if reason else None
 
@@ -60,7 +70,13 @@ async def check(
 
 
 async def _replay(
-    client: AsyncClient, link: Link, task: Task, capability: str, handler: Handler, timeout: float
+    client: AsyncClient,
+    link: Link,
+    task: Task,
+    capability: str,
+    handler: Handler,
+    settings: Settings,
+    timeout: float,
 ) -> str | None:
     spec = task.record["spec"]
     turn = None
@@ -74,7 +90,7 @@ async def _replay(
 
     # No lease has the token 0, so the cluster would refuse any write.
     journal = Journal(task.id, 0, lambda: link, lambda: None)
-    run = Run(journal, Settings(is_replay=True, is_check=True, turn=turn))
+    run = Run(journal, replace(settings, is_replay=True, is_check=True, turn=turn))
     job = Job(
         await client._load(spec["input"]),
         id=task.id,
@@ -96,10 +112,26 @@ async def _replay(
             return f"the replay did not reach the end of the journal within {timeout:g} s"
 
     outcome = execution.ended.result()
-    if not isinstance(outcome, Failure) or isinstance(outcome.error, Replayed):
-        return None
     # The task may have been removed meanwhile.
     with suppress(NotFoundError):
-        await client.task(task.id)
-        return str(outcome.error)
+        if isinstance(outcome, Failure) and not isinstance(outcome.error, Replayed):
+            await client.task(task.id)
+            return str(outcome.error)
+        if task.waiting and settings.has_level_27:
+            return await _check_events(client, task, journal, run.event_places)
     return None
+
+
+async def _check_events(
+    client: AsyncClient, task: Task, journal: Journal, places: list[int]
+) -> str | None:
+    """Only a suspended run has stored all events that it has emitted."""
+    stored = task.run.stored_outside_steps if task.run else 0
+    noted = event_notes.parse(journal.entries.values(), stored)
+    version = task.run.version if task.run else None
+    if not (mismatch := event_notes.mismatch(places, stored, noted or None, version)):
+        return None
+
+    # If the run has woken meanwhile, the replay may have gone further than `task` shows.
+    now = await client.task(task.id)
+    return mismatch if now.waiting and now.attempts == task.attempts else None

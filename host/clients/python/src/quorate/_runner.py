@@ -17,10 +17,10 @@ from ._errors import ConflictError, NotFoundError, QuorateError
 from ._execution import Executor
 from ._metrics import MetricsReporter, MetricsSource
 from ._push import Receiver, Withdrawn
+from ._registration import register
 from ._reports import Reports
 from ._stalls import Stalls
-from ._values import shaped
-from ._workflow.scheduler import Settings
+from ._workflow.settings import Settings
 
 K = TypeVar("K")
 
@@ -65,6 +65,8 @@ class Runner:
     ) -> None:
         self._client, self._http = client, client._http
         self._registration = {**registration, "capabilities": list(executors)}
+        if pausing := [capability for capability in executors if settings[capability].pauses]:
+            self._registration["pausing"] = pausing
         self._drain = Drain(client, drain_timeout)
         self._slots: int = registration["slots"]
         self._stalls = Stalls(handler_loop)
@@ -197,10 +199,7 @@ class Runner:
                     paused.set_result(None)
 
     async def _register(self) -> Json:
-        parse, scope = partial(shaped, id=int, incarnation=int), self._client._scope()
-        return await self._http.json(
-            "POST", "/v1/agents", parse, self._registration, query=scope, once=True
-        )
+        return await register(self._client, self._registration)
 
     async def _exchange(
         self, agent: Json, reports: Reports, paused_wait: float | None = None

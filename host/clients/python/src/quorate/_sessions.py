@@ -81,6 +81,15 @@ class SessionInfo:
             record=record,
         )
 
+    @property
+    def status(self) -> str | None:
+        """`idle`, `queued`, `running`, `waiting`, `retrying`, `paused` or `stopping`.
+
+        It is `None` if the node is too old to tell.
+        """
+        status: str | None = self.record.get("status")
+        return status
+
 
 class AsyncSession:
     """A name, some state, and an ordered line of turns. Get one from `AsyncClient.session`."""
@@ -126,10 +135,27 @@ class AsyncSession:
             wait=_SIGNAL_WAIT,
         )
 
+    async def stop(self, *, turn: str | None = None) -> str | None:
+        """Stops the current turn, or the given one. Returns its id, or `None` if it has ended.
+
+        The turn's interruptible steps are aborted, its other steps finish, and its handler gets
+        `Cancelled`. Pass the `turn` that the user saw, so that a late stop cannot reach the next one.
+        """
+        if not isinstance(turn, str | None):
+            raise invalid("turn", "a task's id", turn)
+        return await self._http.json(
+            "POST",
+            f"{self._path}/stop",
+            _stopped_turn,
+            without_none(turn=turn),
+            query=self._client._scope(),
+            once=True,
+        )
+
     async def state(
         self, key: str | None = None, default: object = None, *, returns: object = None
     ) -> Any:
-        """Reads one value as the completed turns left it, or without a `key` a dict of them all.
+        """Reads one value as the ended turns left it, or without a `key` a dict of them all.
 
         `returns` is the type of each value. A session that does not exist has no values.
         """
@@ -223,9 +249,22 @@ class Sessions(Submissions):
             raise QuorateError("a name or key cannot be empty", "invalid")
         return AsyncSession(self, capability, name, _settings(idle_expiry, event_retention))
 
-    def sessions(self, capability: str | None = None) -> AsyncGenerator[SessionInfo, None]:
-        """Iterates over the sessions, by capability and name."""
-        return self._pages("/v1/sessions", "sessions", SessionInfo.parse, capability=capability)
+    def sessions(
+        self, capability: str | None = None, *, search: str | None = None
+    ) -> AsyncGenerator[SessionInfo, None]:
+        """Iterates over the sessions, by capability and name.
+
+        `search` selects the names that contain this text, ignoring case.
+        """
+        if not isinstance(search, str | None):
+            raise invalid("search", "a string", search)
+        query: dict[str, Any] = {"capability": capability, "search": search or None}
+        return self._pages("/v1/sessions", "sessions", SessionInfo.parse, **query)
+
+
+def _stopped_turn(answer: Any) -> str | None:
+    turn = shaped(answer).get("turn")
+    return None if turn is None else str(turn)
 
 
 def state_page(answer: Any) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from ._submissions import Submissions
 from ._task_fields import SubmitOptions, names, task_fields
 from ._transport import segment
 from ._turn import SessionId, current_turn
-from ._values import Payload, Task, from_inline, shaped
+from ._values import Payload, RunInfo, Task, from_inline, shaped
 from ._waits import Waits, finished_task
 
 # Seconds for which one node may work through the tasks that match a filter.
@@ -63,6 +63,11 @@ class Explanation:
     def parse(cls, record: dict[str, Any]) -> Self:
         shaped(record, task=str, decisions=list)
         return cls(record.get("waits"), record["decisions"], record.get("recoveries", []), record)
+
+    @property
+    def run(self) -> RunInfo | None:
+        """The same as the task's `run`."""
+        return RunInfo._of(self.record)
 
 
 @dataclass(frozen=True)
@@ -226,6 +231,7 @@ class Tasks(Submissions):
         capability: str | Sequence[str] | None = None,
         roots: bool = False,
         waiting: bool | None = None,
+        paused: bool = False,
         newest: bool = False,
         key: str | None = None,
         limit: int | None = None,
@@ -237,7 +243,7 @@ class Tasks(Submissions):
 
         `waiting=True` selects the tasks that wait for a signal, child, sleep or dependency, whose
         `state` is `queued`. `waiting=False` leaves them out. `key` finds the task that was submitted
-        with this idempotency key.
+        with this idempotency key. `paused` selects the runs that have paused after a failure.
         """
         if limit is not None and (not isinstance(limit, int) or limit < 0):
             raise invalid("limit", "an integer of at least 0", limit)
@@ -247,6 +253,7 @@ class Tasks(Submissions):
         query = _filters(state, queue, labels, capability) | {"order": "newest" if newest else None}
         query["roots"] = True if roots else None
         query["waiting"] = waiting
+        query["paused"] = _only_if("paused", paused)
         query["idempotency_key"] = key
         return self._pages("/v1/tasks", "tasks", Task.parse, limit, **query)
 
@@ -283,7 +290,7 @@ class Tasks(Submissions):
         )
 
     async def retry(self, id: str, *, from_step: str | None = None) -> None:
-        """Queues a dead-lettered, cancelled or retrying task again. A workflow keeps its journal.
+        """Queues a dead-lettered, cancelled, retrying or paused task again, with its journal.
 
         With `from_step`, it forgets that step and whatever began after it, so that they run again.
         """
@@ -297,13 +304,18 @@ class Tasks(Submissions):
         queue: str | None = None,
         labels: Mapping[str, str | None] | None = None,
         capability: str | Sequence[str] | None = None,
+        paused: bool = False,
     ) -> Retried:
-        """Retries the tasks that match the filters of `tasks`. `state` defaults to `dead-letter`."""
+        """Retries the tasks that match the filters of `tasks`.
+
+        `state` defaults to `dead-letter`, unless `paused` selects the paused runs.
+        """
 
         def parse(counts: Any) -> Retried:
             return Retried(shaped(counts, count=int, skipped=int)["count"], counts["skipped"])
 
-        query = self._scope(**_filters(state, queue, labels, capability))
+        filters = _filters(state, queue, labels, capability)
+        query = self._scope(**filters, paused=_only_if("paused", paused))
         return await self._http.json(
             "POST", "/v1/tasks:retry", parse, query=query, once=True, wait=_BULK_WAIT
         )
@@ -341,6 +353,13 @@ def _filters(
         "label": [name if it is None else f"{name}={it}" for name, it in labels.items()] or None,
         "capability": None if capability is None else names("capability", capability),
     }
+
+
+def _only_if(name: str, is_set: bool) -> bool | None:
+    """Leaves out a filter that is off, which an older node would refuse."""
+    if not isinstance(is_set, bool):
+        raise invalid(name, "a bool", is_set)
+    return True if is_set else None
 
 
 def _progress(answer: Any) -> Progress | None:

@@ -5,8 +5,10 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any, Self, TypeVar
 
+from ._durations import from_microseconds
 from ._json_form import Opaque, json_form
 
 T = TypeVar("T")
@@ -126,6 +128,64 @@ class WorkflowSummary:
 
 
 @dataclass(frozen=True)
+class FailingStep:
+    """A step that has no result yet, with its failed `tries` in all attempts and its last `error`."""
+
+    step: str
+    tries: int
+    error: str
+
+
+@dataclass(frozen=True)
+class CancelPhase:
+    """A graceful cancel, which is a `stop` if a session's turn was stopped.
+
+    `outcome` is `None` while the cancel lasts, and then `compensated`, `completed`, `failed`,
+    `out-of-time` or `aborted`.
+    """
+
+    stop: bool
+    outcome: str | None
+
+
+@dataclass(frozen=True)
+class RunInfo:
+    """How a run is doing. `version` is that of the worker of its latest attempt.
+
+    `pauses` tells whether its handler pauses on failure. `paused` is the time since which it is
+    paused, if it is; the task's `state` is then `retrying`, and its `error` says why.
+    """
+
+    version: str | None
+    pauses: bool
+    paused: datetime | None
+    failing: FailingStep | None
+    cancel: CancelPhase | None
+    stored_outside_steps: int
+
+    @classmethod
+    def _of(cls, task: dict[str, Any]) -> Self | None:
+        if (run := task.get("run")) is None:
+            return None
+
+        failing = None
+        if step := run.get("failing"):
+            failing = FailingStep(step["step"], step["tries"], step["error"])
+        cancel = None
+        if (phase := run.get("cancel")) is not None:
+            cancel = CancelPhase(phase.get("stop", False), phase.get("outcome"))
+
+        return cls(
+            version=run.get("version"),
+            pauses=run.get("pauses", False),
+            paused=from_microseconds(run["paused"]) if run.get("paused") else None,
+            failing=failing,
+            cancel=cancel,
+            stored_outside_steps=run.get("stored_outside_steps", 0),
+        )
+
+
+@dataclass(frozen=True)
 class Task:
     """A task's state. `record` is the API's whole JSON record."""
 
@@ -164,6 +224,11 @@ class Task:
     def workflow(self) -> WorkflowSummary | None:
         """Set if the task has a journal or a parent."""
         return WorkflowSummary._of(self.record)
+
+    @property
+    def run(self) -> RunInfo | None:
+        """The version, pause, failing step and cancel of the run, if it has any of them."""
+        return RunInfo._of(self.record)
 
 
 @dataclass(frozen=True)

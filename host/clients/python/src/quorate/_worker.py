@@ -5,10 +5,11 @@ import os
 import secrets
 import socket
 import threading
+import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Any, TypeVar, overload
+from typing import Any, Literal, TypeVar, overload
 
 from . import _loops, _signals
 from ._client import AsyncClient
@@ -25,10 +26,14 @@ from ._routing import worker_fields
 from ._runner import Runner
 from ._values import without_none
 from ._workflow.dual import running_loop
-from ._workflow.scheduler import Settings
+from ._workflow.settings import Settings
 
 H = TypeVar("H", bound=Handler)
 S = TypeVar("S", bound=SessionHandler)
+OnFailure = Literal["fail", "pause"]
+
+# The API's limit on a version.
+_VERSION_BYTES_MAX = 128
 
 
 class Worker:
@@ -38,6 +43,8 @@ class Worker:
         self,
         name: str | None = None,
         *,
+        version: str | None = None,
+        on_failure: OnFailure = "fail",
         concurrency: int = 1,
         queues: Sequence[str] = (),
         swarms: Sequence[str] = (),
@@ -55,12 +62,21 @@ class Worker:
     ) -> None:
         """Runs up to `concurrency` tasks, and as many calls. Each process needs its own `name`.
 
+        `version` names the worker's code, as a commit's hash does. A run stays with its version
+        while a worker has it, and paused runs are tried again when another version comes up.
+        `on_failure` is the default of the handlers; see `task`. Both need feature level 27.
+
         The balancer sees the worker's `labels`, its `weight`, which is 1 by default, and the named
         numbers that `metrics` returns. That function is called about once a second: on the event
         loop if it is `async`, and otherwise on a thread. While it fails, nothing is reported.
         """
         if not isinstance(concurrency, int) or concurrency < 1:
             raise invalid("concurrency", "an integer of at least 1", concurrency)
+        _check_version(version)
+        _check_on_failure(on_failure)
+
+        self._version = version
+        self._on_failure = on_failure
         self.name = name or _default_name()
         # The process for which the default name was made.
         self._named_in = None if name else os.getpid()
@@ -74,6 +90,7 @@ class Worker:
         )
         self._registration = without_none(
             name=self.name,
+            version=version,
             slots=concurrency,
             queues=[queues] if isinstance(queues, str) else list(queues),
             swarms=[swarms] if isinstance(swarms, str) else list(swarms),
@@ -100,6 +117,7 @@ class Worker:
         process: bool = False,
         strict: bool = False,
         step_retries: int = 0,
+        on_failure: OnFailure | None = None,
     ) -> H: ...
 
     @overload
@@ -111,6 +129,7 @@ class Worker:
         process: bool = False,
         strict: bool = False,
         step_retries: int = 0,
+        on_failure: OnFailure | None = None,
     ) -> Callable[[H], H]: ...
 
     def task(
@@ -121,6 +140,7 @@ class Worker:
         process: bool = False,
         strict: bool = False,
         step_retries: int = 0,
+        on_failure: OnFailure | None = None,
     ) -> H | Callable[[H], H]:
         """Makes a function the handler of a capability, which defaults to the function's name.
 
@@ -136,18 +156,32 @@ class Worker:
 
         With `strict`, a workflow whose replay diverges from its journal fails before it does any new
         work, instead of getting a warning. `step_retries` is the default `retries` of its steps.
+
+        With `on_failure="pause"`, a failing task is retried for ten minutes and then pauses, with
+        its journal, instead of becoming a dead letter. A `PermanentError` that your own code raises
+        still ends it. This implies `strict`. The default is the worker's `on_failure`.
         """
+        if on_failure is not None:
+            _check_on_failure(on_failure)
         if not isinstance(step_retries, int) or step_retries < 0:
             raise invalid("step_retries", "an integer of at least 0", step_retries)
         if process and not hasattr(os, "fork"):
             raise QuorateError("`process` needs a system that has fork()", "invalid")
+
+        pauses = (on_failure or self._on_failure) == "pause"
+        settings = Settings(
+            is_strict=bool(strict) or pauses,
+            step_retries=step_retries,
+            pauses=pauses,
+            version=self._version,
+        )
 
         def add(handler: H) -> H:
             name = capability if isinstance(capability, str) else handler.__name__
             if name in self._handlers:
                 raise QuorateError(f"the capability {name!r} already has a handler", "invalid")
             self._handlers[name] = handler
-            self._settings[name] = Settings(is_strict=bool(strict), step_retries=step_retries)
+            self._settings[name] = settings
             if process:
                 self._isolated.add(name)
             return handler
@@ -163,6 +197,7 @@ class Worker:
         process: bool = False,
         strict: bool = True,
         step_retries: int = 0,
+        on_failure: OnFailure | None = None,
     ) -> S: ...
 
     @overload
@@ -174,6 +209,7 @@ class Worker:
         process: bool = False,
         strict: bool = True,
         step_retries: int = 0,
+        on_failure: OnFailure | None = None,
     ) -> Callable[[S], S]: ...
 
     def session(
@@ -184,6 +220,7 @@ class Worker:
         process: bool = False,
         strict: bool = True,
         step_retries: int = 0,
+        on_failure: OnFailure | None = None,
     ) -> S | Callable[[S], S]:
         """Like `task`, for the turns of sessions. The function takes a `Job` and a message.
 
@@ -193,7 +230,13 @@ class Worker:
 
         def add(handler: S) -> S:
             name = capability if isinstance(capability, str) else handler.__name__
-            register = self.task(name, process=process, strict=strict, step_retries=step_retries)
+            register = self.task(
+                name,
+                process=process,
+                strict=strict,
+                step_retries=step_retries,
+                on_failure=on_failure,
+            )
             register(task_handler(handler))
             return handler
 
@@ -263,15 +306,16 @@ class Worker:
                 self._registered.clear()
 
     def check_replay(self, *, timeout: Duration = 60) -> Any:
-        """Replays the cluster's waiting runs against this worker's handlers, which need not serve.
+        """Replays the waiting and paused runs against this worker's handlers, which need not serve.
 
-        Returns a `ReplayProblem` for each run that would diverge, or start new steps in its past.
-        No step runs and nothing is written, but code outside steps does run. `timeout` limits each
-        replay. In a running event loop, await the result.
+        Returns a `ReplayProblem` for each run that would diverge, start new steps in its past, or
+        emit more or fewer events there. No step runs and nothing is written, but code outside steps
+        does run. `timeout` limits each replay. In a running event loop, await the result.
         """
         if not self._handlers:
             raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
-        checking = check(self._connect(), self._handlers, seconds("timeout", timeout))
+        limit_each = seconds("timeout", timeout)
+        checking = check(self._connect(), self._handlers, self._settings, limit_each)
         return checking if running_loop() else _loops.run(checking)
 
     def stop(self) -> None:
@@ -279,6 +323,24 @@ class Worker:
         self._stop_requested = True
         if stop_runner := self._stop_runner:
             stop_runner()
+
+
+def _check_version(version: object) -> None:
+    if version is None:
+        return
+    # `Cc` are the control characters, and `Cs` the surrogates, which have no UTF-8 form.
+    if not (
+        isinstance(version, str)
+        and not any(unicodedata.category(character) in ("Cc", "Cs") for character in version)
+        and 0 < len(version.encode()) <= _VERSION_BYTES_MAX
+    ):
+        expected = f"a string of 1 to {_VERSION_BYTES_MAX} bytes without control characters"
+        raise invalid("version", expected, version)
+
+
+def _check_on_failure(on_failure: object) -> None:
+    if on_failure not in ("fail", "pause"):
+        raise invalid("on_failure", '"fail" or "pause"', on_failure)
 
 
 def _default_name() -> str:

@@ -28,12 +28,15 @@ def step(
     backoff: Duration,
     timeout: Duration | None,
     returns: object,
+    is_interruptible: bool,
 ) -> Operation:
     with _permanent("step", name):
         if not callable(function):
             raise invalid("function", "a function, followed by its arguments", function)
         if not isinstance(retries, int) or retries < 0:
             raise invalid("retries", "an integer of at least 0", retries)
+        if not isinstance(is_interruptible, bool):
+            raise invalid("interruptible", "a bool", is_interruptible)
         pause = (milliseconds("backoff", backoff) or 0) / 1000
         timeout_ms = milliseconds("timeout", timeout)
         limit = None if timeout_ms is None else timeout_ms / 1000
@@ -42,7 +45,9 @@ def step(
             decode = partial(_decode_if_possible, name, _typed.result_decoder(function))
         else:
             decode = partial(_decode, name, _typed.decoder(returns))
-    return Operation(name, "step", plan=StepPlan(function, args, retries, pause, limit, decode))
+
+    plan = StepPlan(function, args, retries, pause, limit, decode, is_interruptible)
+    return Operation(name, "step", plan=plan)
 
 
 def child(

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import sys
 import time
 import weakref
@@ -11,11 +12,15 @@ from typing import Any
 
 from .._errors import Cancelled
 from .._values import from_inline
+from .events import Emitted
+from .history import note
 from .journal import CANCEL, Addition, Journal
 from .link import Json
 from .operations import Operation, State, Wait
 
 INTERRUPTED = "$interrupted"
+_ABORTED = "$aborted/"
+_DOUBT = "$doubt/"
 
 # The coroutines in which a task waits for other tasks.
 _JOINS = {"_wait", "wait_for", "TaskGroup.__aexit__", "TaskGroup._aexit"}
@@ -36,6 +41,10 @@ class Cancellation:
         self._is_single = False
         self._recorded_seq: int | None = None
         self.has_interrupted = False
+        self.is_stop = False
+        # The events of each aborted step, as a JSON array.
+        self._aborted: dict[str, bytes] = {}
+        self._in_doubt: list[str] = []
         # The tasks that existed at the interruption, and those of them that it did not reach.
         self._survivors: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
         self._missed: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
@@ -50,6 +59,12 @@ class Cancellation:
             age = time.time() - request["created"] / 1e6
             self.steps_deadline = now - min(max(age, 0), now - self._checked) + half
         self._checked = now
+
+        # A stop may follow a graceful cancel.
+        if self._request and (value := self._journal.entries[CANCEL].get("value")):
+            self.is_stop = from_inline(value) == b"stop"
+        if self.is_stop:
+            self.steps_deadline = math.inf
 
         if self.place is None and (recorded := self._journal.entry(INTERRUPTED, "step")):
             value = from_inline(recorded["value"])
@@ -67,6 +82,24 @@ class Cancellation:
         """Whether the handler may begin nothing until it has been interrupted."""
         return self.is_requested and not (self.has_interrupted or self._is_single)
 
+    @property
+    def seq(self) -> int:
+        assert self._request
+        return int(self._request["seq"])
+
+    def on_aborted(self, step: str, events: list[Emitted]) -> None:
+        data = self._aborted[step] = b"[" + b",".join(event.data for event in events) + b"]"
+        self._journal.add(Addition(_ABORTED + step, "step", {}, data, events=events))
+
+    def missing_events(self, waits: Iterable[Wait]) -> dict[str, Json]:
+        """The payloads that `error` needs from the notes of an earlier attempt, by step."""
+        steps = (one.name for wait in waits for one in wait.operations if one.plan)
+        notes = ((step, self._journal.entries.get(_ABORTED + step)) for step in steps)
+        return {step: it["value"] for step, it in notes if it and step not in self._aborted}
+
+    def on_events_loaded(self, events: Iterable[tuple[str, bytes]]) -> None:
+        self._aborted.update(events)
+
     def is_late(self, operation: Operation) -> bool:
         """Whether an outcome came too late to be delivered before the interruption."""
         if not (self._request and self.is_pending):
@@ -74,7 +107,7 @@ class Cancellation:
         seq: int = operation.entry.get("seq", 0)
         if operation.kind == "step":
             return self._recorded_seq is not None and seq > self._recorded_seq
-        return seq > int(self._request["seq"])
+        return seq > self.seq
 
     def interrupts_alone(self, wait: Wait) -> Cancelled | None:
         """Repeats an interruption that a worker of an earlier release recorded."""
@@ -82,15 +115,18 @@ class Cancellation:
         if not (is_due and any(one.name == self.place for one in wait.operations)):
             return None
         self.has_interrupted = True
+        self._journal.events.move_to(self.seq)
         return self.error()
 
     def has_reached_place(self, waits: Iterable[Wait]) -> bool:
         names = (operation.name for wait in waits for operation in wait.operations)
         return self.place is None or self.place in names
 
-    def interrupt(self, waits: list[Wait]) -> None:
-        """Notes that these waits are being interrupted."""
+    def interrupt(self, waits: list[Wait], asked: Iterable[Operation]) -> None:
+        """Notes that these waits are being interrupted. `asked` is all that the handler has."""
         self.has_interrupted = True
+        self._journal.events.move_to(self.seq)
+        self._find_steps_in_doubt(asked)
         if self.place is None:
             operations = waits[0].operations
             unmet = (
@@ -109,8 +145,25 @@ class Cancellation:
                 if task not in reached and not _awaits_tasks(task):
                     self._missed.add(task)
 
-    def error(self) -> Cancelled:
-        return Cancelled(f"the task was cancelled at {self.place!r}")
+    def _find_steps_in_doubt(self, asked: Iterable[Operation]) -> None:
+        entries = self._journal.entries
+        steps = {name.removeprefix(_DOUBT) for name in entries if name.startswith(_DOUBT)}
+
+        # Without the notes, a replay could not give the same list.
+        if self.place is None and self._journal.has_level_27:
+            for operation in asked:
+                if operation.name not in entries and _is_in_doubt(operation):
+                    steps.add(operation.name)
+                    self._journal.add(note(_DOUBT + operation.name, True))
+        self._in_doubt = sorted(steps)
+
+    def error(self, wait: Wait | None = None) -> Cancelled:
+        error = Cancelled(f"the task was cancelled at {self.place!r}")
+        error.in_doubt = list(self._in_doubt)
+        for operation in wait.operations if wait else ():
+            if data := self._aborted.get(operation.name):
+                error.events += json.loads(data)
+        return error
 
     def check_branch(self, branch: object) -> None:
         """Interrupts a task that was busy with something else, such as a semaphore, at the time."""
@@ -121,6 +174,13 @@ class Cancellation:
 
     def was_interrupted(self, branch: object) -> bool:
         return isinstance(branch, asyncio.Task) and branch in self._survivors
+
+
+def _is_in_doubt(operation: Operation) -> bool:
+    # A failure that is being recorded is the step's outcome.
+    has_outcome = operation.state is State.SETTLED and operation.failure is None
+    may_have_run = operation.has_begun or operation.may_have_run
+    return operation.plan is not None and may_have_run and not has_outcome
 
 
 def _awaits_tasks(task: asyncio.Task[Any]) -> bool:

@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
+from .._errors import PermanentError
+from .._failure import ends_run
 from .._values import clip
 
 # With the message, the fields stay below the API's limit of 16 KiB.
@@ -29,7 +31,14 @@ def describe(error: Exception, after: int) -> str:
     with suppress(Exception):
         message = clip(str(error), _MESSAGE_BYTES_MAX)
     cls = type(error)
-    facts = {"type": cls.__name__, "module": cls.__module__, "message": message, "fields": fields}
+    facts: dict[str, object] = {
+        "type": cls.__name__,
+        "module": cls.__module__,
+        "message": message,
+        "fields": fields,
+    }
+    if isinstance(error, PermanentError):
+        facts["ends_run"] = ends_run(error)
     return json.dumps(facts | {"after": after}, separators=(",", ":"))
 
 
@@ -62,7 +71,14 @@ def restore(facts: dict[str, Any]) -> Exception | None:
             error = _filled(cls, facts)
             if str(error) != message:
                 error = _filled(_with_message(cls, name, message), facts)
-    return error or _filled(_with_message(Exception, name, message), facts)
+    if error is None:
+        base = PermanentError if facts.get("ends_run") else Exception
+        error = _filled(_with_message(base, name, message), facts)
+
+    if isinstance(error, PermanentError):
+        # The copy has no traceback to tell who raised it. Earlier releases recorded no verdict.
+        error._ends_run = facts.get("ends_run") is not False
+    return error
 
 
 def _loaded_class(module: object, name: str) -> type[Exception] | None:

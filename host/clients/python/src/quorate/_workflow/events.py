@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from .._errors import PermanentError
 from .._values import to_inline
+from . import event_notes
 from .link import Json
 from .writes import REQUEST_BYTES
 
@@ -29,6 +30,8 @@ class Emitted:
     in_step: bool
     # The number of earlier events, including those that take no `seq`.
     index: int
+    # The handler's place in the journal at the time.
+    place: int
     # 0 until the event is numbered.
     seq: int = 0
     # Whether a write is about to store it, so that it need not be published.
@@ -66,6 +69,20 @@ class EventLog:
         self.last_seq = 0
         # How many more events outside steps an earlier attempt has stored; `None` if unknown.
         self._to_skip: int | None = 0
+        # The number of the task's events outside steps that are stored, or are in a write.
+        self._stored_count: int | None = 0
+        # The highest `seq` among the outcomes that the handler has been given.
+        self.place = 0
+        self._has_notes = False
+        self._version: str | None = None
+        # The journal as the attempt found it, until it has decided how to skip events.
+        self._found: list[Json] | None = None
+        # Set if the run has changed version, so that events are matched instead of counted.
+        self._unused: event_notes.Unused | None = None
+        # Events of one place that match no stored one, but may yet turn out to replace one.
+        self._unmatched: list[Emitted] = []
+        # The events below this index wait for no further ones.
+        self._decided_count = 0
         self._unnumbered: deque[Emitted] = deque()
         self._unstored: dict[int, Emitted] = {}
         self._drops: dict[int, list[list[int]]] = {}
@@ -88,7 +105,7 @@ class EventLog:
         if self._reserved + numbers > _SEQ_MAX:
             raise PermanentError(f"an attempt can emit at most {_SEQ_MAX} events")
 
-        event = Emitted(data, step is not None, self.count)
+        event = Emitted(data, step is not None, self.count, self.place)
         if step:
             counted_bytes = step.counted_bytes + _OVERHEAD_BYTES + len(data)
             if counted_bytes > _STEP_BYTES_MAX:
@@ -109,6 +126,7 @@ class EventLog:
         step = StepTry(name)
         self.open_tries.add(step)
         self._count_at_last_try = self.count
+        self.decide()
         return step
 
     def drop(self, events: list[Emitted]) -> None:
@@ -136,19 +154,44 @@ class EventLog:
         """
         self._is_sealed = True
         if not has_failed:
-            return
+            return self.decide()
 
         def is_kept(event: Emitted) -> bool:
             return event.in_step or event.index < self._count_at_last_try
 
         self._outside = deque(filter(is_kept, self._outside))
         self._unnumbered = deque(filter(is_kept, self._unnumbered))
-        self._number()
+        self._unmatched = list(filter(is_kept, self._unmatched))
+        self.decide()
 
     # Replaying.
 
     def expect_replay(self) -> None:
-        self._to_skip = None
+        self._to_skip = self._stored_count = None
+
+    def use_notes(self, version: str | None) -> None:
+        """For a cluster that takes the notes of `event_notes`."""
+        self._has_notes = True
+        self._version = version
+
+    @property
+    def needs_journal(self) -> bool:
+        """Whether only the journal is missing to tell which events to skip."""
+        return self._to_skip is None and self._stored_count is not None
+
+    def on_loaded(self, entries: list[Json]) -> None:
+        self._found = entries
+        self._choose_skipping()
+
+    def move_to(self, place: int) -> None:
+        if place > self.place:
+            self.place = place
+            self.decide()
+
+    def decide(self) -> None:
+        """Stops waiting for further events of the current place."""
+        self._decided_count = self.count
+        self._number()
 
     @property
     def needs_stored_count(self) -> bool:
@@ -156,24 +199,75 @@ class EventLog:
 
     def on_stored_count(self, count: int) -> None:
         """Only the first answer counts, because later ones include this attempt's events."""
-        if self._to_skip is None:
-            self._to_skip = count
-            self._number()
+        if self._stored_count is None:
+            self._stored_count = count
+            self._choose_skipping()
+
+    def _choose_skipping(self) -> None:
+        count = self._stored_count
+        if count is None or self._to_skip is not None:
+            return
+
+        noted = None
+        if count and self._has_notes:
+            if self._found is None:
+                return
+            noted = event_notes.parse(self._found, count)
+
+        if noted and any(event.version != self._version for event in noted):
+            self._unused = event_notes.Unused(noted)
+        self._to_skip = 0 if self._unused else count
+        self._number()
 
     def _number(self) -> None:
         while self._unnumbered and (self._to_skip is not None or self._unnumbered[0].in_step):
             event = self._unnumbered.popleft()
-            if self._to_skip and not event.in_step:
+            if event.in_step:
+                self._assign_seq(event)
+            elif self._unused:
+                self._match(event, self._unused)
+            elif self._to_skip:
                 self._to_skip -= 1
-                self._reserved -= 1
-                self._backlog_bytes -= event.size
-                continue
+                self._skip(event)
+            else:
+                self._assign_seq(event)
 
-            self.last_seq += 1
-            event.seq = self.last_seq
-            self._unstored[event.seq] = event
-            if not event.in_step:
-                self._outside.append(event)
+        if self._unmatched and self._unmatched[0].index < self._decided_count:
+            self._release_unmatched()
+
+    def _match(self, event: Emitted, unused: event_notes.Unused) -> None:
+        if self._unmatched and self._unmatched[0].place != event.place:
+            self._release_unmatched()
+
+        if unused.take_equal(event.place, event.data):
+            self._skip(event)
+        else:
+            self._unmatched.append(event)
+        if self._unmatched and not unused.count(event.place):
+            self._release_unmatched()
+
+    def _release_unmatched(self) -> None:
+        """An event may hold the time, so the first ones stand for the stored ones that are left."""
+        assert self._unused
+        events = self._unmatched
+        self._unmatched = []
+
+        replaced = self._unused.take_any(events[0].place, len(events))
+        for event in events[:replaced]:
+            self._skip(event)
+        for event in events[replaced:]:
+            self._assign_seq(event)
+
+    def _skip(self, event: Emitted) -> None:
+        self._reserved -= 1
+        self._backlog_bytes -= event.size
+
+    def _assign_seq(self, event: Emitted) -> None:
+        self.last_seq += 1
+        event.seq = self.last_seq
+        self._unstored[event.seq] = event
+        if not event.in_step:
+            self._outside.append(event)
 
     # Storing.
 
@@ -188,15 +282,34 @@ class EventLog:
 
     def hold_for_write(self) -> None:
         """Keeps the unpublished events outside steps from readers until they are stored."""
-        for event in (*self._outside, *self._unnumbered):
+        for event in (*self._outside, *self._unmatched, *self._unnumbered):
             event.is_storing |= not event.in_step
 
     def take_outside(self, until: int, space: int) -> list[Emitted]:
         taken = []
-        while self._outside and self._outside[0].index < until and self._outside[0].size <= space:
-            space -= self._outside[0].size
+        while self._outside and self._outside[0].index < until:
+            space -= self._outside[0].size + self.note_bytes
+            if space < 0:
+                break
             taken.append(self._outside.popleft())
         return taken
+
+    @property
+    def note_bytes(self) -> int:
+        """What each event outside a step adds to the notes of its write, if there are any."""
+        is_noted = self._has_notes and (self._version is not None or self._unused is not None)
+        return event_notes.NOTED_EVENT_BYTES if is_noted else 0
+
+    def notes_for(self, events: list[Emitted]) -> list[Json]:
+        """Call this once for each write, in order. Returns the entries to add to it."""
+        outside = [(event.place, event.data) for event in events if not event.in_step]
+        if not (outside and self.note_bytes):
+            return []
+
+        assert self._stored_count is not None
+        first = self._stored_count
+        self._stored_count += len(outside)
+        return event_notes.encode(first, outside, self._version)
 
     def on_stored(self, events: Iterable[Emitted]) -> None:
         for event in events:
@@ -206,7 +319,7 @@ class EventLog:
 
     def for_completion(self) -> list[Json]:
         """Repeats the events of a write in flight, which the completion may overtake."""
-        assert self._is_sealed and not self._unnumbered
+        assert self._is_sealed and not (self._unnumbered or self._unmatched)
         self.hold_for_write()
         return [event.encode() for event in self._unstored.values() if not event.in_step]
 

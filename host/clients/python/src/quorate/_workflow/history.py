@@ -2,7 +2,7 @@
 
 import json
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,6 +14,7 @@ from .link import Json
 
 RETRY = "$retry/"
 _TIMER = "$timer/"
+_FAILED = "$failed/"
 _PATCH = "$patch/"
 _DIVERGED = "$diverged"
 
@@ -38,8 +39,15 @@ def note(name: str, value: Any, **fields: Any) -> Addition:
     return Addition(name, "step", fields, json.dumps(value).encode())
 
 
+def failure_note(step: str, tries: int, error: str) -> Addition:
+    """Tells `task why` that a step has failed `tries` times in this attempt."""
+    return Addition(f"{_FAILED}{tries}/{step}", "step", {}, error.encode())
+
+
 class History:
-    def __init__(self, entries: Iterable[Json] = ()) -> None:
+    """`checked_waits` are the kinds of entries, beside steps and children, that no replay may skip."""
+
+    def __init__(self, entries: Iterable[Json] = (), checked_waits: Collection[str] = ()) -> None:
         recorded = {entry["name"]: entry for entry in entries}
         own = [entry for entry in recorded.values() if _is_from_handler(entry)]
 
@@ -48,6 +56,8 @@ class History:
         self._unasked = {one["name"]: None for one in own if one["kind"] in ("step", "child")}
         # Those, and the signals and sleeps.
         self._ahead = {one["name"]: None for one in own}
+        # The checked waits that this attempt has not asked for, and their kinds.
+        self._waits = {one["name"]: one["kind"] for one in own if one["kind"] in checked_waits}
         # The seconds of the longest recorded step.
         self.longest_step = max((_seconds(one) for one in own if one["kind"] == "step"), default=0)
         self._patches: Counter[str] = Counter()
@@ -67,11 +77,18 @@ class History:
         self._unasked.pop(name, None)
         self._marks.pop(name, None)
         self._ahead.pop(name, None)
+        self._waits.pop(name, None)
 
     @property
     def skipped(self) -> str | None:
         """A recorded step or child that the handler has not asked for."""
         return next(iter(self._unasked), None)
+
+    @property
+    def skipped_wait(self) -> str | None:
+        """A checked signal or sleep that the handler has not asked for."""
+        # A branch that a native timer drives may not have got as far as it did before.
+        return None if self._marks else next(iter(self._waits), None)
 
     @property
     def ahead(self) -> str | None:
@@ -100,6 +117,8 @@ class History:
         return max((1.25 * mark.waited + 1 for mark in self._marks.values()), default=None)
 
     def forget_marks(self) -> None:
+        if self._marks:
+            self._waits.clear()
         self._marks.clear()
 
     def was_abandoned(self, step: str) -> bool:
@@ -116,14 +135,21 @@ class History:
 
     def divergence(self, new: str | None) -> Diverged | None:
         """`new` is the entry that the handler is about to begin."""
-        if not (skipped := self.skipped):
+        if skipped := self.skipped:
+            missing = f"the recorded {skipped!r}"
+        elif wait := self.skipped_wait:
+            missing = f"the {self._waits[wait]} {wait!r}, which an earlier attempt awaited"
+        else:
             return None
+
         action = f"began {new!r}" if new else "ended"
-        return Diverged(
-            f"the replay diverged: it {action} without asking for the recorded {skipped!r}; guard"
-            " changed code with `job.patched`, and move whatever can differ between attempts into"
-            " a step"
+        divergence = Diverged(
+            f"the replay diverged: it {action} without asking for {missing}; guard changed code"
+            " with `job.patched`, and move whatever can differ between attempts into a step"
         )
+        # The message of a dead letter would be sent again, and its new run would not wait at all.
+        divergence._pauses_run = not skipped
+        return divergence
 
     def verdict(self, new: str | None, error: BaseException | None = None) -> Diverged | None:
         """The divergence, if any, of a checked replay, which can go no further, or has ended with `error`."""

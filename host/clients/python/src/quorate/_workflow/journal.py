@@ -6,10 +6,12 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn, TypeVar
 
 from .. import _handover, _loops
+from .._effects import Effects
 from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
 from .._retry_later import RetryLater
 from .._values import from_inline
@@ -25,8 +27,13 @@ CANCEL = "$cancel"
 _INTERRUPTED = "$interrupted"
 _REWOUND = "$rewound"
 
-# The API's limit on the entries of a write.
+# The API's limit on the entries of a write, and how many of them its events' notes may take.
 _WRITE_ENTRIES_MAX = 1024
+_EVENT_NOTES_MAX = 32
+# A longer journal gets no notes of events, so that they cannot use up the API's 50,000 notes.
+_NOTED_ENTRIES_MAX = 40_000
+# Seconds for which a note that only describes a failure may delay the report of that failure.
+_REMARK_WAIT = 2.0
 # The blobs that one join fetches at a time.
 _FETCHES_MAX = 8
 
@@ -64,12 +71,12 @@ class _Write:
     size: int = 0
     events: list[Emitted] = field(default_factory=list)
 
-    def add_events(self, events: list[Emitted]) -> None:
+    def add_events(self, events: list[Emitted], note_bytes: int = 0) -> None:
         for event in events:
             event.is_storing = True
             self.events.append(event)
             self.body.setdefault("events", []).append(event.encode())
-            self.size += event.size
+            self.size += event.size + note_bytes
 
 
 def is_early_signal(entry: Json) -> bool:
@@ -105,6 +112,7 @@ class Journal:
         self._flush_reports = flush_reports
         self.events = EventLog()
         self.is_loaded = False
+        self.has_level_27 = False
         # Gets the entries that have just changed, under the lock.
         self.on_merged: Callable[[list[Json]], None] = lambda _: None
         self.deferral: RetryLater | None = None
@@ -132,6 +140,8 @@ class Journal:
         self._turn = asyncio.Lock()
         self._has_required_note = False
         self._tick: Callable[[], None] | None = None
+        self._is_watching_cancel = False
+        self._cancel_read: Future[None] | None = None
         self._requests: dict[Future[Any], asyncio.Task[None] | None] = {}
 
         if entries is not None:
@@ -186,7 +196,10 @@ class Journal:
     @property
     def has_work(self) -> bool:
         with self.lock:
-            return any(entry["kind"] in ("step", "child") for entry in self.entries.values())
+            return any(
+                entry["kind"] in ("step", "child") and not name.startswith("$")
+                for name, entry in self.entries.items()
+            )
 
     @property
     def awaits_interruption(self) -> bool:
@@ -213,6 +226,25 @@ class Journal:
         if tick := self._tick:
             self._tick = None
             self._link().remove_tick(tick)
+
+    def watch_cancel(self, is_wanted: bool) -> None:
+        """While this is wanted, a graceful cancel is merged within a moment. Needs the lock."""
+        if is_wanted == self._is_watching_cancel or (is_wanted and self.stopped.done()):
+            return
+
+        self._is_watching_cancel = is_wanted
+        if is_wanted:
+            self._link().cancels.add(self.task, self._read_cancel)
+        else:
+            self._link().cancels.remove(self._read_cancel)
+
+    def polls_as_cancelling(self) -> bool:
+        return self._link().cancels.is_cancelling(self.task)
+
+    def _read_cancel(self) -> None:
+        with self.lock:
+            if not self._cancel_read or self._cancel_read.done():
+                self._cancel_read = self.start(lambda: self.read(again=True))
 
     def start(
         self, request: Callable[[], Awaitable[T]], *, is_awaited: bool = False
@@ -288,11 +320,21 @@ class Journal:
         return int(published["next"])
 
     async def number_events(self) -> None:
-        """Asks how many of a replay's events are stored, if any event waits for that."""
+        """Finds out which of a replay's events are stored, if any event waits for that."""
+        if await self._count_stored_events():
+            await self.read()
+
+    async def _count_stored_events(self) -> bool:
+        """Returns whether the events also wait for the journal."""
         with self.lock:
-            is_needed = self.events.needs_stored_count
-        if is_needed:
+            if not self.events.needs_stored_count:
+                return False
+            is_counted = self.events.needs_journal
+
+        if not is_counted:
             await self._under_lease(self.publish({}))
+        with self.lock:
+            return self.events.needs_journal
 
     async def read(self, *, again: bool = False) -> None:
         async with self._turn:
@@ -323,12 +365,50 @@ class Journal:
 
     async def flush(self, suspend: Callable[[], Json | None] | None = None) -> None:
         """Commits what was added before. `suspend` may give a wait for the last write."""
+        with self.lock:
+            self.events.decide()
+        await self._flush(suspend)
+
+    async def save(self, name: str, changes: dict[str, bytes | None]) -> QuorateError | None:
+        """Commits what was added before, and then changes of the state. Returns their refusal.
+
+        They get a write of their own, because a refusal must not cost the result of a step.
+        """
+        # A replay may repeat a save before it has emitted all stored events of that place.
+        await self._flush(None)
+        if not changes:
+            return None
+
+        try:
+            state = await self._encode_state_when_space(changes)
+            async with self._turn:
+                body = {"entries": [{"name": name, "state": state}], "after": self.seq}
+                if state is not None:
+                    changed = await self._write_when_space(_Write(body, size=len(json.dumps(body))))
+                    self._set_lacks_space(False)
+                    self._merge(changed or [])
+        except QuorateError as error:
+            if error.status not in (400, 413):
+                raise
+            return error
+        return None
+
+    async def remark(self, note: Addition) -> None:
+        """Tries to write a note, without the buffered entries and events."""
+        body = {"task": self.task, "token": self._token, "after": self.seq}
+        with suppress(QuorateError, NoSpace, TimeoutError):
+            async with asyncio.timeout(_REMARK_WAIT):
+                body["entries"] = [await self._encode(note)]
+                await self._link().write(body, len(json.dumps(body)))
+
+    async def _flush(self, suspend: Callable[[], Json | None] | None) -> None:
         wanted = self._added
         emitted = self.events.count
         async with self._turn:
             while not self.stopped.done():
                 write = _Write({"entries": [], "handled": [], "after": self.seq})
                 has_all_events = await self._fill(write, wanted, emitted)
+                self._note_events(write)
                 is_last = has_all_events and self._committed + write.count >= wanted
                 # A wait may be as large as a write, so it does not go with a large one.
                 is_last &= not suspend or write.size < REQUEST_BYTES // 4
@@ -352,18 +432,26 @@ class Journal:
         Returns false if one of those, or of the first `emitted` events, is left for another write.
         """
         while True:
-            await self.number_events()
+            if await self._count_stored_events():
+                self._merge(await self._load())
+                write.body["after"] = self.seq
             with self.lock:
                 is_due = self._committed < wanted and bool(self._buffer)
                 # Later events wait, or a steady flow of them could keep a large step out for ever.
                 until = self._buffer[0].events_before if is_due else emitted
-                write.add_events(self.events.take_outside(until, REQUEST_BYTES - write.size))
+                outside = self.events.take_outside(until, REQUEST_BYTES - write.size)
+                write.add_events(outside, self.events.note_bytes)
                 if self.events.awaits_write(until):
                     return False
                 if not (is_due and self._has_space(write)):
                     return True
                 addition = self._buffer.popleft()
             await self._include(write, addition)
+
+    def _note_events(self, write: _Write) -> None:
+        with self.lock:
+            if len(self.entries) < _NOTED_ENTRIES_MAX:
+                write.body["entries"] += self.events.notes_for(write.events)
 
     def _has_space(self, write: _Write) -> bool:
         addition = self._buffer[0]
@@ -372,7 +460,8 @@ class Journal:
             return False
 
         size = write.size + sum(event.size for event in addition.events)
-        return write.count < _WRITE_ENTRIES_MAX and (size < REQUEST_BYTES or not write.size)
+        count_max = _WRITE_ENTRIES_MAX - (_EVENT_NOTES_MAX if self.events.note_bytes else 0)
+        return write.count < count_max and (size < REQUEST_BYTES or not write.size)
 
     async def _include(self, write: _Write, addition: Addition) -> None:
         write.count += 1
@@ -413,6 +502,18 @@ class Journal:
                 if not (can_wait and deferral and self._try_defer(deferral)):
                     await wait.pause(refusal)
         return None
+
+    async def _encode_state_when_space(self, changes: dict[str, bytes | None]) -> Json | None:
+        """Returns `None` if the save is left to the next attempt."""
+        wait = SpaceWait(self.task, self._deferrals)
+        while True:
+            try:
+                return await Effects(changes, []).encode_state(self._link().put_blob)
+            except NoSpace as refusal:
+                deferral = wait.deferral(refusal)
+                if deferral and self._leave_to_next_attempt([], deferral):
+                    return None
+                await wait.pause(refusal)
 
     async def _write_when_space(self, write: _Write) -> list[Json] | None:
         wait = SpaceWait(self.task, self._deferrals)
@@ -495,6 +596,9 @@ class Journal:
     async def _send(self, body: Json, size: int) -> Json:
         """A cluster below feature level 26 refuses notes, so it gets the write without them."""
         link = self._link()
+        if self.has_level_27:
+            return await link.write(body, size)
+
         plain = body | {
             "entries": [_plain(one) for one in body["entries"] if not _is_note(one["name"])]
         }
@@ -549,6 +653,8 @@ class Journal:
         with self.lock:
             self.entries.update((entry["name"], entry) for entry in entries)
             self.seq = max(self.seq, entries[-1]["seq"] if entries else 0)
+            if not self.is_loaded:
+                self.events.on_loaded(entries)
             self.is_loaded = True
             self.on_merged(entries)
 
@@ -558,6 +664,7 @@ class Journal:
                 return
             self._error = error
             self._end_ticks()
+            self.watch_cancel(False)
             self.stopped.set_result(None)
             for done, task in self._requests.items():
                 done.set_result(None)

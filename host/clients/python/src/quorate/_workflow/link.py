@@ -15,6 +15,7 @@ from .._retry import persist, within_size_limit
 from .._sessions import state_page
 from .._values import shaped
 from .cache import JournalCache
+from .cancel_watch import CancelWatch
 from .space import needing_space
 from .writes import WriteQueue, seconds_for_events
 
@@ -32,6 +33,7 @@ class Link:
         self._client, self._http = client, client._http
         self.writes = WriteQueue(self._http, loop)
         self.cache = JournalCache()
+        self.cancels = CancelWatch(loop, self._cancelling)
         self._notes_refused_until = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._ticks: set[Callable[[], None]] = set()
@@ -76,6 +78,11 @@ class Link:
         store = partial(self._client._store, data, retries_busy=False)
         return await persist("store a value", lambda: needing_space(within_size_limit(store())))
 
+    async def put_blob(self, data: bytes) -> str:
+        """May raise `NoSpace`."""
+        put = partial(self._client._upload, data, retries_busy=False)
+        return await persist("store a value", lambda: needing_space(within_size_limit(put())))
+
     async def load(self, payload: Json) -> bytes:
         return await persist("fetch a value", partial(load_or_defer, self._client, payload))
 
@@ -95,7 +102,13 @@ class Link:
             "write to a journal", lambda: needing_space(self.writes.write(body, size))
         )
 
+    async def _cancelling(self, tasks: list[str]) -> list[str]:
+        parse = partial(shaped, ids=list)
+        answer = await self._http.json("POST", "/v1/tasks:cancelling", parse, {"ids": tasks})
+        return list(answer["ids"])
+
     async def aclose(self) -> None:
         if self._timer:
             self._timer.cancel()
+        await self.cancels.aclose()
         await self.writes.aclose()

@@ -44,11 +44,12 @@ class StepPlan:
     backoff: float
     timeout: float | None
     decode: Callable[[Any], Any]
+    is_interruptible: bool = False
 
 
 @dataclass(eq=False)
 class Operation:
-    """`kind` is that of an entry, `patch`, or `read` for a read of the session's state.
+    """`kind` is that of an entry, `patch`, or `read` for a read or a save of the session's state.
 
     A step has a `plan`. A wait or a sent message has an `addition`.
     """
@@ -76,6 +77,13 @@ class Operation:
     # A step's failed tries, in all attempts, and the note that its next try waits for.
     tries: int = 0
     backoff: str | None = None
+    # A step's failed tries in this attempt, and the error of the last one.
+    failed_tries: int = 0
+    last_error: str = ""
+    # Whether this attempt has called the step's function, or has created the entry.
+    has_begun: bool = False
+    # Whether an earlier attempt may have called the step's function.
+    may_have_run: bool = False
 
     position: Position = AT_ONCE
     entry: Json = field(default_factory=dict)

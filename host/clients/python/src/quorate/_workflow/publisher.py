@@ -49,6 +49,8 @@ class Publisher:
 
     def end_try(self, step: StepTry, *, has_failed: bool) -> None:
         with self._journal.lock:
+            if step not in self._events.open_tries:  # it was aborted, and its events stay
+                return
             self._events.open_tries.remove(step)
             if has_failed and step.events:
                 self._events.drop(step.events)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from .._errors import ChildFailed, PermanentError
-from .._values import Payload
+from .._values import Payload, from_inline
 from . import dual
 from .operations import Operation
 
@@ -62,7 +62,10 @@ class Child(Handle):
 def failure_of(operation: Operation) -> BaseException | None:
     entry = operation.entry
     if operation.error is None and "error" in entry:
-        return ChildFailed(operation.name, entry["task"], entry["error"])
+        is_permanent = "value" in entry and from_inline(entry["value"]) == b"permanent"
+        return ChildFailed._of(
+            operation.name, entry["task"], entry["error"], is_permanent=is_permanent
+        )
     return operation.error
 
 

@@ -5,21 +5,26 @@ import contextvars
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any, NoReturn
 
 from .. import _loops
 from .._blobs import BlobUnavailable, in_task
 from .._effects import Effects
 from .._errors import Cancelled, ChildFailed, PermanentError, QuorateError, StepFailed
+from .._failure import is_about_input
 from .._turn import current_turn
-from . import dual, quiet, steps
+from . import dual, guard, quiet, steps
 from .events import StepTry
 from .gate import Gate, OpenGate
-from .journal import AttemptEnded, Journal
+from .history import failure_note
+from .journal import AttemptEnded, Journal, is_early_signal
 from .operations import Operation, State, Wait
 from .publisher import Publisher
 from .results import Handle, Winner, failure_of, value_of
-from .scheduler import Replayed, Scheduler, Settings
+from .saves import Changes, Saves
+from .scheduler import Replayed, Scheduler
+from .settings import LEVEL_PAUSES, Settings
 from .state import SessionState, StoredState
 
 
@@ -44,12 +49,20 @@ class Run:
         self._publisher = Publisher(journal)
         if settings.is_replay:
             journal.events.expect_replay()
+        if settings.has_level_27:
+            journal.has_level_27 = True
+            journal.events.use_notes(settings.version)
+        self._saves = Saves(journal)
+        # In a checked replay, the place of each event.
+        self.event_places: list[int] = []
         turn = settings.turn
         self.state = SessionState(self, StoredState(journal, turn.state)) if turn else None
         # Set by `finish`, if anything has to commit with the result.
         self.effects: Effects | None = None
         # Set by `finish`, if another attempt would replay the work instead of repeating it.
         self.is_replayable = False
+        # Set by `finish`, if the input does not decode and no attempt has done any work with it.
+        self.has_bad_input = False
 
     def enter(self) -> None:
         """Marks the caller as the handler's main branch."""
@@ -61,6 +74,22 @@ class Run:
     @property
     def is_cancelling(self) -> bool:
         return bool(self._scheduler and self._scheduler.cancellation.has_interrupted)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the attempt has learnt that its turn was stopped."""
+        return bool(self._scheduler and self._scheduler.cancellation.is_stop)
+
+    def polls_as_cancelling(self) -> bool:
+        """Answers the handler's child process from the worker's poll."""
+        return self._journal.polls_as_cancelling()
+
+    async def was_awaited(self, signal: str) -> bool:
+        """Whether the journal has a wait for this signal. That does not count as asking for it."""
+        await self.read(None)
+        with self._lock:
+            entry = self._journal.entries.get(signal)
+        return entry is not None and entry["kind"] == "signal" and not is_early_signal(entry)
 
     async def is_cancel_requested(self) -> bool:
         """For a long step that can stop early."""
@@ -99,8 +128,31 @@ class Run:
         )
 
     def emit(self, data: bytes) -> None:
-        if not (self.settings.is_check or self._journal.stopped.done()):
+        if self.settings.is_check:
+            with self._lock:
+                if not (self._scheduler and self._scheduler.has_ended):
+                    self.event_places.append(self._journal.events.place)
+        elif not self._journal.stopped.done():
             self._publisher.emit(data, self.calling_step())
+
+    async def save(self, changes: Changes) -> None:
+        """A save is delivered like a read, whether or not this attempt has to write it."""
+        if not self.settings.has_level_27:
+            detail = f"`job.state.save` needs feature level {LEVEL_PAUSES}"
+            raise QuorateError(detail, "unsupported", 501)
+        if self.settings.is_check:
+            return await self.read(None)
+
+        with self._lock:
+            save = self._saves.begin(changes)
+
+        async def write() -> None:
+            # The handler must not act on a refusal, because a replay may skip this save.
+            if refusal := await self._saves.write(save):
+                with self._lock:
+                    self._started().stop(refusal)
+
+        await self.read(write)
 
     async def read(self, fetch: Callable[[], Awaitable[None]] | None) -> None:
         """Waits until the caller may read the state, which `fetch` has to load first.
@@ -178,8 +230,10 @@ class Run:
             is_checked = self.settings.is_replay and (
                 self.settings.is_check or self.settings.is_strict
             )
-            if self._scheduler or is_checked:
+            may_be_bad_input = self.settings.pauses and is_about_input(error)
+            if self._scheduler or is_checked or may_be_bad_input:
                 await self._finish(error)
+            self.has_bad_input = may_be_bad_input and not self._journal.has_work
             if error is None:
                 self.effects = await self._collect_effects()
                 self.is_replayable = self._journal.has_work
@@ -214,6 +268,25 @@ class Run:
     async def _finish(self, error: BaseException | None) -> None:
         with self._lock:
             scheduler = self._started()
+        try:
+            await self._finish_journal(scheduler, error)
+        except StepFailed as failure:  # of a started step that the handler has left behind
+            await self._note_failing_step(scheduler, failure)
+            raise
+        if error:
+            await self._note_failing_step(scheduler, error)
+
+    async def _note_failing_step(self, scheduler: Scheduler, error: BaseException) -> None:
+        if self.settings.is_check or not self.settings.has_level_27:
+            return
+        with self._lock:
+            step = scheduler.failures.behind(error)
+        if step:
+            note = failure_note(step.name, step.failed_tries, step.last_error)
+            written = self._journal.start(partial(self._journal.remark, note), is_awaited=True)
+            await dual.result(written)
+
+    async def _finish_journal(self, scheduler: Scheduler, error: BaseException | None) -> None:
         try:
             if error is None:
                 await self._await_started_steps(scheduler)
@@ -323,6 +396,9 @@ class Run:
     def _claim(self, scheduler: Scheduler, operation: Operation) -> None:
         if operation.is_claimed:
             return
+        if operation.kind != "patch" and (check := guard.current.get()):
+            check(operation.name)
+
         if operation.kind == "dependency":
             scheduler.needs_journal = True
         elif operation.kind != "patch":

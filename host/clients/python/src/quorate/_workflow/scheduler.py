@@ -14,19 +14,19 @@ import asyncio
 import heapq
 import itertools
 import logging
+import math
 import time
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from concurrent.futures import Future
-from dataclasses import dataclass
 
 from .. import _loops
 from .._blobs import BlobUnavailable
 from .._errors import ChildFailed, PermanentError
 from .._retry_later import HandedOver, RetryLater
-from .._turn import Turn
 from .._values import from_inline
 from . import dual, quiet
 from .cancels import Cancellation
+from .events import Emitted
 from .failures import Failures
 from .gate import Gate
 from .history import RETRY, Diverged, History
@@ -34,6 +34,7 @@ from .journal import AttemptEnded, Journal
 from .link import Json
 from .operations import AT_ONCE, Operation, Position, State, Wait
 from .publisher import Publisher
+from .settings import Settings
 from .steps import Steps
 from .suspension import Suspension
 from .timers import NativeEvents
@@ -46,23 +47,6 @@ _DOUBT = 0.1
 _DOUBT_STRICT = 1.0
 # Seconds for which a divergence defers a task that is being cancelled.
 _DIVERGED_DELAY = 2.0
-
-
-@dataclass(frozen=True)
-class Settings:
-    is_replay: bool = False
-    is_strict: bool = False
-    step_retries: int = 0
-    run_timeout: float | None = None
-    # Whether the attempt ends, with `Replayed`, where it would write or wait.
-    is_check: bool = False
-    turn: Turn | None = None
-    # Whether this worker has started a job for the same lease before.
-    is_repeat: bool = False
-    # The whole journal, if the lease has carried it.
-    entries: list[Json] | None = None
-    # How many attempts in a row this worker has deferred.
-    deferrals: int = 0
 
 
 class Replayed(Exception):
@@ -81,7 +65,7 @@ class Scheduler:
         self.history = History()
         self.steps = Steps(journal, publisher, self, gate)
         self.cancellation = Cancellation(journal)
-        self.failures = Failures(journal)
+        self.failures = Failures(journal, pauses=settings.pauses)
         self.native = NativeEvents()
         self._suspension = Suspension(journal, self, settings.run_timeout)
 
@@ -94,7 +78,10 @@ class Scheduler:
         self.has_ended = False
         # Set while new work is held back. It ends the attempt once the running steps are recorded.
         self._deferral: RetryLater | None = None
-        self.needs_journal = settings.is_replay or settings.is_repeat
+        # A turn that pauses on failure runs even if it was stopped before it started.
+        self.needs_journal = settings.is_replay or settings.is_repeat or settings.pauses
+        # Whether an earlier attempt may have got as far as the handler is now.
+        self._may_repeat = settings.is_replay or settings.is_repeat
 
         self._operations: dict[str, Operation] = {}
         # The operations and waits that have yet to be compared with the journal.
@@ -133,6 +120,7 @@ class Scheduler:
 
     def add(self, operation: Operation) -> None:
         operation.is_compensation = self.cancellation.has_interrupted
+        operation.may_have_run = self._may_repeat
         self.native.on_asked(operation, is_beside_others=bool(self._waits))
         self._unresolved.append(operation)
         if operation.is_eager and operation.kind == "step":
@@ -207,11 +195,17 @@ class Scheduler:
         return bool(self._waits) and not (is_busy or has_work or self.cancellation.is_pending)
 
     def keep_failures(self) -> None:
+        # Each wake-up for one step's next try would start another step's retries over, without end.
+        backs_off = any(one.state is State.BACKING_OFF for one in self._operations.values())
         if not self.has_threads:
-            self.failures.keep_all()
-        self.failures.keep_undelivered()
+            self.failures.keep_all(even_unseen=backs_off)
+        self.failures.keep_undelivered(even_unseen=backs_off)
 
     # The side of the steps and the journal.
+
+    @property
+    def has_interrupted(self) -> bool:
+        return self.cancellation.has_interrupted
 
     def settle(self, operation: Operation) -> None:
         operation.state = State.SETTLED
@@ -233,6 +227,12 @@ class Scheduler:
     def renew(self, operation: Operation) -> None:
         operation.state = State.NEW
         self._new[operation] = None
+
+    def on_aborted(self, operation: Operation, events: list[Emitted]) -> None:
+        self.cancellation.on_aborted(operation.name, events)
+        self.renew(operation)
+        self._journal.start(self._journal.flush)
+        self._notify()
 
     def stop(self, error: Exception) -> None:
         """Unwinds the handler as a suspension does, so that it cannot take this for a failure."""
@@ -256,6 +256,8 @@ class Scheduler:
                 self.renew(operation)
             elif step == name and entry["kind"] == operation.kind:
                 self._take(operation, entry)
+        if self.cancellation.is_pending:
+            self.steps.abort_interruptible()
         if entries:
             self.poke()
 
@@ -357,7 +359,7 @@ class Scheduler:
                 self._alarm = 0
                 self.poke()
 
-        if not 0 < self._alarm <= deadline:
+        if deadline < math.inf and not 0 < self._alarm <= deadline:
             self._alarm = deadline
             self._journal.start(ring)
         self._is_held = True
@@ -373,7 +375,7 @@ class Scheduler:
         """Looks up what the handler has asked for since it was last quiet."""
         if not self._is_loaded:
             self._is_loaded = True
-            self.history = History(self._journal.entries.values())
+            self.history = History(self._journal.entries.values(), _checked_waits(self._settings))
             self._gate.on_step(self.history.longest_step)
 
         unresolved = self._unresolved
@@ -468,6 +470,7 @@ class Scheduler:
             for operation in wait.operations:
                 operation.is_eager &= operation.kind == "child"
             self.failures.on_delivered(wait.branch, met)
+            self._move_past(met)
             # A read is no result: the handler still reacts to whatever came before it.
             if not (met and met[0].kind == "read"):
                 self.native.on_delivered(is_failure=any(one.has_failed for one in met))
@@ -476,6 +479,13 @@ class Scheduler:
                 self.poke()
                 return True
         return False
+
+    def _move_past(self, met: list[Operation]) -> None:
+        for operation in met:
+            self._may_repeat &= not operation.has_begun
+            # A step's failure has a `seq` only in a replay, where the place must be the same.
+            if not (operation.kind == "step" and operation.has_failed):
+                self._journal.events.move_to(operation.entry.get("seq", 0))
 
     def _has_values(self, wait: Wait, met: list[Operation]) -> bool:
         """Fetches blobs and state. Later outcomes must not overtake them meanwhile."""
@@ -490,16 +500,34 @@ class Scheduler:
             return True
 
         async def fetch() -> None:
+            for read in reads:
+                await read()
+            wait.values = await self._journal.values(payloads)
+
+        self._pause_for_fetch(fetch)
+        return False
+
+    def _has_aborted_events(self, waits: list[Wait]) -> bool:
+        if not (payloads := self.cancellation.missing_events(waits)):
+            return True
+
+        async def fetch() -> None:
+            values = await self._journal.values(list(payloads.values()))
+            with self._journal.lock:
+                self.cancellation.on_events_loaded(zip(payloads, values, strict=True))
+
+        self._pause_for_fetch(fetch)
+        return False
+
+    def _pause_for_fetch(self, fetch: Callable[[], Awaitable[None]]) -> None:
+        async def try_fetch() -> None:
             try:
-                for read in reads:
-                    await read()
-                wait.values = await self._journal.values(payloads)
+                await fetch()
             except BlobUnavailable as outage:
                 with self._journal.lock:
                     self.stop(outage)
 
-        self._pause_for(self._journal.start(fetch))
-        return False
+        self._pause_for(self._journal.start(try_fetch))
 
     def _end_wait(self, wait: Wait, error: BaseException | None = None) -> None:
         del self._waits[wait]
@@ -524,22 +552,26 @@ class Scheduler:
                 return
         elif self.has_threads and self._holds_until(self.active_at + _DOUBT):
             return
+        if not self._has_aborted_events(waits):
+            return
 
-        self.failures.keep_all()
-        self.cancellation.interrupt(waits)
+        self.failures.keep_all(even_unseen=True)
+        self.cancellation.interrupt(waits, self._operations.values())
         for operation in self._started:
             operation.is_eager = False
         for operation in self._new:
             operation.is_eager = False
             if operation.kind == "child":
-                operation.error = ChildFailed(operation.name, "", "it was cancelled")
+                operation.error = ChildFailed._of(
+                    operation.name, "", "it was cancelled", is_permanent=False
+                )
                 operation.state = State.SETTLED
         self._new.clear()
 
         self.native.on_delivered(is_failure=True, is_interruption=True)
         for wait in waits:
             self._abandoned += [one for one in wait.pending if one.state is State.RUNNING]
-            self._end_wait(wait, self.cancellation.error())
+            self._end_wait(wait, self.cancellation.error(wait))
         self.poke()
 
     def _may_begin(self) -> bool:
@@ -560,7 +592,8 @@ class Scheduler:
                 return False
             self.stop(self.history.verdict(new) or Replayed())
             return False
-        if new and self.history.skipped and not (self._is_checked or self.has_threads):
+        has_skipped = self.history.skipped or self.history.skipped_wait
+        if new and has_skipped and not (self._is_checked or self.has_threads):
             doubt = _DOUBT_STRICT if self._settings.is_strict else _DOUBT
             return not self._holds_until(self.active_at + doubt) and self.check_path(new)
         return new is not None
@@ -593,7 +626,12 @@ class Scheduler:
         if divergence and is_fatal:
             # Failing would skip the compensation, which a worker with other code may yet run.
             defers = self.cancellation.is_requested and not self._settings.is_check
-            self.stop(RetryLater(_DIVERGED_DELAY, str(divergence)) if defers else divergence)
+            if defers and not self._settings.has_level_27:
+                self.stop(RetryLater(_DIVERGED_DELAY, str(divergence)))
+            else:
+                # During a cancel, the cluster defers a run that pauses, or ends it at a stop.
+                divergence._pauses_run |= defers
+                self.stop(divergence)
             return False
         if divergence and (warning := self.history.warning(divergence)):
             log.warning("task %s: %s", self._journal.task, divergence)
@@ -636,6 +674,13 @@ class Scheduler:
             self._journal.add(operation.mark)
         self._journal.add(operation.addition)
         operation.state = State.PENDING
+        operation.has_begun = True
 
         fields = operation.addition.fields
         operation.start_timer(fields.get("sleep_ms", fields.get("timeout_ms")))
+
+
+def _checked_waits(settings: Settings) -> tuple[str, ...]:
+    if settings.pauses:
+        return "signal", "sleep"
+    return ("signal",) if settings.is_strict else ()

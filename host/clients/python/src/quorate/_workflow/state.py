@@ -20,10 +20,10 @@ _STATE_BYTES_MAX = 64 << 20
 
 
 class SessionState:
-    """JSON values by key. The changes commit when the turn completes, and not if it fails.
+    """JSON values by key. The changes commit when the turn completes, or else as far as saved.
 
-    Await `get` and `keys` in an `async` handler; in any other handler they block. A step may read
-    the state, but may not change it.
+    Await `get`, `keys` and `save` in an `async` handler; in any other handler they block. A step may
+    read the state, but may not change it.
     """
 
     def __init__(self, _run: "Run", _stored: "StoredState") -> None:
@@ -55,6 +55,22 @@ class SessionState:
         """Removes a key, which need not exist."""
         self._check_change(key)
         self._changes[key] = None
+
+    def save(self) -> Any:
+        """Commits the changes so far, so that they stay even if the turn fails or is stopped.
+
+        Others see them once the turn has ended, and a later attempt still starts from the state
+        before the turn. It never raises `Cancelled`, and needs feature level 27.
+        """
+        return dual.perform(self._save())
+
+    async def _save(self) -> None:
+        if step := self._run.calling_step():
+            raise PermanentError(
+                f"the step {step.name!r} saves the state, which a replay would skip;"
+                " save it in the handler"
+            )
+        await self._run.save(self._changes)
 
     def _check_change(self, key: str) -> None:
         _check_key(key)

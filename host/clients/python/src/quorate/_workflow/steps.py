@@ -20,9 +20,9 @@ from .._failure import summarize
 from .._retry_later import RetryLater
 from .._values import to_json
 from . import causes, dual, quiet
-from .events import StepTry
+from .events import Emitted, StepTry
 from .gate import Gate
-from .history import RETRY, note
+from .history import RETRY, failure_note, note
 from .journal import Addition, Journal
 from .operations import Operation, State, StepPlan
 from .publisher import Publisher
@@ -48,11 +48,16 @@ _failures = itertools.count(1 << 32)
 class Listener(Protocol):
     """Each method is called under the journal's lock."""
 
+    @property
+    def has_interrupted(self) -> bool: ...
+
     def settle(self, operation: Operation) -> None: ...
 
     def back_off(self, operation: Operation, timer: str) -> None: ...
 
     def renew(self, operation: Operation) -> None: ...
+
+    def on_aborted(self, operation: Operation, events: list[Emitted]) -> None: ...
 
     def stop(self, error: Exception) -> None: ...
 
@@ -63,11 +68,16 @@ class Listener(Protocol):
 class _Running:
     # The journal's `seq` at the start.
     began_after: int
+    is_interruptible: bool
     started: float = field(default_factory=time.monotonic)
-    task: asyncio.Task[None] | None = None
+    task: asyncio.Task[Any] | None = None
     # A thread cannot be cancelled, so its result is still recorded.
     is_on_thread: bool = False
     is_cancelled: bool = False
+    # Whatever the function of an aborted step still does is ignored.
+    is_aborted: bool = False
+    # The latest try, unless it has failed.
+    this_try: StepTry | None = None
     is_noted: bool = False
     is_recording: bool = False
     given_up_at: float = math.inf
@@ -84,6 +94,7 @@ class Steps:
         self._listener = listener
         self._gate = gate
         self._running: dict[Operation, _Running] = {}
+        self._interruptible_count = 0
         self._is_draining = False
 
     @property
@@ -106,7 +117,16 @@ class Steps:
         if not self._running:
             self._journal.each_second(self._tick)
         operation.state = State.RUNNING
-        step = self._running[operation] = _Running(self._journal.seq)
+        operation.has_begun = True
+        is_interruptible = (
+            operation.plan.is_interruptible
+            and self._journal.has_level_27
+            and not self._listener.has_interrupted
+        )
+        step = self._running[operation] = _Running(self._journal.seq, is_interruptible)
+        if is_interruptible:
+            self._interruptible_count += 1
+            self._journal.watch_cancel(True)
 
         context = operation.context.copy()
         waiter = next(iter(operation.waits), None)
@@ -114,18 +134,40 @@ class Steps:
             context.run(quiet.owner.set, None)
 
             def create_task() -> None:
-                step.task = loop.create_task(self.execute(operation), context=context)
+                step.task = loop.create_task(self._execute(operation, step), context=context)
 
             if loop is dual.running_loop():
                 create_task()
             else:
                 _loops.post(loop, create_task)
-        elif waiter and not waiter.loop and waiter.operations == [operation]:
+        elif (
+            waiter and not waiter.loop and waiter.operations == [operation] and not is_interruptible
+        ):
             # The function may need the calling thread, as for an SQLite connection.
             waiter.to_run = operation
             waiter.wake()
         else:
-            _loops.start_thread(lambda: context.run(lambda: dual.perform(self.execute(operation))))
+            _loops.start_thread(lambda: context.run(dual.perform, self._execute(operation, step)))
+
+    def abort_interruptible(self) -> None:
+        """Ends the interruptible steps at once, and keeps the events of their current tries."""
+        for operation, step in list(self._running.items()):
+            if not step.is_interruptible or step.is_recording or step.is_cancelled:
+                continue
+            step.is_aborted = True
+            _cancel(step)
+            self._remove(operation)
+
+            events = []
+            if this_try := step.this_try:
+                self._journal.events.open_tries.discard(this_try)
+                events = this_try.events
+            self._listener.on_aborted(operation, events)
+
+    def _remove(self, operation: Operation) -> None:
+        if self._running.pop(operation).is_interruptible:
+            self._interruptible_count -= 1
+            self._journal.watch_cancel(self._interruptible_count > 0)
 
     def abandon(self, operation: Operation, *, for_failure: bool) -> None:
         """The handler has stopped waiting for a step, because of a timer, a race or a failure.
@@ -172,11 +214,15 @@ class Steps:
 
     async def execute(self, operation: Operation) -> None:
         """Runs a step that `start` has been called for. The outcome goes to the listener."""
-        step = self._running[operation]
+        await self._execute(operation, self._running[operation])
+
+    async def _execute(self, operation: Operation, step: _Running) -> None:
         try:
             await self._try_until_done(operation, step)
         except BaseException as error:  # noqa: BLE001 - the handler gets it
             with self._journal.lock:
+                if step.is_aborted:
+                    return
                 if step.is_cancelled and operation.state is State.RUNNING:
                     self._listener.renew(operation)
                 else:
@@ -184,7 +230,7 @@ class Steps:
         finally:
             with self._journal.lock:
                 if self._running.get(operation) is step:
-                    del self._running[operation]
+                    self._remove(operation)
                 self._listener.on_steps_changed()
 
     async def _try_until_done(self, operation: Operation, step: _Running) -> None:
@@ -192,19 +238,22 @@ class Steps:
         assert plan
         while True:
             self._journal.check()
-            if step.is_cancelled:
-                raise asyncio.CancelledError
             try:
-                with self._one_try(operation.name) as this_try:
+                with self._one_try(operation.name, step) as this_try:
                     value = await _call(plan, step)
             except RetryLater as deferral:
-                return self._stop(deferral)
+                return self._stop(step, deferral)
             except Exception as error:  # noqa: BLE001 - the handler gets it as the cause
-                pause = _pause(plan, operation.tries)
-                operation.tries += 1
-                if pause is None or isinstance(error, PermanentError) or self._is_draining:
-                    return self._fail(operation, step, error)
                 cause = summarize(error)
+                with self._journal.lock:
+                    if step.is_aborted:
+                        return None
+                    pause = _pause(plan, operation.tries)
+                    operation.tries += 1
+                    operation.failed_tries += 1
+                    operation.last_error = cause
+                    if pause is None or isinstance(error, PermanentError) or self._is_draining:
+                        return self._fail(operation, step, error)
                 log.info(
                     "retrying step %r of task %s: %s", operation.name, self._journal.task, cause
                 )
@@ -213,14 +262,19 @@ class Steps:
 
             # A step that backs off is interrupted by a graceful cancel, and gets no further try.
             backs_off = pause > _PAUSE_IN_SLOT_MAX or self._journal.awaits_interruption
-            if (backs_off or self._gate.is_closed()) and await self._hand_over(operation, pause):
+            is_leaving = backs_off or self._gate.is_closed()
+            if is_leaving and await self._hand_over(operation, step, pause):
                 return None
             await dual.pause(pause, self._journal.stopped)
 
     @contextmanager
-    def _one_try(self, name: str) -> Iterator[StepTry]:
+    def _one_try(self, name: str, step: _Running) -> Iterator[StepTry]:
         """Collects the events of one call of a step's function, and drops them if it raises."""
-        this_try = self._publisher.begin_try(name)
+        with self._journal.lock:
+            if step.is_cancelled:
+                raise asyncio.CancelledError
+            this_try = step.this_try = self._publisher.begin_try(name)
+
         outer = current.set((self._journal, this_try))
         started = time.monotonic()
         has_failed = True
@@ -228,22 +282,34 @@ class Steps:
             yield this_try
             has_failed = False
         finally:
-            self._publisher.end_try(this_try, has_failed=has_failed)
+            with self._journal.lock:
+                self._publisher.end_try(this_try, has_failed=has_failed)
+                if has_failed:
+                    step.this_try = None
             current.reset(outer)
             self._gate.on_step(time.monotonic() - started)
 
-    async def _hand_over(self, operation: Operation, pause: float) -> bool:
+    async def _hand_over(self, operation: Operation, step: _Running, pause: float) -> bool:
         """Leaves the pause to the cluster. Returns false if the cluster is too old for that."""
         timer = _timer(operation, pause)
-        self._journal.add(timer, precedes_steps=False)
+        with self._journal.lock:
+            self._journal.add(timer, precedes_steps=False)
+            self._note_failure(operation)
         await self._journal.request(self._journal.flush)
 
         with self._journal.lock:
+            if step.is_aborted:
+                return True
             if not self._journal.entry(timer.name, "sleep"):
                 return False
-            del self._running[operation]
+            self._remove(operation)
             self._listener.back_off(operation, timer.name)
             return True
+
+    def _note_failure(self, operation: Operation) -> None:
+        if self._journal.has_level_27:
+            failed = failure_note(operation.name, operation.failed_tries, operation.last_error)
+            self._journal.add(failed, precedes_steps=False)
 
     async def _record(
         self, operation: Operation, step: _Running, value: object, this_try: StepTry
@@ -253,9 +319,11 @@ class Steps:
         except (TypeError, ValueError, RecursionError) as error:
             # The side effect has happened, so the handler must not take this for a failed step.
             reason = f"the step {operation.name!r} failed: its result cannot be stored: {error}"
-            return self._stop(PermanentError(reason))
+            return self._stop(step, PermanentError(reason))
 
         with self._journal.lock:
+            if step.is_aborted:
+                return None
             step.is_recording = True
             step.given_up_at = math.inf
             if operation.mark:
@@ -273,6 +341,7 @@ class Steps:
         with self._journal.lock:
             if operation.backoff:
                 # If another attempt follows, this tells it to start the retries over.
+                self._note_failure(operation)
                 self._journal.add(_timer(operation, 0))
             if operation.state is State.RUNNING:
                 fields["cause"] = causes.describe(error, self._journal.seq)
@@ -285,9 +354,10 @@ class Steps:
             operation.position = self._journal.seq, 1, next(_failures)
             self._listener.settle(operation)
 
-    def _stop(self, error: Exception) -> None:
+    def _stop(self, step: _Running, error: Exception) -> None:
         with self._journal.lock:
-            self._listener.stop(error)
+            if not step.is_aborted:
+                self._listener.stop(error)
 
 
 def _took_ms(step: _Running) -> int:
@@ -330,9 +400,18 @@ async def _call(plan: StepPlan, step: _Running) -> object:
         return value
 
     if not dual.running_loop():
-        return _loops.run(_within(value, deadline, plan))
+        return _loops.run(_on_own_loop(_within(value, deadline, plan), step))
     step.is_on_thread = False
     return await _within(value, deadline, plan)
+
+
+async def _on_own_loop(work: Awaitable[object], step: _Running) -> object:
+    """Lets an abort cancel an `async` function that a blocking handler has called."""
+    if step.is_interruptible:
+        task = step.task = asyncio.current_task()
+        if task and step.is_cancelled:
+            task.cancel()
+    return await work
 
 
 async def _on_thread(function: Callable[[], object], plan: StepPlan) -> object:
