@@ -245,8 +245,8 @@ export class Client {
     await this.#command("POST", `/v1/tasks/${segment(id)}/retry`, { from: settings?.from });
   }
 
-  /** Retries the tasks that match all filters. The default `state` is `dead-letter`. */
-  retryAll(filters: options.TaskFilters = {}): Promise<records.Retried> {
+  /** Retries the tasks that match all filters. Without `state` or `paused`, those are dead letters. */
+  retryAll(filters: options.RetryFilters = {}): Promise<records.Retried> {
     return search.retryAll(this.http, filters);
   }
 
@@ -263,9 +263,15 @@ export class Client {
     return new Session(this, capability, name, settings);
   }
 
-  /** Iterates over the sessions, or those of a capability. Pages are fetched as they are needed. */
-  sessions(filters: { capability?: string } = {}): AsyncGenerator<records.SessionInfo, void> {
-    return this.http.pages("/v1/sessions", { capability: filters.capability }, "sessions", SESSION);
+  /**
+   * Iterates over the sessions, or those of a capability, or those whose name contains `search` in
+   * any case. Pages are fetched as they are needed.
+   */
+  sessions(
+    filters: { capability?: string; search?: string } = {},
+  ): AsyncGenerator<records.SessionInfo, void> {
+    const { capability, search } = filters;
+    return this.http.pages("/v1/sessions", { capability, search }, "sessions", SESSION);
   }
 
   /** Lists the queues. A queue exists while it has tasks or is paused. */

@@ -16,6 +16,6 @@ export { withTraceparent } from "./trace.js";
 export { Entry, Payload } from "./values.js";
 export type { Broadcast, Change, Listing, Reply, Task, TaskState } from "./values.js";
 export type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
-export type { Waiting, WorkflowSummary } from "./values.js";
+export type { RunSummary, Waiting, WorkflowSummary } from "./values.js";
 export { Worker } from "./worker.js";
 export * from "./workflow/api.js";

@@ -2,7 +2,8 @@
 
 import { types } from "node:util";
 
-import { PermanentError, QuorateError } from "./errors.js";
+import { QuorateError } from "./errors.js";
+import { libraryError } from "./permanence.js";
 import type { Warn } from "./warnings.js";
 
 /** A value that JSON cannot hold. */
@@ -65,9 +66,9 @@ export function stringifyForTask(what: string, value: unknown): string {
   try {
     json = stringify(value);
   } catch (error) {
-    throw new PermanentError(`${what} is invalid: ${(error as Error).message}`);
+    throw libraryError(`${what} is invalid: ${(error as Error).message}`);
   }
-  if (json === undefined) throw new PermanentError(`${what} is undefined; use null`);
+  if (json === undefined) throw libraryError(`${what} is undefined; use null`);
   return json;
 }
 

@@ -18,9 +18,19 @@ export interface ClientOptions {
   timeoutMs?: number;
 }
 
+/** What becomes of a run that keeps failing: it pauses, or it ends as a dead letter. */
+export type OnFailure = "pause" | "fail";
+
 export interface WorkerOptions extends ClientOptions {
   /** The agent's name. Each process needs its own, which the default is. */
   name?: string;
+  /**
+   * Names this build of the code, such as a commit's hash, in 1 to 128 bytes. A run stays with its
+   * version while a worker has that, and a new version resumes paused runs. Requires feature level 27.
+   */
+  version?: string;
+  /** The default for this worker's handlers. See {@link TaskOptions.onFailure}. */
+  onFailure?: OnFailure;
   /** The worker runs up to this many tasks, and as many calls. The default is 1. */
   concurrency?: number;
   /** The queues to take tasks from. The default is all. */
@@ -81,6 +91,11 @@ export interface StepOptions {
   backoffMs?: number;
   /** Fails a run that takes longer. The function gets an `AbortSignal` that aborts at that time. */
   timeoutMs?: number;
+  /**
+   * Lets a Stop or a graceful cancel abort the step at once. The function gets an `AbortSignal` for
+   * that, and `CancelledError.events` has what it had emitted. Requires feature level 27.
+   */
+  interruptible?: boolean;
 }
 
 /** The options of a handler. */
@@ -89,6 +104,12 @@ export interface TaskOptions {
   strict?: boolean;
   /** The `retries` of the steps that set none. The default is 0. */
   stepRetries?: number;
+  /**
+   * With `"pause"`, a run that fails is retried for ten minutes and then paused, unless the handler
+   * throws its own `PermanentError`. This implies `strict`, and requires feature level 27. The
+   * default is the worker's `onFailure`, or else `"fail"`.
+   */
+  onFailure?: OnFailure;
 }
 
 /**
@@ -203,7 +224,12 @@ export interface TaskFilters {
   capability?: string | readonly string[];
 }
 
-export interface TaskListOptions extends TaskFilters {
+export interface RetryFilters extends TaskFilters {
+  /** Selects only the runs that have paused after a failure. Requires feature level 27. */
+  paused?: boolean;
+}
+
+export interface TaskListOptions extends RetryFilters {
   /** Finds the task that was submitted with this idempotency key. */
   key?: string;
   /** Leaves out the children of other tasks. */

@@ -1,7 +1,7 @@
 /** The API's records, with its field names. Times are microseconds since 1970. */
 
 import type { QuotaOptions, StoredAmounts } from "./options.js";
-import type { Stored, TaskState, Waiting, WorkflowSummary } from "./values.js";
+import type { RunSummary, Stored, TaskState, Waiting, WorkflowSummary } from "./values.js";
 
 /** Why a task waits, and where and why its attempts ran. */
 export interface Explanation {
@@ -14,6 +14,8 @@ export interface Explanation {
   recoveries?: { token: number; policy: string; actions: string[]; delay_ms?: number | null }[];
   /** Whether the task may have crashed a worker. */
   suspected?: boolean;
+  /** Requires feature level 27. */
+  run?: RunSummary;
   trace: string;
 }
 
@@ -60,6 +62,10 @@ export interface TaskTree {
   truncated: boolean;
 }
 
+/** What a session's current turn is doing. */
+export type SessionStatus =
+  "idle" | "queued" | "running" | "waiting" | "retrying" | "paused" | "stopping";
+
 /** A session's settings, sizes and turns. */
 export interface SessionInfo {
   namespace: string;
@@ -76,6 +82,8 @@ export interface SessionInfo {
   ended_turns: number;
   /** The unfinished turns, including the current one and delayed ones. */
   open_turns: number;
+  /** An older server omits it. */
+  status?: SessionStatus;
   /** The turn at the head of the line. */
   current?: string;
   /** The events after this offset belong to turns that have not ended. */
@@ -150,6 +158,9 @@ export interface Agent {
   status: string;
   spec: { name: string; namespace: string; capabilities: string[]; slots: number; hosted: boolean };
   labels?: Record<string, string>;
+  /** The worker's `version`, and the number of unfinished runs that are tied to that. */
+  version?: string;
+  version_runs?: number;
   /** Absent if it is 1. */
   weight?: number;
   metrics?: Metrics;

@@ -1,7 +1,7 @@
 /** Validation through the Standard Schema interface, which zod, valibot and ArkType implement. */
 
 import { invalid } from "./checks.js";
-import { PermanentError } from "./errors.js";
+import { libraryError } from "./permanence.js";
 
 interface Issue {
   readonly message: string;
@@ -25,15 +25,20 @@ export function checkSchema(option: string, schema: unknown): void {
 }
 
 /** Another attempt would get the same value, so a mismatch is permanent. */
-export function validated<T>(schema: Schema<T>, value: unknown, what: string): T {
+export function validated<T>(
+  schema: Schema<T>,
+  value: unknown,
+  what: string,
+  mismatch: (message: string) => Error = libraryError,
+): T {
   const result = schema["~standard"].validate(value);
   if (result instanceof Promise) {
     result.catch(() => undefined);
-    throw new PermanentError(`the schema for ${what} is asynchronous; use a synchronous one`);
+    throw libraryError(`the schema for ${what} is asynchronous; use a synchronous one`);
   }
   if (!result.issues) return result.value;
 
-  throw new PermanentError(`${what} is invalid: ${result.issues.map(describeIssue).join("; ")}`);
+  throw mismatch(`${what} is invalid: ${result.issues.map(describeIssue).join("; ")}`);
 }
 
 function describeIssue({ message, path = [] }: Issue): string {

@@ -1,7 +1,7 @@
 /** Lists, retries and cancels the tasks that match filters, and removes tasks. */
 
 import { duration, invalid, noOtherOptions } from "./checks.js";
-import type { CancelOptions, TaskFilters, TaskListOptions } from "./options.js";
+import type { CancelOptions, RetryFilters, TaskFilters, TaskListOptions } from "./options.js";
 import type { Retried } from "./records.js";
 import { TASK } from "./shared-waits.js";
 import { type Query, segment, type Transport } from "./transport.js";
@@ -26,6 +26,13 @@ function queryOf(method: string, filters: TaskFilters): Query {
   return { state, queue, label, capability };
 }
 
+function queryWithPaused(method: string, filters: RetryFilters): Query {
+  if (typeof filters !== "object") throw invalid("filters", "an object", filters);
+  const { paused = false, ...others } = filters;
+  if (typeof paused !== "boolean") throw invalid("paused", "a boolean", paused);
+  return { ...queryOf(method, others), paused: paused || undefined };
+}
+
 export async function* list(http: Transport, options: TaskListOptions): AsyncGenerator<Task, void> {
   const { key, newest, roots, waiting, limit = Infinity, ...filters } = options;
   if (!(limit === Infinity || (Number.isInteger(limit) && limit >= 0))) {
@@ -36,7 +43,7 @@ export async function* list(http: Transport, options: TaskListOptions): AsyncGen
   const order = newest ? "newest" : undefined;
   const paging = { order, limit: Math.min(limit, PAGE_TASKS) };
   const query = {
-    ...queryOf("tasks", filters),
+    ...queryWithPaused("tasks", filters),
     ...paging,
     roots: roots || undefined,
     waiting,
@@ -64,8 +71,8 @@ export async function cancelAll(
   return (await http.json<{ count: number }>({ ...request, shape: { count: "number" } })).count;
 }
 
-export async function retryAll(http: Transport, filters: TaskFilters): Promise<Retried> {
-  const query = http.scope(queryOf("retryAll", filters));
+export async function retryAll(http: Transport, filters: RetryFilters): Promise<Retried> {
+  const query = http.scope(queryWithPaused("retryAll", filters));
   // The node walks all shards before it answers.
   const request = { method: "POST", path: "/v1/tasks:retry", query, once: true, waitMs: 10_000 };
   return http.json({ ...request, shape: { count: "number", skipped: "number" } });

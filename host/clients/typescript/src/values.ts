@@ -57,6 +57,11 @@ export function fromInline(payload: Inline): Uint8Array {
   return "text" in payload ? Buffer.from(payload.text) : Buffer.from(payload.base64, "base64");
 }
 
+export function hasText(payload: Stored | undefined, text: string): boolean {
+  if (!payload || "blob" in payload) return false;
+  return Buffer.from(text).equals(fromInline(payload));
+}
+
 export type TaskState =
   "queued" | "leased" | "retrying" | "completed" | "dead-letter" | "cancelled";
 
@@ -75,6 +80,27 @@ export interface Task {
   workflow?: WorkflowSummary;
   /** Present while the task is suspended. Its state is then `queued`. */
   waiting?: Waiting;
+  /** Requires feature level 27. */
+  run?: RunSummary;
+}
+
+/** A run's version, and the state of its failures and of its cancel. */
+export interface RunSummary {
+  /** The version of the worker that had the latest attempt. */
+  version?: string;
+  /** Whether the handler has `onFailure: "pause"`. */
+  pauses?: boolean;
+  /** The time at which the run paused. Its state is then `retrying`, and its `error` says why. */
+  paused?: number;
+  /** The step that has failed and has no result yet, with its tries in all attempts. */
+  failing?: { step: string; tries: number; error: string };
+  /** A graceful cancel, which has no `outcome` while it lasts. */
+  cancel?: {
+    stop?: boolean;
+    outcome?: "compensated" | "completed" | "failed" | "out-of-time" | "aborted";
+  };
+  /** The number of stored events that were emitted outside steps. */
+  stored_outside_steps?: number;
 }
 
 /** A task's place in a workflow, and the size of its journal. */

@@ -5,7 +5,7 @@ import { hostname } from "node:os";
 import { invalid, noOtherOptions, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
 import { QuorateError } from "./errors.js";
-import type { SessionOptions, TaskOptions, WorkerOptions } from "./options.js";
+import type { OnFailure, SessionOptions, TaskOptions, WorkerOptions } from "./options.js";
 import type { Metrics } from "./records.js";
 import { type Profile, profileOf } from "./routing.js";
 import { checkSchema } from "./schema.js";
@@ -18,6 +18,9 @@ import { checkReplay } from "./worker/replay-check.js";
 import { Runner } from "./worker/runner.js";
 import { StopSignals } from "./worker/signals.js";
 import type { ReplayProblem } from "./workflow/api.js";
+
+// The API's limit on a version.
+const VERSION_BYTES_MAX = 128;
 
 /** An agent that serves tasks, calls and broadcasts with the functions given to `task`. */
 export class Worker {
@@ -34,6 +37,9 @@ export class Worker {
     if (!Number.isInteger(concurrency) || concurrency < 1) {
       throw new QuorateError("`concurrency` must be a whole number of at least 1", "invalid");
     }
+    checkVersion(options.version);
+    checkOnFailure(options.onFailure);
+
     this.#givenName = options.name;
     this.#options = options;
     this.#profile = profileOf(options);
@@ -57,7 +63,8 @@ export class Worker {
     options: TaskOptions = {},
   ): this {
     // A caller such as `forEach` may pass a further argument that is no options.
-    const { strict = false, stepRetries = 0 } = Object(options) as TaskOptions;
+    const { strict = false, stepRetries = 0, onFailure } = Object(options) as TaskOptions;
+    checkOnFailure(onFailure);
     if (!Number.isInteger(stepRetries) || stepRetries < 0) {
       throw invalid("stepRetries", "a whole number", stepRetries);
     }
@@ -65,7 +72,9 @@ export class Worker {
     if (this.#handlers.has(capability)) {
       throw new QuorateError(`the capability "${capability}" already has a handler`, "invalid");
     }
-    this.#handlers.set(capability, { handler, strict, stepRetries });
+
+    const pauses = (onFailure ?? this.#options.onFailure) === "pause";
+    this.#handlers.set(capability, { handler, strict: strict || pauses, stepRetries, pauses });
     return this;
   }
 
@@ -78,12 +87,12 @@ export class Worker {
     handler: (job: SessionJob, message: Message) => unknown,
     options: SessionOptions<Message> = {},
   ): this {
-    const { schema, strict = true, stepRetries, ...others } = options;
+    const { schema, strict = true, stepRetries, onFailure, ...others } = options;
     noOtherOptions("session", others);
     if (schema !== undefined) checkSchema("schema", schema);
     if (typeof handler !== "function") throw invalid("handler", "a function", handler);
 
-    return this.task(capability, turnHandler(handler, schema), { strict, stepRetries });
+    return this.task(capability, turnHandler(handler, schema), { strict, stepRetries, onFailure });
   }
 
   /**
@@ -95,10 +104,10 @@ export class Worker {
   }
 
   /**
-   * Replays the cluster's waiting runs against this worker's handlers, which need not serve.
-   * Returns each run that would diverge, or start new steps in its past. No step runs and nothing
-   * is written, but code outside steps does run. `timeoutMs` limits each replay, by default to a
-   * minute.
+   * Replays the cluster's waiting and paused runs against this worker's handlers, which need not
+   * serve. Returns each run that would diverge, skip a wait, start new steps in its past, or emit
+   * more or fewer events there. No step runs and nothing is written, but code outside steps does
+   * run. `timeoutMs` limits each replay, by default to a minute.
    */
   async checkReplay(options: { timeoutMs?: number } = {}): Promise<ReplayProblem[]> {
     const { timeoutMs, ...others } = options;
@@ -121,8 +130,9 @@ export class Worker {
    * handler ignores its cancellation, the process exits a second after this method returns.
    *
    * An uncaught exception or unhandled rejection in code that a running handler started fails only
-   * that attempt, aborts its `signal` and frees its slot. Any other, including one that comes after
-   * its job has ended, is left to Node.js, which by default ends the process.
+   * that attempt, aborts its `signal` and frees its slot, once its running steps are recorded. Any
+   * other, including one that comes after its job has ended, is left to Node.js, which by default
+   * ends the process.
    */
   async run({ handleSignals = true } = {}): Promise<void> {
     if (this.#handlers.size === 0) {
@@ -154,4 +164,17 @@ export class Worker {
   stop(): void {
     this.#runner?.stop();
   }
+}
+
+function checkVersion(version: unknown): void {
+  if (version === undefined) return;
+
+  const isText = typeof version === "string" && /^[^\p{Control}\p{Surrogate}]+$/u.test(version);
+  if (isText && Buffer.byteLength(version) <= VERSION_BYTES_MAX) return;
+  throw invalid("version", `1 to ${VERSION_BYTES_MAX} bytes without control characters`, version);
+}
+
+function checkOnFailure(onFailure: OnFailure | undefined): void {
+  if (onFailure === undefined || onFailure === "pause" || onFailure === "fail") return;
+  throw invalid("onFailure", '"pause" or "fail"', onFailure);
 }

@@ -1,10 +1,13 @@
 /** Keeps an attempt's events for the writes that store them, except those that a replay repeats. */
 
-import { PermanentError } from "../errors.js";
 import { stringifyForTask } from "../json.js";
+import { libraryError } from "../permanence.js";
+import type { JournalEntry } from "../records.js";
 import type { Link } from "../worker/link.js";
 import type { HeldLease } from "../workflow/journal.js";
+import { encodeNotes, notedEvents } from "./notes.js";
 import { type Emitted, OVERHEAD_BYTES, Publisher, REQUEST_BYTES_MAX, sizeOf } from "./publisher.js";
+import { type Repeats, RepeatsByCount, RepeatsByPlace } from "./repeats.js";
 
 // The API's limits on an event, on those of a step, and on those of an attempt.
 const EVENT_BYTES_MAX = 64 << 10;
@@ -19,15 +22,25 @@ export class StepEvents {
   isOver = false;
 }
 
+interface JournalAccess {
+  /** Has the events from outside steps stored, because they need a write of their own. */
+  onBacklog(): void;
+  entries(): Promise<Iterable<JournalEntry>>;
+}
+
 export class Emitter {
   readonly #publisher: Publisher;
   // The unstored events from outside steps, in order. `onBacklog` has them stored.
   readonly #outside: Emitted[] = [];
   #outsideBytes = 0;
-  // The events from outside steps that earlier attempts stored, and this one has yet to repeat.
-  #repeats?: number;
-  // The events that wait for that number, and the request for it.
+  // The number of events from outside steps that this and earlier attempts have stored.
+  #stored = 0;
+  #place = 0;
+  // Known once the events of earlier attempts have been counted.
+  #repeats?: Repeats;
+  // The events that wait for that, the last of them from outside a step, and the request.
   readonly #held = new Set<Emitted>();
+  #lastHeld?: Emitted;
   #counting?: Promise<void>;
   // The number of events from outside steps since a step last began a try.
   #sinceLastTry = 0;
@@ -38,15 +51,15 @@ export class Emitter {
     link: Link,
     private readonly lease: HeldLease,
     signal: AbortSignal,
-    private readonly onBacklog: () => void,
+    private readonly journal: JournalAccess,
   ) {
     this.#publisher = new Publisher(link, lease, signal);
-    if (lease.attempt === 1) this.#repeats = 0;
+    if (lease.attempt === 1) this.#repeats = new RepeatsByCount(0);
   }
 
   /** The number of events that must be stored before the task suspends or completes. */
   get due(): number {
-    return this.#outside.length + this.#held.size;
+    return this.#outside.length + this.#held.size + (this.#repeats?.undecided ?? 0);
   }
 
   /** Whether the events from outside steps need a write of their own. */
@@ -57,7 +70,7 @@ export class Emitter {
   emit(value: unknown, step?: StepEvents): void {
     if (this.#isClosed || (step ? step.isOver : this.#isSealed)) return;
     const event = this.#checked(value, step);
-    if (this.lease.isCheck) return;
+    if (this.lease.isCheck) return this.lease.onCheckedEvent?.(event.place);
 
     if (step) {
       step.list.push(event);
@@ -69,13 +82,21 @@ export class Emitter {
     // A step's event is never a repeat, but it must not overtake one that may be.
     if (this.#repeats !== undefined || (step && this.#held.size === 0)) return this.#number(event);
     this.#held.add(event);
+    if (!step) this.#lastHeld = event;
     if (this.#counting) return;
     this.#counting = this.#countRepeats();
     // `numbered` reports the error.
     this.#counting.catch(() => undefined);
   }
 
+  /** The handler is about to get an outcome that raises its place. */
+  moveTo(place: number): void {
+    this.#endGroup();
+    this.#place = place;
+  }
+
   beginTry(): StepEvents {
+    this.#endGroup();
     this.#sinceLastTry = 0;
     return new StepEvents();
   }
@@ -89,6 +110,7 @@ export class Emitter {
   seal({ hasFailed }: { hasFailed: boolean }): void {
     if (this.#isSealed || this.#isClosed) return;
     this.#isSealed = true;
+    this.#endGroup();
     if (!hasFailed || this.#sinceLastTry === 0) return;
 
     // The events from outside steps are either all held or all numbered.
@@ -107,6 +129,7 @@ export class Emitter {
   /** Resolves once every event so far has its `seq`, or has turned out to be a repeat. */
   async numbered(): Promise<void> {
     await this.#counting;
+    this.#endGroup();
   }
 
   /** The oldest unstored events from outside steps before a `seq`, as many as a request takes. */
@@ -121,9 +144,18 @@ export class Emitter {
     return events;
   }
 
+  /** The notes for the write that stores these events, which `outside` has returned. */
+  notesFor(events: readonly Emitted[]): Record<string, unknown>[] {
+    const { hasLevel27, version } = this.lease;
+    // Without notes of its own, a worker without a version would end the matching by place.
+    const writesNotes = version !== undefined || this.#repeats instanceof RepeatsByPlace;
+    return hasLevel27 && writesNotes ? encodeNotes(events, this.#stored, version) : [];
+  }
+
   onStored(events: readonly Emitted[]): void {
     const count = events.filter(({ isInStep }) => !isInStep).length;
     this.#outsideBytes -= sizeOf(this.#outside.splice(0, count));
+    this.#stored += count;
     this.#publisher.forget(events);
   }
 
@@ -139,31 +171,52 @@ export class Emitter {
     const bytes = size + OVERHEAD_BYTES;
 
     if (size > EVENT_BYTES_MAX) {
-      throw new PermanentError(`an event has ${size} bytes; the limit is 64 KiB`);
+      throw libraryError(`an event has ${size} bytes; the limit is 64 KiB`);
     }
     if (step && step.bytes + bytes > STEP_BYTES_MAX) {
-      throw new PermanentError("the events of one step exceed 1 MiB; split the step");
+      throw libraryError("the events of one step exceed 1 MiB; split the step");
     }
     if (this.#publisher.last + this.#held.size >= SEQ_MAX) {
-      throw new PermanentError(`an attempt can emit at most ${SEQ_MAX} events`);
+      throw libraryError(`an attempt can emit at most ${SEQ_MAX} events`);
     }
-    return { seq: 0, json, bytes, isInStep: step !== undefined };
+    return { seq: 0, json, bytes, isInStep: step !== undefined, place: this.#place };
   }
 
   async #countRepeats(): Promise<void> {
-    this.#repeats = await this.#publisher.storedOutsideSteps();
-    for (const event of this.#held) this.#number(event);
+    const stored = await this.#publisher.storedOutsideSteps();
+    const mayHaveNotes = this.lease.hasLevel27 && stored > 0;
+    const noted = mayHaveNotes ? notedEvents(await this.journal.entries(), stored) : undefined;
+    const hasChanged = noted?.some(({ version }) => version !== this.lease.version);
+
+    this.#stored = stored;
+    this.#repeats = noted && hasChanged ? new RepeatsByPlace(noted) : new RepeatsByCount(stored);
+    for (const event of this.#held) {
+      this.#number(event);
+      if (event.endsGroup) this.#endGroup();
+    }
     this.#held.clear();
   }
 
-  #number(event: Emitted): void {
-    if (event.isInStep) return this.#publisher.add(event);
-    if (this.#repeats) return void this.#repeats--;
+  /** No later event may be matched together with the earlier ones. */
+  #endGroup(): void {
+    if (this.#repeats) this.#repeats.release().forEach((event) => this.#addOutside(event));
+    else if (this.#lastHeld) this.#lastHeld.endsGroup = true;
+  }
 
+  #number(event: Emitted): void {
+    if (event.isInStep) {
+      this.#endGroup();
+      this.#publisher.add(event);
+    } else {
+      this.#repeats?.offer(event).forEach((fresh) => this.#addOutside(fresh));
+    }
+  }
+
+  #addOutside(event: Emitted): void {
     const hadBacklog = this.hasBacklog;
     this.#publisher.add(event);
     this.#outside.push(event);
     this.#outsideBytes += event.bytes;
-    if (this.hasBacklog && !hadBacklog) this.onBacklog();
+    if (this.hasBacklog && !hadBacklog) this.journal.onBacklog();
   }
 }

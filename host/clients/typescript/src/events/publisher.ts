@@ -29,6 +29,10 @@ export interface Emitted {
   readonly json: string;
   readonly bytes: number;
   readonly isInStep: boolean;
+  /** The highest `seq` among the outcomes that the handler had got when it emitted the event. */
+  readonly place: number;
+  /** Whether the handler has got an outcome, or begun a step, before its next event. */
+  endsGroup?: boolean;
   /** Whether a write is about to store the event. */
   isWriting?: boolean;
 }

@@ -29,12 +29,12 @@ export interface EmittingJob extends TaskJob {
 /** A turn of a session. */
 export interface SessionJob extends EmittingJob {
   readonly session: string;
-  readonly state: SessionState;
+  readonly state: SavableState;
 }
 
 /**
  * A session's JSON values, as one turn sees them. Its changes commit with its result, so a turn that
- * fails changes nothing. A step may read the state, but not change it.
+ * fails changes only what it has saved. A step may read the state, but not change it.
  */
 export interface SessionState {
   /** Returns a new copy of the value, converted by `schema`, or else `fallback`. */
@@ -46,4 +46,13 @@ export interface SessionState {
   /** Encodes the value at once, so later changes to the object are not stored. */
   set(key: string, value: unknown): void;
   delete(key: string): void;
+}
+
+/** The state as a worker passes it to a handler. */
+export interface SavableState extends SessionState {
+  /**
+   * Commits the changes so far, so that they stay even if the turn fails or is stopped. Never throws
+   * `CancelledError`, and may not be called in a step. Requires feature level 27.
+   */
+  save(): Promise<void>;
 }

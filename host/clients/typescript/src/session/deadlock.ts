@@ -1,7 +1,7 @@
 /** Refuses a turn's wait for a later turn of its own session, which could never start. */
 
 import { sharedContext } from "../copies.js";
-import { PermanentError } from "../errors.js";
+import { libraryError } from "../permanence.js";
 import type { Transport } from "../transport.js";
 import type { Task } from "../values.js";
 
@@ -48,7 +48,7 @@ export function checkMayAwait(http: Transport, task: Task): void {
   // Another cluster may have a session of the same name.
   if (!http.urls.some((url) => turn.urls.includes(url))) return;
 
-  throw new PermanentError(
+  throw libraryError(
     `a turn cannot wait for task ${task.id} of its own session, because turns run one at a time; ` +
       "use `job.send`, and return",
   );

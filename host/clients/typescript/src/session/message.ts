@@ -1,7 +1,7 @@
 /** Gives a session's handler its message. */
 
-import { PermanentError } from "../errors.js";
 import type { Job } from "../job.js";
+import { inputError } from "../permanence.js";
 import { type Schema, validated } from "../schema.js";
 import type { EmittingJob, SessionJob } from "./api.js";
 
@@ -11,14 +11,14 @@ export function turnHandler<Message>(
 ): (job: EmittingJob) => unknown {
   return (job) => {
     if (job.session === undefined) {
-      throw new PermanentError(
+      throw inputError(
         `"${job.capability}" serves only the turns of sessions; ` +
           "use `client.session(capability, name).send`",
       );
     }
 
     const value = decode(job);
-    const message = schema ? validated(schema, value, "the message") : (value as Message);
+    const message = schema ? validated(schema, value, "the message", inputError) : (value as Message);
     return handler(job as SessionJob, message);
   };
 }
@@ -28,7 +28,7 @@ function decode(job: Job): unknown {
     if (job.contentType.startsWith("text/")) return job.text;
     if (/[/+]json\b/.test(job.contentType)) return job.json();
   } catch (cause) {
-    throw new PermanentError(`the message is not ${job.contentType}: ${(cause as Error).message}`);
+    throw inputError(`the message is not ${job.contentType}: ${(cause as Error).message}`);
   }
 
   // A sender that uses HTTP or the CLI need not name a type.

@@ -65,6 +65,21 @@ export class Session {
     return sent.turn;
   }
 
+  /**
+   * Stops the current turn, and returns its id, or `undefined` if there was nothing to stop. With
+   * `turn`, only that turn is stopped, so a late click cannot reach the next one.
+   */
+  async stop(options: { turn?: string } = {}): Promise<string | undefined> {
+    // An id in place of the options would otherwise stop whichever turn is current.
+    if (typeof options !== "object") throw invalid("options", "an object", options);
+    const { turn, ...others } = options;
+    noOtherOptions("stop", others);
+
+    const request = { ...this.#request("POST", "/stop"), shape: {} };
+    const stopped = await this.#client.http.json<{ turn?: string }>(request, { turn });
+    return stopped.turn;
+  }
+
   /** Reads all values, or one. This needs no worker, and a missing session has an empty state. */
   state(): Promise<Record<string, unknown>>;
   state<T = unknown>(key: string): Promise<T | undefined>;

@@ -1,8 +1,8 @@
 /** A turn's view of its session's state, and the changes that commit with its result. */
 
 import { invalid } from "../checks.js";
-import { PermanentError } from "../errors.js";
 import { parse, stringifyForTask } from "../json.js";
+import { libraryError } from "../permanence.js";
 import { type Schema, validated } from "../schema.js";
 import { fromInline, INLINE_BYTES_MAX, type Stored, toInline } from "../values.js";
 import type { Link } from "../worker/link.js";
@@ -32,6 +32,9 @@ export function turnOf({ spec, state }: Pick<Grant, "spec" | "state">): Turn | u
   return session === undefined ? undefined : { capability, session, state };
 }
 
+/** The values that a turn has set. `undefined` deletes its key. */
+export type Changes = Map<string, Uint8Array | undefined>;
+
 /** Gives the result of a read, with the changes that the turn has made by then. */
 export type Loaded<T> = () => T;
 
@@ -39,8 +42,9 @@ export class TurnState {
   // The committed state cannot change during a turn, so each part is read once.
   #all?: Promise<Map<string, Stored>>;
   readonly #fetched = new Map<string, Promise<Uint8Array | undefined>>();
-  // `undefined` deletes its key.
-  readonly #changes = new Map<string, Uint8Array | undefined>();
+  readonly #changes: Changes = new Map();
+  // The changes since the last call of `save`.
+  #unsaved: Changes = new Map();
 
   constructor(
     private readonly link: Link,
@@ -80,32 +84,47 @@ export class TurnState {
     checkKey(key);
     const data = Buffer.from(stringifyForTask(`the state's "${key}"`, value));
     if (data.length > STATE_BYTES_MAX) {
-      throw new PermanentError(
-        `the state's "${key}" has ${data.length} bytes; the limit is 64 MiB`,
-      );
+      throw libraryError(`the state's "${key}" has ${data.length} bytes; the limit is 64 MiB`);
     }
     this.#changes.set(key, data);
+    this.#unsaved.set(key, data);
   }
 
   delete(key: string): void {
     checkKey(key);
     this.#changes.set(key, undefined);
+    this.#unsaved.set(key, undefined);
   }
 
-  /** Uploads the large values, and returns the `state` of a completion that also has events. */
+  /** The changes since the last call. */
+  takeUnsaved(): Changes {
+    const unsaved = this.#unsaved;
+    this.#unsaved = new Map();
+    return unsaved;
+  }
+
+  /** The `state` of a completion, which has the saved changes too. */
   async encodeChanges(
     eventBytes: number,
     isReplayable: boolean,
   ): Promise<Record<string, Stored | null> | undefined> {
     if (this.#changes.size === 0) return undefined;
+    return this.encode(this.#changes, eventBytes, isReplayable);
+  }
 
+  /** Uploads the large values, and returns the `state` of a request that also has events. */
+  async encode(
+    changes: Changes,
+    eventBytes: number,
+    isReplayable: boolean,
+  ): Promise<Record<string, Stored | null>> {
     // Escaping may double the size of the events.
     let space = INLINE_TOTAL_BYTES_MAX - 2 * eventBytes;
-    for (const key of this.#changes.keys()) space -= Buffer.byteLength(key);
+    for (const key of changes.keys()) space -= Buffer.byteLength(key);
 
     const encoded = new Map<string, Stored | null>();
     const large = new Map<string, Uint8Array>();
-    for (const [key, data] of this.#changes) {
+    for (const [key, data] of changes) {
       if (data && data.length > Math.max(BLOB_BYTES_MIN, Math.min(space, INLINE_BYTES_MAX))) {
         large.set(key, data);
       } else {
@@ -154,7 +173,7 @@ function decode(key: string, data: Uint8Array, schema?: Schema): unknown {
   try {
     value = parse(data);
   } catch (cause) {
-    throw new PermanentError(`the state's "${key}" is not JSON`, { cause });
+    throw libraryError(`the state's "${key}" is not JSON`, { cause });
   }
   return schema ? validated(schema, value, `the state's "${key}"`) : value;
 }
@@ -162,5 +181,5 @@ function decode(key: string, data: Uint8Array, schema?: Schema): unknown {
 function checkKey(key: unknown): void {
   const isText = typeof key === "string" && key !== "" && !/\p{Surrogate}/u.test(key);
   if (isText && Buffer.byteLength(key) <= KEY_BYTES_MAX) return;
-  throw new PermanentError(invalid("key", `1 to ${KEY_BYTES_MAX} bytes of text`, key).message);
+  throw libraryError(invalid("key", `1 to ${KEY_BYTES_MAX} bytes of text`, key).message);
 }

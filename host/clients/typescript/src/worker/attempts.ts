@@ -10,12 +10,12 @@ import { ofTask, ofUnrecordedCall } from "../trace.js";
 import { toInline } from "../values.js";
 import { Suspended } from "../workflow/scope.js";
 import type { Drain } from "./drain.js";
-import { type Failure, failureOf, summaryOf } from "./failure.js";
+import { clip, type Failure, failureOf, MustPause, REASON_BYTES_MAX, summaryOf } from "./failure.js";
 import type { Handlers, Outcome } from "./handlers.js";
 import { type Link, throwSizeLimitAsFinal } from "./link.js";
 import { checkSize, Output, REPLY_BYTES_MAX } from "./output.js";
 import { ProgressReporter } from "./progress.js";
-import { type Call, type Grant, RENEWED } from "./protocol.js";
+import { type Call, type Grant, LEVEL_PAUSES, RENEWED } from "./protocol.js";
 import type { Effects, Report } from "./reports.js";
 import { Slots } from "./slots.js";
 
@@ -42,6 +42,7 @@ export class Attempts {
     private readonly handlers: Handlers,
     private readonly drain: Drain,
     concurrency: number,
+    private readonly version: string | undefined,
   ) {
     this.taskSlots = new Slots(concurrency);
     this.callSlots = new Slots(concurrency);
@@ -74,14 +75,24 @@ export class Attempts {
         if (thrown instanceof Suspended) return true;
         signal.throwIfAborted();
         const failure = failureOf(thrown);
+        if (thrown instanceof MustPause && hasLevel27(grant)) {
+          this.link.warn(`task ${id} cannot go on: ${thrown.reason}`);
+          return await this.#pause(grant, thrown.reason, signal);
+        }
         if (failure.later && (await defer(failure.later))) return true;
         this.#log(id, failure);
+        if (!failure.retry && !failure.isFinal && this.#pauses(grant)) {
+          return await this.#pause(grant, failure.reason, signal);
+        }
         [verb, body] = ["fail", { token, reason: failure.reason, retry: failure.retry }];
       }
 
       if (effects) {
         const refusal = await this.#completeWithEffects(id, body, effects, signal);
         if (!refusal) return true;
+        if (!refusal.retry && this.#pauses(grant)) {
+          return await this.#pause(grant, refusal.reason, signal);
+        }
         verb = "fail";
         body = refusal;
       }
@@ -94,13 +105,26 @@ export class Attempts {
     }
   }
 
+  /** Whether a failure that no retry can get past pauses the run. */
+  #pauses(grant: Grant): boolean {
+    return hasLevel27(grant) && this.handlers.pauses(grant.spec);
+  }
+
+  async #pause({ lease }: Grant, reason: string, signal: AbortSignal): Promise<true> {
+    const { task, token } = lease;
+    const body = { token, reason: clip(reason, REASON_BYTES_MAX) };
+    const request = () => this.link.tell(`/v1/tasks/${task}/pause`, body, { signal, toLeader: true });
+    await this.link.persist(`pause task ${task}`, signal, request);
+    return true;
+  }
+
   /** Returns the failure to report instead, if the node refuses the effects. */
   async #completeWithEffects(
     id: string,
     result: Report,
     effects: Effects,
     signal: AbortSignal,
-  ): Promise<Report | undefined> {
+  ): Promise<Extract<Report, { retry: boolean }> | undefined> {
     const report = () =>
       this.link.reports.send(id, result, signal, effects).catch(throwSizeLimitAsFinal);
     try {
@@ -170,6 +194,8 @@ export class Attempts {
         turn: turnOf(grant),
         journal: grant.isRepeat ? undefined : grant.journal,
         isRepeat: grant.isRepeat,
+        hasLevel27: hasLevel27(grant),
+        version: this.version,
       };
       return await this.handlers.run(grant.spec, facts, output, lease);
     } finally {
@@ -281,4 +307,8 @@ export class Attempts {
   #log(id: string, { details }: Failure): void {
     this.link.warn(`job ${id} failed: ${details}`);
   }
+}
+
+function hasLevel27({ feature_level = 0 }: Grant): boolean {
+  return feature_level >= LEVEL_PAUSES;
 }

@@ -4,6 +4,7 @@ import { inspect, types } from "node:util";
 
 import { PermanentError } from "../errors.js";
 import { RetryLater } from "../job.js";
+import { originOf } from "../permanence.js";
 import { describe } from "../problems.js";
 import { StepFailedError } from "../workflow/api.js";
 import { HandedOver } from "./drain.js";
@@ -17,6 +18,9 @@ const LIBRARY = /^file:\/\/(.*\/)worker\/failure\.js$/.exec(import.meta.url)?.[1
 /** The failures of steps that the journal has, so that every further attempt would get them. */
 export const recordedFailures = new WeakSet<Error>();
 
+/** Pauses a run even without `onFailure`. A cluster that cannot pause it defers it instead. */
+export class MustPause extends RetryLater {}
+
 export interface Failure {
   /** The text that a call's caller gets. */
   summary: string;
@@ -25,17 +29,26 @@ export interface Failure {
   /** `Type: message` on one line, the handler's stack frames from the innermost, and the causes. */
   details: string;
   retry: boolean;
+  /** Whether the failure ends even a run whose handler has `onFailure: "pause"`. */
+  isFinal: boolean;
   later?: { delay_ms: number; reason: string };
 }
 
 export function failureOf(thrown: unknown): Failure {
   const summary = summaryOf(thrown);
-  const failure: Failure = { summary, reason: summary, details: summary, retry: true };
+  const failure: Failure = {
+    summary,
+    reason: summary,
+    details: summary,
+    retry: true,
+    isFinal: false,
+  };
   try {
     const isStep = thrown instanceof StepFailedError;
     const original = isStep ? thrown.cause : thrown;
     const isRecorded = isStep && (recordedFailures.has(thrown) || !("cause" in thrown));
     failure.retry = !(isRecorded || original instanceof PermanentError);
+    failure.isFinal = original instanceof PermanentError && !originOf(original);
     if (original instanceof RetryLater) {
       // To a node, a delay of 0 means that the worker could not start the job.
       const delay_ms = original instanceof HandedOver ? 0 : Math.max(original.delayMs, 1);

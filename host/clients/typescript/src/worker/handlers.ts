@@ -37,6 +37,13 @@ export interface Outcome {
 
 export interface Registered extends TaskOptions {
   handler: (job: EmittingJob) => unknown;
+  pauses: boolean;
+}
+
+/** Lets a workflow record its running steps before an uncaught error ends its attempt. */
+interface StrayHook {
+  /** Returns whether the attempt's body is going to end with this error. */
+  stopsAttempt?(error: unknown): boolean;
 }
 
 export class Handlers {
@@ -51,6 +58,10 @@ export class Handlers {
     return wanted.find((name) => this.byCapability.has(name));
   }
 
+  pauses(work: Input): boolean {
+    return this.byCapability.get(this.capabilityOf(work) ?? "")?.pauses ?? false;
+  }
+
   /**
    * Fetches the input and runs the handler. Settles when the handler has stopped, or throws
    * `Suspended`. A call has no `lease`.
@@ -61,7 +72,8 @@ export class Handlers {
     if (!registered) {
       throw new Error(`this worker has no handler for ${work.capabilities?.join(", ")}`);
     }
-    const { handler, strict: isStrict, stepRetries } = registered;
+    const { handler, strict: isStrict, stepRetries, pauses } = registered;
+    const held = lease && { ...lease, isStrict, stepRetries, pauses: pauses && lease.hasLevel27 };
 
     // The ledger refuses to defer a task whose results are compared among nodes.
     const mayDefer = lease && !work.liars_max;
@@ -69,14 +81,15 @@ export class Handlers {
       mayDefer ? this.link.loadOrDefer(work.input) : this.link.client.load(work.input);
     const input = await this.link.persist("fetch an input", facts.signal, load);
     try {
-      return await this.#contain(facts, !lease?.isCheck, async (signal) => {
+      return await this.#contain(facts, !lease?.isCheck, async (signal, strays) => {
         const job = new Job(input, {
           ...facts,
           signal,
           capability,
           contentType: work.content_type,
         });
-        const scope = new Scope(this.link, lease && { ...lease, isStrict, stepRetries }, signal);
+        const scope = new Scope(this.link, held, signal);
+        strays.stopsAttempt = (error) => scope.stopForStray(error);
         const toOutcome = async (): Promise<Outcome> => {
           const value = await handler(scope.extend(job as RunningJob));
           if (isStreamed(value)) return drain(value, output, signal).then(() => output.remainder());
@@ -109,7 +122,7 @@ export class Handlers {
   async #contain<T>(
     facts: Facts,
     holdsSlot: boolean,
-    body: (signal: AbortSignal) => Promise<T>,
+    body: (signal: AbortSignal, strays: StrayHook) => Promise<T>,
   ): Promise<T> {
     const { id, signal: cancelled } = facts;
     cancelled.throwIfAborted();
@@ -117,6 +130,7 @@ export class Handlers {
     let fail: ((error: unknown) => void) | undefined;
     let stuck: NodeJS.Timeout | undefined;
     let isOver = false;
+    const strays: StrayHook = {};
     const onStray = (error: unknown) => {
       // A connection or timer that outlives its job may now serve another job, which would wait for
       // ever for the callback that threw.
@@ -128,6 +142,7 @@ export class Handlers {
         this.link.warn(`job ${id} left an uncaught error: ${failureOf(error).details}`);
         return true;
       }
+      if (strays.stopsAttempt?.(error)) return true;
       fail(error);
       fail = undefined;
       own.abort(error);
@@ -147,7 +162,7 @@ export class Handlers {
         fail = reject;
         // Node.js finds a handler's last unhandled rejections only after it has returned.
         const settle = (value: T) => setImmediate(value).then(resolve);
-        owningStrays(onStray, () => body(own.signal)).then(settle, reject);
+        owningStrays(onStray, () => body(own.signal, strays)).then(settle, reject);
       });
     } catch (error) {
       // Either leaves the handler waiting for ever in a workflow method.

@@ -8,6 +8,7 @@ import type { Request } from "../transport.js";
 import type { Stored } from "../values.js";
 import { JournalCache } from "../workflow/cache.js";
 import { BackPressure, throwIfNoSpace } from "./back-pressure.js";
+import { CancelPoller } from "./cancel-poller.js";
 import type { Agent } from "./protocol.js";
 import { Reports } from "./reports.js";
 import type { Stalls } from "./stalls.js";
@@ -26,6 +27,7 @@ export class Link {
   readonly journals = new JournalCache();
   readonly backPressure = new BackPressure();
   readonly reports: Reports;
+  readonly cancels: CancelPoller;
   /** A cluster below feature level 26 refuses notes in journals. */
   readonly notes = new Feature();
 
@@ -36,6 +38,7 @@ export class Link {
     agent: () => Agent | undefined = () => undefined,
   ) {
     this.reports = new Reports(client.http, agent);
+    this.cancels = new CancelPoller(client.http);
   }
 
   /** Posts a request whose response is JSON. */

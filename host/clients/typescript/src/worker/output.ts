@@ -1,4 +1,4 @@
-import { PermanentError } from "../errors.js";
+import { libraryError } from "../permanence.js";
 
 /** The API's limit on a blob, and on all chunks of a call. */
 const OUTPUT_BYTES_MAX = 64 << 20;
@@ -12,7 +12,7 @@ type Send = (offset: number, chunk: Uint8Array) => Promise<void>;
 /** Throws if a handler's output is too large, which another attempt would not change. */
 export function checkSize(bytes: number, limit = OUTPUT_BYTES_MAX): void {
   if (bytes <= limit) return;
-  throw new PermanentError(`the output has ${bytes} bytes; the limit is ${limit >> 20} MiB`);
+  throw libraryError(`the output has ${bytes} bytes; the limit is ${limit >> 20} MiB`);
 }
 
 /**

@@ -7,6 +7,9 @@ import type { Stored } from "../values.js";
 // The rate at which even a busy node takes events.
 const EVENTS_PER_SECOND = 2_000;
 
+/** The feature level of pauses, versions, saves and Stop. */
+export const LEVEL_PAUSES = 27;
+
 export interface Agent {
   id: number;
   incarnation: number;
@@ -34,6 +37,8 @@ export interface Grant {
   state?: Record<string, Stored>;
   /** The task's whole journal, unless the worker must read it. */
   journal?: JournalEntry[];
+  /** The cluster's feature level, from 27 on. */
+  feature_level?: number;
   /** Set by the worker if it has started this lease before, and so may have recorded steps. */
   isRepeat?: boolean;
 }

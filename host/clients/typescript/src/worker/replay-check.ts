@@ -1,6 +1,7 @@
-/** Replays the cluster's waiting runs against a worker's handlers, without any step or write. */
+/** Replays waiting and paused runs against a worker's handlers, without any step or write. */
 
 import type { Client } from "../client.js";
+import { compareEvents } from "../events/comparison.js";
 import { checkProgress } from "../job.js";
 import { fairnessKeyIn } from "../labels.js";
 import { hasKind } from "../problems.js";
@@ -18,6 +19,12 @@ import { Stalls } from "./stalls.js";
 
 // The runs that are replayed at a time.
 const RUNS_MAX = 16;
+
+interface Finding {
+  reason: string;
+  /** Whether it rests on the count of events that the run had when it was listed. */
+  isAboutEvents?: boolean;
+}
 
 export async function checkReplay(
   client: Client,
@@ -40,10 +47,10 @@ export async function checkReplay(
   const left = runs.values();
   const checkTheRest = async () => {
     for (const task of left) {
-      const reason = await replay(handlers, task, timeoutMs);
-      if (reason === undefined || !(await exists(client, task.id))) continue;
+      const finding = await replay(handlers, task, timeoutMs);
+      if (!finding || !(await stillHolds(client, task, finding))) continue;
       const capability = handlers.capabilityOf(specOf(task)) ?? "";
-      problems.push({ id: task.id, capability, reason });
+      problems.push({ id: task.id, capability, reason: finding.reason });
     }
   };
   try {
@@ -62,7 +69,7 @@ async function replay(
   handlers: Handlers,
   task: Task,
   timeoutMs: number,
-): Promise<string | undefined> {
+): Promise<Finding | undefined> {
   const spec = specOf(task);
   const job = new AbortController();
   // No lease has the token 0, so the cluster would refuse any write.
@@ -78,27 +85,41 @@ async function replay(
   };
   const lose = (reason: unknown) => job.abort(reason);
   const turn = turnOf({ spec });
-  const lease = { ...held, task: task.id, trace: spec.trace, lose, turn, isCheck: true };
+  const places: number[] = [];
+  const lease = {
+    ...held,
+    task: task.id,
+    trace: spec.trace,
+    lose,
+    turn,
+    isCheck: true,
+    onCheckedEvent: (place: number) => void places.push(place),
+  };
 
   const ended = handlers.run(spec, facts, new Output("task", undefined), lease).then(
-    () => ({ reason: undefined }),
-    (error: unknown) => {
-      const reason = error instanceof Error ? error.message : String(error);
-      return { reason: error instanceof Replayed ? undefined : reason };
-    },
+    () => ({ finding: undefined }),
+    (error: unknown) => ({ finding: findingOf(task, error, places) }),
   );
   const outcome = await waitAtMost(timeoutMs, ended);
-  if (outcome) return outcome.reason;
+  if (outcome) return outcome.finding;
 
   job.abort();
-  return `the replay did not reach the end of the journal within ${timeoutMs} ms`;
+  return { reason: `the replay did not reach the end of the journal within ${timeoutMs} ms` };
 }
 
-/** The task may have been removed during its replay. */
-async function exists(client: Client, id: string): Promise<boolean> {
+function findingOf(task: Task, end: unknown, places: readonly number[]): Finding | undefined {
+  if (!(end instanceof Replayed)) return { reason: end instanceof Error ? end.message : String(end) };
+
+  // Only a suspension stores every event that the handler has emitted.
+  const reason = task.waiting && task.run && compareEvents(places, end.entries, task.run);
+  return reason ? { reason, isAboutEvents: true } : undefined;
+}
+
+/** The task may have been removed, or have woken up, since it was listed. */
+async function stillHolds(client: Client, listed: Task, finding: Finding): Promise<boolean> {
   try {
-    await client.task(id);
-    return true;
+    const { waiting, attempts } = await client.task(listed.id);
+    return !finding.isAboutEvents || (waiting !== undefined && attempts === listed.attempts);
   } catch (error) {
     if (hasKind(error, "not-found")) return false;
     throw error;

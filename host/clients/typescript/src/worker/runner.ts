@@ -4,6 +4,7 @@ import { once } from "node:events";
 
 import { looseTimeLimit } from "../checks.js";
 import type { Client } from "../client.js";
+import { QuorateError } from "../errors.js";
 import type { WorkerOptions } from "../options.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import type { Profile } from "../routing.js";
@@ -79,7 +80,8 @@ export class Runner {
     const stalls = new Stalls((ms) => this.#reportStall(ms));
     this.#link = new Link(client, stalls, options.logger ?? console, () => this.#agent);
     const registered = new Handlers(this.#link, handlers);
-    this.#attempts = new Attempts(this.#link, registered, this.#drain, this.#slots);
+    const { version } = options;
+    this.#attempts = new Attempts(this.#link, registered, this.#drain, this.#slots, version);
     this.#poller = new Poller(client.http);
 
     // A worker's calls go through its node, so workers with the same URLs spread over them.
@@ -187,12 +189,25 @@ export class Runner {
     }
   }
 
-  #register(signal: AbortSignal): Promise<Agent> {
-    const { queues, swarms, calls = true, standbyFor: standby_for } = this.options;
+  async #register(signal: AbortSignal): Promise<Agent> {
+    const { queues, swarms, calls = true, standbyFor: standby_for, version } = this.options;
     const [name, slots, capabilities] = [this.name, this.#slots, [...this.handlers.keys()]];
     const body = { name, slots, capabilities, queues, swarms, calls, standby_for, ...this.profile };
-    const query = this.#link.client.http.scope();
-    return this.#link.ask("/v1/agents", body, { query, once: true, signal, shape: AGENT });
+    const pausing = capabilities.filter((capability) => this.handlers.get(capability)?.pauses);
+    // Older nodes reject these fields even if they are empty.
+    const newer = { version, pausing: pausing.length > 0 ? pausing : undefined };
+
+    const request = { query: this.#link.client.http.scope(), once: true, signal, shape: AGENT };
+    try {
+      return await this.#link.ask("/v1/agents", { ...body, ...newer }, request);
+    } catch (error) {
+      // Such a node has no code for an unknown field.
+      const isOld = hasKind(error, "invalid") && /unknown field .(version|pausing)/.test(error.message);
+      if (!isOld) throw error;
+      const advice = "upgrade the cluster, or leave them out";
+      const message = `\`version\` and \`onFailure: "pause"\` need feature level 27; ${advice}`;
+      throw new QuorateError(message, "unsupported", 501);
+    }
   }
 
   /** Polls for as much work as there are free slots, or for none while the worker drains. */

@@ -4,6 +4,7 @@ import { identify } from "../copies.js";
 import { PermanentError } from "../errors.js";
 import type { RunningJob } from "../job.js";
 import type { SpawnOptions, StepOptions } from "../options.js";
+import { withOrigin } from "../permanence.js";
 import type { Schema } from "../schema.js";
 import { Payload } from "../values.js";
 
@@ -48,6 +49,9 @@ export interface Workflow {
 /** A job with its basic workflow methods. */
 export interface WorkflowJob extends RunningJob, Workflow {}
 
+/** The options with which a step's function gets an `AbortSignal`. */
+type Abortable = { timeoutMs: number } | { interruptible: true };
+
 /** A job with all its workflow methods. */
 export interface TaskJob extends WorkflowJob {
   /** Whether a graceful cancel has interrupted the handler, so that it should only compensate. */
@@ -64,7 +68,7 @@ export interface TaskJob extends WorkflowJob {
   step<T>(
     name: string,
     body: (signal: AbortSignal) => unknown,
-    options: StepOptions & { schema: Schema<T>; timeoutMs: number },
+    options: StepOptions & { schema: Schema<T> } & Abortable,
   ): Promise<T>;
   step<T>(
     name: string,
@@ -74,7 +78,7 @@ export interface TaskJob extends WorkflowJob {
   step<T>(
     name: string,
     body: (signal: AbortSignal) => T,
-    options: StepOptions & { timeoutMs: number },
+    options: StepOptions & Abortable,
   ): Promise<Awaited<T>>;
   step<T>(name: string, body: () => T, options?: StepOptions): Promise<Awaited<T>>;
 
@@ -169,14 +173,31 @@ export class ChildFailedError extends PermanentError {
     readonly reason: string,
   ) {
     super(`the child "${child}" (task ${id}) failed: ${reason}`);
+    withOrigin("library", this);
   }
 }
 
-/** The task is being cancelled with a grace period. Compensate, and then throw this again. */
+/** The task is being stopped, or cancelled with a grace period. Compensate, and throw this again. */
 export class CancelledError extends PermanentError {
   static {
     identify(this, "CancelledError");
   }
 
   override name = "CancelledError";
+  /**
+   * The events of the interruptible steps that this branch was waiting for, in the order of its
+   * wait. Every replay gets the same.
+   */
+  readonly events: unknown[];
+  /** The names of the steps that have no result but may have had their effect, sorted. */
+  readonly inDoubt: string[];
+
+  constructor(
+    message?: string,
+    options?: { cause?: unknown; events?: unknown[]; inDoubt?: string[] },
+  ) {
+    super(message, options);
+    this.events = options?.events ?? [];
+    this.inDoubt = options?.inDoubt ?? [];
+  }
 }

@@ -1,9 +1,12 @@
 /** Decides when a graceful cancel interrupts a handler. */
 
+import { parse } from "../json.js";
 import type { JournalEntry } from "../records.js";
-import { fromInline, type Inline } from "../values.js";
+import { fromInline, hasText, type Inline, type Stored } from "../values.js";
 import { CancelledError } from "./api.js";
+import { note } from "./history.js";
 import { CANCEL, INTERRUPTED, type Journal } from "./journal.js";
+import { ABORTED, DOUBT } from "./notes.js";
 import type { Operation, Wait } from "./operation.js";
 
 export class Cancellation {
@@ -17,6 +20,9 @@ export class Cancellation {
   #recordedSeq?: number;
   // Earlier releases interrupted one branch, at `#place` and nowhere else.
   #isSingle = false;
+  #inDoubt: string[] = [];
+  // For each aborted step, its events as a JSON array.
+  #aborted?: Map<string, Uint8Array>;
 
   constructor(private readonly journal: Journal) {}
 
@@ -29,7 +35,9 @@ export class Cancellation {
       const halfMs = ((request.due ?? request.created) - request.created) / 2_000;
       // This machine's clock may be wrong, but the cancel came after the previous read.
       const ageMs = Math.max(Date.now() - request.created / 1_000, 0);
-      this.stepsDeadline = now - Math.min(ageMs, now - this.#checked) + halfMs;
+      const halfway = now - Math.min(ageMs, now - this.#checked) + halfMs;
+      // At a Stop, the cluster extends the grace period for as long as a step runs.
+      this.stepsDeadline = hasText(request.value, "stop") ? Infinity : halfway;
     }
     this.#checked = now;
 
@@ -45,6 +53,11 @@ export class Cancellation {
   /** Whether the handler may begin nothing until it has been interrupted. */
   get isPending(): boolean {
     return this.#request !== undefined && !this.hasInterrupted && !this.#isSingle;
+  }
+
+  /** The `seq` of the request, which an interruption counts as in the order of delivery. */
+  get seq(): number {
+    return this.#request?.seq ?? 0;
   }
 
   /** Whether an outcome came too late to be delivered before the interruption. */
@@ -66,10 +79,27 @@ export class Cancellation {
     return this.#place === undefined || waits.some(isAtPlace);
   }
 
-  /** Notes that these waits are being interrupted. */
-  interrupt(waits: readonly Wait[]): void {
+  /** Call this before `interrupt`. If it returns a promise, await that, and call it again. */
+  loadAborted(): Promise<void> | undefined {
+    if (this.#aborted) return undefined;
+    const steps = this.#noted(ABORTED);
+    if (steps.length === 0) return undefined;
+
+    const payloads = steps.map((step) => this.journal.entries.get(ABORTED + step)?.value as Stored);
+    return this.journal.values(payloads).then((values) => {
+      this.#aborted = new Map(steps.map((step, index) => [step, values[index] as Uint8Array]));
+    });
+  }
+
+  /** Notes that these waits are being interrupted. A replay ignores `inDoubt`, and reads the notes. */
+  interrupt(waits: readonly Wait[], inDoubt: readonly string[]): void {
     this.hasInterrupted = true;
-    if (this.#place !== undefined) return;
+    const isReplay = this.#place !== undefined;
+    const doubted = new Set([...this.#noted(DOUBT), ...(isReplay ? [] : inDoubt)]);
+    this.#inDoubt = [...doubted].sort(byCodePoints);
+    if (isReplay) return;
+
+    for (const step of this.#inDoubt) this.journal.add(note(DOUBT + step, true));
 
     const operations = waits.flatMap((wait) => wait.operations);
     const unmet = operations.find((one) => one.state !== "settled" || this.isLate(one));
@@ -79,7 +109,24 @@ export class Cancellation {
     this.journal.add({ name: INTERRUPTED, kind: "step", data });
   }
 
-  error(place = this.#place): CancelledError {
-    return new CancelledError(`the task was cancelled at "${place}"`);
+  /** The error for a branch that was waiting for these operations. */
+  error(operations: readonly Operation[] = [], place = this.#place): CancelledError {
+    const events = operations.flatMap(({ name }) => {
+      const recorded = this.#aborted?.get(name);
+      return recorded ? (parse(recorded) as unknown[]) : [];
+    });
+    const inDoubt = [...this.#inDoubt];
+    return new CancelledError(`the task was cancelled at "${place}"`, { events, inDoubt });
   }
+
+  /** The steps that have a note with this prefix. */
+  #noted(prefix: string): string[] {
+    const notes = [...this.journal.entries.keys()].filter((name) => name.startsWith(prefix));
+    return notes.map((name) => name.slice(prefix.length));
+  }
+}
+
+/** The order of the other client libraries. */
+function byCodePoints(one: string, other: string): number {
+  return Buffer.compare(Buffer.from(one), Buffer.from(other));
 }

@@ -1,7 +1,7 @@
 /** Holds new work back, warns, or stops the attempt, if a handler has left its journal's path. */
 
-import { RetryLater } from "../job.js";
-import { summaryOf } from "../worker/failure.js";
+import type { JournalEntry } from "../records.js";
+import { MustPause, summaryOf } from "../worker/failure.js";
 import { History } from "./history.js";
 import { CANCEL, type HeldLease, type Journal } from "./journal.js";
 import type { NativeEvents } from "./native-events.js";
@@ -12,9 +12,15 @@ const DOUBT_MS = 100;
 export const DOUBT_STRICT_MS = 1_000;
 // The time for which a divergence defers a task that is being cancelled.
 const DEFER_MS = 2_000;
+// The same for a skipped signal, if the cluster cannot pause the task.
+const DEFER_SKIPPED_MS = 30_000;
 
 /** A checked replay has reached the end of the journal without diverging. */
-export class Replayed extends Error {}
+export class Replayed extends Error {
+  constructor(readonly entries: readonly JournalEntry[]) {
+    super();
+  }
+}
 
 interface Listener {
   /** Returns whether the handler was active within this time. If so, the check is repeated. */
@@ -53,7 +59,8 @@ export class DivergenceCheck {
       return false;
     }
 
-    if (next === undefined || this.#hasChecked || history.skipped === undefined) return true;
+    if (next === undefined || this.#hasChecked) return true;
+    if (history.skipped === undefined && !this.#skippedWait(next)) return true;
     const doubtMs = this.lease.isStrict ? DOUBT_STRICT_MS : DOUBT_MS;
     return !listener.holdsFor(doubtMs) && this.#passesSkipped(next);
   }
@@ -66,13 +73,14 @@ export class DivergenceCheck {
   /** Stops a checked replay, which can go no further, or has thrown. */
   endCheck(next: string | undefined, failure?: { error: unknown }): void {
     const thrown = failure && summaryOf(failure.error);
-    this.listener.stop(this.history.verdict(next, thrown) ?? new Replayed());
+    const entries = [...this.journal.entries.values()];
+    this.listener.stop(this.history.verdict(next, thrown) ?? new Replayed(entries));
   }
 
   /** Failing a cancelled task would skip its compensation, which other code may yet run. */
   #stop(divergence: Error): void {
     const defers = this.journal.entries.has(CANCEL) && !this.lease.isCheck;
-    this.listener.stop(defers ? new RetryLater(DEFER_MS, divergence.message) : divergence);
+    this.listener.stop(defers ? new MustPause(DEFER_MS, divergence.message) : divergence);
   }
 
   #passesMarks(next: string | undefined): boolean {
@@ -85,10 +93,27 @@ export class DivergenceCheck {
     return this.native.hasBegunWork;
   }
 
+  #skippedWait(next: string | undefined): Error | undefined {
+    const { isStrict, pauses = false } = this.lease;
+    return isStrict ? this.history.skippedWait(next, pauses) : undefined;
+  }
+
+  /** Pauses even without `onFailure`, because the sender of a dead letter would send it again. */
+  #passesWaits(next: string | undefined): boolean {
+    const skipped = this.#skippedWait(next);
+    if (!skipped) return true;
+
+    const delayMs = this.journal.entries.has(CANCEL) ? DEFER_MS : DEFER_SKIPPED_MS;
+    this.listener.stop(new MustPause(delayMs, skipped.message));
+    return false;
+  }
+
   #passesSkipped(next: string | undefined): boolean {
-    const divergence = this.#hasChecked ? undefined : this.history.divergence(next);
+    if (this.#hasChecked) return true;
     this.#hasChecked = true;
-    if (!divergence) return true;
+
+    const divergence = this.history.divergence(next);
+    if (!divergence) return this.#passesWaits(next);
     if (this.lease.isStrict) {
       this.#stop(divergence);
       return false;

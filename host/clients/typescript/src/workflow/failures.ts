@@ -11,7 +11,10 @@ export class Failures {
   constructor(private readonly journal: Journal) {}
 
   onDelivered(operations: readonly Operation[]): void {
-    for (const operation of operations) if (operation.failure) this.#raised.add(operation);
+    for (const operation of operations) {
+      if (operation.error) operation.isFailureDelivered = true;
+      if (operation.failure) this.#raised.add(operation);
+    }
   }
 
   /** A handler that goes on has caught its failures, so later attempts must get them too. */

@@ -1,7 +1,8 @@
 /** Compares what a handler asks for with what earlier attempts recorded. */
 
 import { PermanentError } from "../errors.js";
-import type { JournalEntry } from "../records.js";
+import { withOrigin } from "../permanence.js";
+import type { EntryKind, JournalEntry } from "../records.js";
 import { factsOf } from "./cause.js";
 import { type Addition, isEarlySignal } from "./journal.js";
 
@@ -14,6 +15,11 @@ const MARKS_MAX = 100;
 /** A replay has taken another path than the journal shows. */
 export class Diverged extends PermanentError {
   override name = "Diverged";
+
+  constructor(message: string) {
+    super(message);
+    withOrigin("library", this);
+  }
 }
 
 export function note(name: string, value: unknown, fields?: object): Addition {
@@ -32,6 +38,8 @@ export class History {
   readonly #unasked = new Set<string>();
   // Those, and the signals and sleeps.
   readonly #ahead = new Set<string>();
+  // The signals and sleeps alone, with their kinds.
+  readonly #unaskedWaits = new Map<string, EntryKind>();
   readonly #patches = new Map<string, number>();
   readonly #tries = new Map<string, number>();
   // The entries that began after a native timer, with the milliseconds that this took.
@@ -59,6 +67,7 @@ export class History {
 
   #addOwn(entry: JournalEntry): void {
     if (entry.kind === "step" || entry.kind === "child") this.#unasked.add(entry.name);
+    else this.#unaskedWaits.set(entry.name, entry.kind);
     this.#ahead.add(entry.name);
   }
 
@@ -66,6 +75,7 @@ export class History {
     this.#unasked.delete(name);
     this.#marks.delete(name);
     this.#ahead.delete(name);
+    this.#unaskedWaits.delete(name);
   }
 
   /** A recorded step or child that the handler has not asked for. */
@@ -104,6 +114,7 @@ export class History {
 
   forgetMarks(): void {
     this.#marks.clear();
+    this.#unaskedWaits.clear();
   }
 
   missedTimer(next: string): Diverged {
@@ -124,6 +135,22 @@ export class History {
         "guard changed code with `job.patched`, and move whatever can differ between attempts " +
         "into a step",
     );
+  }
+
+  /** Like `divergence`, for a signal that an earlier attempt has awaited, or also for a sleep. */
+  skippedWait(next: string | undefined, countsSleeps: boolean): Diverged | undefined {
+    // The wait may follow a native timer that has not fired in this attempt.
+    if (this.#marks.size > 0) return undefined;
+
+    for (const [name, kind] of this.#unaskedWaits) {
+      if (kind === "sleep" && !countsSleeps) continue;
+      const action = next === undefined ? "end" : `begin "${next}"`;
+      return new Diverged(
+        `the replay diverged: it would ${action} without asking for the ${kind} "${name}", which ` +
+          "an earlier attempt awaited; roll the code back, or guard the change with `job.patched`",
+      );
+    }
+    return undefined;
   }
 
   /** The divergence, if any, of a checked replay that can go no further or has thrown `error`. */

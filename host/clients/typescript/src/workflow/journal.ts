@@ -5,16 +5,18 @@ import { isDeepStrictEqual } from "node:util";
 import { PermanentError, QuorateError } from "../errors.js";
 import type { Emitter, StepEvents } from "../events/emitter.js";
 import { type Emitted, encodeEvent, REQUEST_BYTES_MAX, sizeOf } from "../events/publisher.js";
+import { libraryError } from "../permanence.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import type { EntryKind, JournalEntry } from "../records.js";
 import type { Turn } from "../session/state.js";
-import { sleep } from "../time.js";
+import { sleep, waitAtMost } from "../time.js";
 import type { Stored } from "../values.js";
 import { NoSpace, throwIfNoSpace } from "../worker/back-pressure.js";
 import { type Link, throwSizeLimitAsFinal } from "../worker/link.js";
 import { RENEWED } from "../worker/protocol.js";
 import type { Written } from "../worker/reports.js";
 import type { Cached } from "./cache.js";
+import { FAILED, isIndispensable, SAVE } from "./notes.js";
 import { readJournal } from "./requests.js";
 
 // The API's limit on a write.
@@ -25,6 +27,8 @@ const BATCH_BYTES_MAX = 450 << 10;
 const FETCHES_MAX = 8;
 // After this time without a refusal, the cluster counts as gone, so that a stop can end.
 const SILENCE_MS_MAX = 60_000;
+// The longest time for which the note of a step's failure delays the report of its attempt.
+const FAILURE_NOTE_MS = 2_000;
 
 export const CANCEL = "$cancel";
 export const INTERRUPTED = "$interrupted";
@@ -49,8 +53,15 @@ export interface HeldLease {
   runTimeoutMs?: number;
   isStrict?: boolean;
   stepRetries?: number;
+  /** Whether the cluster supports pauses, versions, saves and Stop. */
+  hasLevel27?: boolean;
+  /** Whether the handler has `onFailure: "pause"`, and the cluster supports that. */
+  pauses?: boolean;
+  version?: string;
   /** Whether the attempt ends where it would write or wait. */
   isCheck?: boolean;
+  /** Gets the place of each event that such an attempt emits. */
+  onCheckedEvent?(place: number): void;
 }
 
 /** A new entry, or the mark that the handler has dealt with a child's failure. */
@@ -70,6 +81,8 @@ export interface Addition {
   beganAfter?: number;
   /** Whether the attempt cannot do without this note. */
   isRequired?: boolean;
+  /** Set if the node has refused a save, which leaves the journal usable. */
+  refusal?: Error;
 }
 
 interface Listener {
@@ -136,7 +149,7 @@ export class Journal {
     if (!entry || entry.kind === kind) return entry;
     // The cluster sets such a signal aside, so that no outside sender can break a run.
     if (isEarlySignal(entry)) return undefined;
-    throw new PermanentError(
+    throw libraryError(
       `"${name}" is a ${entry.kind} in the task's journal, not a ${kind}; use another name`,
     );
   }
@@ -168,6 +181,19 @@ export class Journal {
   async record(...additions: Addition[]): Promise<void> {
     const position = this.#committed + this.#queue.push(...additions);
     while (this.#committed < position) await this.#send(() => this.#write());
+  }
+
+  /** Tries to write a `$failed/` note alone, because a failed attempt's events are not stored. */
+  async reportFailure({ name, fields }: Addition): Promise<void> {
+    const { task, token } = this.lease;
+    const body = { token, after: this.seq, entries: [{ name, ...fields }], events: undefined };
+    const written = this.link.reports.write(task, body, this.signal).catch(() => undefined);
+    await waitAtMost(FAILURE_NOTE_MS, written);
+  }
+
+  /** Calls `onCancelling` while the task is being cancelled, until the result is called. */
+  watchForCancel(onCancelling: () => void): () => void {
+    return this.link.cancels.watch(this.lease.task, onCancelling);
   }
 
   /** Commits everything that was passed to `add`. */
@@ -228,9 +254,10 @@ export class Journal {
     const isPermanent = error instanceof PermanentError;
     // The next attempt may get past a fault of the cluster.
     const mayPass = error instanceof QuorateError && (error.status ?? 0) >= 500;
-    const Failure = mayPass ? Error : PermanentError;
     const message = `cannot write the journal: ${describe(error)}`;
-    this.#failure = { error: isPermanent ? error : new Failure(message, { cause: error }) };
+    const options = { cause: error };
+    const wrapped = mayPass ? new Error(message, options) : libraryError(message, options);
+    this.#failure = { error: isPermanent ? error : wrapped };
     if (hasEnded(error) && !this.signal.aborted) {
       // A name of another kind is a conflict too. A renewal tells that from a stale token.
       await this.#renew().catch(
@@ -352,7 +379,12 @@ export class Journal {
 
     const isRequired = this.#queue.slice(0, taken).some((addition) => addition.isRequired);
     const isEmpty = !suspend && batch.entries.length + batch.handled.length + outside.length === 0;
-    const page = isEmpty ? undefined : await this.#post({ ...batch, suspend }, isRequired);
+    let page: Written | undefined;
+    try {
+      if (!isEmpty) page = await this.#post({ ...batch, suspend }, isRequired);
+    } catch (error) {
+      return this.#dropRefusedSave(error, batch, taken);
+    }
     const rest =
       page?.more && !page.suspended
         ? await this.#changes(page.entries.at(-1)?.seq ?? this.seq)
@@ -366,6 +398,18 @@ export class Journal {
     else if (page) this.#merge(page.entries.concat(rest));
   }
 
+  /** The steps that still run must be recorded even so. Throws any other error again. */
+  #dropRefusedSave(error: unknown, batch: Batch, taken: number): void {
+    const [save] = this.#queue;
+    const isRefusal = hasKind(error, "invalid") || hasKind(error, "too-large");
+    if (!isRefusal || taken === 0 || !save || !isSave(save)) throw error;
+
+    for (const event of batch.events) event.isWriting = false;
+    save.refusal = error;
+    this.#queue.shift();
+    this.#committed++;
+  }
+
   /** A cluster below feature level 26 refuses notes, so it gets the write without them. */
   async #post(write: Batch & { suspend?: Suspension }, isRequired: boolean): Promise<Written> {
     const { link } = this;
@@ -375,11 +419,12 @@ export class Journal {
       const body = { ...write, entries, events, token: this.lease.token };
       return this.#persist("write the journal", () => {
         const written = link.reports.write(this.lease.task, body, this.signal).catch(throwIfNoSpace);
-        // A step's events cannot be split to fit a proxy's limit.
-        return events ? written.catch(throwSizeLimitAsFinal) : written;
+        // Neither a step's events nor a save can be split to fit a proxy's limit.
+        return events || write.entries.some(isSave) ? written.catch(throwSizeLimitAsFinal) : written;
       });
     };
-    if (!write.entries.some(needsNotes)) return post(write.entries);
+    const mustHaveNotes = write.entries.some(({ name }) => isIndispensable(String(name)));
+    if (mustHaveNotes || !write.entries.some(needsNotes)) return post(write.entries);
 
     if (link.notes.isUsable || isRequired) {
       try {
@@ -387,6 +432,13 @@ export class Journal {
       } catch (error) {
         const isOld = hasKind(error, "invalid") || (error as QuorateError).code === "needs-upgrade";
         if (!isOld) throw error;
+
+        // The refusal of a `$failed/` note says nothing about the older notes.
+        const older = write.entries.filter(({ name }) => !String(name).startsWith(FAILED));
+        if (older.length < write.entries.length) {
+          return this.#post({ ...write, entries: older }, isRequired);
+        }
+
         const detail = `\`job.patched\` needs feature level 26: ${describe(error)}`;
         if (isRequired) throw new QuorateError(detail, "unsupported", 501);
       }
@@ -408,7 +460,8 @@ export class Journal {
     const next = this.#queue[0]?.events;
     const isLarge = next && next.bytes > REQUEST_BYTES_MAX;
     const events = this.emitter.outside(isLarge ? next.list.at(-1)?.seq : undefined);
-    const batch: Batch = { entries: [], handled: [], events, after: this.seq };
+    const notes = this.emitter.notesFor(events);
+    const batch: Batch = { entries: notes, handled: [], events, after: this.seq };
     let taken = 0;
     let bytes = sizeOf(events);
     // More such events may follow, and they precede the additions.
@@ -419,6 +472,8 @@ export class Journal {
       // The cluster would cancel the compensation's children along with the earlier ones.
       if (addition.name === INTERRUPTED && batch.after < this.seq) break;
       if (bytes > 0 && bytes + (addition.events?.bytes ?? 0) > BATCH_BYTES_MAX) break;
+      // A save has a write to itself, so that its refusal takes no other addition with it.
+      if (taken > 0 && (isSave(addition) || isSave(this.#queue[0] as Addition))) break;
 
       taken++;
       if (this.#skipsTasks && startsTask(addition)) continue;
@@ -427,7 +482,7 @@ export class Journal {
       if (kind === "handled") {
         batch.handled.push(name);
         bytes += Buffer.byteLength(JSON.stringify(name));
-      } else if (!this.entry(name, kind) || name.startsWith("$running/")) {
+      } else if (!this.entry(name, kind) || name.startsWith("$running/") || isSave(addition)) {
         const stored = data && (await this.#store(data));
         const entry = encodeEntry(addition, stored);
         this.#noteStart(addition, entry, batch);
@@ -462,6 +517,10 @@ export class Journal {
 
 function startsTask({ kind, isSend = false }: Addition): boolean {
   return kind === "child" || isSend;
+}
+
+function isSave({ name }: { name?: unknown }): boolean {
+  return String(name).startsWith(SAVE);
 }
 
 function isStepOutcome({ name, kind, isSend }: Addition): boolean {

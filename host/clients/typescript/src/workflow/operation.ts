@@ -1,11 +1,14 @@
 /** What a handler has asked for, and the branches that wait for it. */
 
 import type { StepEvents } from "../events/emitter.js";
+import { makeFinal } from "../permanence.js";
 import type { EntryKind, JournalEntry } from "../records.js";
+import { hasText } from "../values.js";
 import { recordedFailures } from "../worker/failure.js";
 import { ChildFailedError, StepFailedError } from "./api.js";
 import { factsOf, restoreCause } from "./cause.js";
 import type { Addition } from "./journal.js";
+import type { OutcomePromise } from "./outcome-promise.js";
 
 /**
  * The place of an outcome in the order of delivery. An entry has `[seq, 0, 0]`. A step's failure is
@@ -27,8 +30,10 @@ export function compare(one: Position, other: Position): number {
 export type State = "new" | "running" | "backing-off" | "pending" | "settled";
 
 export interface StepPlan {
-  /** Calls the function in the asynchronous context of the call of `step`. */
-  call: (events: StepEvents, ...signal: AbortSignal[]) => unknown;
+  body: (...signal: AbortSignal[]) => unknown;
+  /** Runs `action` as part of a try, in the asynchronous context of the call of `step`. */
+  inTry: (events: StepEvents, action: () => unknown) => unknown;
+  isInterruptible: boolean;
   retries: number;
   backoffMs: number;
   timeoutMs?: number;
@@ -45,10 +50,15 @@ export class Operation {
   /** A step's failed tries, in all attempts, and the note that its next try waits for. */
   tries = 0;
   backoff?: string;
+  /** The failed tries in this attempt. */
+  failedTries = 0;
+  /** Whether this or an earlier attempt may have called the step's function. */
+  mayHaveRun = false;
 
   position = AT_ONCE;
   entry?: JournalEntry;
   error?: Error;
+  isFailureDelivered = false;
   isPatched?: boolean;
   /** Records the failure, if the handler goes on after it. */
   failure?: Addition;
@@ -89,6 +99,8 @@ export class Operation {
       recordedFailures.add(this.error);
     } else {
       this.error = new ChildFailedError(name, task, error);
+      // The cluster says so if the child has ended with its application's own `PermanentError`.
+      if (hasText(entry.value, "permanent")) makeFinal(this.error);
       this.failure = { name, kind: "handled" };
     }
   }
@@ -101,11 +113,14 @@ export interface Wait {
   /** Whether the branch gets the other values beside a failure. */
   readonly takesFailures: boolean;
   readonly pending: Set<Operation>;
+  readonly promise: OutcomePromise<unknown>;
   /** The operations whose outcomes the branch gets, once the wait is met, and their values. */
   met?: readonly Operation[];
   values?: Uint8Array[];
   /** The error that a worker of an earlier release interrupted this wait with. */
   interruption?: Error;
+  /** Begins a wait that was set aside again, for the same promise. */
+  repeat(): void;
   resolve(): void;
   reject(error: unknown): void;
   /** Called instead of these two if the attempt ends first. Releases the branch's locks. */

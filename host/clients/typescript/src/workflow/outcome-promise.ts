@@ -5,6 +5,7 @@ export class OutcomePromise<T> extends Promise<T> {
   static override readonly [Symbol.species] = Promise;
 
   #isObserved = false;
+  #isRejectionIgnored = false;
   #onObserved?: () => void;
 
   /** Like `Promise.withResolvers`, which Node.js 18 lacks. */
@@ -23,12 +24,17 @@ export class OutcomePromise<T> extends Promise<T> {
     return this.#isObserved;
   }
 
+  get isRejectionIgnored(): boolean {
+    return this.#isRejectionIgnored;
+  }
+
   whenObserved(callback: () => void): void {
     this.#onObserved = callback;
   }
 
   /** Keeps a rejection from counting as unhandled, without observing the promise. */
   ignoreRejection(): void {
+    this.#isRejectionIgnored = true;
     void super.then(undefined, () => undefined);
   }
 

@@ -3,12 +3,14 @@
 import { setMaxListeners } from "node:events";
 
 import { duration, invalid, noOtherOptions } from "../checks.js";
-import { PermanentError } from "../errors.js";
-import type { Emitter } from "../events/emitter.js";
+import type { Emitter, StepEvents } from "../events/emitter.js";
 import { heldAcrossWaits } from "../held.js";
 import { stringify } from "../json.js";
 import type { SendOptions, SpawnOptions, StepOptions } from "../options.js";
+import { libraryError } from "../permanence.js";
+import type { JournalEntry } from "../records.js";
 import { checkSession } from "../session/requests.js";
+import type { TurnState } from "../session/state.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
 import { encode, Payload } from "../values.js";
 import type { Link } from "../worker/link.js";
@@ -75,12 +77,30 @@ export class Run {
     return entries.some(({ kind }) => kind === "step" || kind === "child");
   }
 
+  get isCutShort(): boolean {
+    return this.#scheduler.isCutShort;
+  }
+
+  /** Reads the journal, unless this attempt has already. */
+  async entries(): Promise<JournalEntry[]> {
+    await this.#journal.load();
+    return [...this.#journal.entries.values()];
+  }
+
   finish(failure?: { error: unknown }): Promise<void> {
     return this.#scheduler.finish(failure);
   }
 
   stop(error: unknown): void {
     this.#scheduler.stop(error);
+  }
+
+  stopForStray(error: unknown, culprit: StepEvents | undefined): boolean {
+    return this.#scheduler.stopForStray(error, culprit);
+  }
+
+  save(state: TurnState): Promise<void> {
+    return this.#scheduler.save(state);
   }
 
   onStateRead(): void {
@@ -167,7 +187,7 @@ export class Run {
       const listed = listOf(awaited);
       const operations = this.#operationsOf(listed);
       if (operations.length === 0) {
-        throw new PermanentError("`first` needs at least one child, step, signal or sleep");
+        throw libraryError("`first` needs at least one child, step, signal or sleep");
       }
       // A loser would otherwise suspend the task as soon as the handler awaits anything native.
       for (const one of listed) this.#setAside.get(one as object)?.();
@@ -226,7 +246,9 @@ export class Run {
         ...needs,
         operations: [],
         pending: new Set(),
+        promise: promise as OutcomePromise<unknown>,
         release: heldAcrossWaits(),
+        repeat: () => void begin(() => wait.operations),
         reject: (error) => {
           // Every wait is interrupted, also one that the handler has stopped caring about.
           if (error instanceof CancelledError) promise.ignoreRejection();
@@ -260,7 +282,7 @@ export class Run {
     });
     this.#setAside.set(promise, () => {
       if (!wait || promise.isObserved || !this.#scheduler.removeWait(wait)) return;
-      promise.whenObserved(() => begin(() => wait.operations));
+      promise.whenObserved(wait.repeat);
     });
     return promise;
   }
@@ -269,7 +291,7 @@ export class Run {
     this.#journal.check();
     const step = currentStep.getStore();
     if (step?.run === this) {
-      throw new PermanentError(
+      throw libraryError(
         `the step "${step.name}" calls a workflow method, which a replay would skip; ` +
           "call it in the handler",
       );
@@ -281,7 +303,7 @@ export class Run {
     const { name, kind } = operation;
     if (kind !== "patch" && kind !== "dependency") {
       if (this.#names.has(name)) {
-        throw new PermanentError(`the name "${name}" is used twice; in a loop, add the index`);
+        throw libraryError(`the name "${name}" is used twice; in a loop, add the index`);
       }
       this.#names.add(name);
     }
@@ -298,7 +320,7 @@ export class Run {
 
     const operations = listed.flatMap((one) => this.#handles.get(one as object) ?? []);
     if (operations.length === listed.length) return operations;
-    throw new PermanentError(
+    throw libraryError(
       "expected a list of what this job's `spawn`, `step`, `waitForSignal` and `sleep` have " +
         "returned, for valid arguments",
     );
@@ -343,6 +365,6 @@ function checked<T>(kind: string, name: unknown, checkArguments: () => T): T {
     return checkArguments();
   } catch (error) {
     const label = typeof name === "string" ? ` "${name.slice(0, 80)}"` : "";
-    throw new PermanentError(`the ${kind}${label} is invalid: ${(error as Error).message}`);
+    throw libraryError(`the ${kind}${label} is invalid: ${(error as Error).message}`);
   }
 }

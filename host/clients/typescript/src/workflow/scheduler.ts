@@ -11,15 +11,17 @@
  * A first run follows the same rules, so a replay is only a run that finds more in its journal.
  */
 
-import { PermanentError } from "../errors.js";
-import type { Emitter } from "../events/emitter.js";
+import type { Emitter, StepEvents } from "../events/emitter.js";
+import { libraryError } from "../permanence.js";
 import type { JournalEntry } from "../records.js";
-import { TIMER_MS_MAX } from "../time.js";
+import type { TurnState } from "../session/state.js";
+import { TIMER_MS_MAX, waitAtMost } from "../time.js";
 import { fromInline, type Inline, type Stored } from "../values.js";
 import { HandedOver } from "../worker/drain.js";
 import { BlobUnavailable } from "../worker/link.js";
-import { ChildFailedError } from "./api.js";
+import { ChildFailedError, StepFailedError } from "./api.js";
 import { Cancellation } from "./cancellation.js";
+import { Doubt } from "./doubt.js";
 import { Failures } from "./failures.js";
 import { Handover } from "./handover.js";
 import { RETRY, retryOf } from "./history.js";
@@ -27,12 +29,16 @@ import type { HeldLease, Journal } from "./journal.js";
 import { DOUBT_STRICT_MS, DivergenceCheck } from "./divergence.js";
 import { NativeEvents } from "./native-events.js";
 import type { Operation, Wait } from "./operation.js";
+import { Saves } from "./saves.js";
 import type { StateReads } from "./state-reads.js";
 import { Steps } from "./steps.js";
+import { UnobservedFailures } from "./unobserved.js";
 import { Waits } from "./waits.js";
 import { Watcher } from "./watcher.js";
 
 const EMPTY: Stored = { text: "" };
+// After an uncaught error, a running step may be waiting for the callback that threw.
+const STEPS_AFTER_STRAY_MS = 10_000;
 
 /** The ends of an attempt that leave the handler waiting for ever. */
 export interface Ends {
@@ -48,6 +54,9 @@ export class Scheduler {
   hasEnded = false;
   readonly #waits = new Waits();
   readonly #native = new NativeEvents();
+  readonly #unobserved = new UnobservedFailures();
+  readonly #doubt: Doubt;
+  readonly #saves: Saves;
   readonly #handover: Handover;
   readonly #steps: Steps;
   readonly #failures: Failures;
@@ -59,6 +68,8 @@ export class Scheduler {
   #unresolved: Operation[] = [];
   readonly #new = new Set<Operation>();
 
+  // The highest `seq` among the outcomes that the handler has got. It is the same in a replay.
+  #place = 0;
   // When the handler last got a result or began a wait.
   #activeAt = performance.now();
   #isPoked = false;
@@ -75,9 +86,13 @@ export class Scheduler {
     private readonly ends: Ends,
   ) {
     this.cancellation = new Cancellation(journal);
-    this.needsJournal = lease.attempt > 1 || lease.isRepeat === true;
+    const isReplay = lease.attempt > 1 || lease.isRepeat === true;
+    // A turn may have been stopped before its first attempt.
+    this.needsJournal = isReplay || lease.pauses === true;
+    this.#doubt = new Doubt(isReplay);
+    this.#saves = new Saves(journal, emitter, this.needsJournal);
     this.#handover = new Handover(lease);
-    this.#steps = new Steps(journal, emitter, this.#handover, this);
+    this.#steps = new Steps(journal, lease, emitter, this.#handover, this);
     this.#failures = new Failures(journal);
     this.#divergence = new DivergenceCheck(journal, lease, this.#native, {
       holdsFor: (ms) => this.#holdsUntil(this.#activeAt + ms),
@@ -95,9 +110,18 @@ export class Scheduler {
     return this.#steps.areExecuting;
   }
 
+  /** Whether the attempt ends without the handler's outcome. */
+  get isCutShort(): boolean {
+    return this.#isStopped || this.journal.isSuspended;
+  }
+
+  save(state: TurnState): Promise<void> {
+    return this.#saves.save(state, this.#place);
+  }
+
   add(operation: Operation): void {
     this.#unresolved.push(operation);
-    this.#native.onAsked(operation, this.#waits.size > 0);
+    this.#native.onAsked(operation, this.#waits.size + this.#unobserved.size > 0);
   }
 
   addWait(wait: Wait): void {
@@ -128,6 +152,7 @@ export class Scheduler {
 
   onChanged(entries: readonly JournalEntry[]): void {
     this.cancellation.refresh();
+    if (this.cancellation.isPending) this.#steps.abortInterruptible();
     this.#handover.onChanged(entries);
     for (const entry of entries) {
       const operation = this.#operations.get(retryOf(entry.name)?.[1] ?? entry.name);
@@ -177,7 +202,7 @@ export class Scheduler {
   }
 
   /** Ends the attempt with this error, once the running steps are recorded. */
-  stop(error: unknown): void {
+  stop(error: unknown, stepsEnded = () => this.#steps.ended()): void {
     if (this.#isStopped) return;
     this.#isStopped = true;
     this.emitter.seal({ hasFailed: true });
@@ -185,7 +210,26 @@ export class Scheduler {
 
     // The next attempt repeats whatever cannot be written now.
     const report = () => this.ends.onStopped(error);
-    this.#commit().then(report, report);
+    this.#commit(stepsEnded)
+      .then(() => this.#reportFailedStep(error))
+      .then(report, report);
+  }
+
+  /**
+   * Ends the attempt with an uncaught error, unless that can happen at once. `culprit` is the try
+   * of a step that has left the error, which may therefore never end.
+   */
+  stopForStray(error: unknown, culprit: StepEvents | undefined): boolean {
+    // Such an error comes from a branch that nothing awaits yet, and keeps no step from ending.
+    if (!culprit && (error instanceof StepFailedError || error instanceof ChildFailedError)) {
+      this.stop(error);
+      return true;
+    }
+
+    const others = this.#steps.runningBeside(culprit);
+    if (others.length === 0 || this.#isStopped) return false;
+    this.stop(error, () => waitAtMost(STEPS_AFTER_STRAY_MS, this.#steps.ended(others)));
+    return true;
   }
 
   settle(operation: Operation): void {
@@ -204,6 +248,10 @@ export class Scheduler {
     if (this.cancellation.hasInterrupted) await this.#letBranchesCompensate(!failure);
     if (failure) this.emitter.seal({ hasFailed: true });
 
+    // Like any rejection that nothing handles, this fails the attempt.
+    const forgotten = failure || this.lease.isCheck ? undefined : this.#unobserved.forgotten();
+    if (forgotten && !this.hasEnded) this.stop(forgotten);
+
     if (!this.hasEnded) {
       this.#freeze();
       if (this.needsJournal) await this.journal.load();
@@ -213,16 +261,26 @@ export class Scheduler {
 
     // No attempt follows a success, so none needs the result of a step that has lost a race.
     const awaited = failure ? undefined : [...this.#waits].flatMap((wait) => wait.operations);
-    if (!this.#isStopped) await this.#commit(awaited);
+    if (!this.#isStopped) await this.#commit(() => this.#steps.ended(awaited));
+    if (!this.#isStopped && failure) await this.#reportFailedStep(failure.error);
     // `stop` reports the attempt's end, which the handler's own outcome must not overtake.
     if (this.#isStopped) await new Promise(() => undefined);
   }
 
-  /** Writes what is buffered, once these steps have ended, or by default all. */
-  async #commit(steps?: readonly Operation[]): Promise<void> {
+  /** Writes what is buffered, once the steps that matter have ended. */
+  async #commit(stepsEnded: () => Promise<void>): Promise<void> {
     this.#steps.stopRetrying();
-    await this.#steps.ended(steps);
+    await stepsEnded();
+    await this.#saves.ended;
     if (!this.lease.isCheck) await this.journal.flush();
+  }
+
+  async #reportFailedStep(thrown: unknown): Promise<void> {
+    // The handler may have wrapped the failure in an error of its own.
+    const errors = [thrown, thrown instanceof Error ? thrown.cause : undefined];
+    const failed = errors.find((error) => error instanceof StepFailedError);
+    const operation = failed && this.#operations.get((failed as StepFailedError).step);
+    if (operation) await this.#steps.reportFailure(operation);
   }
 
   /** `Promise.all` throws its first `CancelledError` while the other branches still compensate. */
@@ -250,7 +308,7 @@ export class Scheduler {
     if (next && this.cancellation.isPending) {
       // Completing the task would report a success although a child or a turn never existed.
       const child = [...this.#new].find(({ startsTask }) => startsTask);
-      return child && !failure ? this.stop(this.cancellation.error(child.name)) : undefined;
+      return child && !failure ? this.stop(this.cancellation.error([], child.name)) : undefined;
     }
     if ((failure && !next) || this.#isStopped || !this.#divergence.mayEnd(next?.name)) return;
 
@@ -317,7 +375,7 @@ export class Scheduler {
     try {
       entry = this.journal.entry(name, kind);
       if (kind === "dependency" && !entry?.value) {
-        throw new PermanentError(`the task has no dependency "${name}"; list it in \`after\``);
+        throw libraryError(`the task has no dependency "${name}"; list it in \`after\``);
       }
     } catch (error) {
       operation.error = error as Error;
@@ -337,6 +395,7 @@ export class Scheduler {
     }
 
     operation.tries = operation.plan ? history.tries(name) : 0;
+    if (operation.plan) this.#doubt.onMissing(operation);
     if (operation.tries > 0) this.backOff(operation, `${RETRY}${operation.tries - 1}/${name}`);
     else this.#renew(operation);
   }
@@ -381,17 +440,30 @@ export class Scheduler {
     const wait = this.#waits.next((operation) => this.cancellation.isLate(operation));
     if (!wait) return false;
     const { met = [] } = wait;
+    if (this.#unobserved.takes(wait, met)) {
+      this.#waits.remove(wait);
+      this.poke();
+      return true;
+    }
     if (!this.#hasValues(wait, met)) return true;
 
     this.#failures.onDelivered(met);
-    this.#onDelivered();
+    this.#doubt.onDelivered(met);
+    // A failure has the same position before and after it is recorded, unlike its `seq`.
+    const place = met.reduce((highest, { position }) => Math.max(highest, position[0]), 0);
+    this.#onDelivered(wait.interruption ? this.cancellation.seq : place);
     this.#waits.remove(wait);
     if (wait.interruption) wait.reject(wait.interruption);
     else wait.resolve();
     return true;
   }
 
-  #onDelivered(): void {
+  #onDelivered(place: number): void {
+    if (place > this.#place) {
+      this.#place = place;
+      this.emitter.moveTo(place);
+    }
+
     this.#native.onDelivered();
     this.#activeAt = performance.now();
     this.poke();
@@ -423,8 +495,15 @@ export class Scheduler {
     const mayReachPlace = () => this.#holdsUntil(this.#activeAt + DOUBT_STRICT_MS);
     if (!cancellation.hasReachedPlace(waits) && mayReachPlace()) return false;
 
+    const loading = cancellation.loadAborted();
+    if (loading) {
+      this.#pauseFor(loading);
+      return false;
+    }
+
     this.#failures.keep();
-    cancellation.interrupt(waits);
+    const inDoubt = this.lease.hasLevel27 ? this.#doubt.among(this.#operations.values()) : [];
+    cancellation.interrupt(waits, inDoubt);
     for (const operation of this.#new) {
       if (operation.kind !== "child") continue;
       operation.error = new ChildFailedError(operation.name, "", "it was cancelled");
@@ -432,10 +511,10 @@ export class Scheduler {
     }
     this.#new.clear();
 
-    this.#onDelivered();
+    this.#onDelivered(cancellation.seq);
     for (const wait of waits) {
       this.#waits.remove(wait);
-      wait.reject(cancellation.error());
+      wait.reject(cancellation.error(wait.operations));
     }
     return false;
   }

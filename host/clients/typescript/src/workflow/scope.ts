@@ -2,15 +2,18 @@
 
 import { setMaxListeners } from "node:events";
 
-import { PermanentError } from "../errors.js";
+import { QuorateError } from "../errors.js";
 import { Emitter } from "../events/emitter.js";
 import { encodeEvent, sizeOf } from "../events/publisher.js";
 import type { RunningJob } from "../job.js";
+import { inputError, libraryError, makeFinal, originOf } from "../permanence.js";
 import { checkSchema, type Schema, validated } from "../schema.js";
 import type { EmittingJob } from "../session/api.js";
 import { type Loaded, TurnState } from "../session/state.js";
+import { NoSpace } from "../worker/back-pressure.js";
 import { BlobUnavailable, type Link } from "../worker/link.js";
 import type { Effects } from "../worker/reports.js";
+import { RETRY } from "./history.js";
 import type { HeldLease } from "./journal.js";
 import { Run } from "./run.js";
 import { StateReads } from "./state-reads.js";
@@ -91,6 +94,12 @@ export class Scope {
     });
   }
 
+  /** Returns whether `run` is going to throw this uncaught error, once running steps are recorded. */
+  stopForStray(error: unknown): boolean {
+    if (this.#isClosed || !this.#run) return false;
+    return this.#run.stopForStray(error, this.#step()?.events);
+  }
+
   /** Whether another attempt would replay the work instead of repeating it. */
   get isReplayable(): boolean {
     return this.#run?.hasWork ?? false;
@@ -107,15 +116,18 @@ export class Scope {
   }
 
   #emit(value: unknown): void {
-    if (!this.lease) throw new PermanentError("a call has no events, so `emit` needs a task");
+    if (!this.lease) throw libraryError("a call has no events, so `emit` needs a task");
     if (!this.#isClosed) this.#events().emit(value, this.#step()?.events);
   }
 
   #events(): Emitter {
-    return (this.#emitter ??= new Emitter(this.link, this.#held(), this.signal, () => {
-      // The journal keeps its failure for the next write, or for `effects`.
-      const stored = this.#started().storeBacklog();
-      stored.catch(() => undefined);
+    return (this.#emitter ??= new Emitter(this.link, this.#held(), this.signal, {
+      onBacklog: () => {
+        // The journal keeps its failure for the next write, or for `effects`.
+        const stored = this.#started().storeBacklog();
+        stored.catch(() => undefined);
+      },
+      entries: () => this.#started().entries(),
     }));
   }
 
@@ -129,7 +141,7 @@ export class Scope {
     const changing = () => {
       const step = this.#step();
       if (!step) return state;
-      throw new PermanentError(
+      throw libraryError(
         `the step "${step.name}" changes the state, which a replay would skip; ` +
           "return the value, and set it in the handler",
       );
@@ -142,7 +154,29 @@ export class Scope {
       keys: () => this.#read(state.keys()),
       set: (key: string, value: unknown) => changing().set(key, value),
       delete: (key: string) => changing().delete(key),
+      save: async () => this.#save(changing()),
     };
+  }
+
+  async #save(state: TurnState): Promise<void> {
+    const { isCheck, hasLevel27 } = this.#held();
+    if (isCheck) return this.#reads.inOrder(Promise.resolve());
+    if (!hasLevel27) {
+      const message = "`job.state.save` needs feature level 27; upgrade the cluster";
+      throw new QuorateError(message, "unsupported", 501);
+    }
+
+    const run = this.#started();
+    const isOver = () => this.#isClosed || run.isCutShort;
+    try {
+      if (!isOver()) await this.#reads.inOrder(run.save(state));
+    } catch (error) {
+      if (error instanceof NoSpace) run.stop(error);
+      if (!isOver()) throw error;
+    }
+
+    // The save may have been discarded, so the handler must not act as if it had been committed.
+    if (isOver()) await new Promise(() => undefined);
   }
 
   async #read<T>(read: Promise<Loaded<T>>): Promise<T> {
@@ -173,6 +207,7 @@ export class Scope {
       this.#hasEnded = true;
       // The handler's error says more than a failure to write.
       await this.#run?.finish({ error }).catch(() => undefined);
+      if (lease?.pauses) await this.#endIfBadInput(error);
       throw error;
     }
     this.#hasEnded = true;
@@ -180,9 +215,20 @@ export class Scope {
     return value;
   }
 
+  /** An input that has never got as far as a step is at fault itself, so no deploy would help. */
+  async #endIfBadInput(error: unknown): Promise<void> {
+    if (originOf(error) !== "input") return;
+
+    const entries = await this.#started().entries();
+    const hasBegun = entries.some(
+      ({ name, kind }) => kind === "step" || kind === "child" || name.startsWith(RETRY),
+    );
+    if (!hasBegun) makeFinal(error as Error);
+  }
+
   #held(): HeldLease {
     if (this.lease) return this.lease;
-    throw new PermanentError("a call has no journal, so workflow methods need a submitted task");
+    throw libraryError("a call has no journal, so workflow methods need a submitted task");
   }
 
   #started(): Run {
@@ -207,7 +253,7 @@ function requireSchema(schema: unknown): void {
     checkSchema("schema", schema);
   } catch (error) {
     // The next attempt would repeat the bad argument.
-    throw new PermanentError((error as Error).message);
+    throw libraryError((error as Error).message);
   }
 }
 
@@ -218,7 +264,7 @@ function parseInput(job: RunningJob, schema: Schema): unknown {
   try {
     input = job.json();
   } catch (cause) {
-    throw new PermanentError(`the input is not JSON: ${(cause as Error).message}`);
+    throw inputError(`the input is not JSON: ${(cause as Error).message}`);
   }
-  return validated(schema, input, "the input");
+  return validated(schema, input, "the input", inputError);
 }

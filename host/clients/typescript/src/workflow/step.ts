@@ -3,10 +3,10 @@
 import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 
 import { duration, invalid, noOtherOptions } from "../checks.js";
-import { PermanentError } from "../errors.js";
 import type { StepEvents } from "../events/emitter.js";
 import { parse, stringify } from "../json.js";
 import type { StepOptions } from "../options.js";
+import { libraryError } from "../permanence.js";
 import { describe } from "../problems.js";
 import { checkSchema, type Schema, validated } from "../schema.js";
 import { checkSize } from "../worker/output.js";
@@ -29,8 +29,10 @@ export function stepPlan(
   options: StepOptions & { schema?: Schema },
   retriesDefault: number,
 ): StepPlan {
-  const { retries = retriesDefault, backoffMs, timeoutMs, schema, ...others } = options;
+  const { retries = retriesDefault, backoffMs, timeoutMs, schema, ...rest } = options;
+  const { interruptible = false, ...others } = rest;
   noOtherOptions("step", others);
+  if (typeof interruptible !== "boolean") throw invalid("interruptible", "a boolean", interruptible);
   if (typeof body !== "function") throw invalid("body", "a function", body);
   if (!Number.isInteger(retries) || retries < 0) {
     throw invalid("retries", "a whole number", retries);
@@ -41,11 +43,12 @@ export function stepPlan(
     const value = decodeResult(step.name, data);
     return schema ? validated(schema, value, `the result of the step "${step.name}"`) : value;
   };
-  const call = body as (...signal: AbortSignal[]) => unknown;
   return {
-    call: AsyncResource.bind((events: StepEvents, ...signal: AbortSignal[]) =>
-      currentStep.run({ ...step, events }, call, ...signal),
+    body: body as StepPlan["body"],
+    inTry: AsyncResource.bind((events: StepEvents, action: () => unknown) =>
+      currentStep.run({ ...step, events }, action),
     ),
+    isInterruptible: interruptible,
     retries,
     backoffMs: duration("backoffMs", backoffMs) ?? BACKOFF_DEFAULT_MS,
     timeoutMs: timeoutMs === Infinity ? undefined : duration("timeoutMs", timeoutMs),
@@ -60,7 +63,7 @@ export function encodeResult(step: string, result: unknown): Uint8Array {
     return data;
   } catch (error) {
     const reason = error instanceof Error ? error.message : describe(error);
-    throw new PermanentError(
+    throw libraryError(
       `the step "${step}" failed: cannot record the result of the step "${step}": ${reason}`,
     );
   }
@@ -70,6 +73,6 @@ function decodeResult(step: string, data: Uint8Array): unknown {
   try {
     return UNDEFINED.equals(data) ? undefined : parse(data);
   } catch (cause) {
-    throw new PermanentError(`the recorded result of the step "${step}" is not JSON`, { cause });
+    throw libraryError(`the recorded result of the step "${step}" is not JSON`, { cause });
   }
 }

@@ -1,17 +1,21 @@
 /** Runs the functions of steps, with their timeouts and retries, and records their results. */
 
-import { PermanentError, TimedOutError } from "../errors.js";
+import { once } from "node:events";
+
+import { PermanentError } from "../errors.js";
 import type { Emitter, StepEvents } from "../events/emitter.js";
 import { RetryLater } from "../job.js";
 import { sleep, TIMER_MS_MAX } from "../time.js";
 import { summaryOf } from "../worker/failure.js";
-import { StepFailedError } from "./api.js";
+import { CancelledError, StepFailedError } from "./api.js";
 import { describeCause } from "./cause.js";
 import type { Handover } from "./handover.js";
 import { note, RETRY } from "./history.js";
-import { type Addition, CANCEL, INTERRUPTED, type Journal } from "./journal.js";
+import { type Addition, CANCEL, type HeldLease, INTERRUPTED, type Journal } from "./journal.js";
+import { ABORTED, FAILED } from "./notes.js";
 import type { Operation, StepPlan } from "./operation.js";
 import { encodeResult } from "./step.js";
+import { runTry } from "./step-try.js";
 
 // The pause stops doubling here, as it does between a task's attempts.
 const BACKOFF_MAX_MS = 30_000;
@@ -35,6 +39,10 @@ interface Running {
   /** The journal's `seq` at the start. */
   beganAfter: number;
   isRecording: boolean;
+  /** Aborts at a graceful cancel, if the step is interruptible. */
+  interruption: AbortController;
+  /** The events of the current try. */
+  events?: StepEvents;
   ended?: Promise<void>;
 }
 
@@ -45,6 +53,7 @@ export class Steps {
 
   constructor(
     private readonly journal: Journal,
+    private readonly lease: HeldLease,
     private readonly emitter: Emitter,
     private readonly handover: Handover,
     private readonly listener: StepListener,
@@ -68,9 +77,12 @@ export class Steps {
       started: performance.now(),
       beganAfter: this.journal.seq,
       isRecording: false,
+      interruption: new AbortController(),
     };
     const notice = setTimeout(() => this.#notice(operation, step), NOTICE_MS).unref();
+    const stopWatching = this.#watchForCancel(operation);
     operation.state = "running";
+    operation.mayHaveRun = true;
     this.#running.set(operation, step);
 
     step.ended = this.#tryUntilDone(operation, step)
@@ -78,6 +90,7 @@ export class Steps {
       .catch(() => undefined)
       .finally(() => {
         clearTimeout(notice);
+        stopWatching?.();
         if (this.#running.get(operation) === step) this.#running.delete(operation);
         this.listener.poke();
       });
@@ -87,9 +100,43 @@ export class Steps {
     this.#draining.abort();
   }
 
+  abortInterruptible(): void {
+    if (!this.lease.hasLevel27) return;
+
+    for (const [{ name, plan }, { isRecording, interruption }] of this.#running) {
+      if (!plan?.isInterruptible || isRecording) continue;
+      interruption.abort(new CancelledError(`the step "${name}" was interrupted`));
+    }
+  }
+
+  /** The running steps, except the one that these events belong to. */
+  runningBeside(events: StepEvents | undefined): Operation[] {
+    const others = [...this.#running].filter(([, step]) => step.events !== events);
+    return others.map(([operation]) => operation);
+  }
+
+  /** Shows in `task why` the step whose unrecorded failure is about to end the attempt. */
+  async reportFailure(operation: Operation): Promise<void> {
+    const { error } = operation;
+    if (!this.lease.hasLevel27 || !(error instanceof StepFailedError)) return;
+    if (this.journal.entry(operation.name, "step")) return;
+    await this.journal.reportFailure(failureNoteOf(operation, error.reason));
+  }
+
   /** Resolves once those of these steps that are running have ended, or by default all. */
   async ended(operations: Iterable<Operation> = this.#running.keys()): Promise<void> {
     await Promise.all([...operations].map((operation) => this.#running.get(operation)?.ended));
+  }
+
+  /** Nothing else reads the journal while a handler waits only for a step. */
+  #watchForCancel({ plan }: Operation): (() => void) | undefined {
+    const { journal } = this;
+    // A compensation is not interrupted again.
+    if (!plan?.isInterruptible || !this.lease.hasLevel27 || journal.entries.has(CANCEL)) {
+      return undefined;
+    }
+    // The journal reports the failure of a request itself.
+    return journal.watchForCancel(() => void journal.poll().catch(() => undefined));
   }
 
   #notice({ name }: Operation, step: Running): void {
@@ -100,15 +147,19 @@ export class Steps {
 
   async #tryUntilDone(operation: Operation, step: Running): Promise<void> {
     const plan = operation.plan as StepPlan;
+    const interrupted = step.interruption.signal;
     for (;;) {
-      const events = this.emitter.beginTry();
+      const events = (step.events = this.emitter.beginTry());
       const started = performance.now();
       let value;
       try {
-        value = await call(plan, events);
+        value = await runTry(plan, events, interrupted);
       } catch (error) {
+        if (interrupted.aborted) return this.#recordAbort(operation, step, events);
+
         this.emitter.drop(events);
         if (error instanceof RetryLater) return this.listener.stop(error);
+        operation.failedTries++;
         const pauseMs = pauseAfter(plan, operation.tries++);
         if (pauseMs === undefined || error instanceof PermanentError) {
           return this.#fail(operation, step, error);
@@ -118,11 +169,15 @@ export class Steps {
         if (!isLong) await this.handover.beforeRetry(performance.now() - started + pauseMs);
         // A step that backs off is interrupted by a graceful cancel, and gets no further try.
         const { entries } = this.journal;
-        const isCancelled = entries.has(CANCEL) && !entries.has(INTERRUPTED);
+        const isPending = () => entries.has(CANCEL) && !entries.has(INTERRUPTED);
+        const isCancelled = isPending();
         const backsOff = isLong || isCancelled || this.handover.isDue;
-        if (backsOff && (await this.#backOff(operation, pauseMs))) return;
-        await sleep(Math.min(pauseMs, TIMER_MS_MAX), this.#draining.signal);
+        if (backsOff && (await this.#backOff(operation, pauseMs, error))) return;
+        await this.#pauseInSlot(pauseMs, interrupted);
         this.journal.check();
+
+        // A cancel may have become known during the pause.
+        if (!isCancelled && isPending() && (await this.#backOff(operation, 0, error))) return;
         continue;
       }
 
@@ -131,10 +186,18 @@ export class Steps {
     }
   }
 
+  /** Ends early if the step is interrupted, and throws if no further try may start. */
+  async #pauseInSlot(ms: number, interrupted: AbortSignal): Promise<void> {
+    const paused = sleep(Math.min(ms, TIMER_MS_MAX), this.#draining.signal);
+    if (!interrupted.aborted) await Promise.race([paused, once(interrupted, "abort")]);
+    paused.catch(() => undefined);
+  }
+
   /** Leaves the pause to the cluster. Returns false if the cluster is too old for that. */
-  async #backOff(operation: Operation, pauseMs: number): Promise<boolean> {
+  async #backOff(operation: Operation, pauseMs: number, cause: unknown): Promise<boolean> {
     const timer = timerOf(operation, pauseMs);
-    await this.journal.record(timer);
+    const notes = this.lease.hasLevel27 ? [failureNoteOf(operation, summaryOf(cause))] : [];
+    await this.journal.record(timer, ...notes);
     if (!this.journal.entry(timer.name, "sleep")) return false;
 
     this.#running.delete(operation);
@@ -170,6 +233,16 @@ export class Steps {
     await this.journal.record(...(mark ? [mark, result] : [result]));
   }
 
+  /** Keeps the events of the aborted try, for readers and for `CancelledError.events`. */
+  async #recordAbort(operation: Operation, step: Running, events: StepEvents): Promise<void> {
+    step.isRecording = true;
+    // The step has no result, so it would run again if the compensation asked for it.
+    operation.state = "new";
+
+    const data = Buffer.from(`[${events.list.map(({ json }) => json).join()}]`);
+    await this.journal.record({ name: ABORTED + operation.name, kind: "step", data, events });
+  }
+
   #fail(operation: Operation, step: Running, cause: unknown): void {
     // If another attempt follows, this tells it to start the retries over.
     if (operation.backoff) this.journal.add(timerOf(operation, 0));
@@ -195,26 +268,13 @@ function timerOf({ name, tries }: Operation, pauseMs: number): Addition {
   return { name: `${RETRY}${tries - 1}/${name}`, kind: "sleep", fields: { sleep_ms: pauseMs } };
 }
 
+function failureNoteOf({ name, failedTries }: Operation, error: string): Addition {
+  return { name: `${FAILED}${failedTries}/${name}`, kind: "step", fields: { value: { text: error } } };
+}
+
 /** The pause after a failed try, unless it is the last of its round. Each attempt has a round. */
 function pauseAfter({ retries, backoffMs }: StepPlan, tries: number): number | undefined {
   const number = tries % (retries + 1);
   if (number === retries) return undefined;
   return Math.max(backoffMs, Math.min(backoffMs * 2 ** Math.min(number, 32), BACKOFF_MAX_MS));
-}
-
-/** Only a function with a timeout gets a signal, since another may have an optional parameter. */
-async function call({ call, timeoutMs }: StepPlan, events: StepEvents): Promise<unknown> {
-  if (timeoutMs === undefined) return call(events);
-
-  const limit = new AbortController();
-  const timedOut = new Promise((_, reject) => {
-    limit.signal.addEventListener("abort", () => reject(limit.signal.reason));
-  });
-  const error = () => new TimedOutError(`the step took longer than ${timeoutMs} ms`, "timeout");
-  const timer = setTimeout(() => limit.abort(error()), Math.min(timeoutMs, TIMER_MS_MAX));
-  try {
-    return await Promise.race([timedOut, call(events, limit.signal)]);
-  } finally {
-    clearTimeout(timer);
-  }
 }

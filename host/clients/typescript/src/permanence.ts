@@ -1,0 +1,36 @@
+/**
+ * Tells this library's permanent errors from the application's.
+ *
+ * With `onFailure: "pause"`, the application's end a run. The library's pause it, because a deploy
+ * can repair their cause. Both have the same class, which released programs catch.
+ */
+
+import { PermanentError } from "./errors.js";
+
+/** `input` says that the task's input does not decode. */
+export type Origin = "library" | "input";
+
+const origins = new WeakMap<object, Origin>();
+
+export function libraryError(message: string, options?: { cause: unknown }): PermanentError {
+  return withOrigin("library", new PermanentError(message, options));
+}
+
+export function inputError(message: string): PermanentError {
+  return withOrigin("input", new PermanentError(message));
+}
+
+export function withOrigin<T extends object>(origin: Origin, error: T): T {
+  origins.set(error, origin);
+  return error;
+}
+
+/** Makes one of the library's errors end the run, as the application's do. */
+export function makeFinal(error: object): void {
+  origins.delete(error);
+}
+
+/** Returns `undefined` for an error that is final, and for any other value. */
+export function originOf(thrown: unknown): Origin | undefined {
+  return origins.get(thrown as object);
+}

@@ -1,0 +1,29 @@
+/** Tracks the steps that may have had their effect although they have no result. */
+
+import type { Operation } from "./operation.js";
+
+export class Doubt {
+  // Until the handler gets a result of this attempt, an earlier one may have got just as far.
+  #isRetracing: boolean;
+
+  constructor(isReplay: boolean) {
+    this.#isRetracing = isReplay;
+  }
+
+  /** The handler has asked for a step that the journal lacks. */
+  onMissing(step: Operation): void {
+    if (this.#isRetracing || step.tries > 0) step.mayHaveRun = true;
+  }
+
+  onDelivered(operations: readonly Operation[]): void {
+    // An earlier attempt may have got a failure too, without recording it.
+    if (operations.some(({ mayHaveRun, error }) => mayHaveRun && !error)) this.#isRetracing = false;
+  }
+
+  /** The names of the steps in doubt among these operations. */
+  among(operations: Iterable<Operation>): string[] {
+    const isInDoubt = ({ mayHaveRun, entry, isFailureDelivered }: Operation) =>
+      mayHaveRun && !entry && !isFailureDelivered;
+    return [...operations].filter(isInDoubt).map(({ name }) => name);
+  }
+}
