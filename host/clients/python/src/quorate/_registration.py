@@ -13,16 +13,15 @@ Json = dict[str, Any]
 
 # The fields that need feature level 27, and the options of `Worker` that set them.
 _OPTIONS = {"version": "`version`", "pausing": '`on_failure="pause"`'}
-# Seconds for which a registration waits to learn the feature level.
-_LEVEL_WAIT = 2.0
+# Seconds for which a registration waits to learn whether the node is too old.
+_PROBE_WAIT = 2.0
 
 
 async def register(client: AsyncClient, registration: Json) -> Json:
     fields = [field for field in _OPTIONS if field in registration]
     # An older node may ignore a field that it does not know. A newer one checks the level itself.
-    known = await highest_level(client, "knows_level") if fields else None
-    if known is not None and known < LEVEL_PAUSES:
-        raise _too_old(fields, f"its nodes support only level {known}")
+    if fields and await _is_older_node(client):
+        raise _too_old(fields, "the node is of an earlier release")
 
     parse = partial(shaped, id=int, incarnation=int)
     try:
@@ -35,18 +34,16 @@ async def register(client: AsyncClient, registration: Json) -> Json:
         raise
 
 
-async def highest_level(client: AsyncClient, field: str) -> int | None:
-    """The nodes' highest `feature_level` or `knows_level`, or `None` if the cluster does not tell."""
-
-    def parse(cluster: Any) -> int | None:
-        nodes = shaped(cluster, nodes=list)["nodes"]
-        return max((int(node.get(field, 0)) for node in nodes), default=None)
-
+async def _is_older_node(client: AsyncClient) -> bool:
+    """Tries the cheapest route that came with feature level 27."""
     try:
-        async with asyncio.timeout(_LEVEL_WAIT):
-            return await client._http.json("GET", "/v1/cluster", parse)
-    except (QuorateError, TimeoutError):
-        return None
+        async with asyncio.timeout(_PROBE_WAIT):
+            await client._cancelling([])
+    except QuorateError as error:
+        return error.status in (404, 405) and not error.transient
+    except TimeoutError:
+        return False
+    return False
 
 
 def _too_old(fields: list[str], cause: str) -> QuorateError:

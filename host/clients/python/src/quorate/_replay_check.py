@@ -11,7 +11,6 @@ from ._errors import NotFoundError
 from ._execution import InProcess
 from ._failure import Failure
 from ._job import Handler, Job
-from ._registration import highest_level
 from ._turn import SessionId, Turn
 from ._values import Task, fairness_key_of
 from ._workflow import event_notes
@@ -53,15 +52,17 @@ async def check(
                         runs[task.id] = task, next(name for name in wanted if name in handlers)
 
         turns = asyncio.Semaphore(_RUNS_MAX)
-        level = await highest_level(client, "feature_level") if runs else None
 
         async def check_one(task: Task, capability: str) -> ReplayProblem | None:
-            # Only a cluster with that level describes a run.
-            own_level = LEVEL_PAUSES if task.run else level or 0
-            own = replace(settings[capability], feature_level=own_level)
             async with turns:
                 reason = await _replay(
-                    client, link, task, capability, handlers[capability], own, timeout
+                    client,
+                    link,
+                    task,
+                    capability,
+                    handlers[capability],
+                    settings[capability],
+                    timeout,
                 )
             return ReplayProblem(task.id, capability, reason) if reason else None
 
@@ -90,6 +91,8 @@ async def _replay(
 
     # No lease has the token 0, so the cluster would refuse any write.
     journal = Journal(task.id, 0, lambda: link, lambda: None)
+    # Nothing is written, so the cluster's own level does not matter.
+    settings = replace(settings, feature_level=LEVEL_PAUSES)
     run = Run(journal, replace(settings, is_replay=True, is_check=True, turn=turn))
     job = Job(
         await client._load(spec["input"]),
@@ -117,7 +120,7 @@ async def _replay(
         if isinstance(outcome, Failure) and not isinstance(outcome.error, Replayed):
             await client.task(task.id)
             return str(outcome.error)
-        if task.waiting and settings.has_level_27:
+        if task.waiting:
             return await _check_events(client, task, journal, run.event_places)
     return None
 
@@ -126,10 +129,12 @@ async def _check_events(
     client: AsyncClient, task: Task, journal: Journal, places: list[int]
 ) -> str | None:
     """Only a suspended run has stored all events that it has emitted."""
-    stored = task.run.stored_outside_steps if task.run else 0
+    if not task.run:  # an older cluster does not tell their number
+        return None
+
+    stored = task.run.stored_outside_steps
     noted = event_notes.parse(journal.entries.values(), stored)
-    version = task.run.version if task.run else None
-    if not (mismatch := event_notes.mismatch(places, stored, noted or None, version)):
+    if not (mismatch := event_notes.mismatch(places, stored, noted or None, task.run.version)):
         return None
 
     # If the run has woken meanwhile, the replay may have gone further than `task` shows.

@@ -75,7 +75,7 @@ class EventLog:
         self.place = 0
         self._has_notes = False
         self._version: str | None = None
-        # The journal as the attempt found it, until it has decided how to skip events.
+        # The journal as the attempt found it.
         self._found: list[Json] | None = None
         # Set if the run has changed version, so that events are matched instead of counted.
         self._unused: event_notes.Unused | None = None

@@ -72,6 +72,9 @@ class History:
                 mark = _Mark(facts.get("waited_ms", 0) / 1000, facts.get("abandoned", []))
                 self._marks[name.removeprefix(_TIMER)] = mark
         self._mark_count = len(self._marks)
+        if self._mark_count >= _MARKS_MAX:
+            # Any later wait may have followed a native timer, without a mark to say so.
+            self._waits.clear()
 
     def on_asked(self, name: str) -> None:
         self._unasked.pop(name, None)

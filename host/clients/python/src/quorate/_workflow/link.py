@@ -33,7 +33,7 @@ class Link:
         self._client, self._http = client, client._http
         self.writes = WriteQueue(self._http, loop)
         self.cache = JournalCache()
-        self.cancels = CancelWatch(loop, self._cancelling)
+        self.cancels = CancelWatch(loop, client._cancelling)
         self._notes_refused_until = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._ticks: set[Callable[[], None]] = set()
@@ -101,11 +101,6 @@ class Link:
         return await persist(
             "write to a journal", lambda: needing_space(self.writes.write(body, size))
         )
-
-    async def _cancelling(self, tasks: list[str]) -> list[str]:
-        parse = partial(shaped, ids=list)
-        answer = await self._http.json("POST", "/v1/tasks:cancelling", parse, {"ids": tasks})
-        return list(answer["ids"])
 
     async def aclose(self) -> None:
         if self._timer:
