@@ -245,7 +245,7 @@ export class Client {
     await this.#command("POST", `/v1/tasks/${segment(id)}/retry`, { from: settings?.from });
   }
 
-  /** Retries the tasks that match all filters. Without `state` or `paused`, those are dead letters. */
+  /** Retries the tasks that match all filters: without `state` or `paused`, only dead letters. */
   retryAll(filters: options.RetryFilters = {}): Promise<records.Retried> {
     return search.retryAll(this.http, filters);
   }

@@ -26,7 +26,8 @@ export interface WorkerOptions extends ClientOptions {
   name?: string;
   /**
    * Names this build of the code, such as a commit's hash, in 1 to 128 bytes. A run stays with its
-   * version while a worker has that, and a new version resumes paused runs. Requires feature level 27.
+   * version while a worker has that, and another version resumes paused runs. Requires feature
+   * level 27.
    */
   version?: string;
   /** The default for this worker's handlers. See {@link TaskOptions.onFailure}. */

@@ -30,6 +30,11 @@ export function makeFinal(error: object): void {
   origins.delete(error);
 }
 
+/** Whether this error ends even a run whose handler has `onFailure: "pause"`. */
+export function endsRun(thrown: unknown): boolean {
+  return thrown instanceof PermanentError && !origins.has(thrown);
+}
+
 /** Returns `undefined` for an error that is final, and for any other value. */
 export function originOf(thrown: unknown): Origin | undefined {
   return origins.get(thrown as object);

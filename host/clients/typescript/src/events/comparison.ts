@@ -37,7 +37,8 @@ function compareByPlace(
   for (const place of [...compared].sort((one, other) => one - other)) {
     const emittedHere = emitted.get(place) ?? 0;
     const storedHere = stored.get(place) ?? 0;
-    if (emittedHere !== storedHere) return describe(emittedHere, storedHere, whereIs(place, entries));
+    if (emittedHere === storedHere) continue;
+    return describe(emittedHere, storedHere, whereIs(place, entries));
   }
   return undefined;
 }

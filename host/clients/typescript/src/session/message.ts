@@ -18,8 +18,8 @@ export function turnHandler<Message>(
     }
 
     const value = decode(job);
-    const message = schema ? validated(schema, value, "the message", inputError) : (value as Message);
-    return handler(job as SessionJob, message);
+    const message = schema ? validated(schema, value, "the message", inputError) : value;
+    return handler(job as SessionJob, message as Message);
   };
 }
 

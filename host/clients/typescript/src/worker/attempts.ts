@@ -113,7 +113,8 @@ export class Attempts {
   async #pause({ lease }: Grant, reason: string, signal: AbortSignal): Promise<true> {
     const { task, token } = lease;
     const body = { token, reason: clip(reason, REASON_BYTES_MAX) };
-    const request = () => this.link.tell(`/v1/tasks/${task}/pause`, body, { signal, toLeader: true });
+    const path = `/v1/tasks/${task}/pause`;
+    const request = () => this.link.tell(path, body, { signal, toLeader: true });
     await this.link.persist(`pause task ${task}`, signal, request);
     return true;
   }

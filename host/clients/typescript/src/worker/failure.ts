@@ -4,7 +4,7 @@ import { inspect, types } from "node:util";
 
 import { PermanentError } from "../errors.js";
 import { RetryLater } from "../job.js";
-import { originOf } from "../permanence.js";
+import { endsRun } from "../permanence.js";
 import { describe } from "../problems.js";
 import { StepFailedError } from "../workflow/api.js";
 import { HandedOver } from "./drain.js";
@@ -48,7 +48,7 @@ export function failureOf(thrown: unknown): Failure {
     const original = isStep ? thrown.cause : thrown;
     const isRecorded = isStep && (recordedFailures.has(thrown) || !("cause" in thrown));
     failure.retry = !(isRecorded || original instanceof PermanentError);
-    failure.isFinal = original instanceof PermanentError && !originOf(original);
+    failure.isFinal = endsRun(original);
     if (original instanceof RetryLater) {
       // To a node, a delay of 0 means that the worker could not start the job.
       const delay_ms = original instanceof HandedOver ? 0 : Math.max(original.delayMs, 1);

@@ -108,7 +108,9 @@ async function replay(
 }
 
 function findingOf(task: Task, end: unknown, places: readonly number[]): Finding | undefined {
-  if (!(end instanceof Replayed)) return { reason: end instanceof Error ? end.message : String(end) };
+  if (!(end instanceof Replayed)) {
+    return { reason: end instanceof Error ? end.message : String(end) };
+  }
 
   // Only a suspension stores every event that the handler has emitted.
   const reason = task.waiting && task.run && compareEvents(places, end.entries, task.run);

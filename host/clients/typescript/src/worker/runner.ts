@@ -201,9 +201,10 @@ export class Runner {
     try {
       return await this.#link.ask("/v1/agents", { ...body, ...newer }, request);
     } catch (error) {
-      // Such a node has no code for an unknown field.
-      const isOld = hasKind(error, "invalid") && /unknown field .(version|pausing)/.test(error.message);
-      if (!isOld) throw error;
+      // A node of an earlier release has no error code for an unknown field.
+      const namesNewer = /unknown field .(version|pausing)/.test(describe(error));
+      if (!(hasKind(error, "invalid") && namesNewer)) throw error;
+
       const advice = "upgrade the cluster, or leave them out";
       const message = `\`version\` and \`onFailure: "pause"\` need feature level 27; ${advice}`;
       throw new QuorateError(message, "unsupported", 501);

@@ -35,11 +35,12 @@ export class Cancellation {
       const halfMs = ((request.due ?? request.created) - request.created) / 2_000;
       // This machine's clock may be wrong, but the cancel came after the previous read.
       const ageMs = Math.max(Date.now() - request.created / 1_000, 0);
-      const halfway = now - Math.min(ageMs, now - this.#checked) + halfMs;
-      // At a Stop, the cluster extends the grace period for as long as a step runs.
-      this.stepsDeadline = hasText(request.value, "stop") ? Infinity : halfway;
+      this.stepsDeadline = now - Math.min(ageMs, now - this.#checked) + halfMs;
     }
     this.#checked = now;
+
+    // At a Stop, which may follow a cancel, the grace period is extended while a step runs.
+    if (hasText(request?.value, "stop")) this.stepsDeadline = Infinity;
 
     const recorded = this.journal.entry(INTERRUPTED, "step");
     if (recorded && this.#place === undefined) {
@@ -91,7 +92,7 @@ export class Cancellation {
     });
   }
 
-  /** Notes that these waits are being interrupted. A replay ignores `inDoubt`, and reads the notes. */
+  /** Notes that these waits are being interrupted. A replay takes `inDoubt` from the notes. */
   interrupt(waits: readonly Wait[], inDoubt: readonly string[]): void {
     this.hasInterrupted = true;
     const isReplay = this.#place !== undefined;

@@ -4,7 +4,7 @@ import { types } from "node:util";
 
 import * as errors from "../errors.js";
 import { stringify } from "../json.js";
-import { originOf, withOrigin } from "../permanence.js";
+import { endsRun, withOrigin } from "../permanence.js";
 import { classOf } from "../problems.js";
 import type { JournalEntry } from "../records.js";
 import { fromInline } from "../values.js";
@@ -53,8 +53,8 @@ export function describeCause(thrown: unknown, after: number): string {
     const message = clip(String(thrown.message), MESSAGE_BYTES_MAX);
     const className = clip(thrown.constructor.name, 256);
     const base = CLASSES.find((Class) => thrown instanceof Class)?.name;
-    const library = originOf(thrown) ? true : undefined;
-    return JSON.stringify({ after, type, class: className, base, library, message, fields });
+    const ends_run = thrown instanceof errors.PermanentError ? endsRun(thrown) : undefined;
+    return JSON.stringify({ after, type, class: className, base, ends_run, message, fields });
   } catch {
     // Any access to a thrown value can throw, for example through a getter.
     return JSON.stringify({ after });
@@ -87,9 +87,9 @@ export function factsOf({ value }: JournalEntry): Facts {
   }
 }
 
-function baseOf({ type, base, fields }: Facts): ErrorClass {
+function baseOf({ base, ends_run, fields }: Facts): ErrorClass {
   // The other client libraries record no base class.
-  if (base === undefined && type === "PermanentError") return errors.PermanentError;
+  if (base === undefined && ends_run !== undefined) return errors.PermanentError;
 
   const named = CLASSES.find(({ name }) => name === base);
   if (named || typeof base !== "string") return named ?? Error;
@@ -116,7 +116,7 @@ export function restoreCause(facts: Facts): unknown {
     Object.setPrototypeOf(error, Subclass.prototype);
   }
 
-  if (facts.library === true) withOrigin("library", error);
+  if (facts.ends_run === false) withOrigin("library", error);
 
   const fields = { name: facts.type, ...(facts.fields as Facts | undefined) };
   return Object.defineProperties(error, Object.getOwnPropertyDescriptors(fields));

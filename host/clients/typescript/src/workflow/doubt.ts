@@ -1,5 +1,6 @@
 /** Tracks the steps that may have had their effect although they have no result. */
 
+import { recordedFailures } from "../worker/failure.js";
 import type { Operation } from "./operation.js";
 
 export class Doubt {
@@ -22,8 +23,8 @@ export class Doubt {
 
   /** The names of the steps in doubt among these operations. */
   among(operations: Iterable<Operation>): string[] {
-    const isInDoubt = ({ mayHaveRun, entry, isFailureDelivered }: Operation) =>
-      mayHaveRun && !entry && !isFailureDelivered;
+    const isInDoubt = ({ mayHaveRun, entry, error }: Operation) =>
+      mayHaveRun && !entry && !(error && recordedFailures.has(error));
     return [...operations].filter(isInDoubt).map(({ name }) => name);
   }
 }

@@ -1,5 +1,6 @@
 /** Records the failures that a handler has dealt with. The next attempt repeats any other. */
 
+import { endsRun } from "../permanence.js";
 import { recordedFailures } from "../worker/failure.js";
 import type { Journal } from "./journal.js";
 import type { Operation } from "./operation.js";
@@ -10,10 +11,22 @@ export class Failures {
 
   constructor(private readonly journal: Journal) {}
 
+  /** A step whose failure the handler has got, and has not gone on from. */
+  get raisedStep(): Operation | undefined {
+    return [...this.#raised].find(({ plan }) => plan);
+  }
+
   onDelivered(operations: readonly Operation[]): void {
     for (const operation of operations) {
       if (operation.error) operation.isFailureDelivered = true;
       if (operation.failure) this.#raised.add(operation);
+    }
+  }
+
+  /** A step that has failed for good must not run again, even if the handler has yet to ask. */
+  onSetAside(operations: readonly Operation[]): void {
+    for (const operation of operations) {
+      if (operation.failure && endsRun(operation.error?.cause)) this.#raised.add(operation);
     }
   }
 

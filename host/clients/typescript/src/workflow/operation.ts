@@ -80,6 +80,11 @@ export class Operation {
     return this.startsTask || this.waits.size > 0;
   }
 
+  /** A step's failure counts as 0, because it has no `seq` yet when the handler first gets it. */
+  get place(): number {
+    return this.kind === "step" && this.error ? 0 : this.position[0];
+  }
+
   startTimer(ms: number | undefined): void {
     this.due = ms === undefined ? undefined : performance.now() + ms;
   }

@@ -62,7 +62,7 @@ export class Run {
       // A renewal may learn of the suspension before the write's answer arrives.
       if (this.#journal.isSuspending) this.#scheduler.onSuspended();
       lost.abort(signal.reason);
-      this.#scheduler.rejectAll(signal.reason);
+      this.#scheduler.onLeaseEnded(signal.reason);
     };
     if (signal.aborted) stop();
     else signal.addEventListener("abort", stop);
@@ -93,6 +93,10 @@ export class Run {
 
   stop(error: unknown): void {
     this.#scheduler.stop(error);
+  }
+
+  close(): void {
+    this.#scheduler.close();
   }
 
   stopForStray(error: unknown, culprit: StepEvents | undefined): boolean {

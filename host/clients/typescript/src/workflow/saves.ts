@@ -1,7 +1,7 @@
 /** Writes the saves of a turn's state to its journal, except those that a replay has passed. */
 
-import { sizeOf } from "../events/publisher.js";
 import type { Emitter } from "../events/emitter.js";
+import { sizeOf } from "../events/publisher.js";
 import { libraryError } from "../permanence.js";
 import type { Changes, TurnState } from "../session/state.js";
 import type { Addition, Journal } from "./journal.js";
@@ -21,7 +21,7 @@ export class Saves {
   constructor(
     private readonly journal: Journal,
     private readonly emitter: Emitter,
-    private readonly isReplay: boolean,
+    private readonly needsJournal: boolean,
   ) {}
 
   /** Resolves once every save so far has been written, or has failed. */
@@ -43,10 +43,9 @@ export class Saves {
   async #write(state: TurnState, rank: Rank, changes: Changes): Promise<void> {
     for (const [key, data] of changes) this.#unwritten.set(key, data);
 
-    if (this.isReplay) await this.journal.load();
+    if (this.needsJournal) await this.journal.load();
     this.#marker ??= highestRank(this.journal.entries.keys());
     if (compare(rank, this.#marker) < 0) return;
-    if (this.#unwritten.size === 0) return this.journal.storeAll();
 
     await this.emitter.numbered();
     const eventBytes = sizeOf(this.emitter.outside());

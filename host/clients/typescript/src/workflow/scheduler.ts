@@ -19,7 +19,7 @@ import { TIMER_MS_MAX, waitAtMost } from "../time.js";
 import { fromInline, type Inline, type Stored } from "../values.js";
 import { HandedOver } from "../worker/drain.js";
 import { BlobUnavailable } from "../worker/link.js";
-import { ChildFailedError, StepFailedError } from "./api.js";
+import { CancelledError, ChildFailedError, StepFailedError } from "./api.js";
 import { Cancellation } from "./cancellation.js";
 import { Doubt } from "./doubt.js";
 import { Failures } from "./failures.js";
@@ -54,7 +54,7 @@ export class Scheduler {
   hasEnded = false;
   readonly #waits = new Waits();
   readonly #native = new NativeEvents();
-  readonly #unobserved = new UnobservedFailures();
+  readonly #unobserved: UnobservedFailures;
   readonly #doubt: Doubt;
   readonly #saves: Saves;
   readonly #handover: Handover;
@@ -89,6 +89,7 @@ export class Scheduler {
     const isReplay = lease.attempt > 1 || lease.isRepeat === true;
     // A turn may have been stopped before its first attempt.
     this.needsJournal = isReplay || lease.pauses === true;
+    this.#unobserved = new UnobservedFailures(lease.pauses === true);
     this.#doubt = new Doubt(isReplay);
     this.#saves = new Saves(journal, emitter, this.needsJournal);
     this.#handover = new Handover(lease);
@@ -152,7 +153,10 @@ export class Scheduler {
 
   onChanged(entries: readonly JournalEntry[]): void {
     this.cancellation.refresh();
-    if (this.cancellation.isPending) this.#steps.abortInterruptible();
+    if (this.cancellation.isPending && this.lease.hasLevel27) {
+      this.#steps.abortInterruptible(new CancelledError("the step was interrupted by a cancel"));
+    }
+
     this.#handover.onChanged(entries);
     for (const entry of entries) {
       const operation = this.#operations.get(retryOf(entry.name)?.[1] ?? entry.name);
@@ -164,6 +168,15 @@ export class Scheduler {
       }
     }
     this.poke();
+  }
+
+  onLeaseEnded(reason: unknown): void {
+    this.#steps.abortInterruptible(reason);
+    this.rejectAll(reason);
+  }
+
+  close(): void {
+    this.#steps.stopWatching();
   }
 
   /** The journal can no longer be used, or the lease has ended. */
@@ -202,8 +215,12 @@ export class Scheduler {
   }
 
   /** Ends the attempt with this error, once the running steps are recorded. */
-  stop(error: unknown, stepsEnded = () => this.#steps.ended()): void {
-    if (this.#isStopped) return;
+  stop(error: unknown): void {
+    if (!this.#isStopped) this.#stopAfter(() => this.#steps.ended(), error);
+  }
+
+  /** If this is called several times, the first error whose steps have ended is reported. */
+  #stopAfter(stepsEnded: () => Promise<void>, error: unknown): void {
     this.#isStopped = true;
     this.emitter.seal({ hasFailed: true });
     this.#freeze();
@@ -227,8 +244,8 @@ export class Scheduler {
     }
 
     const others = this.#steps.runningBeside(culprit);
-    if (others.length === 0 || this.#isStopped) return false;
-    this.stop(error, () => waitAtMost(STEPS_AFTER_STRAY_MS, this.#steps.ended(others)));
+    if (others.length === 0) return false;
+    this.#stopAfter(() => waitAtMost(STEPS_AFTER_STRAY_MS, this.#steps.ended(others)), error);
     return true;
   }
 
@@ -249,8 +266,9 @@ export class Scheduler {
     if (failure) this.emitter.seal({ hasFailed: true });
 
     // Like any rejection that nothing handles, this fails the attempt.
-    const forgotten = failure || this.lease.isCheck ? undefined : this.#unobserved.forgotten();
-    if (forgotten && !this.hasEnded) this.stop(forgotten);
+    const forgotten = this.#unobserved.forgotten();
+    const isExcused = failure || this.lease.isCheck || this.cancellation.hasInterrupted;
+    if (forgotten && !isExcused && !this.hasEnded) this.stop(forgotten);
 
     if (!this.hasEnded) {
       this.#freeze();
@@ -276,10 +294,9 @@ export class Scheduler {
   }
 
   async #reportFailedStep(thrown: unknown): Promise<void> {
-    // The handler may have wrapped the failure in an error of its own.
-    const errors = [thrown, thrown instanceof Error ? thrown.cause : undefined];
-    const failed = errors.find((error) => error instanceof StepFailedError);
-    const operation = failed && this.#operations.get((failed as StepFailedError).step);
+    // The handler may have replaced the failure with an error of its own.
+    const isStep = thrown instanceof StepFailedError;
+    const operation = isStep ? this.#operations.get(thrown.step) : this.#failures.raisedStep;
     if (operation) await this.#steps.reportFailure(operation);
   }
 
@@ -441,6 +458,7 @@ export class Scheduler {
     if (!wait) return false;
     const { met = [] } = wait;
     if (this.#unobserved.takes(wait, met)) {
+      this.#failures.onSetAside(met);
       this.#waits.remove(wait);
       this.poke();
       return true;
@@ -449,8 +467,7 @@ export class Scheduler {
 
     this.#failures.onDelivered(met);
     this.#doubt.onDelivered(met);
-    // A failure has the same position before and after it is recorded, unlike its `seq`.
-    const place = met.reduce((highest, { position }) => Math.max(highest, position[0]), 0);
+    const place = met.reduce((highest, operation) => Math.max(highest, operation.place), 0);
     this.#onDelivered(wait.interruption ? this.cancellation.seq : place);
     this.#waits.remove(wait);
     if (wait.interruption) wait.reject(wait.interruption);

@@ -91,10 +91,11 @@ export class Scope {
     }).finally(() => {
       this.#isClosed = true;
       this.#emitter?.close();
+      this.#run?.close();
     });
   }
 
-  /** Returns whether `run` is going to throw this uncaught error, once running steps are recorded. */
+  /** Returns whether `run` will throw this uncaught error, once running steps are recorded. */
   stopForStray(error: unknown): boolean {
     if (this.#isClosed || !this.#run) return false;
     return this.#run.stopForStray(error, this.#step()?.events);

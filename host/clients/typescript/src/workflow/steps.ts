@@ -7,7 +7,7 @@ import type { Emitter, StepEvents } from "../events/emitter.js";
 import { RetryLater } from "../job.js";
 import { sleep, TIMER_MS_MAX } from "../time.js";
 import { summaryOf } from "../worker/failure.js";
-import { CancelledError, StepFailedError } from "./api.js";
+import { StepFailedError } from "./api.js";
 import { describeCause } from "./cause.js";
 import type { Handover } from "./handover.js";
 import { note, RETRY } from "./history.js";
@@ -41,6 +41,7 @@ interface Running {
   isRecording: boolean;
   /** Aborts at a graceful cancel, if the step is interruptible. */
   interruption: AbortController;
+  stopWatching?: () => void;
   /** The events of the current try. */
   events?: StepEvents;
   ended?: Promise<void>;
@@ -72,15 +73,20 @@ export class Steps {
     return [...this.#running.values()].some((step) => step.isRecording);
   }
 
+  get #isCancelPending(): boolean {
+    const { entries } = this.journal;
+    return entries.has(CANCEL) && !entries.has(INTERRUPTED);
+  }
+
   start(operation: Operation): void {
     const step: Running = {
       started: performance.now(),
       beganAfter: this.journal.seq,
       isRecording: false,
       interruption: new AbortController(),
+      stopWatching: this.#watchForCancel(operation),
     };
     const notice = setTimeout(() => this.#notice(operation, step), NOTICE_MS).unref();
-    const stopWatching = this.#watchForCancel(operation);
     operation.state = "running";
     operation.mayHaveRun = true;
     this.#running.set(operation, step);
@@ -90,7 +96,7 @@ export class Steps {
       .catch(() => undefined)
       .finally(() => {
         clearTimeout(notice);
-        stopWatching?.();
+        step.stopWatching?.();
         if (this.#running.get(operation) === step) this.#running.delete(operation);
         this.listener.poke();
       });
@@ -100,13 +106,15 @@ export class Steps {
     this.#draining.abort();
   }
 
-  abortInterruptible(): void {
-    if (!this.lease.hasLevel27) return;
-
-    for (const [{ name, plan }, { isRecording, interruption }] of this.#running) {
-      if (!plan?.isInterruptible || isRecording) continue;
-      interruption.abort(new CancelledError(`the step "${name}" was interrupted`));
+  abortInterruptible(reason: unknown): void {
+    for (const [{ plan }, { isRecording, interruption }] of this.#running) {
+      if (plan?.isInterruptible && !isRecording) interruption.abort(reason);
     }
+  }
+
+  /** A step that has lost a race may outlive its attempt. */
+  stopWatching(): void {
+    for (const step of this.#running.values()) step.stopWatching?.();
   }
 
   /** The running steps, except the one that these events belong to. */
@@ -168,16 +176,15 @@ export class Steps {
         const isLong = pauseMs > PAUSE_IN_SLOT_MS_MAX;
         if (!isLong) await this.handover.beforeRetry(performance.now() - started + pauseMs);
         // A step that backs off is interrupted by a graceful cancel, and gets no further try.
-        const { entries } = this.journal;
-        const isPending = () => entries.has(CANCEL) && !entries.has(INTERRUPTED);
-        const isCancelled = isPending();
+        const isCancelled = this.#isCancelPending;
         const backsOff = isLong || isCancelled || this.handover.isDue;
         if (backsOff && (await this.#backOff(operation, pauseMs, error))) return;
         await this.#pauseInSlot(pauseMs, interrupted);
         this.journal.check();
 
         // A cancel may have become known during the pause.
-        if (!isCancelled && isPending() && (await this.#backOff(operation, 0, error))) return;
+        const isNewlyCancelled = !isCancelled && this.#isCancelPending;
+        if (isNewlyCancelled && (await this.#backOff(operation, 0, error))) return;
         continue;
       }
 
@@ -188,9 +195,17 @@ export class Steps {
 
   /** Ends early if the step is interrupted, and throws if no further try may start. */
   async #pauseInSlot(ms: number, interrupted: AbortSignal): Promise<void> {
-    const paused = sleep(Math.min(ms, TIMER_MS_MAX), this.#draining.signal);
-    if (!interrupted.aborted) await Promise.race([paused, once(interrupted, "abort")]);
-    paused.catch(() => undefined);
+    if (interrupted.aborted) return;
+
+    const ended = new AbortController();
+    try {
+      await Promise.race([
+        sleep(Math.min(ms, TIMER_MS_MAX), this.#draining.signal),
+        once(interrupted, "abort", { signal: ended.signal }),
+      ]);
+    } finally {
+      ended.abort();
+    }
   }
 
   /** Leaves the pause to the cluster. Returns false if the cluster is too old for that. */
@@ -269,7 +284,8 @@ function timerOf({ name, tries }: Operation, pauseMs: number): Addition {
 }
 
 function failureNoteOf({ name, failedTries }: Operation, error: string): Addition {
-  return { name: `${FAILED}${failedTries}/${name}`, kind: "step", fields: { value: { text: error } } };
+  const fields = { value: { text: error } };
+  return { name: `${FAILED}${failedTries}/${name}`, kind: "step", fields };
 }
 
 /** The pause after a failed try, unless it is the last of its round. Each attempt has a round. */

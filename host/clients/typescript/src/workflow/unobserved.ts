@@ -10,6 +10,8 @@ import type { Operation, Wait } from "./operation.js";
 export class UnobservedFailures {
   readonly #waits = new Set<Wait>();
 
+  constructor(private readonly pauses: boolean) {}
+
   get size(): number {
     return this.#waits.size;
   }
@@ -19,9 +21,11 @@ export class UnobservedFailures {
     const failed = met.filter(({ error }) => error);
     if (failed.length === 0 || wait.takesFailures || wait.promise.isObserved) return false;
 
-    // The handler may await the operation through `job.all` or `job.first`.
-    const isAwaited = ({ waits }: Operation) => [...waits].some((it) => it.promise.isObserved);
-    if (failed.some(isAwaited)) return false;
+    // A failure that waits for the rest of an awaited list is recorded at a suspension. If the list
+    // is going to throw it, a handler that pauses would then never get past it by itself.
+    const records = ({ promise, takesFailures }: Wait) =>
+      promise.isObserved && (takesFailures || !this.pauses);
+    if (failed.some(({ waits }) => [...waits].some(records))) return false;
 
     this.#waits.add(wait);
     wait.promise.whenObserved(() => {
