@@ -60,6 +60,8 @@ static ARCHIVED: LazyLock<(Views, Bytes)> = LazyLock::new(|| {
             load: LoadSample::default(),
             term_ms: 1,
             attester: None,
+            version: None,
+            pauses: false,
         };
         apply(&mut ledger, ShardCommand::Assign(vec![assignment]));
         let result = Payload::Inline("result".into());

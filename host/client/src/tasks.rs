@@ -5,6 +5,7 @@ pub(crate) mod output;
 pub(crate) mod queues;
 mod quotas;
 pub(crate) mod routing;
+mod runs;
 mod schedules;
 pub(crate) mod sessions;
 pub(crate) mod shared_waits;

@@ -66,11 +66,11 @@ pub(crate) async fn take(
     let reply = poll::await_work(&input.api, &input.access, worker, request, deadline_ms).await?;
 
     if let Reply::Work(work) = reply {
-        return Ok(Either::Left(Json(WorkBody::new(work, input.shape, &input.api.broadcasts))));
+        return Ok(Either::Left(Json(WorkBody::new(work, input.shape, &input.api))));
     }
     let Reply::Leases(leases) = reply else {
         return Err(ApiError::unexpected("Leases"));
     };
     input.access.check_valid(&input.api)?;
-    Ok(Either::Right(Json(LeasesBody::new(leases, input.shape))))
+    Ok(Either::Right(Json(LeasesBody::new(leases, input.shape, &input.api))))
 }

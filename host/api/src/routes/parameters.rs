@@ -48,6 +48,7 @@ parameters! {
     ROOTS: bool = "roots", "Leaves out the children of other tasks.";
     WAITING: bool = "waiting",
         "Selects the tasks that wait for a signal, child, sleep or dependency, or all others.";
+    PAUSED: bool = "paused", "Selects the paused runs, whose state is `retrying`.";
     GRACE_MS: u64 = "grace_ms", "The time that a handler gets to compensate, milliseconds.",
         within(0, TIMER_MS_MAX);
     TASK_WAIT_MS: u64 = "wait_ms", "The time to wait for the end of a single task, milliseconds.",
@@ -78,6 +79,7 @@ parameters! {
 // Sessions and events.
 parameters! {
     SESSION_CAPABILITY: String = "capability", "Selects the sessions of this capability.";
+    SESSION_SEARCH: String = "search", "Selects the names that contain this text, ignoring case.";
     CANCEL_TURNS: bool = "force", "Cancels unfinished turns, which are otherwise a conflict.";
     STATE_KEY: String = "key", "Selects this key of the state.";
     LEASE_TOKEN: u64 = "token", "The lease's token.", required();

@@ -84,8 +84,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/tasks:wait", VIEWER, Body, task_wait::wait(body),
         "SSE: each of the tasks once it has ended: {ids, wait_ms}").effect(Effect::Read).names_leader(),
     route!(Get "/v1/tasks", VIEWER, Namespace, listing::list(), "list tasks")
-        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, WAITING, TASK_KEY, ORDER, LIMIT, CURSOR,
-            CONSISTENCY])
+        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ROOTS, WAITING, PAUSED, TASK_KEY, ORDER, LIMIT,
+            CURSOR, CONSISTENCY])
         .repeatable(&["label", "capability"]),
     route!(Get "/v1/tasks/{id}", VIEWER, Task, listing::one(), "get a task").params(&[CONSISTENCY]),
     route!(Get "/v1/tasks/{id}/why", VIEWER, Task, tasks::why(),
@@ -106,6 +106,10 @@ pub(crate) static ROUTES: &[Route] = &[
         "report a failed attempt: {token, reason, retry}").names_leader(),
     route!(Post "/v1/tasks/{id}/defer", WORKER, Task, attempts::defer_task(body),
         "try a task again later, without using up an attempt: {token, delay_ms, reason}"),
+    route!(Post "/v1/tasks/{id}/pause", WORKER, Task, attempts::pause(body),
+        "pause a run that cannot go on: {token, reason}"),
+    route!(Post "/v1/tasks:cancelling", VIEWER, Body, attempts::cancelling(body),
+        "find the tasks that are being cancelled: {ids}").effect(Effect::Read),
     route!(Post "/v1/tasks/{id}/progress", WORKER, Task, attempts::progress(body),
         "report a task's progress: {token, done_ppm, note}").effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/output", WORKER, Task, attempts::task_output(body),
@@ -118,7 +122,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "remove a finished task and all its descendants"),
     route!(Post "/v1/tasks:retry", OPERATOR, Namespace, select::retry_matching(),
         "retry the matching tasks, by default all dead letters")
-        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY]).repeatable(&["label", "capability"]),
+        .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, PAUSED]).repeatable(&["label", "capability"]),
     route!(Post "/v1/tasks:remove", OPERATOR, Namespace, remove::matching(),
         "remove the matching finished tasks")
         .params(&[STATE, QUEUE, LABEL, TASK_CAPABILITY, ALL, TREE])
@@ -154,7 +158,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Post "/v1/sessions/{capability}/{name}/turns", WORKER, Namespace, submit::turn(body),
         "send a message to a session, with the fields of a task").gate(NewWork::Submission).names_leader(),
     route!(Get "/v1/sessions", VIEWER, Namespace, sessions::list(), "list sessions")
-        .params(&[SESSION_CAPABILITY, LIMIT, CURSOR, CONSISTENCY]),
+        .params(&[SESSION_CAPABILITY, SESSION_SEARCH, LIMIT, CURSOR, CONSISTENCY]),
     route!(Get "/v1/sessions/{capability}/{name}", VIEWER, Namespace, sessions::one(),
         "get a session and its turns").params(&[CONSISTENCY]),
     route!(Get "/v1/sessions/{capability}/{name}/state", VIEWER, Namespace, sessions::state(),
@@ -163,6 +167,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "SSE: the events of a session's turns").params(&[AFTER_OFFSET, FOLLOW]),
     route!(Post "/v1/sessions/{capability}/{name}/signal", WORKER, Namespace, sessions::signal(body),
         "send a signal to the turn that awaits it: {name, value, turn}"),
+    route!(Post "/v1/sessions/{capability}/{name}/stop", WORKER, Namespace, sessions::stop(body),
+        "stop a turn, by default the current one: {turn}"),
     route!(Post "/v1/sessions/{capability}/{name}/settings", WORKER, Namespace, sessions::configure(body),
         "change a session's settings: {idle_ms, events_ms}").audited(Audited::Always),
     route!(Delete "/v1/sessions/{capability}/{name}", OPERATOR, Namespace, sessions::remove(),

@@ -20,13 +20,14 @@ use quorate_types::http::{
     EventInput, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, label_warning,
 };
 use quorate_types::queue::LabelFilter;
-use quorate_types::service::{Consistency, op};
+use quorate_types::run::RunView;
+use quorate_types::service::op;
 use quorate_types::session::StateChanges;
 use quorate_types::suggest::closest_match;
 use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::{Payload, Request, TaskState, Token};
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use self::effects::checked_effects;
 use super::blobs::check_payload;
@@ -57,11 +58,22 @@ pub(crate) fn state(input: &Input) -> Result<Option<TaskState>, ApiError> {
     })
 }
 
-pub(crate) async fn why(input: &Input) -> ApiResult<Json<ExplanationResponse>> {
+/// The response to `GET /v1/tasks/{id}/why`.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ExplanationResponse")]
+pub(crate) struct Why {
+    #[serde(flatten)]
+    response: ExplanationResponse,
+    /// Present if the task has a version, can pause, has a failing step or was cancelled gracefully.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run: Option<Box<RunView>>,
+}
+
+pub(crate) async fn why(input: &Input) -> ApiResult<Json<Why>> {
     let consistency = input.params.consistency()?;
     let why = input.request(op::explain(input.id()?, consistency)).await?;
-    let stale = consistency == Consistency::Stale;
-    Ok(Json(ExplanationResponse { why, stale }))
+    let (task, stale) = input.request(op::task(input.id()?, consistency)).await?;
+    Ok(Json(Why { response: ExplanationResponse { why, stale }, run: task.run }))
 }
 
 pub(crate) async fn progress(input: &Input) -> ApiResult<Json<ProgressResponse>> {

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorate_types::attestation::Attestation;
+use quorate_types::feature_level::FEATURE_LEVEL_PAUSES;
 use quorate_types::http::{API_VERSION, HEADER_API_VERSION, HandedCall, JournalOutcome, Receipt};
 use quorate_types::quota::QuotaView;
 use quorate_types::schedule::{Overlap, ScheduleInfo, ScheduleInfoPage};
@@ -18,8 +19,8 @@ use quorate_types::{Payload, TaskDefinition, TaskId, TaskSpec, TaskState, Time};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::server::ApiError;
-use crate::server::broadcasts::{Broadcasts, CallBody};
+use crate::server::broadcasts::CallBody;
+use crate::server::{Api, ApiError};
 
 /// The fields that a client can read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -158,14 +159,19 @@ struct LeaseBody {
     /// `quorate-api-version: 2`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<Vec<JournalEntry>>,
+    /// The cluster's feature level, from 27 on. Needs the header `quorate-api-version: 2`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_level: Option<u32>,
 }
 
-fn lease_bodies(leases: Vec<LeasedTask>, shape: Shape) -> Vec<LeaseBody> {
+fn lease_bodies(leases: Vec<LeasedTask>, shape: Shape, api: &Api) -> Vec<LeaseBody> {
+    let level = Some(api.node.feature_level()).filter(|level| *level >= FEATURE_LEVEL_PAUSES);
     let body = |LeasedTask { lease, spec, state, journal }| LeaseBody {
         lease,
         spec: SpecBody::new(spec, shape),
         state: shape.added(state),
         journal: shape.added(journal),
+        feature_level: shape.added(level),
     };
     leases.into_iter().map(body).collect()
 }
@@ -179,8 +185,8 @@ pub(crate) struct LeasesBody {
 }
 
 impl LeasesBody {
-    pub(crate) fn new(leases: Vec<LeasedTask>, shape: Shape) -> Self {
-        Self { leases: lease_bodies(leases, shape) }
+    pub(crate) fn new(leases: Vec<LeasedTask>, shape: Shape, api: &Api) -> Self {
+        Self { leases: lease_bodies(leases, shape, api) }
     }
 }
 
@@ -199,16 +205,16 @@ pub(crate) struct WorkBody {
 }
 
 impl WorkBody {
-    pub(crate) fn new(work: PolledWork, shape: Shape, broadcasts: &Broadcasts) -> Self {
+    pub(crate) fn new(work: PolledWork, shape: Shape, api: &Api) -> Self {
         let PolledWork { leases, calls, cancelled, heads } = work;
         let mut heads = heads.into_iter().peekable();
         let with_head = |call: WorkerCall| {
             // Both lists have the same order.
             let head = heads.next_if(|(id, _head)| *id == call.id);
-            broadcasts.body_of(HandedCall::new(call, head.map(|(_id, head)| head)))
+            api.broadcasts.body_of(HandedCall::new(call, head.map(|(_id, head)| head)))
         };
         let calls = calls.into_iter().map(with_head).collect();
-        Self { leases: lease_bodies(leases, shape), calls, cancelled }
+        Self { leases: lease_bodies(leases, shape, api), calls, cancelled }
     }
 }
 

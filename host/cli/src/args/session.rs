@@ -30,6 +30,9 @@ Examples:
         /// List only the sessions of this capability.
         #[arg(short, long)]
         capability: Option<Name>,
+        /// List only the sessions whose name contains this text, ignoring case.
+        #[arg(long, value_name = "TEXT")]
+        search: Option<Key>,
         #[command(flatten)]
         page: PageArgs,
     },
@@ -65,6 +68,18 @@ Examples:
   quorate session signal chat customer-42 approve
   quorate session signal chat customer-42 approve --input true --turn t0000000000000001")]
     Signal(SignalArgs),
+    /// Stop the current turn. Its interruptible steps are aborted, and the others finish.
+    #[command(after_help = "\
+Examples:
+  quorate session stop chat customer-42
+  quorate session stop chat customer-42 --turn t0000000000000001")]
+    Stop {
+        #[command(flatten)]
+        session: SessionName,
+        /// Stop this turn, and no other if it has ended.
+        #[arg(long, value_name = "ID")]
+        turn: Option<TaskId>,
+    },
     /// Change a session's idle expiry or event retention.
     #[command(after_help = "\
 Examples:

@@ -150,6 +150,7 @@ Examples:
   quorate task retry t0000000000000001
   quorate task retry t0000000000000001 --from upload
   quorate task retry --state dead-letter --queue mail
+  quorate task retry --paused
   quorate task retry --label customer=42 --capability mail")]
     Retry {
         #[command(flatten)]
@@ -157,6 +158,9 @@ Examples:
         /// Run a workflow again from this step. The step and whatever began after it are forgotten.
         #[arg(long, value_name = "STEP", requires = "ids", conflicts_with = "all", conflicts_with_all = FILTERS)]
         from: Option<Name>,
+        /// Select the paused runs.
+        #[arg(long, group = "selection", conflicts_with_all = ["ids", "state"])]
+        paused: bool,
     },
     /// Delete finished tasks and their results. A filter without --state selects all that are finished.
     #[command(
@@ -399,6 +403,9 @@ pub(crate) struct TaskLsArgs {
     /// Leave out the tasks that --waiting lists.
     #[arg(long, conflicts_with = "waiting")]
     pub(crate) not_waiting: bool,
+    /// List only runs that are paused after a failure. Their state is `retrying`.
+    #[arg(long, conflicts_with = "waiting")]
+    pub(crate) paused: bool,
     /// List only tasks without a parent.
     #[arg(long)]
     pub(crate) roots: bool,

@@ -252,8 +252,21 @@ fn rows(agents: &[AgentInfo]) -> Table {
 /// The text of one input of routing, if the agent has it.
 type RoutingCell = fn(&AgentRouting) -> Option<String>;
 
-const ROUTING_COLUMNS: [(&str, RoutingCell); 3] =
-    [("WEIGHT", weight_cell), ("LABELS", labels_cell), ("METRICS", metrics_cell)];
+const ROUTING_COLUMNS: [(&str, RoutingCell); 5] = [
+    ("VERSION", version_cell),
+    ("VERSION RUNS", version_runs_cell),
+    ("WEIGHT", weight_cell),
+    ("LABELS", labels_cell),
+    ("METRICS", metrics_cell),
+];
+
+fn version_cell(routing: &AgentRouting) -> Option<String> {
+    routing.version.clone()
+}
+
+fn version_runs_cell(routing: &AgentRouting) -> Option<String> {
+    routing.version_runs.map(|runs| runs.to_string())
+}
 
 fn weight_cell(routing: &AgentRouting) -> Option<String> {
     routing.weight.map(|weight| weight.to_string())

@@ -1,4 +1,5 @@
-//! `quorate session`: sends to, lists, inspects, watches, signals, configures and removes sessions.
+//! `quorate session`: sends to, lists, inspects, watches, signals, stops, configures and removes
+//! sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,11 +32,16 @@ impl Session<'_> {
     pub(super) async fn session(&self, cmd: &SessionCommand) -> anyhow::Result<()> {
         match cmd {
             SessionCommand::Send(args) => self.submit_turn(args).await,
-            SessionCommand::Ls { capability, page } => {
+            SessionCommand::Ls { capability, search, page } => {
                 let listing = self.listing(page);
                 let consistency = consistency(page.stale);
-                let page =
-                    self.client.sessions(&listing, capability.as_deref(), consistency).await?;
+                let capability = capability.as_deref();
+                let page = match search {
+                    Some(text) => {
+                        self.client.search_sessions(&listing, capability, text, consistency).await?
+                    }
+                    None => self.client.sessions(&listing, capability, consistency).await?,
+                };
 
                 self.output.list(&page, &page.sessions, rows)?;
                 self.output.more(page.cursor.as_deref());
@@ -52,6 +58,13 @@ impl Session<'_> {
             }
             SessionCommand::Watch { session, range } => self.watch_session(session, range).await,
             SessionCommand::Signal(args) => self.signal_session(args).await,
+            SessionCommand::Stop { session, turn } => {
+                let turn = self.session_handle(session).stop(*turn).await?;
+                self.output.emit(&json!({ "turn": turn }), |_stopped| match turn {
+                    Some(turn) => format!("{turn} is stopping"),
+                    None => "no unfinished turn to stop".to_owned(),
+                })
+            }
             SessionCommand::Set { session, settings } => {
                 let handle = self.session_handle(session);
                 handle.configure(settings.over(SessionSettings::default())).await?;
@@ -165,6 +178,7 @@ fn rows(sessions: &[SessionView]) -> Table {
         "KEYS",
         "BYTES",
         "ACTIVE",
+        "STATUS",
     ]);
     for session in sessions {
         table.row([
@@ -176,6 +190,7 @@ fn rows(sessions: &[SessionView]) -> Table {
             session.state_keys.to_string(),
             session.state_bytes.to_string(),
             time_text(session.active),
+            or_dash(session.status),
         ]);
     }
     table
@@ -202,6 +217,7 @@ fn fields(WithState { session, state }: &WithState) -> Table {
         format!("{} ended, {} unfinished", session.ended_turns, session.open_turns),
     );
     table.field("current turn", or_dash(session.current));
+    table.field("status", or_dash(session.status));
     if !session.awaits.is_empty() {
         table.field("awaits", session.awaits.join(", "));
     }

@@ -76,6 +76,7 @@ impl Client {
             let request = with_conditions(list("tasks", &rest, consistency), query)
                 .query_if("roots", search.only_roots.then_some(true))
                 .query_if("waiting", search.waiting)
+                .query_if("paused", search.paused)
                 .query_if("idempotency_key", search.idempotency_key.as_ref())
                 .query_if("order", query.newest_first.then_some("newest"));
             let mut page: WorkflowPage = self.send(request).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::http::{SessionSignalled, SignalSession, agreed_namespace};
+use quorate_types::http::{SessionSignalled, SignalSession, StopTurn, agreed_namespace};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::query::Consistency;
 use quorate_types::queue::Listing;
@@ -68,6 +68,26 @@ impl Client {
         consistency: Consistency,
     ) -> Result<SessionPage, ClientError> {
         self.send(list("sessions", listing, consistency).query_if("capability", capability)).await
+    }
+
+    /// Like [`Self::sessions`], for those whose name contains `text`, ignoring case. It reads on until
+    /// the page has a match or no session is left. Requires feature level 27.
+    pub async fn search_sessions(
+        &self,
+        listing: &Listing,
+        capability: Option<&str>,
+        text: &str,
+        consistency: Consistency,
+    ) -> Result<SessionPage, ClientError> {
+        let mut rest = listing.clone();
+        loop {
+            let request = list("sessions", &rest, consistency).query_if("capability", capability);
+            let page: SessionPage = self.send(request.query("search", text)).await?;
+            if !page.sessions.is_empty() || page.cursor.is_none() {
+                return Ok(page);
+            }
+            rest.cursor = page.cursor;
+        }
     }
 }
 
@@ -137,6 +157,14 @@ impl Session {
             .attempt_timeout_min(SIGNAL_TIMEOUT_MIN)
             .json(&SignalSession { name: name.to_owned(), value, turn })?;
         Ok(self.client.send::<SessionSignalled>(self.client.once(request)).await?.turn)
+    }
+
+    /// Stops a turn, by default the current one, and returns before it has ended. Returns that turn,
+    /// or `None` if there was nothing to stop. Name the `turn`, so that a second call cannot reach the
+    /// next one. Requires feature level 27.
+    pub async fn stop(&self, turn: Option<TaskId>) -> Result<Option<TaskId>, ClientError> {
+        let request = request(Method::POST, &self.id, Some("stop"))?.json(&StopTurn::new(turn))?;
+        Ok(self.client.send::<StopTurn>(self.client.once(request)).await?.turn)
     }
 
     /// Reads a value of the state as JSON. A session that does not exist has none.

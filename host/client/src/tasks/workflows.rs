@@ -10,6 +10,7 @@ use quorate_types::http::{SendSignal, TaskCounts, TaskResponse, TimeSkipped};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::query::Consistency;
 use quorate_types::queue::{TaskQuery, TaskSearch};
+use quorate_types::run::RunView;
 use quorate_types::view::{SkippedTasks, TaskPage, TaskView};
 use quorate_types::workflow::{
     GraphSubmitted, JournalEntry, JournalPage, TaskTree, Waiting, WorkflowSummary,
@@ -37,6 +38,9 @@ pub struct WithWorkflow<T> {
     /// Present while the task is suspended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
+    /// Present if the task has a version, can pause, has a failing step or was cancelled gracefully.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<RunView>,
 }
 
 /// A page of tasks with their workflow fields.

@@ -23,6 +23,7 @@ mod kv_leases;
 mod output;
 mod placement;
 mod results;
+mod resumer;
 mod round;
 mod schedules;
 mod turns;
@@ -50,6 +51,7 @@ use self::handover::{Inbox, Renewals, TRANSFER_MAX, shorten};
 use self::kv_leases::KvLeases;
 use self::output::LiveOutput;
 use self::placement::Placement;
+use self::resumer::Resumer;
 use self::schedules::Scheduler;
 use self::turns::Turns;
 use crate::cluster::Cluster;
@@ -84,6 +86,7 @@ struct LedGroup {
     scheduler: Scheduler,
     archiver: Archiver,
     courier: Courier,
+    resumer: Resumer,
     /// The earliest time at which the removal of absent agents is proposed again.
     remove_agents_at: Time,
     /// Nodes proposed as down, and when to propose that again.
@@ -102,6 +105,7 @@ impl LedGroup {
             self.kv_leases.poll_timeout(),
             self.scheduler.poll_timeout(),
             self.courier.poll_timeout(),
+            self.resumer.poll_timeout(),
         ];
         self.paused_until.or(timers.into_iter().chain(others).flatten().min())
     }
@@ -302,7 +306,8 @@ impl Leader {
         }
         self.invalidate_placement();
         if self.groups.is_empty() {
-            (self.offers, self.turns, self.placement.vacancies) = Default::default();
+            self.offers.clear();
+            (self.turns, self.placement.vacancies) = Default::default();
             // The policy state would go stale while another node sees the outcomes.
             self.placement.pools.clear();
         }
@@ -429,6 +434,12 @@ impl Leader {
             self.placement.vacancies.reconsider(agent);
             self.invalidate_placement();
         }
+    }
+
+    /// Notes that a worker asks for no work, as while it drains, or that it asks again.
+    pub(crate) fn on_worker_paused(&mut self, worker: (AgentId, Incarnation), is_paused: bool) {
+        self.offers.set_paused(worker, is_paused);
+        self.invalidate_placement();
     }
 
     fn renew_task(

@@ -35,7 +35,9 @@ pub use self::actor::Actor;
 pub use self::deployment::{DeploymentCommand, NewDeployment, Placement};
 pub use self::schedule::{ScheduleCommand, ScheduleStep};
 pub(crate) use self::shard::Revocation;
-pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
+pub use self::shard::{
+    AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption, Resumption,
+};
 pub use self::table::{CommandKind, ShardCommand, SystemCommand};
 pub(crate) use self::table::{ShardOperation, SystemOperation};
 pub use self::task_batch::TaskBatch;

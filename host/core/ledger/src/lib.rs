@@ -55,7 +55,7 @@ pub use command::{
     Activate, Actor, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote,
     Batching, ClusterCommand, ClusterMember, Command, CommandKind, DeploymentCommand, LostAttempt,
     NewDeployment, NodeDown, NodeUp, Offer, Placement, PolicyAdoption, Reencrypted, Reservation,
-    RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, ScheduleCommand, ScheduleStep,
+    Resumption, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, ScheduleCommand, ScheduleStep,
     SetCapabilities, ShardCommand, SystemCommand, TaskBatch,
 };
 pub use feeds::{AgentChange, AgentFeed, LeaseFeed};

@@ -13,6 +13,7 @@ mod live_events;
 mod placement;
 mod referrers;
 mod routing;
+pub(crate) mod runs;
 mod secrets;
 mod served;
 mod sessions;

@@ -26,6 +26,7 @@ pub mod restriction;
 pub mod revision;
 pub mod rollout;
 pub mod routing;
+pub mod run;
 pub mod session;
 pub mod sharding;
 pub mod swarm;

@@ -82,6 +82,8 @@ pub enum Invariant {
     WorkflowResult,
     /// A workflow whose state exceeds a cap waits without a failure, and completes once there is space.
     BackPressure,
+    /// A run that pauses on failure stays with its version, outlasts its failures, and keeps its saves.
+    NeverAbandoned,
     /// A session's turns run one at a time, in the order in which they become due.
     TurnOrder,
     /// A session's state is that of a sequential run of its completed turns.
@@ -163,6 +165,7 @@ impl fmt::Display for Invariant {
             Self::Timer => "timer",
             Self::WorkflowResult => "workflow result",
             Self::BackPressure => "back-pressure",
+            Self::NeverAbandoned => "never abandoned",
             Self::TurnOrder => "turn order",
             Self::SessionState => "session state",
             Self::Delivery => "delivery",

@@ -53,6 +53,7 @@ pub use scenarios::ordering::{run_backlog, run_transfers};
 pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,
 };
+pub use scenarios::paused_runs::run_paused_turn;
 pub use scenarios::restarts::run_restarts;
 pub use scenarios::rogue_worker::run_rogue_worker;
 pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};

@@ -20,8 +20,9 @@ use quorate_sim::{
     LeaderExit, Partition, PartitionReport, PartitionScenario, Plan, Profile, QUOTA_COUNTER,
     RARE_COUNTERS, SESSION_COUNTERS, Summary, Violation, WORKER_COUNTERS, WORKFLOW_COUNTERS,
     idle_elections, run_backlog, run_batch, run_blob_churn, run_capped_workflow, run_failover,
-    run_full_disk, run_growth, run_hung_disk, run_key_races, run_partition, run_restarts,
-    run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
+    run_full_disk, run_growth, run_hung_disk, run_key_races, run_partition, run_paused_turn,
+    run_restarts, run_rogue_worker, run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks,
+    shrink,
 };
 use quorate_types::{Faults, Lane, TaskState};
 
@@ -114,6 +115,7 @@ sweeps! {
     stopping_node_is_drained_until_it_restarts,
     racing_submissions_of_one_key_make_one_task,
     workflow_waits_at_a_cap,
+    pausing_run_is_never_abandoned,
     restricted_worker_gains_nothing_by_arbitrary_frames,
     blobs_survive_a_minority_after_any_change_of_voters,
 }
@@ -557,6 +559,20 @@ fn workflow_waits_at_a_cap(tier: Tier) {
     let bug = Faults::none().with(|bugs| bugs.capped_workflow_failed = true);
     let violations = run_capped_workflow(1, 1, &bug).violations;
     assert_detected(&violations, Invariant::BackPressure, &format!("is {}", TaskState::DeadLetter));
+}
+
+fn pausing_run_is_never_abandoned(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.count(2, 20)).zip([1, 2].into_iter().cycle()) {
+        assert_eq!(run_paused_turn(seed, shards, &Faults::none()).violations, [], "seed {seed}");
+    }
+
+    let abandoned = Faults::none().with(|bugs| bugs.pausing_run_abandoned = true);
+    let forgetful = Faults::none().with(|bugs| bugs.saves_dropped = true);
+    for (bug, message) in [(abandoned, "is dead-letter"), (forgetful, "lost its save")] {
+        let violations = run_paused_turn(1, 1, &bug).violations;
+        assert_detected(&violations, Invariant::NeverAbandoned, message);
+    }
 }
 
 fn blobs_survive_a_minority_after_any_change_of_voters(tier: Tier) {

@@ -1,6 +1,7 @@
 //! Workflows in agents: the services behind `quorate:workflow` and `quorate:session`.
 
 use quorate_types::progress::Progress;
+use quorate_types::run::Pause;
 use quorate_types::service::{Publication, StateQuery};
 use quorate_types::session::StatePage;
 use quorate_types::task_event::EventsPublished;
@@ -36,6 +37,9 @@ pub trait JournalEnv: Send + Sync {
 
     /// Ends the lease of the agent's task without a failure.
     fn defer(&self, deferral: Deferral) -> Action<'_, ()>;
+
+    /// Ends an attempt, and pauses its run.
+    fn pause(&self, pause: Pause) -> Action<'_, ()>;
 
     /// Whether the node is about to stop.
     fn is_stopping(&self) -> bool;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
+use quorate_types::run::Pause;
 use quorate_types::text::clipped;
 use quorate_types::workflow::{
     EntryContent, EntryKind, JournalEntry, JournalWrite, Signal, TIMER_MS_MAX, note,
@@ -29,6 +30,8 @@ const TIMER_POLLS_MS: [u64; 5] = [1, 2, 4, 8, 16];
 /// The delay of a task that leaves a stopping node, in which its leader learns of the stop. Below
 /// feature level 27 it never does, and the task can come back at this interval.
 const HANDOVER_DELAY_MS: u64 = 1_000;
+/// The delay of a run that would pause, below feature level 27.
+const UNPAUSED_DELAY_MS: u64 = 30_000;
 
 fn missing(name: &str) -> Fault {
     Fault::Internal(format!("the journal lacks the entry `{name}`"))
@@ -55,7 +58,26 @@ impl AgentState {
         if self.loaded_run().await?.has_full_write() {
             self.write_changes(None).await?;
         }
-        self.run()?.claim(name, kind)
+        let claimed = self.run()?.claim(name, kind);
+        if let Some(pause) = self.run()?.pause() {
+            Box::pin(self.pause(pause)).await;
+        }
+        claimed
+    }
+
+    /// Gives the task back to be paused, or to wait for other code if it is being cancelled. Returns
+    /// only if the cluster refuses that.
+    async fn pause(&mut self, pause: Pause) {
+        let env = Arc::clone(&self.env);
+        let Some(journals) = env.journals() else { return };
+
+        let reason = pause.reason.clone();
+        if journals.pause(pause).await.is_ok() {
+            // The node drops this work once it sees that the lease has ended.
+            self.console.lock().flush();
+            std::future::pending::<()>().await;
+        }
+        self.defer(UNPAUSED_DELAY_MS, reason).await;
     }
 
     /// Gives the task back if the node is stopping, because a step that the stop cut short would run
@@ -101,7 +123,10 @@ impl AgentState {
         let timer_ms = match content {
             EntryContent::Sleep { sleep_ms } => Some(sleep_ms),
             EntryContent::Signal { timeout_ms } => timeout_ms,
-            EntryContent::Step { .. } | EntryContent::Child { .. } | EntryContent::Send(_) => None,
+            EntryContent::Step { .. }
+            | EntryContent::Child { .. }
+            | EntryContent::Send(_)
+            | EntryContent::Save(_) => None,
         };
         if self.start_wait(name, content).await?
             && let Some(ms) = timer_ms

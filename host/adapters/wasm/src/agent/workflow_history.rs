@@ -8,7 +8,9 @@ use quorate_types::workflow::{EntryKind, JournalEntry};
 pub(super) struct History {
     /// The recorded steps and children that this attempt has not asked for.
     unasked: BTreeSet<String>,
-    /// Those, and the signals and sleeps.
+    /// The same for the signals that an earlier attempt awaited.
+    unasked_signals: BTreeSet<String>,
+    /// All of those, and the sleeps.
     ahead: BTreeSet<String>,
     /// The number of calls of `patched`, by name.
     patches: BTreeMap<String, u32>,
@@ -24,11 +26,15 @@ impl History {
         if matches!(entry.kind, EntryKind::Step | EntryKind::Child) {
             self.unasked.insert(entry.name.clone());
         }
+        if entry.kind == EntryKind::Signal {
+            self.unasked_signals.insert(entry.name.clone());
+        }
         self.ahead.insert(entry.name.clone());
     }
 
     pub(super) fn on_asked(&mut self, name: &str) {
         self.unasked.remove(name);
+        self.unasked_signals.remove(name);
         self.ahead.remove(name);
     }
 
@@ -42,6 +48,15 @@ impl History {
         let calls = self.patches.entry(name.to_owned()).or_default();
         *calls += 1;
         *calls - 1
+    }
+
+    /// Describes the signal that an agent ignores, such as a denial, if it begins `new`.
+    pub(super) fn skipped_signal(&self, new: &str) -> Option<String> {
+        let skipped = self.unasked_signals.first()?;
+        Some(format!(
+            "the replay diverged: it would begin `{new}` without reading the signal `{skipped}`, \
+             which it had awaited; guard changed code with `patched`"
+        ))
     }
 
     /// Describes the divergence, if beginning `new` is one. Only the first is reported.

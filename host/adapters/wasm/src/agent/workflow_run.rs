@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::progress::Progress;
+use quorate_types::run::Pause;
 use quorate_types::text::clipped;
 use quorate_types::worker::Deferral;
 use quorate_types::workflow::{
@@ -64,6 +65,8 @@ pub(crate) struct Run {
     history: History,
     /// The divergence that has stopped a strict attempt.
     divergence: Option<String>,
+    /// Whether that divergence is only a skipped signal, which pauses the run.
+    skips_signal: bool,
     /// The children that were spawned between a graceful cancel and the interruption.
     withheld: BTreeSet<String>,
     /// Whether `spawn` may leave its child to a later write.
@@ -120,6 +123,7 @@ impl Run {
             is_strict: false,
             history: History::default(),
             divergence: None,
+            skips_signal: false,
             withheld: BTreeSet::new(),
             batches_children: true,
             settings: None,
@@ -226,7 +230,14 @@ impl Run {
 
     /// Warns or fails if beginning `new` skips recorded work.
     fn check_path(&mut self, new: &str) -> Result<(), Fault> {
-        let Some(message) = self.history.divergence(new) else { return Ok(()) };
+        let Some(message) = self.history.divergence(new) else {
+            if self.is_strict {
+                self.divergence = self.history.skipped_signal(new);
+                self.skips_signal = self.divergence.is_some();
+            }
+            return self.check_divergence();
+        };
+
         if self.is_strict {
             self.divergence = Some(message);
         } else if self.entry(note::DIVERGED).is_none() {
@@ -234,6 +245,14 @@ impl Run {
             self.push(note_step(note::DIVERGED.to_owned(), &message.into(), 0));
         }
         self.check_divergence()
+    }
+
+    /// The request that pauses a strict run, if it has diverged and must not simply fail. A dead letter
+    /// would be sent again without its signal, and a cancelled run would never compensate.
+    pub(super) fn pause(&self) -> Option<Pause> {
+        let reason = self.divergence.clone()?;
+        let must_pause = self.skips_signal || self.entries.contains_key(ENTRY_CANCEL);
+        must_pause.then_some(Pause { task: self.task, token: self.token, reason })
     }
 
     fn check_divergence(&self) -> Result<(), Fault> {

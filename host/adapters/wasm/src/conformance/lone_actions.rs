@@ -94,6 +94,7 @@ impl ActionsEnv for LoneActions {
                 finished: None,
                 found: Vec::new(),
                 workflow: None,
+                run: None,
             });
             Ok(id)
         })

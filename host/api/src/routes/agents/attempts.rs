@@ -1,19 +1,22 @@
-//! A worker's reports on a running task or call: progress, streamed output, and deferral.
+//! A worker's reports on a running task or call: progress, streamed output, deferral and pause.
 
 use quorate_types::error::check_size;
 use quorate_types::http::{
-    CallOutput, DeferCall, DeferTask, ReportProgress, ResponsePart, TaskOutput,
+    CallOutput, DeferCall, DeferTask, PauseTask, ReportProgress, ResponsePart, TaskIds, TaskOutput,
 };
 use quorate_types::limits::{
     CALL_BYTES_MAX, DEFER_MS_MAX, NOTE_BYTES_MAX, OUTPUT_BYTES_MAX, REASON_BYTES_MAX,
 };
 use quorate_types::passthrough::ResponseHead;
 use quorate_types::progress::Progress;
+use quorate_types::run::Pause;
+use quorate_types::service::op;
 use quorate_types::text::clipped;
-use quorate_types::worker::{Deferral, OutputPart, WorkerRequest};
+use quorate_types::worker::{Deferral, EXCHANGE_ITEMS_MAX, OutputPart, WorkerRequest};
 use quorate_types::{Payload, Request, RequestError};
 
-use crate::server::answer::NoContent;
+use crate::server::answer::{Json, NoContent};
+use crate::server::ownership::{self, Resource};
 use crate::server::{ApiError, ApiResult, Input};
 
 const ALL_PPM: u32 = 1_000_000;
@@ -65,6 +68,34 @@ pub(crate) async fn defer_task(input: &Input, body: DeferTask) -> ApiResult<NoCo
     let reason = clipped(reason, REASON_BYTES_MAX);
     let defer = WorkerRequest::DeferTask(Deferral { task: input.id()?, token, delay_ms, reason });
     input.commit(Request::Worker(defer)).await
+}
+
+pub(crate) async fn pause(input: &Input, body: PauseTask) -> ApiResult<NoContent> {
+    let reason = clipped(body.reason, REASON_BYTES_MAX);
+    let pause = Pause { task: input.id()?, token: body.token, reason };
+    input.commit(Request::Worker(WorkerRequest::PauseTask(pause))).await
+}
+
+/// Reads this node's own state, because a worker asks several times a second.
+pub(crate) async fn cancelling(input: &Input, body: TaskIds) -> ApiResult<Json<TaskIds>> {
+    let ids = body.ids;
+    if ids.len() > EXCHANGE_ITEMS_MAX {
+        let detail = format!("`ids` has {} items; the limit is {EXCHANGE_ITEMS_MAX}", ids.len());
+        return Err(ApiError::invalid(detail, "send them in several requests"));
+    }
+
+    let fields = input.request(op::workflow_fields(ids.clone())).await?;
+    let mut cancelling = Vec::new();
+    for (id, fields) in ids.into_iter().zip(fields) {
+        if !fields.workflow.is_some_and(|workflow| workflow.cancelling) {
+            continue;
+        }
+        // A task of another namespace is left out like any other, so that the answer tells nothing.
+        let owned =
+            ownership::check_resource(input, "task", Resource::Task(id), &id.to_string()).await;
+        cancelling.extend(owned.is_ok().then_some(id));
+    }
+    Ok(Json(TaskIds::new(cancelling)))
 }
 
 pub(crate) async fn defer_call(input: &Input, body: DeferCall) -> ApiResult<NoContent> {

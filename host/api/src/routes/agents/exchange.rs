@@ -120,7 +120,7 @@ pub(crate) struct Outcome {
 
 impl Outcome {
     fn into_body(self, input: &Input) -> ExchangedBody {
-        let work = WorkBody::new(self.work, input.shape, &input.api.broadcasts);
+        let work = WorkBody::new(self.work, input.shape, &input.api);
         ExchangedBody::new(self.results, self.replies, work)
     }
 }

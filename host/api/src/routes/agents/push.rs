@@ -127,7 +127,7 @@ impl Push {
         running.truncate(EXCHANGE_ITEMS_MAX);
 
         self.messages += work.calls.iter().filter(|call| !call.reply).count();
-        WorkBody::new(work, self.shape, &self.api.broadcasts)
+        WorkBody::new(work, self.shape, &self.api)
     }
 }
 

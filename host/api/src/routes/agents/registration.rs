@@ -7,6 +7,7 @@ use quorate_types::http::{Registered, agreed_namespace};
 use quorate_types::limits::{CAPABILITIES_MAX, LABELS_MAX, SLOTS_PER_AGENT_MAX};
 use quorate_types::member::Labels;
 use quorate_types::routing::{AgentProfile, WEIGHT_MAX};
+use quorate_types::run::VERSION_BYTES_MAX;
 use quorate_types::service::op;
 use quorate_types::{AgentSpec, Incarnation, NodeId};
 use schemars::JsonSchema;
@@ -64,6 +65,14 @@ pub(crate) struct RegistrationBody {
     #[serde(default)]
     #[schemars(inner(length(min = 1)))]
     swarms: BTreeSet<String>,
+    /// The version of the worker's code. A run stays with the version that last extended its journal.
+    #[serde(default)]
+    #[schemars(length(min = 1, max = VERSION_BYTES_MAX))]
+    version: Option<String>,
+    /// The capabilities whose runs pause on failure, instead of becoming dead letters.
+    #[serde(default)]
+    #[schemars(inner(length(min = 1)))]
+    pausing: BTreeSet<String>,
 }
 
 pub(crate) async fn register(
@@ -79,7 +88,9 @@ pub(crate) async fn register(
     input.warn_of_capabilities(&body.capabilities);
     let namespace = agreed_namespace(input.named_namespace(), body.namespace)?;
     input.access.check_namespace(&namespace)?;
-    let profile = AgentProfile::new(body.labels, body.weight, body.passthrough);
+    let mut profile = AgentProfile::new(body.labels, body.weight, body.passthrough);
+    profile.version = body.version;
+    profile.pausing = body.pausing;
     profile.check()?;
 
     let spec = AgentSpec {

@@ -182,6 +182,12 @@ async fn checked(input: &Input, task: TaskId, body: WriteJournal) -> ApiResult<J
                 input.warn_of_capabilities(&submission.spec.capabilities);
                 Some(&submission.spec.input)
             }
+            EntryContent::Save(changes) => {
+                for value in changes.values().flatten() {
+                    check_payload(input, "a value of the state", value).await?;
+                }
+                None
+            }
             EntryContent::Signal { .. } | EntryContent::Sleep { .. } => None,
         };
         if let Some(payload) = payload {
@@ -217,6 +223,7 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
         signal,
         timeout_ms,
         sleep_ms,
+        state,
     } = entry;
     let is_step = value.is_some() || error.is_some();
     let misplaced = [
@@ -231,24 +238,25 @@ fn new_entry(entry: EntryInput, parent: &TaskDefinition) -> ApiResult<NewEntry> 
         return Err(ApiError::invalid(detail, format!("add {needed}, or remove `{field}`")));
     }
     let took_ms = took_ms.unwrap_or(0);
-    let content = match (value, error, child, signal, sleep_ms, send) {
-        (Some(value), None, None, false, None, None) => {
+    let content = match (value, error, child, signal, sleep_ms, send, state) {
+        (Some(value), None, None, false, None, None, None) => {
             EntryContent::Step { result: Ok(value), took_ms }
         }
-        (None, Some(error), None, false, None, None) => {
+        (None, Some(error), None, false, None, None, None) => {
             EntryContent::Step { result: Err(clipped(error, REASON_BYTES_MAX)), took_ms }
         }
-        (None, None, Some(task), false, None, None) => {
+        (None, None, Some(task), false, None, None, None) => {
             EntryContent::Child { submission: Box::new(child_submission(task, parent)?), detached }
         }
-        (None, None, None, true, None, None) => EntryContent::Signal { timeout_ms },
-        (None, None, None, false, Some(sleep_ms), None) => EntryContent::Sleep { sleep_ms },
-        (None, None, None, false, None, Some(turn)) => {
+        (None, None, None, true, None, None, None) => EntryContent::Signal { timeout_ms },
+        (None, None, None, false, Some(sleep_ms), None, None) => EntryContent::Sleep { sleep_ms },
+        (None, None, None, false, None, Some(turn), None) => {
             EntryContent::Send(Box::new(sent_submission(turn, parent)?))
         }
+        (None, None, None, false, None, None, Some(changes)) => EntryContent::Save(changes),
         _ => {
-            let next =
-                "give exactly one of `value`, `error`, `child`, `send`, `signal` and `sleep_ms`";
+            let next = "give exactly one of `value`, `error`, `child`, `send`, `signal`, \
+                        `sleep_ms` and `state`";
             return Err(ApiError::invalid(format!("the entry `{name}` has no single kind"), next));
         }
     };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_types::queue::{TaskQuery, TaskSearch};
+use quorate_types::run::RunView;
 use quorate_types::service::{TaskFilter, op};
 use quorate_types::task_info::{TaskInfo, TaskInfoPage};
 use quorate_types::view::SkippedTasks;
@@ -24,6 +25,9 @@ pub(crate) struct WithWorkflow<T> {
     task: T,
     #[serde(flatten)]
     fields: WorkflowFields,
+    /// Present if the task has a version, can pause, has a failing step or was cancelled gracefully.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run: Option<Box<RunView>>,
 }
 
 /// A page of tasks.
@@ -56,8 +60,9 @@ pub(crate) async fn one(input: &Input) -> ApiResult<Json<WithWorkflow<OneTask>>>
     complete_from_older_server(input, std::slice::from_mut(&mut task)).await?;
 
     let fields = task.workflow.take().unwrap_or_default();
+    let run = task.run.take();
     let task = OneTask { task: TaskBody::new(task, input.shape), stale };
-    Ok(Json(WithWorkflow { task, fields }))
+    Ok(Json(WithWorkflow { task, fields, run }))
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Listing>> {
@@ -67,7 +72,8 @@ pub(crate) async fn list(input: &Input) -> ApiResult<Json<Listing>> {
 
     let tasks = tasks.into_iter().map(|mut task| {
         let fields = task.workflow.take().unwrap_or_default();
-        WithWorkflow { task: TaskBody::new(task, input.shape), fields }
+        let run = task.run.take();
+        WithWorkflow { task: TaskBody::new(task, input.shape), fields, run }
     });
     Ok(Json(Listing { tasks: tasks.collect(), cursor, counts, stale, skipped }))
 }
@@ -79,11 +85,16 @@ async fn page(input: &Input) -> ApiResult<(TaskInfoPage, SkippedTasks)> {
 
     let waiting = input.params.flag("waiting")?;
     let key = input.params.one::<String>("idempotency_key")?;
-    if waiting.is_some() || key.is_some() {
+    let paused = input.params.flag("paused")?;
+    if waiting.is_some() || key.is_some() || paused.is_some() {
         let mut search = TaskSearch::from(query);
         search.only_roots = only_roots;
         search.waiting = waiting;
         search.idempotency_key = key;
+        search.paused = paused;
+        if paused == Some(true) {
+            search.query.filter.state.get_or_insert(TaskState::Retrying);
+        }
         if waiting == Some(true) {
             // Only queued tasks wait, so no other record needs to be read.
             search.query.filter.state.get_or_insert(TaskState::Queued);

@@ -53,7 +53,11 @@ pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
 }
 
 pub(crate) async fn retry_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
-    by_filter(input, op::retry_tasks).await
+    match input.params.flag("paused")? {
+        None => by_filter(input, op::retry_tasks).await,
+        Some(true) => by_filter(input, op::retry_paused).await,
+        Some(false) => Err(ApiError::invalid("`paused` can only be true here", "omit it")),
+    }
 }
 
 pub(super) fn check_filtered(input: &Input, effect_of_all: &str) -> ApiResult<()> {

@@ -1,8 +1,9 @@
-//! `/v1/sessions`: sessions, their state, and signals to their turns.
+//! `/v1/sessions`: sessions, their state, and signals and stops for their turns.
 
 use std::time::Duration;
 
-use quorate_types::http::{SessionSignalled, SignalSession};
+use quorate_types::access::Role;
+use quorate_types::http::{SessionSignalled, SignalSession, StopTurn};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::{Consistency, SessionRequest, StateQuery, WorkflowRequest, op};
 use quorate_types::session::{SessionId, SessionPage, SessionSettings, SessionView, StatePage};
@@ -29,7 +30,13 @@ pub(super) fn named(input: &Input) -> ApiResult<SessionId> {
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<SessionPage>> {
     let capability = input.params.one("capability")?;
-    let request = op::sessions(listing(input)?, capability, input.params.consistency()?);
+    let consistency = input.params.consistency()?;
+    let request = match input.params.text("search").filter(|text| !text.is_empty()) {
+        Some(text) => {
+            op::search_sessions(listing(input)?, capability, text.to_owned(), consistency)
+        }
+        None => op::sessions(listing(input)?, capability, consistency),
+    };
     input.request(request).await.map(Json)
 }
 
@@ -89,6 +96,34 @@ pub(crate) async fn signal(
     let signal = Signal { task: turn, name: body.name, value: body.value };
     input.request(Request::Workflow(WorkflowRequest::Signal(signal))).await?;
     Ok(Json(SessionSignalled { turn }))
+}
+
+pub(crate) async fn stop(input: &Input, body: StopTurn) -> ApiResult<Json<StopTurn>> {
+    let id = named(input)?;
+    let chosen = async {
+        if body.turn.is_some() {
+            return Ok(body.turn);
+        }
+        Ok(input.request(op::session(id.clone(), Consistency::Linearizable)).await?.current)
+    };
+
+    // The key records the choice of the turn, so that a repeat cannot reach the next one.
+    let identity = input.identity(&input.key_scope(), &("stop", &id, &body));
+    let Some(turn) = input.once(identity, chosen).await? else {
+        return Ok(Json(StopTurn::default()));
+    };
+
+    // A restricted worker node may not speak for an operator, so that is the second try.
+    let stop = |is_operator| op::stop_turn(id.clone(), turn, is_operator);
+    let stopped = match input.api.request_raw(stop(false), input.deadline()).await {
+        Err(RequestError::Denied(_)) => {
+            let what = "stopping a turn whose handler does not pause on failure";
+            input.access.check_role(Role::Operator, what)?;
+            input.request(stop(true)).await?
+        }
+        stopped => stopped?,
+    };
+    Ok(Json(StopTurn::new(stopped.tasks.first().copied())))
 }
 
 /// The turn that a signal is meant for, if that turn awaits it.

@@ -17,7 +17,7 @@ use crate::output::{notice, warn};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change<'a> {
     Cancel { grace: Duration },
-    Retry { from: Option<&'a str> },
+    Retry { from: Option<&'a str>, paused: bool },
     Remove { tree: bool },
 }
 
@@ -67,6 +67,7 @@ impl Session<'_> {
         let query = TaskQuery { labels, capabilities, ..filter.into() };
         let counts = match change {
             Change::Cancel { grace } => self.client.cancel_matching(&query, grace).await?,
+            Change::Retry { paused: true, .. } => self.client.retry_paused(&query).await?,
             Change::Retry { .. } => self.client.retry_matching(&query).await?,
             Change::Remove { tree } => return self.remove_matching_tasks(&query, tree).await,
         };
@@ -102,8 +103,8 @@ impl Session<'_> {
         self.check_task_namespace(id, false).await?;
         match change {
             Change::Cancel { grace } => self.cancel(id, grace).await?,
-            Change::Retry { from: None } => self.client.retry_task(id).await?,
-            Change::Retry { from: Some(step) } => self.client.retry_task_from(id, step).await?,
+            Change::Retry { from: None, .. } => self.client.retry_task(id).await?,
+            Change::Retry { from: Some(step), .. } => self.client.retry_task_from(id, step).await?,
             Change::Remove { tree: false } => self.remove_single_task(id).await?,
             Change::Remove { tree: true } => return self.remove_task_tree(id).await,
         }

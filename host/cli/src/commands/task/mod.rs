@@ -4,6 +4,7 @@ mod change;
 mod events;
 mod follow;
 mod remove;
+mod run;
 mod submit;
 mod why;
 mod workflow;
@@ -63,8 +64,9 @@ impl Session<'_> {
                 let events = self.client.task_events(*id, range.after, !range.no_follow).await?;
                 self.print_events(events).await
             }
-            TaskCommand::Retry { selection, from } => {
-                self.change_tasks(Change::Retry { from: from.as_deref() }, selection).await
+            TaskCommand::Retry { selection, from, paused } => {
+                let change = Change::Retry { from: from.as_deref(), paused: *paused };
+                self.change_tasks(change, selection).await
             }
             TaskCommand::Rm { selection, tree } => {
                 self.change_tasks(Change::Remove { tree: *tree }, selection).await
@@ -104,6 +106,7 @@ impl Session<'_> {
         search.only_roots = args.roots;
         search.idempotency_key = args.key.as_deref().map(str::to_owned);
         search.waiting = (args.waiting || args.not_waiting).then_some(args.waiting);
+        search.paused = args.paused.then_some(true);
 
         let page = self.client.search_tasks(&search, consistency(args.stale)).await?;
         self.output.list(&page, &page.tasks, rows)?;
@@ -128,8 +131,14 @@ fn rows(tasks: &[WithWorkflow<TaskView>]) -> Table {
         "CREATED",
         "ELAPSED",
     ]);
-    for WithWorkflow { task, waiting, .. } in tasks {
-        let suffix = if waiting.is_some() { " (waiting)" } else { "" };
+    for WithWorkflow { task, waiting, run, .. } in tasks {
+        let suffix = if waiting.is_some() {
+            " (waiting)"
+        } else if run.as_ref().is_some_and(|run| run.paused.is_some()) {
+            " (paused)"
+        } else {
+            ""
+        };
         table.row([
             task.id.to_string(),
             format!("{}{suffix}", task.state),
@@ -150,6 +159,9 @@ fn fields(response: &WithWorkflow<TaskResponse>) -> Table {
     table.field("id", task.id);
     table.field("state", task.state);
     workflow::add_fields(&mut table, response.workflow.as_ref(), response.waiting.as_ref());
+    for (name, text) in response.run.iter().flat_map(run::describe) {
+        table.field(name, text);
+    }
     table.field("namespace", &task.spec.namespace);
     if let Some((capability, name)) =
         task.spec.capabilities.first().zip(task.spec.labels.get(LABEL_SESSION))

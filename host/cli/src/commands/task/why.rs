@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use quorate_types::http::ExplanationResponse;
 use quorate_types::recovery::{Recovery, TaskExplanation};
+use quorate_types::run::RunView;
 use quorate_types::service::Consistency;
 use quorate_types::view::Decision;
 use quorate_types::workflow::{JournalEntry, note};
 use quorate_types::{Payload, TaskId, Time};
 use serde::Serialize;
 
-use super::{add_stack_trace, first_line};
+use super::{add_stack_trace, first_line, run};
 use crate::commands::{Session, or_dash, time_text};
 use crate::output::{Table, warn};
 
@@ -28,6 +29,8 @@ struct Explanation {
     /// The warning of a replay that began new work without asking for a recorded step.
     #[serde(skip_serializing_if = "Option::is_none")]
     diverged: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run: Option<RunView>,
 }
 
 fn divergence(journal: &[JournalEntry]) -> Option<String> {
@@ -109,19 +112,22 @@ impl Session<'_> {
             first += task.attempts.saturating_sub(DECISIONS_MAX);
         }
         let diverged = divergence(&journal);
-        self.output.item(&Explanation { response, signals, diverged }, |explanation| {
-            let mut rows = table(&explanation.response.why, first);
-            explanation.signals.add_notes(&mut rows);
-            if let Some(message) = &explanation.diverged {
-                rows.note(format!("warning: {message}"));
-            }
-            rows
-        })
+        self.output.item(
+            &Explanation { response, signals, diverged, run: found.run },
+            |explanation| {
+                let mut rows = table(&explanation.response.why, explanation.run.as_ref(), first);
+                explanation.signals.add_notes(&mut rows);
+                if let Some(message) = &explanation.diverged {
+                    rows.note(format!("warning: {message}"));
+                }
+                rows
+            },
+        )
     }
 }
 
 /// `first` is the number of the oldest attempt that the explanation has.
-fn table(why: &TaskExplanation, first: u32) -> Table {
+fn table(why: &TaskExplanation, run: Option<&RunView>, first: u32) -> Table {
     let mut table = Table::new(&[
         "ATTEMPT",
         "AGENT",
@@ -144,15 +150,19 @@ fn table(why: &TaskExplanation, first: u32) -> Table {
             add_stack_trace(&mut table, &format!("attempt {attempt}:"), ended);
         }
     }
+    let pauses = run.is_some_and(|run| run.pauses);
     for recovery in &why.recoveries {
         let failed = attempts().find(|(_, decision)| decision.token == recovery.token);
         let failed =
             failed.map_or("an earlier attempt".to_owned(), |(n, _)| format!("attempt {n}"));
-        table.note(format!("after {failed}: {}", recovery_text(recovery)));
+        table.note(format!("after {failed}: {}", recovery_text(recovery, pauses)));
     }
     if why.suspected {
         table
             .note("suspected of crashing its worker; it runs alone after a second loss".to_owned());
+    }
+    for (name, text) in run.into_iter().flat_map(run::describe) {
+        table.note(format!("{name}: {text}"));
     }
     if let Some(waits) = &why.history.waits {
         let is_running = why.history.decisions.last().is_some_and(|last| last.ended.is_none());
@@ -161,10 +171,11 @@ fn table(why: &TaskExplanation, first: u32) -> Table {
     table
 }
 
-fn recovery_text(recovery: &Recovery) -> String {
+fn recovery_text(recovery: &Recovery, pauses: bool) -> String {
     let Recovery { policy, epoch, actions, .. } = recovery;
     let by = if recovery.fallback { ", fallback" } else { "" };
     let effect = match recovery.delay_ms {
+        None if pauses => "no further attempt".to_owned(),
         None => "dead-lettered".to_owned(),
         Some(0) => "requeued".to_owned(),
         Some(delay_ms) => format!("next attempt after {delay_ms} ms"),

@@ -12,6 +12,7 @@ use quorate_types::agent::{AgentDetail, AgentOptions, Registration};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::rng::Rng;
+use quorate_types::run::Pause;
 use quorate_types::service::{NodePhase, WorkflowRequest};
 use quorate_types::worker::{AttemptEnd, Deferral, PolledWork, WorkerCallId, WorkerRequest};
 use quorate_types::workflow::JournalWrite;
@@ -296,7 +297,8 @@ fn sender_of(cx: &Ctx<'_>, request: &Request) -> Option<(AgentId, Incarnation)> 
         | Request::Worker(
             WorkerRequest::Progress(task, token, _)
             | WorkerRequest::TaskOutput(task, token, _)
-            | WorkerRequest::DeferTask(Deferral { task, token, .. }),
+            | WorkerRequest::DeferTask(Deferral { task, token, .. })
+            | WorkerRequest::PauseTask(Pause { task, token, .. }),
         )
         | Request::Workflow(WorkflowRequest::Write(JournalWrite { task, token, .. }))
         | Request::Complete(task, token, _)

@@ -56,11 +56,13 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
         Message::WorkerPaused(worker, true) => {
             s.routing.on_worker_paused(worker);
             s.requests.journal_writes.on_worker_paused(worker);
+            s.leader.on_worker_paused(worker, true);
             s.agents.external.on_worker_paused();
         }
         Message::WorkerPaused(worker, false) => {
             s.routing.on_worker_resumed(worker);
             s.requests.journal_writes.on_worker_resumed(worker);
+            s.leader.on_worker_paused(worker, false);
         }
         Message::NodeSuspected(node) => {
             s.routing.refresh(cx, &s.cluster);

@@ -550,6 +550,8 @@ fn assignment(task: TaskId, (agent, incarnation): Worker) -> Assignment {
         load: LoadSample::default(),
         term_ms: 10_000,
         attester: None,
+        version: None,
+        pauses: false,
     }
 }
 

@@ -26,6 +26,8 @@ const STARTS_MAX: usize = 4096;
 pub(super) struct TaskKind<'a> {
     pub(super) wanted: &'a Arc<Requirements>,
     pub(super) queue: Option<&'a str>,
+    /// The version that the tasks stay with in this round.
+    pub(super) version: Option<&'a str>,
 }
 
 impl<'a> TaskKind<'a> {
@@ -33,6 +35,7 @@ impl<'a> TaskKind<'a> {
     fn tags(self) -> Vec<Tag<'a>> {
         let mut tags = Tag::all_of(Some(&self.wanted.namespace), &self.wanted.capabilities);
         tags.extend([Tag::Active, self.queue.map_or(Tag::AnyQueue, Tag::Queue)]);
+        tags.extend(self.version.map(Tag::Version));
         tags
     }
 
@@ -128,6 +131,11 @@ impl<'a> Candidates<'a> {
             capacities: BTreeMap::new(),
             has_isolation: false,
         }
+    }
+
+    /// The version that tasks with these requirements stay with, if one of its workers takes work.
+    pub(super) fn held_tie<'w>(&self, cx: &Ctx<'_>, wanted: &'w Requirements) -> Option<&'w str> {
+        cx.view.system().held_tie(wanted, |agent| self.offers.takes_work(agent))
     }
 
     /// The free slots of these agents.

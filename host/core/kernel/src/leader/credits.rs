@@ -1,9 +1,10 @@
 //! Credits of external workers, held by shard leaders. An offer counts the leases that a worker
 //! accepts beyond those it knew of, so leases granted since the offer are subtracted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_ledger::Agent;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::{AgentId, GroupId, Incarnation, Index, Time};
 
@@ -31,9 +32,29 @@ pub(super) struct Offers {
     /// New offers from nodes that have applied more than this one, and the end of their wait. Until
     /// then the leader could miss an urgent task that another shard accepted before the poll.
     ahead: BTreeMap<AgentId, (Vec<(GroupId, Index)>, Time)>,
+    /// The workers that ask for no work. Every node follows them, whether or not it leads.
+    paused: BTreeSet<(AgentId, Incarnation)>,
 }
 
 impl Offers {
+    /// Forgets the offers, when the node no longer leads any group.
+    pub(super) fn clear(&mut self) {
+        *self = Self { paused: std::mem::take(&mut self.paused), ..Self::default() };
+    }
+
+    pub(super) fn set_paused(&mut self, worker: (AgentId, Incarnation), is_paused: bool) {
+        if is_paused {
+            self.paused.insert(worker);
+        } else {
+            self.paused.remove(&worker);
+        }
+    }
+
+    /// Whether the agent asks for work, or will once it has a free slot.
+    pub(super) fn takes_work(&self, agent: &Agent) -> bool {
+        !self.paused.contains(&(agent.id, agent.incarnation))
+    }
+
     /// Stores an offer made with knowledge of the log up to `as_of`. An offer of 0 withdraws it.
     pub(super) fn replace(
         &mut self,

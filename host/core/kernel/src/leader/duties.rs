@@ -38,6 +38,7 @@ pub(super) enum Proposal {
     Sweep,
     Schedules,
     Archive,
+    Resume,
     Delivered(GroupId),
     Limits,
     RemoveAgents,
@@ -83,6 +84,9 @@ impl Leader {
             while let Some(command) = led.archiver.poll(cx, group) {
                 led.propose(cx, group, command, Proposal::Archive);
             }
+            if let Some(command) = led.resumer.poll(cx, group, &|it| self.offers.takes_work(it)) {
+                led.propose(cx, group, command, Proposal::Resume);
+            }
             for (to, through) in led.courier.poll(cx, group) {
                 led.propose(
                     cx,
@@ -108,6 +112,7 @@ impl Leader {
             Proposal::Adopt => led.adopting = false,
             Proposal::Schedules => led.scheduler.on_result(cx.now.mono, &result),
             Proposal::Archive => led.archiver.on_result(),
+            Proposal::Resume => led.resumer.on_result(),
             Proposal::Delivered(to) if result.is_err() => led.courier.on_removal_failed(to),
             Proposal::Sweep => led.sweeping = false,
             Proposal::Limits => led.setting_limits = false,

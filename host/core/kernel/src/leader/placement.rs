@@ -201,6 +201,7 @@ impl Placement {
         if is_compared && attester.is_none() {
             return pool.close(choice.decided, 0, Outcome::Unused);
         }
+        let profile = cx.view.agent(agent).map(|agent| &agent.profile);
         let assignment = Assignment {
             task: task.id,
             agent,
@@ -212,6 +213,8 @@ impl Placement {
             load: choice.reading,
             term_ms: lease_ttl_ms(shard, task.id, cx.config.lease_ttl),
             attester,
+            version: profile.and_then(|profile| profile.version.clone()),
+            pauses: profile.is_some_and(|profile| profile.pauses(wanted.capabilities.names())),
         };
         trace_assignment(cx, &assignment);
         let slots = if task.alone { capacity } else { 1 };

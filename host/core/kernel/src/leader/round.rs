@@ -77,7 +77,7 @@ struct Queue<'a> {
 /// The table that the policy was last shown.
 struct Shown<'a> {
     kind: TaskKind<'a>,
-    /// Tasks share one pool and its state, whatever their queues and the nodes that they exclude.
+    /// Tasks share one pool and its state, whatever their queues, versions and excluded nodes.
     key: Arc<Requirements>,
     pool: PoolId,
     /// The number of its agents that still have a free slot.
@@ -409,10 +409,10 @@ impl<'a> Round<'a> {
         let free = table.iter().fold(0, |sum: u32, (_candidate, free)| sum.saturating_add(*free));
         let free = usize::try_from(free).unwrap_or(usize::MAX);
         let tasks = if is_reusable { free.min(1 + later) } else { 1 };
-        let key = if wanted.excluded_nodes.is_empty() {
+        let key = if wanted.excluded_nodes.is_empty() && wanted.tie.is_none() {
             Arc::clone(wanted)
         } else {
-            Arc::new(Requirements { excluded_nodes: Vec::new(), ..Requirements::clone(wanted) })
+            Arc::new(Requirements::new(&wanted.namespace, wanted.capabilities.names()))
         };
         let open = u32::try_from(table.len()).unwrap_or(u32::MAX);
         let pool = self.placement.show(cx, &key, table, tasks);

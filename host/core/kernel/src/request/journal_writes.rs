@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use quorate_ledger::{Outcome, ShardCommand, large_values_refusal};
 use quorate_types::doctor::ReachedLimit;
-use quorate_types::feature_level::{FEATURE_LEVEL_ANCESTORS, FEATURE_LEVEL_REPLAY};
+use quorate_types::feature_level::{
+    FEATURE_LEVEL_ANCESTORS, FEATURE_LEVEL_PAUSES, FEATURE_LEVEL_REPLAY,
+};
 use quorate_types::workflow::{EntryKind, JournalWrite};
 use quorate_types::{AgentId, Incarnation, RequestError, TaskId, Time};
 
@@ -45,8 +47,11 @@ impl JournalWrites {
         cx: &Ctx<'_>,
         write: JournalWrite,
     ) -> Result<ShardCommand, RequestError> {
+        // The node that admitted the write may know of a new level before this one does.
+        if !cx.supports(FEATURE_LEVEL_PAUSES) && write.level() == FEATURE_LEVEL_PAUSES {
+            return Err(needs_upgrade("a save or this note in a journal"));
+        }
         if !cx.supports(FEATURE_LEVEL_REPLAY) {
-            // The node that admitted the write may know of the new level before this one does.
             if write.level() == FEATURE_LEVEL_REPLAY {
                 return Err(needs_upgrade("an event, a send or a note in a journal"));
             }

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ledger::ShardCommand;
 use quorate_types::error::check_size;
+use quorate_types::query::Consistency;
 use quorate_types::queue::Listing;
 use quorate_types::service::{Publication, SessionRequest, StateQuery, StreamId};
-use quorate_types::session::{SessionId, SessionPage, SessionView};
+use quorate_types::session::{SessionId, SessionPage};
 use quorate_types::task_event::{EventDrop, check_events};
 use quorate_types::workflow::{EntryContent, JournalWrite, WRITE_BYTES_MAX};
 use quorate_types::{Reply, RequestError, TaskId, Token, cbor};
@@ -18,15 +19,23 @@ use crate::context::{Ctx, lease_ended};
 use crate::message::{Target, ToLeader};
 
 const PAGE_MAX: u32 = 1000;
+/// The sessions that one page of a search examines in each shard, since it runs on the event loop.
+const SCAN_MAX: usize = 10_000;
 
 pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
     let layout = cx.config.layout;
     Ok(match request {
         SessionRequest::List(listing, capability, consistency) => {
             Plan::read(consistency, layout.shards(), move |cx, stale| {
-                list(cx, &listing, capability.as_deref(), stale)
+                list(cx, &listing, capability.as_deref(), "", stale)
             })
         }
+        SessionRequest::Search(listing, capability, text, consistency) => {
+            Plan::read(consistency, layout.shards(), move |cx, stale| {
+                list(cx, &listing, capability.as_deref(), &text.to_lowercase(), stale)
+            })
+        }
+        SessionRequest::Stop { session, turn, is_operator } => stop(cx, session, turn, is_operator),
         SessionRequest::Get(id, consistency) => {
             let group = id.group(layout);
             Plan::read(consistency, [group], move |cx, _stale| {
@@ -75,6 +84,21 @@ pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
     })
 }
 
+fn stop(cx: &Ctx<'_>, session: SessionId, turn: TaskId, is_operator: bool) -> Plan {
+    let group = session.group(cx.config.layout);
+    let plan = Plan::propose_with(group, move |cx| {
+        // The ledger answers for a task that has ended, or belongs to another session.
+        let shard = cx.view.group(group).filter(|shard| shard.session_of(turn) == Some(&session));
+        let pauses = shard.and_then(|shard| shard.pauses_on_failure(turn, cx.view.system()));
+        if pauses == Some(false) && !is_operator {
+            let reason = format!("the handler of turn {turn} does not pause on failure");
+            return Err(RequestError::Denied(reason));
+        }
+        Ok(ShardCommand::StopTurn(session, turn, pauses == Some(true)).into())
+    });
+    plan.after(Consistency::Linearizable, [group])
+}
+
 /// A delivery is never refused, so the sender's leader checks the limits in its own replica of the
 /// receiving shard.
 pub(super) fn check_sends(cx: &Ctx<'_>, write: &JournalWrite) -> Result<(), RequestError> {
@@ -117,8 +141,8 @@ fn turn_state(cx: &Ctx<'_>, task: TaskId, token: Token, query: &StateQuery) -> A
 }
 
 /// A capability and a name may contain any separator, so the cursor has the length of the first.
-fn cursor_of(SessionView { capability, name, .. }: &SessionView) -> String {
-    format!("{}:{capability}{name}", capability.len())
+fn cursor_of(id: &SessionId) -> String {
+    format!("{}:{}{}", id.capability().len(), id.capability(), id.name())
 }
 
 fn parse_cursor(cursor: &str) -> Option<(&str, &str)> {
@@ -126,7 +150,14 @@ fn parse_cursor(cursor: &str) -> Option<(&str, &str)> {
     rest.split_at_checked(length.parse().ok()?)
 }
 
-fn list(cx: &Ctx<'_>, listing: &Listing, capability: Option<&str>, stale: bool) -> Answer {
+/// Lists the sessions whose name contains `text`, which is in lower case.
+fn list(
+    cx: &Ctx<'_>,
+    listing: &Listing,
+    capability: Option<&str>,
+    text: &str,
+    stale: bool,
+) -> Answer {
     let invalid = || RequestError::Invalid("the cursor is not from a page of sessions".to_owned());
     let last =
         listing.cursor.as_deref().map(|it| parse_cursor(it).ok_or_else(invalid)).transpose()?;
@@ -134,17 +165,30 @@ fn list(cx: &Ctx<'_>, listing: &Listing, capability: Option<&str>, stale: bool) 
     let after = SessionId::new(&listing.namespace, first, name);
     let limit = listing.limit.clamp(1, PAGE_MAX) as usize;
 
-    let mut page = SessionPage::default();
-    page.stale = stale;
+    let mut found = Vec::new();
+    // The page ends where the first shard's scan does, or the next one would skip sessions.
+    let mut scanned_to: Option<&SessionId> = None;
     for shard in cx.view.shards() {
-        let is_wanted = |view: &SessionView| capability.is_none_or(|it| it == view.capability);
-        page.sessions.extend(shard.sessions_after(&after).take_while(is_wanted).take(limit + 1));
+        let is_wanted = |id: &&SessionId| capability.is_none_or(|it| it == id.capability());
+        let ids = shard.sessions_after(&after).take_while(is_wanted);
+        let scanned = ids.take(SCAN_MAX).enumerate().inspect(|(nth, id)| {
+            if nth + 1 == SCAN_MAX {
+                scanned_to = Some(scanned_to.map_or(*id, |other| other.min(*id)));
+            }
+        });
+
+        let matches = scanned.filter(|(_nth, id)| id.name().to_lowercase().contains(text));
+        found.extend(matches.take(limit + 1).map(|(_nth, id)| (id, shard)));
     }
 
-    page.sessions.sort_by(|a, b| (&a.capability, &a.name).cmp(&(&b.capability, &b.name)));
-    if page.sessions.len() > limit {
-        page.sessions.truncate(limit);
-        page.cursor = page.sessions.last().map(cursor_of);
-    }
+    found.retain(|(id, _shard)| scanned_to.is_none_or(|end| *id <= end));
+    found.sort_by_key(|(id, _shard)| *id);
+    let end = if found.len() > limit { Some(found[limit - 1].0) } else { scanned_to };
+    found.truncate(limit);
+
+    let mut page = SessionPage::default();
+    page.stale = stale;
+    page.cursor = end.map(cursor_of);
+    page.sessions = found.into_iter().filter_map(|(id, shard)| shard.listed_session(id)).collect();
     Ok(Reply::Sessions(page))
 }

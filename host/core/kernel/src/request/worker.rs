@@ -63,6 +63,9 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
         WorkerRequest::DeferTask(deferral) => {
             Ok(Plan::propose(shard_of(cx, deferral.task)?, ShardCommand::Defer(deferral)))
         }
+        WorkerRequest::PauseTask(pause) => {
+            Ok(Plan::propose(shard_of(cx, pause.task)?, ShardCommand::Pause(pause)))
+        }
         WorkerRequest::Finish { namespace, attempts } => {
             let mut groups = attempts.iter().map(|end| cx.config.layout.group_of_task(end.task));
             let group = groups.next().flatten().filter(|first| groups.all(|it| it == Some(*first)));

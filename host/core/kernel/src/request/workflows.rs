@@ -2,7 +2,7 @@
 
 use quorate_ledger::{Ledger, ShardCommand, TaskRead};
 use quorate_types::error::check_size;
-use quorate_types::feature_level::FEATURE_LEVEL_CLOCK_CORRECTION;
+use quorate_types::feature_level::{FEATURE_LEVEL_CLOCK_CORRECTION, FEATURE_LEVEL_PAUSES};
 use quorate_types::queue::TaskSearch;
 use quorate_types::service::{Consistency, LINKS_MAX, LinkQuery, WorkflowRequest};
 use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, GraphTask, WRITE_BYTES_MAX};
@@ -55,7 +55,15 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
         }
         WorkflowRequest::SkipTime(namespace, ms) => skip_time(cx, namespace, ms)?,
         WorkflowRequest::Cancel { selector, grace_ms } => {
-            Plan::propose(selected(cx, &selector)?, ShardCommand::CancelTasks(selector, grace_ms))
+            let group = selected(cx, &selector)?;
+            if cx.supports(FEATURE_LEVEL_PAUSES) {
+                Plan::propose(group, ShardCommand::CancelWithOutcome(selector, grace_ms))
+            } else {
+                Plan::propose(group, ShardCommand::CancelTasks(selector, grace_ms))
+            }
+        }
+        WorkflowRequest::RetryPaused(selector) => {
+            Plan::propose(selected(cx, &selector)?, ShardCommand::RetryPaused(selector))
         }
         WorkflowRequest::Journal { task, after, consistency } => {
             read(cx, task, consistency, move |shard| {

@@ -204,6 +204,15 @@ impl Details {
         let mut routing = AgentRouting::default();
         routing.labels = profile.labels;
         routing.passthrough = profile.passthrough;
+        // A worker node has no copy of the shards.
+        if let Some(version) = &profile.version
+            && !cx.view.system().member_list().is_worker(cx.config.node)
+        {
+            let each =
+                cx.view.shards().map(|it| it.runs_of_version(&agent.spec.namespace, version));
+            routing.version_runs = Some(each.sum());
+        }
+        routing.version = profile.version;
         routing.weight = Some(cluster.weight(agent)).filter(|weight| *weight != WEIGHT_DEFAULT);
 
         if let Some(Reported { at, report, .. }) = self.reported(agent) {

@@ -104,6 +104,24 @@ pub struct Assignment {
     /// The node that must sign the result, if results are compared. Requires feature level 9.
     #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
     pub attester: Option<Attester>,
+    /// The agent's version. Requires feature level 27.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// Whether the agent's handler for the task pauses on failure. Requires feature level 27.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pauses: bool,
+}
+
+/// The decision to try a paused run again, because a worker of another version is up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Resumption {
+    /// The task.
+    pub task: TaskId,
+    /// The task's attempts so far, so that a late decision cannot end a later pause.
+    pub attempts: u32,
+    /// The worker's version.
+    pub version: Option<String>,
 }
 
 /// The status that a shard records for an agent's incarnation.

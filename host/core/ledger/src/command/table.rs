@@ -19,6 +19,7 @@ use quorate_types::plugin::RegistryChange;
 use quorate_types::quota::QuotaChange;
 use quorate_types::recovery::{RecoveryPlan, TaskSelector};
 use quorate_types::rotation::RotationStep;
+use quorate_types::run::Pause;
 use quorate_types::service::Delivery;
 use quorate_types::session::{SessionId, SessionSettings};
 use quorate_types::swarm::SwarmChange;
@@ -398,6 +399,18 @@ commands! {
             = 149 in Shared, FEATURE_LEVEL_BACK_PRESSURE;
         /// Like `WriteWithAncestors`, from an agent that drains. Its steps may exceed the limits.
         WriteWhileLeaving(change: JournalWrite) = 150 in Shared, FEATURE_LEVEL_BACK_PRESSURE;
+        /// Ends an attempt, and pauses its run.
+        Pause(pause: Pause) = 151 in Shared, FEATURE_LEVEL_PAUSES;
+        /// Queues paused runs again, skipping those that are no longer paused.
+        Resume(runs: Vec<Resumption>) = 152 in Alone, FEATURE_LEVEL_PAUSES;
+        /// Like `RetryTasks`, for the paused runs among the tasks.
+        RetryPaused(selector: TaskSelector) = 153 in Alone, FEATURE_LEVEL_PAUSES;
+        /// Like `CancelTasks`, but wakes a task that waits for its next attempt, and records how
+        /// the cancel ends.
+        CancelWithOutcome(selector: TaskSelector, grace_ms: u64) = 154 in Alone, FEATURE_LEVEL_PAUSES;
+        /// Stops a turn, unless it has ended. With `pauses`, its handler pauses on failure, and runs
+        /// even if it has not started. Returns `Outcome::TasksChanged`.
+        StopTurn(session: SessionId, turn: TaskId, pauses: bool) = 155 in Shared, FEATURE_LEVEL_PAUSES;
     } applied as ShardOperation {
         /// Like `Finish` for a single attempt, whose answer is the outcome: `Done` or `Rejected`.
         FinishOne(AttemptEnd, Option<RecoveryPlan>),

@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::service::{Delivery, StateQuery, StreamId};
-use quorate_types::session::{SessionId, SessionView, StatePage, TURNS_MAX, TurnView};
-use quorate_types::workflow::EntryKind;
+use quorate_types::session::{
+    SessionId, SessionStatus, SessionView, StatePage, TURNS_MAX, TurnView,
+};
+use quorate_types::workflow::{EntryKind, note};
 use quorate_types::{GroupId, Payload, RequestError, TaskId, cbor};
 
 use crate::ledger::Ledger;
 use crate::shard::journals::PAGE_BYTES_MAX;
 use crate::shard::sessions::Session;
 use crate::shard::streams::{Content, Stream};
+use crate::shard::task::Phase;
 
 /// The ended turns that a session shows, and the unfinished ones.
 const TURNS_SHOWN: usize = 50;
@@ -44,11 +47,15 @@ impl Ledger {
         Some(view)
     }
 
-    /// The sessions that follow `after` in its namespace, without their turns.
-    pub fn sessions_after(&self, after: &SessionId) -> impl Iterator<Item = SessionView> {
-        let later = self.shard.sessions().after(after.clone());
-        let own = later.take_while(|session| session.id.namespace() == after.namespace());
-        own.map(|session| self.session_summary(session))
+    /// The sessions that follow `after` in its namespace.
+    pub fn sessions_after(&self, after: &SessionId) -> impl Iterator<Item = &SessionId> {
+        let later = self.shard.sessions().after(after.clone()).map(|session| &session.id);
+        later.take_while(|id| id.namespace() == after.namespace())
+    }
+
+    /// A session without its turns.
+    pub fn listed_session(&self, id: &SessionId) -> Option<SessionView> {
+        self.shard.sessions().get(id).map(|session| self.session_summary(session))
     }
 
     fn session_stream(&self, id: &SessionId) -> Option<&Stream> {
@@ -72,8 +79,32 @@ impl Ledger {
         view.ended_turns = session.ended_turns;
         view.open_turns = self.shard.sessions().length(id);
         view.current = session.current;
+        view.status = Some(session.current.map_or(SessionStatus::Idle, |it| self.turn_status(it)));
         view.offset = stream.map_or(0, Stream::resume_offset);
         view
+    }
+
+    fn turn_status(&self, turn: TaskId) -> SessionStatus {
+        let journals = self.shard.journals();
+        if journals.is_cancelling(turn) {
+            return SessionStatus::Stopping;
+        }
+
+        let mut awaited = journals.awaited(turn);
+        match self.shard.task(turn).map(|task| &task.progress().stage) {
+            Some(Phase::Queued) => SessionStatus::Queued,
+            Some(Phase::Leased(_)) => SessionStatus::Running,
+            Some(Phase::Retrying { .. }) => SessionStatus::Retrying,
+            Some(Phase::Paused { .. }) => SessionStatus::Paused,
+            Some(Phase::Suspended)
+                if awaited.any(|it| it.content.name.starts_with(note::RETRY)) =>
+            {
+                SessionStatus::Retrying
+            }
+            Some(Phase::Suspended) => SessionStatus::Waiting,
+            Some(Phase::Completed { .. } | Phase::DeadLetter { .. } | Phase::Cancelled { .. })
+            | None => SessionStatus::Idle,
+        }
     }
 
     /// Values of a session's state.

@@ -259,11 +259,19 @@ impl Ledger {
     /// A leased task's attempt.
     pub fn attempt(&self, task: TaskId) -> Option<AttemptInfo> {
         let task = self.shard.task(task)?;
+        let attempt = task.spent().saturating_add(1);
+        // No attempt is the last one of a run that pauses when its time is up.
+        let attempts_max = if task.outlasts_failures() {
+            attempt.saturating_add(1)
+        } else {
+            task.spec.retry.attempts_max
+        };
+
         Some(AttemptInfo {
             lease: task.lease_view()?,
             wanted: Arc::clone(task.wanted()),
-            attempt: task.spent().saturating_add(1),
-            attempts_max: task.spec.retry.attempts_max,
+            attempt,
+            attempts_max,
             counts_lost: task.recovery().counts_lost,
             deadline: task.spec.deadline().map(|at| self.clock_offset().undo(at)),
             backoff_ms: u64::try_from(task.backoff(1).as_millis()).unwrap_or(u64::MAX),

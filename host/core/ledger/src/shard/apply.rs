@@ -9,7 +9,7 @@ use quorate_types::{Digest, RequestError, Time};
 
 use super::attempts::OnFull;
 use super::eviction::Eviction;
-use super::journals::{Notes, Space};
+use super::journals::{CancelKind, Notes, Space};
 use super::submit::{self, GraphKeys};
 use super::task::{Phase, Task};
 use super::{Lent, Shard, attempts, select, turns};
@@ -103,6 +103,8 @@ impl Shard {
                 Ok(attempts::revoke_all(cx, journals, revocations))
             }
             ShardOperation::Defer(deferral) => attempts::defer(cx, deferral),
+            ShardOperation::Pause(pause) => attempts::pause(cx, journals, pause),
+            ShardOperation::Resume(runs) => Ok(attempts::resume(cx, journals, runs)),
 
             ShardOperation::AdoptAgents { from, agents } => {
                 Ok(attempts::adopt_agents(cx, epochs, journals, from, agents))
@@ -145,8 +147,15 @@ impl Shard {
 
             ShardOperation::Cancel(task) => select::cancel(cx, journals, task),
             ShardOperation::CancelTasks(selector, grace_ms) => {
-                select::cancel_tasks(cx, journals, &selector, grace_ms)
+                select::cancel_tasks(cx, journals, &selector, grace_ms, CancelKind::Legacy)
             }
+            ShardOperation::CancelWithOutcome(selector, grace_ms) => {
+                select::cancel_tasks(cx, journals, &selector, grace_ms, CancelKind::Graceful)
+            }
+            ShardOperation::StopTurn(id, turn, pauses) => {
+                turns::stop(cx, journals, &id, turn, pauses)
+            }
+            ShardOperation::RetryPaused(selector) => select::retry_paused(cx, journals, &selector),
             ShardOperation::RetryTasks(selector) => select::retry_tasks(cx, journals, &selector),
             ShardOperation::RetryFrom(task, entry) => {
                 select::retry_from(cx, journals, task, &entry)

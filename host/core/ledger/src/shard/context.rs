@@ -154,9 +154,12 @@ impl Ctx<'_> {
         stage: Phase,
         reason: String,
     ) {
-        task.progress_mut().stage = stage;
+        // The handler must learn of a graceful cancel while its grace period lasts.
+        let is_urgent = matches!(stage, Phase::Retrying { .. }) && task.has_missed_cancel();
+        task.progress_mut().stage =
+            if is_urgent { Phase::Retrying { at: self.at.now } } else { stage };
         if lease.attester.is_some() {
-            task.exclude_nodes();
+            task.derive_wanted();
         }
 
         self.events.push(task.event(Some(lease), Some(reason)));
@@ -179,6 +182,13 @@ impl Ctx<'_> {
 
         self.events.push(task.event(lease, Some(reason.to_owned())));
         self.store.put(task);
+    }
+
+    /// Changes the record of a task whose state stays the same.
+    pub(super) fn amend(&mut self, id: TaskId, change: impl FnOnce(&mut Task)) {
+        let Some(mut task) = self.task(id).map(|task| Task::clone(task)) else { return };
+        change(&mut task);
+        self.store.replace(task);
     }
 
     pub(super) fn end_if_open(&mut self, id: TaskId, stage: Phase, reason: &str) {

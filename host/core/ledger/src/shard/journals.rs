@@ -7,6 +7,7 @@
 //! Ending, cancelling or retrying a task continues with its children. Such a *cascade* is recorded
 //! on the parent. Each command runs a bounded number of them, and `Sweep` runs the rest.
 
+mod cancel;
 mod cascade;
 mod graph;
 pub(crate) mod large_values;
@@ -15,6 +16,7 @@ mod read;
 mod records;
 mod retry;
 mod rewind;
+mod saves;
 mod send;
 mod settle;
 mod signal;
@@ -23,6 +25,7 @@ mod space;
 mod table;
 mod write;
 
+pub(super) use self::cancel::CancelKind;
 pub(super) use self::notes::Notes;
 pub(crate) use self::read::PAGE_BYTES_MAX;
 pub(crate) use self::records::{Entry, Record};

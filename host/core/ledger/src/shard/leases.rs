@@ -78,6 +78,7 @@ impl Leases {
             Phase::Completed { token, .. } => format!("the task was completed under token {token}"),
             Phase::Queued
             | Phase::Suspended
+            | Phase::Paused { .. }
             | Phase::Retrying { .. }
             | Phase::DeadLetter { .. }
             | Phase::Cancelled { .. } => {

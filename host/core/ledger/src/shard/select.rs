@@ -8,7 +8,7 @@ use quorate_types::{RequestError, TaskDefinition, TaskId, TaskState};
 
 use super::archive::Terms;
 use super::context::Ctx;
-use super::journals::Journals;
+use super::journals::{CancelKind, Journals};
 use super::listing::Listing;
 use super::task::Task;
 use super::turns;
@@ -40,6 +40,11 @@ const RETRY: Accepted = Accepted {
     default: &[TaskState::DeadLetter],
     rule: "only a dead-letter, cancelled or retrying task can be retried",
 };
+const PAUSED: Accepted = Accepted {
+    states: &[TaskState::Retrying],
+    default: &[TaskState::Retrying],
+    rule: "a paused run is retrying",
+};
 const UNFINISHED: &[TaskState] = &[TaskState::Queued, TaskState::Leased, TaskState::Retrying];
 const CANCEL: Accepted = Accepted {
     states: UNFINISHED,
@@ -63,7 +68,7 @@ pub(super) fn cancel(cx: &mut Ctx<'_>, journals: &mut Journals, id: TaskId) -> S
         }
     }
 
-    journals.cancel_within(cx, id, 0);
+    journals.cancel_within(cx, id, 0, CancelKind::Legacy);
     Ok(Outcome::Done)
 }
 
@@ -72,6 +77,7 @@ pub(super) fn cancel_tasks(
     journals: &mut Journals,
     selector: &TaskSelector,
     grace_ms: u64,
+    kind: CancelKind,
 ) -> StepResult {
     check_timer("grace_ms", grace_ms)?;
     if let TaskSelector::Id(id) = selector
@@ -81,7 +87,7 @@ pub(super) fn cancel_tasks(
     }
 
     let (tasks, next) = select(cx.listing(), selector, Terms::NONE, &CANCEL)?;
-    tasks.iter().for_each(|id| journals.cancel_within(cx, *id, grace_ms));
+    tasks.iter().for_each(|id| journals.cancel_within(cx, *id, grace_ms, kind));
     Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
 }
 
@@ -95,7 +101,26 @@ pub(super) fn retry_tasks(
     journals: &mut Journals,
     selector: &TaskSelector,
 ) -> StepResult {
-    let (tasks, next) = select(cx.listing(), selector, Terms::NONE, &RETRY)?;
+    let page = select(cx.listing(), selector, Terms::NONE, &RETRY)?;
+    retry_page(cx, journals, selector, page)
+}
+
+pub(super) fn retry_paused(
+    cx: &mut Ctx<'_>,
+    journals: &mut Journals,
+    selector: &TaskSelector,
+) -> StepResult {
+    let (mut tasks, next) = select(cx.listing(), selector, Terms::NONE, &PAUSED)?;
+    tasks.retain(|id| cx.task(*id).is_some_and(|task| task.is_paused()));
+    retry_page(cx, journals, selector, (tasks, next))
+}
+
+fn retry_page(
+    cx: &mut Ctx<'_>,
+    journals: &mut Journals,
+    selector: &TaskSelector,
+    (tasks, next): Page,
+) -> StepResult {
     let tasks: Vec<_> = tasks.iter().filter_map(|id| cx.task(*id).cloned()).collect();
 
     let mut changed = TasksChanged { next, ..TasksChanged::default() };

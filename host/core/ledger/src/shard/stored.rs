@@ -61,7 +61,7 @@ impl StoredTask<'_, TaskDefinition> {
             *task.progress_mut() = progress;
             // A decoded list has spare capacity.
             task.progress_mut().decisions.shrink_to_fit();
-            task.exclude_nodes();
+            task.derive_wanted();
         }
         task
     }

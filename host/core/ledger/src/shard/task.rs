@@ -4,11 +4,13 @@ mod attempt;
 mod attestation;
 mod delay;
 mod recovery;
+mod run;
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use quorate_types::agent::VersionTie;
 use quorate_types::attestation::{Attestation, Attester};
 use quorate_types::task_info::TaskInfo;
 use quorate_types::view::{Decision, LeaseView};
@@ -19,6 +21,7 @@ use quorate_types::{
 
 pub(crate) use self::attempt::SUSPENDED;
 pub(crate) use self::recovery::RecoveryState;
+pub(crate) use self::run::RunState;
 use super::spec::{Spec, SpecCache, body_digest};
 use crate::clock::{CivilClock, ClockOffset};
 use crate::limits::DECISIONS_MAX;
@@ -52,6 +55,11 @@ pub(crate) enum Phase {
     /// Waiting for entries of its journal, or in its session's line. Released clients know no such
     /// state, so it shows as queued.
     Suspended,
+    /// Waiting since ledger time `at` for a retry, another version or a message. Released clients
+    /// know no such state, so it shows as retrying.
+    Paused {
+        at: Time,
+    },
 }
 
 /// An agent's exclusive right to run a task.
@@ -103,7 +111,7 @@ pub(crate) struct Progress {
     pub(crate) blobs: Vec<Digest>,
     /// Failed or lost attempts per node, if results are compared.
     pub(crate) node_failures: Vec<NodeFailures>,
-    /// The requirements on the next agent if they exclude nodes. Derived.
+    /// The requirements on the next agent if they exclude nodes or name a version. Derived.
     pub(super) wanted: Option<Arc<Requirements>>,
     /// The hash of the whole record at the time that it was stored. Derived.
     pub(super) hash: RecordHash,
@@ -162,6 +170,7 @@ impl Canonical for Phase {
             Self::DeadLetter { at } => (4_u8, *at).write(out),
             Self::Cancelled { at } => (5_u8, *at).write(out),
             Self::Suspended => 6_u8.write(out),
+            Self::Paused { at } => (7_u8, *at).write(out),
         }
     }
 }
@@ -240,15 +249,21 @@ impl Task {
         self.progress().wanted.as_ref().unwrap_or_else(|| self.spec.requirements())
     }
 
-    /// Recomputes the nodes that may not run the task again.
-    pub(super) fn exclude_nodes(&mut self) {
+    /// Recomputes the nodes that may not run the task again, and the version that should.
+    pub(super) fn derive_wanted(&mut self) {
         let attested = self.progress().attestations.iter().map(|signed| signed.witness.node);
         let mut excluded_nodes: Vec<NodeId> = attested.chain(self.exhausted_nodes()).collect();
         excluded_nodes.sort_unstable();
         excluded_nodes.dedup();
-        let wanted = (!excluded_nodes.is_empty()).then(|| {
+
+        let queue = &self.spec.queue;
+        let tie = self.run().tie.clone();
+        let tie = tie.map(|version| Box::new(VersionTie { version, queue: queue.clone() }));
+
+        let wanted = (!excluded_nodes.is_empty() || tie.is_some()).then(|| {
             Arc::new(Requirements {
                 excluded_nodes,
+                tie,
                 ..Requirements::clone(self.spec.requirements())
             })
         });
@@ -258,7 +273,7 @@ impl Task {
     pub(crate) fn state(&self) -> TaskState {
         match self.progress().stage {
             Phase::Queued | Phase::Suspended => TaskState::Queued,
-            Phase::Retrying { .. } => TaskState::Retrying,
+            Phase::Retrying { .. } | Phase::Paused { .. } => TaskState::Retrying,
             Phase::Leased(_) => TaskState::Leased,
             Phase::Completed { .. } => TaskState::Completed,
             Phase::DeadLetter { .. } => TaskState::DeadLetter,
@@ -279,7 +294,11 @@ impl Task {
             Phase::Completed { at, .. } | Phase::DeadLetter { at } | Phase::Cancelled { at } => {
                 Some(at)
             }
-            Phase::Queued | Phase::Retrying { .. } | Phase::Leased(_) | Phase::Suspended => None,
+            Phase::Queued
+            | Phase::Retrying { .. }
+            | Phase::Leased(_)
+            | Phase::Suspended
+            | Phase::Paused { .. } => None,
         }
     }
 
@@ -290,6 +309,7 @@ impl Task {
             Phase::Retrying { at } => Some(at),
             Phase::Leased(_)
             | Phase::Suspended
+            | Phase::Paused { .. }
             | Phase::Completed { .. }
             | Phase::DeadLetter { .. }
             | Phase::Cancelled { .. } => None,
@@ -376,6 +396,7 @@ impl Task {
             finished: self.finished().map(|at| clock.display(at)),
             found: self.progress().attestations.clone(),
             workflow: None,
+            run: None,
         }
     }
 

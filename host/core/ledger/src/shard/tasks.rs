@@ -2,6 +2,7 @@
 //! a function of the task's record, so a restored ledger rebuilds the same indexes.
 
 mod identities;
+mod runs;
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use quorate_types::doctor::Evictions;
 use quorate_types::{Faults, RequestError, TaskDefinition, TaskId, TaskState, Time};
 
 use self::identities::Identities;
+use self::runs::Runs;
 use super::hint::Hint;
 use super::shares::Shares;
 use super::task::Task;
@@ -62,6 +64,7 @@ impl TasksByState {
 struct TaskIndex {
     identities: Identities,
     by_state: OrdMap<Arc<str>, TasksByState>,
+    runs: Runs,
     /// Tasks with a deadline or a queue timeout, by the time that it passes.
     due: OrdSet<(Time, TaskId)>,
     /// Finished tasks, by the end of their retention, and weighed by their inline content.
@@ -90,10 +93,12 @@ impl TaskIndex {
 
         if let Some(task) = after {
             self.count_content(task, true);
+            self.runs.insert(task);
             slot(&mut self.by_state, &task.spec.namespace).of_mut(task.state()).insert((), task.id);
         }
         if let Some(task) = before {
             self.count_content(task, false);
+            self.runs.remove(task);
             self.remove_from_state(task);
         }
     }
@@ -195,6 +200,10 @@ impl Tasks {
     /// Finished tasks, by the end of their retention, and weighed by their inline content.
     pub(crate) const fn finished(&self) -> &Shares {
         &self.index.expires
+    }
+
+    pub(crate) const fn runs(&self) -> &Runs {
+        &self.index.runs
     }
 
     /// The memory of the tasks that could be archived.

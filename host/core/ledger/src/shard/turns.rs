@@ -4,12 +4,13 @@
 //! and the leader nothing. A turn is created or retried like any task, and [`follow_up`] puts it in
 //! its place before the command ends.
 
+use quorate_types::recovery::TasksChanged;
 use quorate_types::service::{Delivery, StreamId};
 use quorate_types::session::{SessionId, SessionSettings, TURNS_MAX};
 use quorate_types::{EventKind, RequestError, TaskId};
 
 use super::context::Ctx;
-use super::journals::Journals;
+use super::journals::{CancelKind, Journals};
 use super::sessions::place_of;
 use super::task::{Phase, Task};
 use crate::limits::{check_settings, check_task_or_turn};
@@ -39,14 +40,18 @@ pub(super) fn on_changed(cx: &mut Ctx<'_>, journals: &mut Journals, turn: TaskId
 
     if task.finished().is_some() {
         let now = cx.at.now;
-        end_current(cx, id);
+        end_current(cx, journals, id);
         cx.store.sessions_mut().update(id, |session| session.active = now);
     } else if task.progress().attempts > 0 {
         // A retried turn takes its place back. `check_retry` has seen that no other has started.
-        if let Some(other) = current(cx, id).filter(|other| *other != turn) {
-            hold_back(cx, other);
+        let other = current(cx, id);
+        if other != Some(turn) {
+            other.into_iter().for_each(|other| hold_back(cx, other));
+            journals.exchange_saves(cx, &task);
         }
         cx.store.sessions_mut().update(id, |session| session.current = Some(turn));
+    } else if task.progress().stage == Phase::Queued {
+        resume_current(cx, journals, id);
     }
 
     advance(cx, journals, id);
@@ -67,6 +72,14 @@ fn current(cx: &Ctx<'_>, id: &SessionId) -> Option<TaskId> {
     cx.store.sessions().get(id)?.current
 }
 
+/// Tries a paused turn again, because its session has got a message.
+fn resume_current(cx: &mut Ctx<'_>, journals: &mut Journals, id: &SessionId) {
+    let current = current(cx, id).and_then(|turn| cx.task(turn));
+    if let Some(paused) = current.filter(|task| task.is_paused()).map(|task| Task::clone(task)) {
+        journals.requeue_because(cx, paused, "its session got a message");
+    }
+}
+
 fn hold_back(cx: &mut Ctx<'_>, turn: TaskId) {
     let queued = cx.task(turn).filter(|task| task.progress().stage == Phase::Queued);
     let Some(task) = queued.filter(|_task| !cx.faults.injected().turns_overlap) else { return };
@@ -77,11 +90,12 @@ fn hold_back(cx: &mut Ctx<'_>, turn: TaskId) {
 }
 
 /// Frees the session of its current turn, if that has finished.
-fn end_current(cx: &mut Ctx<'_>, id: &SessionId) {
+fn end_current(cx: &mut Ctx<'_>, journals: &mut Journals, id: &SessionId) {
     let task = current(cx, id).and_then(|turn| cx.task(turn));
     let Some(task) = task.filter(|task| task.finished().is_some()).cloned() else { return };
 
     let now = cx.at.now;
+    journals.end_saves(cx, &task);
     cx.streams.end_turn(now, &task);
     cx.evict_events(id.namespace());
 
@@ -166,6 +180,32 @@ pub(super) fn deliver(cx: &mut Ctx<'_>, Delivery { from, messages }: Delivery) -
     Ok(Outcome::Done)
 }
 
+/// Stops a turn. If `pauses`, a current turn runs even if it has recorded nothing yet.
+pub(super) fn stop(
+    cx: &mut Ctx<'_>,
+    journals: &mut Journals,
+    id: &SessionId,
+    turn: TaskId,
+    pauses: bool,
+) -> StepResult {
+    let mut stopped = TasksChanged::default();
+    let foreign = || RequestError::NotFound(format!("turn {turn} of session `{id}`"));
+    cx.store.sessions().get(id).ok_or_else(|| id.not_found())?;
+
+    match cx.task(turn) {
+        Some(task) if task.spec.session() != Some(id) => return Err(foreign()),
+        Some(task) if task.finished().is_none() => {
+            let runs = pauses && current(cx, id) == Some(turn);
+            journals.stop(cx, turn, if runs { CancelKind::StopAndRun } else { CancelKind::Stop });
+            stopped.tasks.push(turn);
+        }
+        None if !cx.tasks().allocated(turn) => return Err(foreign()),
+        // Only a task that has ended leaves memory.
+        Some(_) | None => {}
+    }
+    Ok(Outcome::TasksChanged(stopped))
+}
+
 pub(super) fn configure(cx: &mut Ctx<'_>, id: &SessionId, settings: SessionSettings) -> StepResult {
     check_settings(settings)?;
     cx.store.sessions().get(id).ok_or_else(|| id.not_found())?;
@@ -194,7 +234,7 @@ pub(super) fn remove(
         journals.cancel_by(cx, turn, cx.at.now, "its session was deleted");
     }
     // This moves the stream past the offsets of the running attempt, so that none is used again.
-    end_current(cx, id);
+    end_current(cx, journals, id);
     delete(cx, id);
     Ok(Outcome::Done)
 }

@@ -18,7 +18,7 @@ use super::swarms::SwarmReview;
 use super::tables::Tables;
 use crate::clock::ApplyAt;
 use crate::command::{Actor, AuditNote, DeploymentCommand, SystemOperation};
-use crate::limits::{check_agent, check_name, check_options};
+use crate::limits::{check_agent, check_name, check_options, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 
 impl System {
@@ -163,6 +163,13 @@ impl System {
         check_agent(&spec)?;
         check_options(&options)?;
         profile.check()?;
+        if let Some(name) =
+            profile.pausing.iter().find(|it| !spec.capabilities.names().contains(it))
+        {
+            let reason =
+                clip(format!("`pausing` names `{name}`, which is not among the capabilities"));
+            return Err(RequestError::Invalid(reason));
+        }
         plugin.as_deref().map_or(Ok(()), |plugin| check_name("plugin", plugin))?;
         Hosts { nodes: &self.nodes, members: self.membership.list() }.check_host(&spec)?;
 

@@ -79,14 +79,28 @@ pub struct Agent {
     /// The routing inputs from the registration. A replica has those of its deployment instead.
     #[serde(default, skip_serializing_if = "AgentProfile::is_default")]
     pub profile: AgentProfile,
+    /// The civil time of the registration, if the profile has a version or a capability that pauses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub registered: Option<Time>,
 }
 
 canonical!(AgentOptions { calls, queues, deployment, swarms });
 
 impl Canonical for Agent {
     fn write(&self, out: &mut HashWriter) {
-        let Self { id, incarnation, spec, retired, down, role, plugin, ended, options, profile } =
-            self;
+        let Self {
+            id,
+            incarnation,
+            spec,
+            retired,
+            down,
+            role,
+            plugin,
+            ended,
+            options,
+            profile,
+            registered,
+        } = self;
         (*id, *incarnation).write(out);
         spec.write(out);
         retired.write(out);
@@ -106,6 +120,13 @@ impl Canonical for Agent {
             "profile".write(out);
             profile.labels.write(out);
             (profile.weight, profile.passthrough).write(out);
+        }
+        // And for these below feature level 27.
+        if profile.describes_runs() {
+            "runs".write(out);
+            profile.version.write(out);
+            profile.pausing.write(out);
+            registered.write(out);
         }
     }
 }

@@ -194,6 +194,8 @@ fn shard_commands() -> Samples<ShardCommand> {
         load: READING,
         term_ms: 10_000,
         attester,
+        version: None,
+        pauses: false,
     };
     let adoption = |status| AgentAdoption {
         agent: AGENT,

@@ -314,6 +314,8 @@ pub(super) fn assignment(
         load: LoadSample::default(),
         term_ms: 5000,
         attester: None,
+        version: None,
+        pauses: false,
     }
 }
 

@@ -72,6 +72,9 @@ impl Views {
         if task.lease().is_some() {
             return running_steps(shard, task, now(shard));
         }
+        if task.is_paused() {
+            return Some(pause_reason(task));
+        }
         let from = task.ready_from(shard.clock_offset())?;
         if shard.shard.queues().totals().is_paused(&task.spec) {
             return Some(format!("queue `{}` is paused", task.spec.queue));
@@ -79,7 +82,11 @@ impl Views {
         if from > now(shard) {
             let until = from.since(now(shard)).as_millis();
             return Some(if matches!(task.progress().stage, Phase::Retrying { .. }) {
-                format!("its next attempt is due in {until} ms")
+                let pause = task.run().outage.map_or_else(String::new, |outage| {
+                    let seconds = outage.pause_at.since(now(shard)).as_secs();
+                    format!("; it pauses if it still fails in {seconds} s")
+                });
+                format!("its next attempt is due in {until} ms{pause}")
             } else {
                 format!("it may not start for another {until} ms")
             });
@@ -100,8 +107,14 @@ impl Views {
                 task.wanted()
             ));
         }
+
+        let mut tie = String::new();
+        if let Some(version) = self.system().held_tie(task.wanted(), |_agent| true) {
+            eligible.retain(|agent| agent.profile.version.as_deref() == Some(version));
+            tie = format!("it stays with version `{version}`; ");
+        }
         let until = self.blocker(shard, task, &eligible, now);
-        Some(format!("eligible agents: {}; waiting for one {until}", eligible.len()))
+        Some(format!("{tie}eligible agents: {}; waiting for one {until}", eligible.len()))
     }
 
     /// The kind of agent that a ready task lacks, although these agents are eligible.
@@ -174,12 +187,22 @@ impl Views {
     }
 }
 
+/// Says what ends a pause.
+fn pause_reason(task: &Task) -> String {
+    let id = task.id;
+    let deploy = match &task.run().version {
+        Some(version) => format!("start a worker whose version is not `{version}`"),
+        None => "start a worker that has a version".to_owned(),
+    };
+    let message = if task.spec.session().is_some() { ", send its session a message," } else { "" };
+    format!(
+        "it is paused; repair the cause, and then {deploy}{message} or run `quorate task retry {id}`"
+    )
+}
+
 /// Names the steps that the current attempt has been running for a while.
 fn running_steps(shard: &Ledger, task: &Task, now: Time) -> Option<String> {
-    let leased = task.progress().decisions.last()?.at;
-    let notes = shard.shard.journals().running_steps(task.id);
-    let current = notes.filter(|(_step, note)| note.settled >= Some(leased));
-    let described = current.map(|(step, note)| {
+    let described = shard.shard.journals().running_steps(task).map(|(step, note)| {
         format!("step `{step}` has been running for {} s", now.since(note.created).as_secs())
     });
     let described: Vec<_> = described.take(RUNNING_STEPS_MAX).collect();

@@ -5,7 +5,7 @@
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
-use quorate_types::feature_level::FEATURE_LEVEL_TASK_SEARCH;
+use quorate_types::feature_level::{FEATURE_LEVEL_PAUSES, FEATURE_LEVEL_TASK_SEARCH};
 use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::queue::{TaskQuery, TaskSearch};
 use quorate_types::service::TaskFilter;
@@ -16,6 +16,7 @@ use quorate_types::{GroupId, RequestError, TaskId, TaskState, Time, cbor};
 
 use super::Views;
 use crate::ledger::Ledger;
+use crate::query::runs::run_view;
 use crate::shard::Shard;
 use crate::shard::archive::Terms;
 
@@ -32,6 +33,8 @@ struct Filling<'a> {
     terms: &'a Terms,
     /// Whether every node can decode a task with its workflow fields.
     with_workflows: bool,
+    /// The same for its run.
+    with_runs: bool,
     page: TaskInfoPage,
     tasks: usize,
     bytes: usize,
@@ -69,13 +72,15 @@ impl Filling<'_> {
             return false;
         };
         self.scans -= 1;
-        let TaskSearch { query, only_roots, waiting, .. } = self.search;
+        let TaskSearch { query, only_roots, waiting, paused, .. } = self.search;
         if waiting.is_none_or(|waiting| waiting == task.is_suspended())
+            && paused.is_none_or(|paused| paused == task.is_paused())
             && (!only_roots || shard.journals().is_root(task.id, shard.listing()))
             && query.selects(&task.spec.expand())
         {
             let mut view = task.view(shard.clock());
             view.workflow = self.with_workflows.then(|| shard.journals().workflow_fields(task));
+            view.run = self.with_runs.then(|| run_view(shard, task)).flatten();
             let bytes = cbor::encode(&view).len();
             if bytes > self.bytes && !self.page.tasks.is_empty() {
                 return false;
@@ -151,7 +156,13 @@ impl Views {
     pub fn task_with_workflow(&self, id: TaskId) -> Option<TaskInfo> {
         let shard = self.shard_of(id)?;
         let workflow = self.sends_workflows().then(|| shard.workflow_fields(id)).flatten();
-        Some(TaskInfo { workflow, ..shard.task(id)? })
+        let run =
+            self.sends_runs().then(|| run_view(&shard.shard, shard.shard.task(id)?)).flatten();
+        Some(TaskInfo { workflow, run, ..shard.task(id)? })
+    }
+
+    fn sends_runs(&self) -> bool {
+        self.system().feature_level() >= FEATURE_LEVEL_PAUSES
     }
 
     fn sends_workflows(&self) -> bool {
@@ -165,6 +176,7 @@ impl Views {
             search,
             terms: &Terms::of_query(query),
             with_workflows: self.sends_workflows(),
+            with_runs: self.sends_runs(),
             page: TaskInfoPage { counts: self.counts(namespace), ..TaskInfoPage::default() },
             tasks: page_size(query),
             bytes: PAGE_BYTES_MAX,

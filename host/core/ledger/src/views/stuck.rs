@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_types::Time;
 use quorate_types::deployment::DeploymentState;
 use quorate_types::doctor::{
-    Evictions, ReachedLimit, StuckDeployment, StuckQueue, StuckRollout, StuckWork,
+    Evictions, PausedRuns, ReachedLimit, StuckDeployment, StuckQueue, StuckRollout, StuckWork,
 };
 use quorate_types::error::legacy::is_deferred_for_space;
 use quorate_types::queue::ScopedName;
@@ -38,7 +38,30 @@ impl Views {
             rollouts: self.stuck_rollouts(now),
             evictions: self.evictions().filter(|it| now < it.last + EVICTIONS_REPORTED),
             full: self.shards().flat_map(|shard| reached_limits(shard)).take(LISTED_MAX).collect(),
+            paused_runs: self.paused_runs(),
         }
+    }
+
+    fn paused_runs(&self) -> Vec<PausedRuns> {
+        let mut found = BTreeMap::<&str, PausedRuns>::new();
+        for shard in self.shards().map(|ledger| &ledger.shard) {
+            for (kind, runs) in shard.tasks().runs().paused().iter().take(SCANNED_MAX) {
+                let Some(task) = runs.get_min().and_then(|(_since, id)| shard.task(*id)) else {
+                    continue;
+                };
+
+                let error = task.progress().error.as_deref().unwrap_or_default();
+                let first = || PausedRuns {
+                    namespace: kind.wanted.namespace.clone(),
+                    count: 0,
+                    task: task.id,
+                    reason: error.lines().next().unwrap_or_default().to_owned(),
+                };
+                found.entry(&kind.wanted.namespace).or_insert_with(first).count +=
+                    runs.len() as u64;
+            }
+        }
+        found.into_values().take(LISTED_MAX).collect()
     }
 
     /// The tasks that all shards have evicted, with the latest eviction.

@@ -33,7 +33,7 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 24 | rotation of the cluster secret |
 /// | 25 | submissions that share a template in the log |
 /// | 26 | a record of the digests in keys that are blobs; a graph's idempotency key belongs to the graph alone; listings skip lost packs; submissions are forwarded with shared templates; listings of waiting tasks; scoped policies and HTTP pass-through; arguments, mounts, limits and streamed output of deployments |
-/// | 27 | workers move off drained nodes, and a node drains before it stops; reserved idempotency keys; the ancestors of children; workflows wait at a cap |
+/// | 27 | workers move off drained nodes, and a node drains before it stops; reserved idempotency keys; the ancestors of children; workflows wait at a cap; paused runs, versions, saves and stops |
 pub const FEATURE_LEVEL_SUPPORTED: u32 = 27;
 
 /// The level that adds voter reservations.
@@ -187,5 +187,8 @@ pub const FEATURE_LEVEL_ANCESTORS: u32 = 27;
 
 /// The level from which a workflow is deferred if there is no space for its result or state.
 pub const FEATURE_LEVEL_BACK_PRESSURE: u32 = 27;
+
+/// The level that adds paused runs, versions of workers, saves, stops, and outcomes of cancels.
+pub const FEATURE_LEVEL_PAUSES: u32 = 27;
 
 pub use super::error::legacy::NEEDS_UPGRADE;

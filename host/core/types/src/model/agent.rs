@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::feature_level::FEATURE_LEVEL_ROUTING;
+use crate::feature_level::{FEATURE_LEVEL_PAUSES, FEATURE_LEVEL_ROUTING};
 use crate::id::{AgentId, Incarnation, Index, NodeId};
 use crate::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use crate::routing::AgentProfile;
@@ -68,6 +68,19 @@ pub struct Requirements {
     /// Whether the agent must take HTTP requests. Only a call can require this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passthrough: bool,
+    /// The version that a run stays with. Only placement reads it, because it holds only while such
+    /// a worker is up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tie: Option<Box<VersionTie>>,
+}
+
+/// A run's tie to the version that last extended its journal.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct VersionTie {
+    /// The version.
+    pub version: String,
+    /// The run's queue, which a worker of that version must serve for the tie to hold.
+    pub queue: String,
 }
 
 impl Requirements {
@@ -80,7 +93,7 @@ impl Requirements {
 
 impl std::fmt::Display for Requirements {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { namespace, capabilities, excluded_nodes, passthrough } = self;
+        let Self { namespace, capabilities, excluded_nodes, passthrough, tie: _ } = self;
         write!(f, "[{}] in namespace `{namespace}`", capabilities.names().join(", "))?;
         if *passthrough {
             f.write_str(", for HTTP")?;
@@ -167,7 +180,9 @@ pub struct Registration {
 impl Registration {
     /// The feature level from which every member can decode the registration.
     pub fn level(&self) -> u32 {
-        if !self.profile.is_default() {
+        if self.profile.describes_runs() {
+            FEATURE_LEVEL_PAUSES
+        } else if !self.profile.is_default() {
             FEATURE_LEVEL_ROUTING
         } else if !self.options.swarms.is_empty() {
             FEATURE_LEVEL_SWARMS

@@ -1,6 +1,6 @@
 //! The inputs of routing: what agents say about themselves, and what senders say about their work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use crate::error::{RequestError, check_size};
 use crate::id::Digest;
 use crate::limits::LABELS_MAX;
 use crate::member::{Labels, check_label};
+use crate::run::check_version;
 
 /// The task label that holds the routing key.
 pub const LABEL_ROUTING_KEY: &str = "quorate.routing-key";
@@ -52,12 +53,28 @@ pub struct AgentProfile {
     /// Whether the agent takes the requests to `/v1/http/CAPABILITY`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub passthrough: bool,
+    /// The version of the agent's code. Requires feature level 27.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// The capabilities whose runs pause on failure. Requires feature level 27.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub pausing: BTreeSet<String>,
 }
 
 impl AgentProfile {
     /// Creates a profile from its fields.
     pub const fn new(labels: Labels, weight: Option<u32>, passthrough: bool) -> Self {
-        Self { labels, weight, passthrough }
+        Self { labels, weight, passthrough, version: None, pausing: BTreeSet::new() }
+    }
+
+    /// Whether the profile has a version, or a capability that pauses.
+    pub fn describes_runs(&self) -> bool {
+        self.version.is_some() || !self.pausing.is_empty()
+    }
+
+    /// Whether a task that requires these capabilities pauses on failure at this agent.
+    pub fn pauses(&self, capabilities: &[String]) -> bool {
+        capabilities.iter().any(|name| self.pausing.contains(name))
     }
 
     /// Whether nothing is set.
@@ -65,12 +82,13 @@ impl AgentProfile {
         *self == Self::default()
     }
 
-    /// Validates the labels and the weight. Fails with `Invalid`.
+    /// Validates the labels, the weight and the version. Fails with `Invalid`.
     pub fn check(&self) -> Result<(), RequestError> {
         if let Some(weight) = self.weight.filter(|weight| *weight > WEIGHT_MAX) {
             let reason = format!("weight is {weight}; it must be from 0 to {WEIGHT_MAX}");
             return Err(RequestError::Invalid(reason));
         }
+        self.version.as_deref().map_or(Ok(()), check_version)?;
         check_agent_labels(&self.labels)
     }
 }
@@ -246,6 +264,12 @@ pub struct AgentRouting {
     /// Whether the agent asks for no work, as a worker does while it drains.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// The version of the agent's code.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// The unfinished runs of the namespace that stay with that version. A worker node omits it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version_runs: Option<u64>,
 }
 
 /// The facts about one attempt that a policy is shown.

@@ -171,6 +171,46 @@ impl TurnView {
     }
 }
 
+/// What a session's current turn is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum SessionStatus {
+    /// The session has no current turn.
+    Idle,
+    /// The turn waits for a worker.
+    Queued,
+    /// A worker runs the turn.
+    Running,
+    /// The turn waits for a signal, a child or a sleep.
+    Waiting,
+    /// The turn or one of its steps has failed, and will be tried again.
+    Retrying,
+    /// The turn is paused.
+    Paused,
+    /// The turn has been stopped or cancelled, and has not ended yet.
+    Stopping,
+    /// A status of a later release.
+    #[serde(other)]
+    #[schemars(skip)]
+    Unknown,
+}
+
+impl fmt::Display for SessionStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Idle => "idle",
+            Self::Queued => "queued",
+            Self::Running => "running",
+            Self::Waiting => "waiting",
+            Self::Retrying => "retrying",
+            Self::Paused => "paused",
+            Self::Stopping => "stopping",
+            Self::Unknown => "unknown",
+        })
+    }
+}
+
 /// A session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
@@ -201,6 +241,9 @@ pub struct SessionView {
     /// The turn at the head of the line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<TaskId>,
+    /// What that turn is doing. Absent only if a server of an older release has answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<SessionStatus>,
     /// The events after this offset belong to turns that have not ended.
     pub offset: u64,
     /// The signals that the current turn awaits. A listing omits them.

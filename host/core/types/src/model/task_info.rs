@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attestation::Attestation;
 use crate::id::TaskId;
+use crate::run::RunView;
 use crate::task::{Payload, TaskDefinition, TaskState};
 use crate::time::Time;
 use crate::view::{LeaseGrant, LeaseView};
@@ -48,6 +49,9 @@ pub struct TaskInfo {
     /// where it takes a second request, and in reads that never leave the node.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub workflow: Option<WorkflowFields>,
+    /// The task's version, pause and cancel. It is read like `workflow`, from feature level 27.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub run: Option<Box<RunView>>,
 }
 
 impl TaskInfo {

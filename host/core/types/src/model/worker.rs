@@ -16,6 +16,7 @@ use crate::id::{
 use crate::passthrough::{RequestHead, ResponseHead};
 use crate::progress::Progress;
 use crate::routing::Metrics;
+use crate::run::Pause;
 use crate::session::Effects;
 use crate::task::Payload;
 use crate::task_info::LeasedTask;
@@ -269,6 +270,8 @@ pub enum WorkerRequest {
     ReadOutput(TaskId, OutputPosition),
     /// Ends an attempt without a result or a failure. Answered by `Reply::Done`.
     DeferTask(Deferral),
+    /// Ends an attempt, and pauses its run. Answered by `Reply::Done`.
+    PauseTask(Pause),
     /// Sends a part of a call's reply to its caller. Answered by `Reply::Done`.
     CallOutput {
         /// The call.

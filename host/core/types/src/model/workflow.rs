@@ -9,7 +9,7 @@ use std::ops::Not;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::feature_level::{FEATURE_LEVEL_REPLAY, FEATURE_LEVEL_WORKFLOWS};
+use crate::feature_level::{FEATURE_LEVEL_PAUSES, FEATURE_LEVEL_REPLAY, FEATURE_LEVEL_WORKFLOWS};
 use crate::id::{TaskId, Token};
 use crate::task::{Payload, Submission, TaskState};
 use crate::task_event::NewEvent;
@@ -207,13 +207,16 @@ pub enum EntryContent {
     /// A message to a session, which is recorded as a step with an empty value. The ledger ignores
     /// the nonce, and sets the namespace and the trace. Requires feature level 26.
     Send(Box<Submission>),
+    /// Changes to a session's state, which stay even if the turn fails. `None` deletes its key.
+    /// Requires feature level 27.
+    Save(BTreeMap<String, Option<Payload>>),
 }
 
 impl EntryContent {
     /// The kind of the entry that this creates.
     pub const fn kind(&self) -> EntryKind {
         match self {
-            Self::Step { .. } | Self::Send(_) => EntryKind::Step,
+            Self::Step { .. } | Self::Send(_) | Self::Save(_) => EntryKind::Step,
             Self::Child { .. } => EntryKind::Child,
             Self::Signal { .. } => EntryKind::Signal,
             Self::Sleep { .. } => EntryKind::Sleep,
@@ -252,7 +255,13 @@ impl JournalWrite {
                 || matches!(&entry.content, EntryContent::Child { submission, .. } if submission.spec.session.is_some())
                 || note::writable_kind(&entry.name).is_some()
         };
-        if self.entries.iter().any(is_new) || !self.events.is_empty() {
+        let is_about_run = |entry: &NewEntry| {
+            matches!(entry.content, EntryContent::Save(_)) || note::is_about_run(&entry.name)
+        };
+
+        if self.entries.iter().any(is_about_run) {
+            FEATURE_LEVEL_PAUSES
+        } else if self.entries.iter().any(is_new) || !self.events.is_empty() {
             FEATURE_LEVEL_REPLAY
         } else {
             FEATURE_LEVEL_WORKFLOWS

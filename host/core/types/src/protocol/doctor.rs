@@ -215,6 +215,22 @@ pub struct StuckWork {
     /// The queues, tables and caps that refuse work.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub full: Vec<ReachedLimit>,
+    /// The namespaces that have paused runs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused_runs: Vec<PausedRuns>,
+}
+
+/// The paused runs of one namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PausedRuns {
+    /// The namespace.
+    pub namespace: String,
+    /// The number of runs.
+    pub count: u64,
+    /// One of them.
+    pub task: TaskId,
+    /// The first line of its error.
+    pub reason: String,
 }
 
 /// A limit at which tasks wait, or clients are refused.

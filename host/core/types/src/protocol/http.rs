@@ -22,8 +22,8 @@ pub use self::access::{
     Invitations, Issued, IssuedInvitation, IssuedToken, NewInvitation, NewToken, Tokens,
 };
 pub use self::attempt::{
-    CallOutput, DeferCall, DeferTask, HEADER_REPLY, OutputChunk, REPLY_EVENTS, ReplyChunk,
-    ReplyEnd, ReportProgress, TaskOutput,
+    CallOutput, DeferCall, DeferTask, HEADER_REPLY, OutputChunk, PauseTask, REPLY_EVENTS,
+    ReplyChunk, ReplyEnd, ReportProgress, TaskIds, TaskOutput,
 };
 pub use self::blobs::{BlobStatus, ServerBlobs};
 use self::defaults::{one, yes};
@@ -43,7 +43,7 @@ pub use self::routing::{
     AgentInfo, AgentInfoPage, DetailedDecisions, HandedCall, ReportMetrics, ResponsePart,
 };
 pub use self::session::{
-    EventInput, PublishEvents, ResultEffects, SessionSignalled, SignalSession,
+    EventInput, PublishEvents, ResultEffects, SessionSignalled, SignalSession, StopTurn,
 };
 pub use self::task_input::{TaskInput, agreed_namespace};
 pub use self::trace::{TraceParent, trace_of, traceparent};

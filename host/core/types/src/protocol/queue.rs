@@ -221,6 +221,10 @@ pub struct TaskSearch {
     /// Selects the task that was submitted with this idempotency key. Requires feature level 26.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
+    /// Selects the paused runs, or with `false` all other tasks. A paused run's state is
+    /// `retrying`. Requires feature level 27.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused: Option<bool>,
 }
 
 impl TaskSearch {

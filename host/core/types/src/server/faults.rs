@@ -145,6 +145,10 @@ pub struct Bugs {
     pub stopping_mark_kept: bool,
     /// ledger: a workflow whose result or state exceeds a cap becomes a dead letter.
     pub capped_workflow_failed: bool,
+    /// ledger: a run that pauses on failure becomes a dead letter once its attempts are used up.
+    pub pausing_run_abandoned: bool,
+    /// ledger: the saves of a turn that does not complete are lost.
+    pub saves_dropped: bool,
     /// gossip: a node skips the keys of an anti-entropy page, but records that it has seen them.
     pub gossip_repair_skipped: bool,
     /// kernel: no frames are relayed around a cut link.

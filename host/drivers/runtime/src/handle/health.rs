@@ -101,6 +101,8 @@ fn write_backup(page: &mut Page, taken: Option<Time>) {
 fn write_work(page: &mut Page, work: &StuckWork) {
     let help = "Queues with a ready task that no live agent can take, up to 100.";
     page.gauge("quorate_task_queues_unserved", help, work.unserved.len());
+    let paused: u64 = work.paused_runs.iter().map(|runs| runs.count).sum();
+    page.gauge("quorate_runs_paused", "Runs that are paused after a failure.", paused);
     let waiting = work.deployments.iter().filter(|deployment| deployment.is_waiting).count();
     let help = "Deployments with replicas that cannot run, up to 100.";
     page.gauge("quorate_deployments_waiting", help, waiting);

@@ -89,6 +89,7 @@ impl Workflows {
                 EntryContent::Step { .. }
                 | EntryContent::Child { .. }
                 | EntryContent::Send(_)
+                | EntryContent::Save(_)
                 | EntryContent::Signal { .. } => {}
             }
         }

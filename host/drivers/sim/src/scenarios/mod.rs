@@ -7,6 +7,7 @@ pub(crate) mod growth;
 pub(crate) mod machines;
 pub(crate) mod ordering;
 pub(crate) mod partition;
+pub(crate) mod paused_runs;
 pub(crate) mod restarts;
 pub(crate) mod rogue_worker;
 pub(crate) mod rolling_upgrade;

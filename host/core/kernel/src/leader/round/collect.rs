@@ -69,11 +69,11 @@ impl<'a> Round<'a> {
             Some(vacant) => round.found.search_among(cx, kind, vacant),
             None => round.found.search(cx, round.placement, kind),
         };
-        let any = TaskKind { wanted, queue: None };
+        let any = TaskKind { wanted, queue: None, version: self.found.held_tie(cx, wanted) };
         let general = search(self, any);
         let mut named_free = 0;
         for name in shard.named_queues(wanted, cx.view.system()) {
-            let kind = TaskKind { wanted, queue: Some(name) };
+            let kind = TaskKind { queue: Some(name), ..any };
             let mut window = search(self, kind);
             if !window.agents.is_empty() {
                 named_free += self.found.free(&window.agents);

@@ -56,6 +56,7 @@ fn assign_one(
     let mut task = Task::clone(task);
     let token = cx.store.grant(&task, cx.at.now);
     let Assignment { agent, incarnation, policy_epoch, term_ms, .. } = assignment;
+    let is_compared = attester.is_some();
     let attester = attester.map(Box::new);
     let lease = TaskLease { agent, incarnation, token, policy_epoch, term_ms, attester };
     let decision = Decision {
@@ -70,6 +71,11 @@ fn assign_one(
         ended: None,
     };
     let resumes = task.start_attempt(lease, decision);
+    task.update_run(|run| {
+        run.version = assignment.version;
+        // A run whose results are compared has no journal to keep.
+        run.pauses = assignment.pauses && !is_compared;
+    });
 
     cx.events.push(task.event(task.lease(), resumes.then(|| "resumed".to_owned())));
     cx.store.put(task);

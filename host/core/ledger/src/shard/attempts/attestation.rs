@@ -12,7 +12,7 @@ use quorate_signing::attestation::is_signed;
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::{Digest, Payload, RequestError, TaskId, Token};
 
-use super::release::{completed, failed, give_up};
+use super::release::{End, completed, failed, give_up};
 use crate::limits::check_payload;
 use crate::shard::context::Ctx;
 use crate::shard::journals::Journals;
@@ -95,5 +95,5 @@ fn record_result(
     let found = task.dissent(Digest::default()).unwrap_or_default();
     let reason = format!("no {wanted} nodes have found the same: {found}");
     task.progress_mut().error = Some(reason.clone());
-    give_up(cx, journals, task, lease, reason);
+    give_up(cx, journals, task, lease, reason, End::Exhausted);
 }

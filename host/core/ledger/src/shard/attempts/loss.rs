@@ -3,7 +3,7 @@
 use quorate_types::recovery::{Loss, NextAttempt};
 use quorate_types::{AgentId, Index, TaskId};
 
-use super::release::give_up;
+use super::release::{End, give_up};
 use crate::command::{AgentAdoption, Revocation};
 use crate::outcome::Outcome;
 use crate::shard::context::Ctx;
@@ -117,8 +117,11 @@ pub(in crate::shard) fn revoke(
             format!("{lost} attempts were lost with their agents; last: {reason}")
         };
         task.progress_mut().error = Some(reason.clone());
-        give_up(cx, journals, task, &lease, reason);
-        return Some(Revoked::Dead);
+
+        let end = End::of_exhausted(&task);
+        let is_paused = end == End::Paused && !journals.is_cancelling(id);
+        give_up(cx, journals, task, &lease, reason, end);
+        return Some(if is_paused { Revoked::Requeued } else { Revoked::Dead });
     };
 
     let stage = match loss {

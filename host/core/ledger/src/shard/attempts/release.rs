@@ -2,6 +2,7 @@
 
 use quorate_types::attestation::AttemptFailure;
 use quorate_types::recovery::RecoveryPlan;
+use quorate_types::run::CancelOutcome;
 use quorate_types::{Payload, Token};
 
 use crate::limits::clip;
@@ -31,7 +32,19 @@ pub(super) fn completed(
     cx.events.push(event);
 }
 
-/// Records a failed attempt, then schedules a retry or dead-letters the task.
+pub(super) fn record_failure(task: &mut Task, token: Token, error: &str) {
+    task.progress_mut().failures = task.progress().failures.saturating_add(1);
+    task.progress_mut().failed = Some(token);
+    task.attempt_ended(token, format!("failed: {error}"));
+    task.progress_mut().error = Some(error.to_owned());
+
+    if let Some(recovery) = &mut task.recovery {
+        // The worker survived the task.
+        recovery.suspected = false;
+    }
+}
+
+/// Records a failed attempt, then schedules a retry, pauses the task or dead-letters it.
 pub(super) fn failed(
     cx: &mut Ctx<'_>,
     journals: &Journals,
@@ -43,41 +56,71 @@ pub(super) fn failed(
 ) {
     let AttemptFailure { error, retry } = failure;
     let error = clip(error);
-    task.progress_mut().failures = task.progress().failures.saturating_add(1);
-    task.progress_mut().failed = Some(token);
-    task.attempt_ended(token, format!("failed: {error}"));
-    task.progress_mut().error = Some(error.clone());
+    record_failure(&mut task, token, &error);
 
+    let is_abandoned =
+        cx.faults.injected().pausing_run_abandoned && task.spent() >= task.spec.retry.attempts_max;
     let again = if lease.attester.is_some() {
         task.count_failure(lease, !retry)
     } else {
-        retry && task.spent() < task.spec.retry.attempts_max
+        retry && task.has_attempts_left() && !task.has_failed_to_stop() && !is_abandoned
     };
-    if let Some(recovery) = &mut task.recovery {
-        // The worker survived the task.
-        recovery.suspected = false;
-    }
-    let delay = task.planned_delay(plan.as_ref()).filter(|_delay| again);
-    task.record_plan(lease, plan, delay);
+    // A grace period limits the retries of a run that is being cancelled.
+    let may_pause = again && task.outlasts_failures() && !journals.is_cancelling(task.id);
+    let is_time_up = may_pause && task.note_outage(cx.at.now);
 
-    match delay {
-        Some(delay) => cx.release(task, lease, Phase::Retrying { at: cx.at.now + delay }, error),
-        None => give_up(cx, journals, task, lease, error),
+    let delay = task.planned_delay(plan.as_ref()).filter(|_delay| again && !is_time_up);
+    task.record_plan(lease, plan, delay);
+    if let Some(delay) = delay {
+        return cx.release(task, lease, Phase::Retrying { at: cx.at.now + delay }, error);
+    }
+
+    let end = if retry && !is_abandoned { End::of_exhausted(&task) } else { End::Permanent };
+    give_up(cx, journals, task, lease, error, end);
+}
+
+/// The reason why a task gets no further attempt by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    /// Its handler has said that none can succeed.
+    Permanent,
+    /// Its limits or its failure policy allow none.
+    Exhausted,
+    Paused,
+}
+
+impl End {
+    /// A run that pauses on failure is ended only by a number of attempts that its submitter chose.
+    pub(super) fn of_exhausted(task: &Task) -> Self {
+        if task.run().pauses && task.has_attempts_left() { Self::Paused } else { Self::Exhausted }
     }
 }
 
-/// Ends a task's last attempt. The task becomes a dead letter, unless it is being cancelled.
+/// Ends a task's last attempt. The task is paused or becomes a dead letter, unless it is being
+/// cancelled.
 pub(super) fn give_up(
     cx: &mut Ctx<'_>,
     journals: &Journals,
-    task: Task,
+    mut task: Task,
     lease: &TaskLease,
     reason: String,
+    end: End,
 ) {
     let at = cx.at.now;
     let stage = if journals.is_cancelling(task.id) {
+        let run = task.run();
+        let has_interrupted = run.cancel.is_some_and(|cancel| cancel.has_interrupted);
+        let is_clean = end == End::Permanent && has_interrupted && run.failing.is_none();
+        task.end_cancel(if is_clean { CancelOutcome::Compensated } else { CancelOutcome::Failed });
         Phase::Cancelled { at }
+    } else if end == End::Paused {
+        task.note_pause(at);
+        Phase::Paused { at }
     } else {
+        let parent = journals.parent(task.id).and_then(|parent| cx.task(parent.task));
+        if end == End::Permanent && parent.is_some_and(|parent| parent.run().pauses) {
+            task.update_run(|run| run.is_permanent = true);
+        }
         Phase::DeadLetter { at }
     };
     cx.release(task, lease, stage, reason);

@@ -15,7 +15,7 @@ use quorate_types::worker::{AttemptEnd, Deferral};
 use quorate_types::{Payload, RequestError, TaskId, Token};
 
 use super::attestation::attest;
-use super::release::{completed, failed};
+use super::release::{End, completed, failed, give_up, record_failure};
 use crate::limits::{check_payload, clip};
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::context::Ctx;
@@ -93,6 +93,8 @@ fn complete(
     let lease = cx.check_token(&task, token)?;
     reject_unsigned(lease, id)?;
 
+    let has_saves = journals.saves(id).next().is_some();
+    let effects = effects.or_else(|| has_saves.then(Box::default));
     let committed = check_blobs(cx, &task, &result, effects.as_deref()).and_then(|()| {
         effects.map_or(Ok(()), |effects| commit_effects(cx, journals, &task, *effects))
     });
@@ -112,8 +114,14 @@ fn complete(
         // Another attempt would replay to the same changes, and hold up the line meanwhile.
         let error = format!("its changes were refused: {error}");
         let refusal = RequestError::Conflict(format!("task {id} has failed, because {error}"));
-        let failure = AttemptFailure { error, retry: false };
-        failed(cx, journals, Task::clone(&task), lease, token, failure, None);
+        let mut task = Task::clone(&task);
+        if task.run().pauses {
+            let error = clip(error);
+            record_failure(&mut task, token, &error);
+            give_up(cx, journals, task, lease, error, End::Paused);
+        } else {
+            failed(cx, journals, task, lease, token, AttemptFailure { error, retry: false }, None);
+        }
         return Err(refusal);
     }
     cx.note_output(&result);
@@ -135,7 +143,7 @@ fn check_blobs(
     cx.check_blob_cap(&task.spec.namespace, added, removed)
 }
 
-/// Stores the state and events of a completion, or nothing.
+/// Stores the state and events of a completion, or nothing. Its state goes over the saves.
 fn commit_effects(
     cx: &mut Ctx<'_>,
     journals: &Journals,
@@ -143,13 +151,15 @@ fn commit_effects(
     effects: Effects,
 ) -> Result<(), RequestError> {
     effects.check()?;
-    let Effects { state, events } = effects;
+    let Effects { state: changes, events } = effects;
+    let mut state = journals.saved_changes(task.id);
+    state.extend(changes.clone());
 
     if !state.is_empty() {
         let stateless = || RequestError::Invalid("only a turn of a session has state".to_owned());
         let session = task.spec.session().ok_or_else(stateless)?;
         cx.store.sessions().check_changes(session, &state, cx.kv)?;
-        state.values().flatten().for_each(|value| cx.note_output(value));
+        changes.values().flatten().for_each(|value| cx.note_output(value));
         cx.store.change_state(session, state, cx.kv);
     }
     cx.store_events(task, &events, journals.seq(task.id));
@@ -176,7 +186,7 @@ fn fail(
 }
 
 /// Rejects an unsigned completion or failure of a task whose results are compared.
-fn reject_unsigned(lease: &TaskLease, id: TaskId) -> Result<(), RequestError> {
+pub(super) fn reject_unsigned(lease: &TaskLease, id: TaskId) -> Result<(), RequestError> {
     let Some(attester) = &lease.attester else { return Ok(()) };
     Err(RequestError::Conflict(format!(
         "task {id} compares results, so this report must be signed by {}, the agent's node",

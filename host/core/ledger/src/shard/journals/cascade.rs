@@ -1,15 +1,12 @@
 //! The effects of ending, cancelling and purging a task on the tasks around it.
 
-use std::time::Duration;
+use quorate_types::{EventKind, TaskId};
 
-use quorate_types::workflow::{ENTRY_CANCEL, EntryKind};
-use quorate_types::{EventKind, TaskId, Time};
-
-use super::records::{Cascade, Entry};
+use super::cancel::CancelKind;
+use super::records::Cascade;
 use super::table::Journals;
 use crate::limits::SWEEP_MAX;
 use crate::shard::context::Ctx;
-use crate::shard::task::Phase;
 use crate::shard::tasks::Tasks;
 
 impl Journals {
@@ -79,58 +76,21 @@ impl Journals {
                 for child in children {
                     // A child that shares the parent's grace period may use all of it.
                     let end = cancel_by.filter(|_end| self.is_cancelling(child));
+                    // A stopped child has a grace period of its own, which waits for its steps.
+                    if end.is_some() && cx.task(child).is_some_and(|child| child.is_stopped()) {
+                        continue;
+                    }
                     self.cancel_by(cx, child, end.unwrap_or(cx.at.now), "its parent ended");
                 }
             }
             (Some(Cascade::Grace(before)), Some(end)) => {
+                let kind = cx.task(id).map_or(CancelKind::Legacy, |task| CancelKind::of(task));
                 for child in children.into_iter().filter(|child| *child < before) {
-                    self.cancel_by(cx, child, end, "its parent was cancelled");
+                    self.cancel_as(cx, child, end, kind, "its parent was cancelled");
                 }
             }
             (Some(Cascade::Retry), _) => self.retry_failed_entries(cx, id),
             (Some(Cascade::Grace(_)), None) | (None, _) => {}
-        }
-    }
-
-    /// Cancels an unfinished task, whose handler gets `grace_ms` to compensate.
-    pub(in crate::shard) fn cancel_within(&mut self, cx: &mut Ctx<'_>, id: TaskId, grace_ms: u64) {
-        let end = cx.at.now + Duration::from_millis(grace_ms);
-        self.cancel_by(cx, id, end, "cancelled by its owner");
-    }
-
-    pub(in crate::shard) fn cancel_by(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: TaskId,
-        end: Time,
-        reason: &str,
-    ) {
-        let now = cx.at.now;
-        let Some(task) = cx.tasks().unfinished(id) else { return };
-        let has_run = task.progress().attempts > 0 && self.size(id).entries > 0;
-        let may_compensate = (has_run || task.lease().is_some()) && task.spec.liars_max == 0;
-        if end <= now || !may_compensate {
-            if self.is_cancelling(id) {
-                self.update(id, |workflow| workflow.cancel_by = None);
-            }
-            return cx.end_if_open(id, Phase::Cancelled { at: now }, reason);
-        }
-
-        let next_id = cx.tasks().next_id();
-        let was_cancelling = self.update(id, |workflow| {
-            let earlier = workflow.cancel_by;
-            workflow.cancel_by = Some(earlier.map_or(end, |earlier| earlier.min(end)));
-            if earlier.is_none() {
-                workflow.cascade = Some(Cascade::Grace(next_id));
-            }
-            earlier.is_some()
-        });
-
-        if !was_cancelling {
-            let mut entry = Entry::new(id, ENTRY_CANCEL.to_owned(), EntryKind::Cancel, now);
-            entry.content.due = Some(end);
-            self.settle(cx, entry);
-            self.wake(cx, id, "it is being cancelled");
         }
     }
 

@@ -1,31 +1,52 @@
 //! The rules for notes, which are the entries that describe a run instead of being part of it.
 
 use quorate_types::error::check_size;
-use quorate_types::workflow::{EntryContent, JournalEntry, NewEntry, note};
+use quorate_types::workflow::{EntryContent, EntryKind, JournalEntry, NewEntry, note};
 use quorate_types::{Payload, RequestError, TaskId};
 
-use super::records::Entry;
+use super::records::{Entry, inline_bytes};
 use super::table::Journals;
-use crate::limits::check_timer;
+use crate::limits::{check_payload, check_timer};
 use crate::shard::blobs::JournalBlobs;
+use crate::shard::task::Task;
 
-/// The rules of a write. Entries below feature level 26 must keep their outcome.
+/// The rules of a write. Entries of earlier feature levels must keep their outcome.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::shard) enum Notes {
     Refused,
+    /// Those of feature level 26.
     Accepted,
+    /// Also those that level 27 adds.
+    All,
 }
 
 impl Notes {
     pub(super) fn admit(self, new: &NewEntry) -> bool {
-        self == Self::Accepted && note::writable_kind(&new.name) == Some(new.content.kind())
+        let kind = new.content.kind();
+        if note::is_about_run(&new.name) {
+            return self == Self::All && kind == EntryKind::Step;
+        }
+        self != Self::Refused && note::writable_kind(&new.name) == Some(kind)
     }
 }
 
 /// Validates a note, and returns the size of its value.
 pub(super) fn check_note(new: &NewEntry) -> Result<usize, RequestError> {
     check_size("a name", new.name.len(), note::NAME_BYTES_MAX)?;
+    let invalid =
+        |need: &str| Err(RequestError::Invalid(format!("the note `{}` needs {need}", new.name)));
+
     match &new.content {
+        EntryContent::Save(changes) if note::save_position(&new.name).is_some() => {
+            Ok(changes.values().flatten().map(inline_bytes).sum())
+        }
+        _ if new.name.starts_with(note::SAVE) => invalid("the form `$save/PLACE/N`, and `state`"),
+        _ if new.name.starts_with(note::FAILED) && note::failed_step(&new.name).is_none() => {
+            invalid("the form `$failed/N/STEP`")
+        }
+        EntryContent::Step { result: Ok(value), .. } if new.name.starts_with(note::ABORTED) => {
+            check_payload("the value of a note", value).map(|()| inline_bytes(value))
+        }
         EntryContent::Step { result: Ok(Payload::Inline(value)), .. } => {
             check_size("the value of a note", value.len(), note::VALUE_BYTES_MAX)?;
             Ok(value.len())
@@ -34,20 +55,18 @@ pub(super) fn check_note(new: &NewEntry) -> Result<usize, RequestError> {
         EntryContent::Step { .. }
         | EntryContent::Child { .. }
         | EntryContent::Signal { .. }
-        | EntryContent::Send(_) => {
-            Err(RequestError::Invalid(format!("the note `{}` needs an inline value", new.name)))
-        }
+        | EntryContent::Send(_)
+        | EntryContent::Save(_) => invalid("an inline value"),
     }
 }
 
 impl Journals {
-    /// The steps that have been running for a while, in this or an earlier attempt.
-    pub(crate) fn running_steps(
-        &self,
-        task: TaskId,
-    ) -> impl Iterator<Item = (&str, &JournalEntry)> {
-        let notes = self.with_prefix(task, note::RUNNING).map(|entry| &entry.content);
-        notes.filter_map(|entry| Some((entry.name.strip_prefix(note::RUNNING)?, entry)))
+    /// The steps that the task's current attempt has been running for a while.
+    pub(crate) fn running_steps(&self, task: &Task) -> impl Iterator<Item = (&str, &JournalEntry)> {
+        let leased = task.lease().and(task.progress().decisions.last()).map(|it| it.at);
+        let notes = self.with_prefix(task.id, note::RUNNING).map(|entry| &entry.content);
+        let current = notes.filter(move |entry| leased.is_some() && entry.settled >= leased);
+        current.filter_map(|entry| Some((entry.name.strip_prefix(note::RUNNING)?, entry)))
     }
 
     /// Removes what a new entry supersedes. Returns whether the entry is then to be added.
@@ -61,6 +80,10 @@ impl Journals {
             self.drop_entry(task, &new.name, blobs);
             // The note may have been overtaken by the step's result.
             return self.entry(task, step).is_none_or(|it| it.content.is_early_signal());
+        }
+
+        if let Some(step) = new.name.strip_prefix(note::ABORTED) {
+            self.drop_entry(task, &format!("{}{step}", note::RUNNING), blobs);
         }
 
         if let Some(stored) = self.entry(task, &new.name) {

@@ -7,6 +7,7 @@ use quorate_types::workflow::{
 };
 
 use super::records::Entry;
+use super::saves::SAVED;
 use super::table::Journals;
 use crate::clock::CivilClock;
 use crate::shard::archive::Archive;
@@ -33,7 +34,7 @@ impl Journals {
     pub(crate) fn page(&self, task: TaskId, after: u64, clock: &CivilClock) -> JournalPage {
         let mut page = JournalPage::default();
         let mut bytes = 0;
-        for entry in self.entries(task, after) {
+        for entry in self.entries(task, after).filter(|it| !it.content.name.starts_with(SAVED)) {
             if page.entries.len() == PAGE_MAX || bytes >= PAGE_BYTES_MAX {
                 page.more = true;
                 break;

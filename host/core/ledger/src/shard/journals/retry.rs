@@ -26,6 +26,8 @@ impl Journals {
 
         let reason = if task.spec.deadline().is_some_and(|deadline| deadline <= cx.at.civil) {
             format!("the deadline of task {id} has passed; submit it again with a later one")
+        } else if task.finished().is_some() && task.is_stopped() && task.spec.session().is_some() {
+            format!("task {id} is a turn that was stopped; send a new message")
         } else if task.finished().is_some() && self.has_compensated(id) {
             // Its handler would trust the recorded steps, although they have been undone.
             format!("task {id} has compensated for its steps after a cancel; submit it again")
@@ -48,8 +50,31 @@ impl Journals {
     }
 
     /// Queues a task with all its attempts. Its history stays, and so does a suspicion.
-    pub(in crate::shard) fn requeue(&mut self, cx: &mut Ctx<'_>, mut task: Task) {
+    pub(in crate::shard) fn requeue(&mut self, cx: &mut Ctx<'_>, task: Task) {
+        self.requeue_because(cx, task, "retried by its owner");
+    }
+
+    pub(in crate::shard) fn requeue_because(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        mut task: Task,
+        reason: &str,
+    ) {
+        let has_ended = task.finished().is_some();
+        if has_ended && task.run().cancel.is_some() {
+            self.forget_interruption(cx, task.id);
+        }
         let must_wait = self.start_retry(task.id, &mut cx.store.journal_blobs());
+
+        task.update_run(|run| {
+            run.outage = None;
+            run.is_permanent = false;
+            // The code that a dead letter was tied to is what the retry should get away from.
+            if has_ended {
+                run.tie = None;
+                run.cancel = None;
+            }
+        });
 
         let progress = task.progress_mut();
         progress.stage = if must_wait { Phase::Suspended } else { Phase::Queued };
@@ -63,9 +88,9 @@ impl Journals {
         let recovery = task.recovery_mut();
         recovery.losses = 0;
         recovery.retried = Some(cx.at.now);
-        task.exclude_nodes();
+        task.derive_wanted();
 
-        cx.events.push(task.event(None, Some("retried by its owner".to_owned())));
+        cx.events.push(task.event(None, Some(reason.to_owned())));
         cx.store.replace(task);
     }
 
@@ -112,6 +137,7 @@ impl Journals {
 
             entry.content.settled = None;
             entry.content.error = None;
+            entry.content.value = None;
             self.append_entry(entry, &mut cx.store.journal_blobs());
             if task.result().is_some() {
                 self.settle_watchers(cx, &task);

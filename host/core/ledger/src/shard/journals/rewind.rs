@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::error::legacy::names_failed_step;
-use quorate_types::workflow::{EntryKind, JournalEntry, note};
+use quorate_types::workflow::{ENTRY_INTERRUPTED, EntryKind, JournalEntry, note};
 use quorate_types::{Payload, RequestError, TaskId};
 
 use super::records::Entry;
+use super::saves::SAVED;
 use super::table::Journals;
 use crate::limits::clip;
 use crate::shard::context::Ctx;
+use crate::shard::streams::stream_of;
 use crate::shard::task::Task;
 
 /// A step's start is derived from its duration, which the worker rounds to milliseconds.
@@ -26,12 +28,14 @@ fn began_after(entry: &Entry, from: &JournalEntry) -> bool {
 }
 
 /// Whether a retry from `from` removes this entry. A signal's value came from outside, so it stays,
-/// and code that has been patched must not take its old path again.
+/// code that has been patched must not take its old path again, and saves are never undone.
 fn is_forgotten(entry: &Entry, from: &JournalEntry) -> bool {
     let JournalEntry { name, kind, .. } = &entry.content;
     let is_kept = matches!(kind, EntryKind::Dependency | EntryKind::Cancel)
         || is_received_signal(entry)
-        || name.starts_with(note::PATCH);
+        || [note::PATCH, note::SAVE, SAVED, note::EVENTS]
+            .iter()
+            .any(|prefix| name.starts_with(prefix));
     !is_kept && (*name == from.name || began_after(entry, from))
 }
 
@@ -51,7 +55,9 @@ impl Journals {
         let stored = self.entry(id, name).map(|entry| &entry.content);
         let Some(from) = stored.filter(|entry| entry.is_from_handler()).cloned() else {
             // Such a failure was never recorded, so any retry starts there.
-            if task.progress().error.as_deref().is_some_and(|it| names_failed_step(it, name)) {
+            let is_failing = task.run().failing.as_ref().is_some_and(|it| it.step == name);
+            let error = task.progress().error.as_deref();
+            if is_failing || error.is_some_and(|it| names_failed_step(it, name)) {
                 return Ok(());
             }
             return Err(RequestError::Invalid(clip(format!(
@@ -71,6 +77,7 @@ impl Journals {
         }
         self.forget_waits_after(cx, id, &from);
         cx.streams.rewind(task, from.seq);
+        self.forget_event_hashes(cx, task);
         for prefix in [note::RUNNING, note::RETRY, note::DIVERGED] {
             self.drop_notes(id, prefix, &mut cx.store.journal_blobs());
         }
@@ -80,6 +87,33 @@ impl Journals {
         mark.content.settled = Some(cx.at.now);
         self.append_entry(mark, &mut cx.store.journal_blobs());
         Ok(())
+    }
+
+    /// Forgets what a graceful cancel has left in the journal, when a retry undoes it. The handler
+    /// will not ask for the waits of its compensation, which would count as a divergence.
+    pub(super) fn forget_interruption(&mut self, cx: &mut Ctx<'_>, id: TaskId) {
+        self.drop_notes(id, note::ABORTED, &mut cx.store.journal_blobs());
+        self.drop_notes(id, note::DOUBT, &mut cx.store.journal_blobs());
+        let Some(mark) = self.entry(id, ENTRY_INTERRUPTED).map(|it| it.content.clone()) else {
+            return;
+        };
+
+        let is_wait = |it: &&Entry| matches!(it.content.kind, EntryKind::Signal | EntryKind::Sleep);
+        let waits = self.entries(id, mark.seq).filter(is_wait).filter(|it| is_forgotten(it, &mark));
+        let names: Vec<_> = waits.map(|it| it.content.name.clone()).collect();
+        names.iter().for_each(|name| self.drop_entry(id, name, &mut cx.store.journal_blobs()));
+        self.forget_waits_after(cx, id, &mark);
+    }
+
+    /// Forgets the hashes of the events that the task will emit again.
+    fn forget_event_hashes(&mut self, cx: &mut Ctx<'_>, task: &Task) {
+        let stream = cx.streams.get(&stream_of(task));
+        let kept = stream.map_or(0, |stream| stream.stored_outside_steps(task.id));
+        let first_of = |name: &str| name.strip_prefix(note::EVENTS)?.parse::<u64>().ok();
+
+        let notes = self.with_prefix(task.id, note::EVENTS).map(|it| it.content.name.clone());
+        let names: Vec<_> = notes.filter(|name| first_of(name) >= Some(kept)).collect();
+        names.iter().for_each(|name| self.drop_entry(task.id, name, &mut cx.store.journal_blobs()));
     }
 
     /// Turns the kept signals into early ones. Otherwise they would show the handler that an earlier

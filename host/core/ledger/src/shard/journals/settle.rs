@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_types::run::CHILD_PERMANENT;
 use quorate_types::workflow::{EntryKind, JournalEntry};
 use quorate_types::{Payload, TaskDefinition, TaskId, TaskState};
 
@@ -81,6 +82,9 @@ impl Journals {
     pub(super) fn settle_watchers(&mut self, cx: &mut Ctx<'_>, task: &Task) {
         while let Some(mut entry) = self.first_watcher(task.id).cloned() {
             entry.content.value = task.result().cloned();
+            if task.run().is_permanent && entry.content.kind == EntryKind::Child {
+                entry.content.value = Some(Payload::Inline(CHILD_PERMANENT.into()));
+            }
             entry.content.error = match task.state() {
                 TaskState::Cancelled => Some("it was cancelled".to_owned()),
                 TaskState::DeadLetter => Some(task.progress().error.clone().unwrap_or_default()),
@@ -103,9 +107,7 @@ impl Journals {
             entry.content.timed_out = entry.content.kind == EntryKind::Signal;
             self.settle(cx, entry);
         } else if let Some(id) = self.ended_grace(now) {
-            let reason = "cancelled at the end of its grace period";
-            cx.end_if_open(id, Phase::Cancelled { at: now }, reason);
-            self.on_finished(cx, id);
+            self.end_grace(cx, id);
         } else {
             return false;
         }

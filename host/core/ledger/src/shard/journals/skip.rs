@@ -1,5 +1,6 @@
 //! Skips time in one namespace, so that a test need not wait for its workflows' timers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::limits::{SWEEP_MAX, check_name, check_timer};
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::archive::Terms;
 use crate::shard::context::Ctx;
-use crate::shard::task::{Phase, Task};
+use crate::shard::task::{Phase, RunState, Task};
 
 impl Journals {
     /// Brings sleeps, timeouts and the next attempts of tasks closer. It stops at the first of them,
@@ -31,11 +32,12 @@ impl Journals {
         let timers: Vec<Entry> = self.timers().filter(is_open_here).cloned().collect();
         let retrying = cx.listing().ids(namespace, Some(TaskState::Retrying), Terms::NONE, None);
         let next_attempt = |task: &Arc<Task>| match task.progress().stage {
-            Phase::Retrying { at } if at > cx.at.now => Some((at, Task::clone(task))),
+            Phase::Retrying { at } if at > cx.at.now => Some((at, task.id)),
             Phase::Retrying { .. }
             | Phase::Queued
             | Phase::Leased(_)
             | Phase::Suspended
+            | Phase::Paused { .. }
             | Phase::Completed { .. }
             | Phase::DeadLetter { .. }
             | Phase::Cancelled { .. } => None,
@@ -49,13 +51,24 @@ impl Journals {
         let skipped = quorate_types::time::micros(Duration::from_millis(skipped_ms));
         let earlier = |time: Time| Time(time.0.saturating_sub(skipped));
 
+        // The time counts towards a pause, also for a run that waits for a step's next try.
+        let owners = timers.iter().map(|entry| entry.owner);
+        let waiting: BTreeSet<_> = owners.chain(retrying.iter().map(|(_at, id)| *id)).collect();
+        for id in waiting {
+            if cx.task(id).is_some_and(|task| task.run().outage.is_some()) {
+                let hasten = |run: &mut RunState| {
+                    run.outage.iter_mut().for_each(|it| it.pause_at = earlier(it.pause_at));
+                };
+                cx.amend(id, |task| task.update_run(hasten));
+            }
+        }
+
         for mut entry in timers {
             entry.content.due = entry.content.due.map(earlier);
             self.store_entry(Arc::new(entry), &mut cx.store.journal_blobs());
         }
-        for (at, mut task) in retrying {
-            task.progress_mut().stage = Phase::Retrying { at: earlier(at) };
-            cx.store.replace(task);
+        for (at, id) in retrying {
+            cx.amend(id, |task| task.progress_mut().stage = Phase::Retrying { at: earlier(at) });
         }
         for _timer in 0..SWEEP_MAX {
             if !self.fire_timer(cx) {

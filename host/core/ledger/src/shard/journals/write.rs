@@ -65,6 +65,11 @@ fn check_entry(new: &NewEntry) -> Result<usize, RequestError> {
         EntryContent::Signal { timeout_ms } => check_timer("timeout_ms", timeout_ms.unwrap_or(0))?,
         EntryContent::Sleep { sleep_ms } => check_timer("sleep_ms", *sleep_ms)?,
         EntryContent::Send(_) => {}
+        EntryContent::Save(_) => {
+            return invalid(format!(
+                "the entry `{name}` has `state`, so it must be `$save/PLACE/N`"
+            ));
+        }
     }
     Ok(0)
 }
@@ -80,6 +85,12 @@ fn check_child_key(parent: &Task, new: &NewEntry) -> Result<(), RequestError> {
         )),
         Some(_) | None => Ok(()),
     }
+}
+
+/// The inline value of a note.
+fn text_of(new: &NewEntry) -> String {
+    let Some(Payload::Inline(bytes)) = payload_of(new) else { return String::new() };
+    clip(String::from_utf8_lossy(bytes).into_owned())
 }
 
 pub(super) fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
@@ -154,7 +165,7 @@ impl Journals {
 
             let gives_way = |stored: &&Entry| {
                 let stored = &stored.content;
-                notes == Notes::Accepted && stored.kind != kind && stored.is_early_signal()
+                notes != Notes::Refused && stored.kind != kind && stored.is_early_signal()
             };
             match self.entry(id, &new.name).filter(|stored| !gives_way(stored)) {
                 Some(stored) if stored.content.kind != kind => {
@@ -192,13 +203,14 @@ impl Journals {
         }
         write.suspend.as_ref().map_or(Ok(()), check_wait)?;
         self.check_values(cx, &task.spec.namespace, write, space)?;
+        self.check_saves(cx, task, write)?;
 
         if added + added_notes == 0 {
             return Ok(());
         }
 
         let mut size = self.size(id);
-        if notes == Notes::Accepted {
+        if notes != Notes::Refused {
             // Each has a limit of its own, so that no outside sender can use up the handler's.
             check_journal_limits(
                 id,
@@ -226,7 +238,7 @@ impl Journals {
     ) -> StepResult {
         let writer = write.task;
         let first_new = cx.tasks().next_id();
-        let outcome = self.write(cx, write, Notes::Accepted, space)?;
+        let outcome = self.write(cx, write, Notes::All, space)?;
         let Some(above) = self.parent(writer) else { return Ok(outcome) };
 
         let ancestors = [&[above.task], above.ancestors.as_slice()].concat();
@@ -260,18 +272,36 @@ impl Journals {
         let cancel = self.entry(id, ENTRY_CANCEL);
         let is_informed = cancel.is_none_or(|cancel| cancel.content.seq <= after);
 
+        let mut updated = task.clone();
         let mut has_progressed = false;
         for mut new in entries {
+            if let EntryContent::Save(changes) = new.content {
+                self.save(cx, id, new.name, changes);
+                continue;
+            }
+            if let Some((tries, step)) = note::failed_step(&new.name) {
+                // The note may have been overtaken by the step's result.
+                if self.entry(id, step).is_none() {
+                    updated.note_failing(step, tries, text_of(&new));
+                }
+                let running = format!("{}{step}", note::RUNNING);
+                self.drop_entry(id, &running, &mut cx.store.journal_blobs());
+                continue;
+            }
+
             let is_repeated = match new.content {
                 EntryContent::Step { .. } => cx.faults.injected().step_overwritten,
                 EntryContent::Child { .. } => cx.faults.injected().child_doubled,
                 EntryContent::Signal { .. }
                 | EntryContent::Sleep { .. }
-                | EntryContent::Send(_) => false,
+                | EntryContent::Send(_)
+                | EntryContent::Save(_) => false,
             };
             let is_new = match notes {
                 Notes::Refused => self.entry(id, &new.name).is_none(),
-                Notes::Accepted => self.make_way(id, &new, &mut cx.store.journal_blobs()),
+                Notes::Accepted | Notes::All => {
+                    self.make_way(id, &new, &mut cx.store.journal_blobs())
+                }
             };
             if !(is_new || is_repeated) {
                 continue;
@@ -281,15 +311,19 @@ impl Journals {
             let is_step = matches!(new.content, EntryContent::Step { .. });
             has_progressed |=
                 !is_note && matches!(new.content, EntryContent::Step { result: Ok(_), .. });
-            if notes == Notes::Accepted && (is_note || !is_step) {
+            if notes != Notes::Refused && (is_note || !is_step) {
                 new.began_after = Some(self.seq(id));
+            }
+
+            if !is_note {
+                self.note_extension(cx.at.now, &mut updated, &new.name);
             }
 
             let is_attached = matches!(new.content, EntryContent::Child { detached: false, .. });
             let child = self.add_entry(cx, task, new);
             // The writer did not know of the cancel, so this child is no part of a compensation.
             if let Some(child) =
-                child.filter(|_| notes == Notes::Accepted && is_attached && !is_informed)
+                child.filter(|_| notes != Notes::Refused && is_attached && !is_informed)
             {
                 self.cancel_by(cx, child, cx.at.now, "its parent was cancelled");
             }
@@ -312,18 +346,31 @@ impl Journals {
             self.drop_notes(id, note::RUNNING, &mut cx.store.journal_blobs());
         }
 
-        if suspends || has_progressed {
-            let mut task = task.clone();
-            // A step that keeps failing must use up the task's attempts in the end.
-            let had_failures = (has_progressed || !is_backoff) && task.reset_failures();
-            if suspends {
-                task.attempt_ended(lease.token, SUSPENDED.to_owned());
-                cx.release(task, lease, Phase::Suspended, SUSPENDED.to_owned());
-            } else if had_failures {
-                cx.store.replace(task);
-            }
+        // A step that keeps failing must use up the task's attempts in the end.
+        let had_failures = (has_progressed || suspends && !is_backoff) && updated.reset_failures();
+        if suspends {
+            updated.attempt_ended(lease.token, SUSPENDED.to_owned());
+            cx.release(updated, lease, Phase::Suspended, SUSPENDED.to_owned());
+        } else if had_failures || updated.run() != task.run() {
+            cx.store.replace(updated);
         }
         suspends
+    }
+
+    /// Updates a run whose handler adds the entry `name` to its journal.
+    fn note_extension(&mut self, now: Time, task: &mut Task, name: &str) {
+        // The grace period of a stop counts from the end of the steps that were running.
+        if task.run().cancel.is_some_and(|cancel| cancel.is_stop && !cancel.has_interrupted) {
+            self.restart_grace(now, task.id);
+        }
+
+        task.update_run(|run| {
+            run.tie.clone_from(&run.version);
+            run.failing.take_if(|failing| failing.step == name || name == ENTRY_INTERRUPTED);
+            if let Some(cancel) = &mut run.cancel {
+                cancel.has_interrupted |= name == ENTRY_INTERRUPTED;
+            }
+        });
     }
 
     /// Returns the child, if the entry has one.
@@ -369,6 +416,7 @@ impl Journals {
                 stored.value = Some(Payload::default());
                 send(cx, task, *turn);
             }
+            EntryContent::Save(_) => unreachable!("a save of task {} became an entry", task.id),
         }
 
         let child = stored.task;

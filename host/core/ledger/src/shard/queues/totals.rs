@@ -22,7 +22,7 @@ pub(crate) struct QueueTotals {
     waiting: OrdMap<Time, u64>,
     /// The number of those that may not start at ledger time.
     delayed: u64,
-    /// The number of suspended tasks, which count as queued but wait for no agent.
+    /// The number of suspended and paused tasks, which wait for no agent despite their state.
     suspended: u64,
     /// The number of tasks without a fairness key that are ready at ledger time.
     unkeyed_ready: u64,
@@ -83,6 +83,10 @@ fn waits_from(task: &Task, ready_from: Time) -> Time {
     ready_from.max(task.recovery().retried.unwrap_or(task.created))
 }
 
+fn is_parked(task: &Task) -> bool {
+    task.is_suspended() || task.is_paused()
+}
+
 impl QueueTable {
     /// By namespace, and then by name.
     pub(crate) const fn all(&self) -> &OrdMap<Arc<str>, OrdMap<Arc<str>, QueueTotals>> {
@@ -116,7 +120,7 @@ impl QueueTable {
             if let Some(count) = totals.count_of(task.state()) {
                 *count += 1;
             }
-            totals.suspended += u64::from(task.is_suspended());
+            totals.suspended += u64::from(is_parked(task));
             if let Some(from) = ready_from {
                 *totals.waiting.entry(waits_from(task, from)).or_default() += 1;
                 totals.delayed += u64::from(from > now);
@@ -135,7 +139,7 @@ impl QueueTable {
             if let Some(count) = totals.count_of(task.state()) {
                 *count = count.saturating_sub(1);
             }
-            totals.suspended = totals.suspended.saturating_sub(u64::from(task.is_suspended()));
+            totals.suspended = totals.suspended.saturating_sub(u64::from(is_parked(task)));
             if let Some(from) = ready_from {
                 count_down(&mut totals.waiting, &waits_from(task, from));
                 totals.delayed = totals.delayed.saturating_sub(u64::from(from > now));

@@ -50,6 +50,12 @@ impl Task {
             had_any |= recovery.losses > 0 || recovery.suspected;
             (recovery.losses, recovery.suspected) = (0, false);
         }
+
+        had_any |= self.run().outage.is_some() || !self.run().tried.is_empty();
+        self.update_run(|run| {
+            run.outage = None;
+            run.tried.clear();
+        });
         had_any
     }
 }

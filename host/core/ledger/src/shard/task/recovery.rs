@@ -17,6 +17,7 @@ use quorate_types::rng::Rng;
 use quorate_types::text::clipped;
 use quorate_types::{AgentId, Retry, TaskId, Time};
 
+use super::run::RunState;
 use super::{Phase, Task, TaskLease};
 use crate::limits::{DECISIONS_MAX, LOST_MAX};
 use crate::set_hash::{Canonical, HashWriter};
@@ -57,6 +58,9 @@ pub(crate) struct RecoveryState {
     /// Whether `not_before` came from a delay, if its value suggests otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) has_delay: Option<bool>,
+    /// Absent below feature level 27.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) run: Option<Box<RunState>>,
 }
 
 impl Canonical for RecoveryState {
@@ -70,6 +74,7 @@ impl Canonical for RecoveryState {
             decisions,
             inherits_key,
             has_delay,
+            run,
         } = self;
         (*counts_lost, *losses, *suspected).write(out);
         (*shared, *retried).write(out);
@@ -80,6 +85,10 @@ impl Canonical for RecoveryState {
         }
         if has_delay.is_some() {
             has_delay.write(out);
+        }
+        if let Some(run) = run {
+            "run".write(out);
+            run.write(out);
         }
     }
 }
@@ -93,6 +102,7 @@ static NO_RECOVERY: RecoveryState = RecoveryState {
     decisions: Vec::new(),
     inherits_key: false,
     has_delay: None,
+    run: None,
 };
 
 impl Task {
@@ -121,6 +131,7 @@ impl Task {
             Phase::Leased(_) => self.progress().decisions.last()?.at,
             Phase::Queued
             | Phase::Suspended
+            | Phase::Paused { .. }
             | Phase::Completed { .. }
             | Phase::DeadLetter { .. }
             | Phase::Cancelled { .. } => return None,

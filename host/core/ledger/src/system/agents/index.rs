@@ -34,6 +34,8 @@ pub enum Tag<'a> {
     Capability(&'a str),
     /// The agent names this queue.
     Queue(&'a str),
+    /// The agent has this version.
+    Version(&'a str),
 }
 
 impl<'a> Tag<'a> {
@@ -55,6 +57,7 @@ impl<'a> Tag<'a> {
             Self::Namespace(name) => Key::Named(Kind::Namespace, name),
             Self::Capability(name) => Key::Named(Kind::Capability, name),
             Self::Queue(name) => Key::Named(Kind::Queue, name),
+            Self::Version(name) => Key::Named(Kind::Version, name),
         }
     }
 }
@@ -65,6 +68,7 @@ pub(crate) enum Kind {
     Namespace,
     Capability,
     Queue,
+    Version,
 }
 
 enum Key<'a> {
@@ -76,7 +80,7 @@ enum Key<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AgentIndex {
     plain: OrdMap<Tag<'static>, AgentSet>,
-    named: [OrdMap<Arc<str>, AgentSet>; 3],
+    named: [OrdMap<Arc<str>, AgentSet>; 4],
 }
 
 impl AgentIndex {
@@ -142,6 +146,7 @@ fn tags_of(agent: Option<&Agent>) -> Vec<Tag<'_>> {
     tags.extend(agent.takes_calls().then_some(Tag::Callable));
     tags.extend(options.queues.is_empty().then_some(Tag::AnyQueue));
     tags.extend(options.queues.iter().map(|name| Tag::Queue(name)));
+    tags.extend(agent.profile.version.as_deref().map(Tag::Version));
     tags.sort_unstable();
     tags
 }

@@ -106,6 +106,7 @@ impl Agents {
             plugin,
             ended,
             options,
+            registered: profile.describes_runs().then_some(cx.at.civil),
             profile,
         });
         Ok(Outcome::Registered(id, incarnation))

@@ -8,9 +8,12 @@ mod events;
 mod graphs;
 mod journal;
 mod notes;
+mod pauses;
 mod removal;
 mod rewind;
+mod saves;
 mod sessions;
+mod stops;
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -64,6 +67,14 @@ impl Run {
 
     fn write(&mut self, write: JournalWrite) -> JournalWritten {
         let outcome = self.outcome(ShardCommand::WriteJournal(write));
+        let Outcome::JournalWritten(written) = outcome else { panic!("{outcome:?}") };
+        self.restart();
+        written
+    }
+
+    /// Writes as a leader at the newest feature level does.
+    fn write_newest(&mut self, write: JournalWrite) -> JournalWritten {
+        let outcome = self.outcome(ShardCommand::WriteWithAncestors(write));
         let Outcome::JournalWritten(written) = outcome else { panic!("{outcome:?}") };
         self.restart();
         written

@@ -23,6 +23,18 @@ pub const REWOUND: &str = "$rewound";
 /// `$unread/NAME`, written by the ledger: a signal whose name the handler used for something else.
 pub const UNREAD: &str = "$unread/";
 
+/// `$failed/N/STEP`: N tries of the step have failed in this attempt. The value is the error. The
+/// ledger keeps this in the task's record, and not in the journal.
+pub const FAILED: &str = "$failed/";
+/// `$save/PLACE/N`: the Nth save after the handler got the outcome with the `seq` PLACE.
+pub const SAVE: &str = "$save/";
+/// `$aborted/STEP`: a graceful cancel has aborted the step. The value has its events.
+pub const ABORTED: &str = "$aborted/";
+/// `$doubt/STEP`: the step has no result, but may have had its effect before a graceful cancel.
+pub const DOUBT: &str = "$doubt/";
+/// `$events/N`: the hashes of the events outside steps, from the Nth on.
+pub const EVENTS: &str = "$events/";
+
 /// Whether an entry is a note.
 pub fn is_note(name: &str) -> bool {
     name.starts_with('$') && name != ENTRY_CANCEL && name != ENTRY_INTERRUPTED
@@ -40,4 +52,21 @@ pub fn writable_kind(name: &str) -> Option<EntryKind> {
 /// The step whose next try waits for this note.
 pub fn retried_step(name: &str) -> Option<&str> {
     name.strip_prefix(RETRY)?.split_once('/').map(|(_number, step)| step)
+}
+
+/// Whether this is one of the notes that require feature level 27. Each has the kind of a step.
+pub fn is_about_run(name: &str) -> bool {
+    [FAILED, SAVE, ABORTED, DOUBT, EVENTS].iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// The failed tries and the step of a [`FAILED`] note.
+pub fn failed_step(name: &str) -> Option<(u32, &str)> {
+    let (tries, step) = name.strip_prefix(FAILED)?.split_once('/')?;
+    Some((tries.parse().ok()?, step))
+}
+
+/// The position of a [`SAVE`] note. A later save has a higher one.
+pub fn save_position(name: &str) -> Option<(u64, u64)> {
+    let (place, number) = name.strip_prefix(SAVE)?.split_once('/')?;
+    Some((place.parse().ok()?, number.parse().ok()?))
 }

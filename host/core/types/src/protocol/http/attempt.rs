@@ -1,11 +1,13 @@
-//! The bodies about a running attempt: its progress, its streamed output and its deferral.
+//! The bodies about a running attempt: its progress, its streamed output, its deferral, its pause
+//! and its cancel.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::id::{AgentId, PolicyEpoch, Token};
+use crate::id::{AgentId, PolicyEpoch, TaskId, Token};
 use crate::limits::{DEFER_MS_MAX, OUTPUT_BYTES_MAX};
 use crate::task::Payload;
+use crate::worker::EXCHANGE_ITEMS_MAX;
 
 /// The request header that chooses the form of a call's reply.
 pub const HEADER_REPLY: &str = "quorate-reply";
@@ -62,6 +64,41 @@ pub struct DeferTask {
     /// The cause.
     #[serde(default)]
     pub reason: String,
+}
+
+/// A request to pause a run: `POST /v1/tasks/{id}/pause`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct PauseTask {
+    /// The lease's token.
+    pub token: Token,
+    /// The cause.
+    pub reason: String,
+}
+
+impl PauseTask {
+    /// Creates a request.
+    pub const fn new(token: Token, reason: String) -> Self {
+        Self { token, reason }
+    }
+}
+
+/// The request of `POST /v1/tasks:cancelling`, and its response with the tasks that are being
+/// cancelled.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct TaskIds {
+    /// The tasks.
+    #[schemars(length(max = EXCHANGE_ITEMS_MAX))]
+    pub ids: Vec<TaskId>,
+}
+
+impl TaskIds {
+    /// Creates a list.
+    pub const fn new(ids: Vec<TaskId>) -> Self {
+        Self { ids }
+    }
 }
 
 /// A request to try a call again later: `POST /v1/calls/{id}/defer`.

@@ -111,3 +111,20 @@ pub struct SessionSignalled {
     /// The turn that got the signal.
     pub turn: TaskId,
 }
+
+/// The request of `POST /v1/sessions/{capability}/{name}/stop`, and its response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StopTurn {
+    /// In the request, the turn to stop; the current one if omitted. In the response, the turn that
+    /// was stopped; absent if there was nothing to stop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub turn: Option<TaskId>,
+}
+
+impl StopTurn {
+    /// Creates a request or a response.
+    pub const fn new(turn: Option<TaskId>) -> Self {
+        Self { turn }
+    }
+}

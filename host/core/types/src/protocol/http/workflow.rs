@@ -6,10 +6,12 @@ use serde::{Deserialize, Serialize};
 use super::{EventInput, TaskInput};
 use crate::id::{TaskId, Token};
 use crate::problem::Problem;
+use crate::session::StateChanges;
 use crate::task::Payload;
 use crate::workflow::{JournalWritten, TIMER_MS_MAX, WRITE_ENTRIES_MAX, Wait};
 
-/// A new entry. It has exactly one of `value`, `error`, `child`, `send`, `signal` and `sleep_ms`.
+/// A new entry. It has exactly one of `value`, `error`, `child`, `send`, `signal`, `sleep_ms` and
+/// `state`.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EntryInput {
@@ -42,6 +44,8 @@ pub struct EntryInput {
     /// The length of a sleep, milliseconds.
     #[schemars(range(max = TIMER_MS_MAX))]
     pub sleep_ms: Option<u64>,
+    /// For the note `$save/PLACE/N`, the new values of the session's state. `null` deletes its key.
+    pub state: Option<StateChanges>,
 }
 
 /// A write to a journal: `POST /v1/tasks/{id}/journal`.

@@ -165,6 +165,10 @@ table! {
     // Sessions and events.
     sessions(listing: Listing, capability: Option<String>, read: Consistency) -> SessionPage =
         Request::Session(SessionRequest::List(listing, capability, read)), Reply::Sessions(it) => it;
+    search_sessions(listing: Listing, capability: Option<String>, text: String, read: Consistency) -> SessionPage =
+        Request::Session(SessionRequest::Search(listing, capability, text, read)), Reply::Sessions(it) => it;
+    stop_turn(session: SessionId, turn: TaskId, is_operator: bool) -> TasksChanged =
+        Request::Session(SessionRequest::Stop { session, turn, is_operator }), Reply::TasksChanged(it) => it;
     session(id: SessionId, read: Consistency) -> SessionView =
         Request::Session(SessionRequest::Get(id, read)), Reply::Session(it) => *it;
     session_state(id: SessionId, query: StateQuery, read: Consistency) -> StatePage =
@@ -179,6 +183,8 @@ table! {
     // Workflows.
     retry_from(task: TaskId, entry: String) -> TasksChanged =
         Request::Workflow(WorkflowRequest::RetryFrom(task, entry)), Reply::TasksChanged(it) => it;
+    retry_paused(selector: TaskSelector) -> TasksChanged =
+        Request::Workflow(WorkflowRequest::RetryPaused(selector)), Reply::TasksChanged(it) => it;
     task_links(query: super::LinkQuery, consistency: Consistency) -> super::LinkPage =
         Request::Workflow(WorkflowRequest::Links(query, consistency)), Reply::Links(it) => it;
     remove_subtrees(tasks: Vec<TaskId>) -> TasksChanged =

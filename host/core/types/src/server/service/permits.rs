@@ -151,6 +151,7 @@ impl Check<'_> {
             Request::Workflow(WorkflowRequest::Signal(signal)) => self.look_up([Task(signal.task)]),
             Request::Workflow(WorkflowRequest::Fields(tasks)) => self.look_up(tasks.iter().copied().map(Task)),
             Request::Worker(WorkerRequest::DeferTask(deferral)) => self.look_up([Task(deferral.task)]),
+            Request::Worker(WorkerRequest::PauseTask(pause)) => self.look_up([Task(pause.task)]),
             // The ledger skips the attempts of tasks in other namespaces.
             Request::Worker(WorkerRequest::Finish { namespace: Some(namespace), .. }) => self.namespace(namespace),
             Request::Worker(WorkerRequest::Finish { namespace: None, attempts }) =>
@@ -161,7 +162,10 @@ impl Check<'_> {
                 self.namespace(&query.filter.namespace),
 
             // Sessions and events.
-            Request::Session(SessionRequest::List(listing, ..)) => self.namespace(&listing.namespace),
+            Request::Session(SessionRequest::List(listing, ..) | SessionRequest::Search(listing, ..)) =>
+                self.namespace(&listing.namespace),
+            // The ledger refuses a task that is no turn of this session.
+            Request::Session(SessionRequest::Stop { session, .. }) => self.namespace(session.namespace()),
             Request::Session(SessionRequest::Get(id, _) | SessionRequest::State(id, ..) | SessionRequest::Configure(id, _)) =>
                 self.namespace(id.namespace()),
             Request::Session(SessionRequest::TurnState(task, ..)) => self.look_up([Task(*task)]),
@@ -238,7 +242,7 @@ impl Check<'_> {
 
             // The work of servers, and requests whose role was refused above.
             Request::Cancel(_) | Request::RetryTasks(_) | Request::RemoveTasks(_)
-            | Request::Workflow(WorkflowRequest::Links(..) | WorkflowRequest::RemoveSubtrees(_))
+            | Request::Workflow(WorkflowRequest::Links(..) | WorkflowRequest::RemoveSubtrees(_) | WorkflowRequest::RetryPaused(_))
             | Request::Workflow(WorkflowRequest::Cancel { .. } | WorkflowRequest::RetryFrom(..) | WorkflowRequest::SkipTime(..))
             | Request::Session(SessionRequest::Remove { .. } | SessionRequest::Deliver(..))
             | Request::Queue(QueueRequest::SetPaused(..) | QueueRequest::SetPausedIn(..))

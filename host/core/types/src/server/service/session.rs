@@ -9,7 +9,7 @@ use crate::session::{SessionId, SessionSettings};
 use crate::task::Submission;
 use crate::task_event::{EventDrop, NewEvent};
 
-/// A request about sessions or events. All require feature level 26.
+/// A request about sessions or events. All require feature level 26, unless they say otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionRequest {
     /// Lists sessions, optionally only those of one capability.
@@ -35,6 +35,17 @@ pub enum SessionRequest {
     Events(EventQuery),
     /// Hands the start of a shard's outbox to this shard. The sending shard's leader sends this.
     Deliver(GroupId, Delivery),
+    /// Like `List`, for the sessions whose name contains this text. Requires feature level 27.
+    Search(Listing, Option<String>, String, Consistency),
+    /// Stops a turn, unless it has ended. Requires feature level 27.
+    Stop {
+        /// The session.
+        session: SessionId,
+        /// The turn.
+        turn: TaskId,
+        /// Whether the sender may also stop a turn whose handler does not pause on failure.
+        is_operator: bool,
+    },
 }
 
 /// The values that a read of the state returns.

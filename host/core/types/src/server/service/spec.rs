@@ -9,13 +9,13 @@ use crate::feature_level::FEATURE_LEVEL_COMPACTION as COMPACTION;
 use crate::feature_level::{
     FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_BACKUPS as BACKUPS,
     FEATURE_LEVEL_FAILURE_HANDLING as FAILURES, FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY,
-    FEATURE_LEVEL_QUEUES as QUEUES, FEATURE_LEVEL_QUOTAS as QUOTAS, FEATURE_LEVEL_REPLAY as REPLAY,
-    FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS, FEATURE_LEVEL_ROTATION as ROTATION,
-    FEATURE_LEVEL_ROUTING as ROUTING, FEATURE_LEVEL_SECRETS as SECRETS,
-    FEATURE_LEVEL_SESSIONS as SESSIONS, FEATURE_LEVEL_SETUP as SETUP,
-    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH,
-    FEATURE_LEVEL_TREE_REMOVAL as TREE_REMOVAL, FEATURE_LEVEL_WORKERS as WORKERS,
-    FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
+    FEATURE_LEVEL_PAUSES as PAUSES, FEATURE_LEVEL_QUEUES as QUEUES, FEATURE_LEVEL_QUOTAS as QUOTAS,
+    FEATURE_LEVEL_REPLAY as REPLAY, FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS,
+    FEATURE_LEVEL_ROTATION as ROTATION, FEATURE_LEVEL_ROUTING as ROUTING,
+    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SESSIONS as SESSIONS,
+    FEATURE_LEVEL_SETUP as SETUP, FEATURE_LEVEL_SWARMS as SWARMS,
+    FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_TREE_REMOVAL as TREE_REMOVAL,
+    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
@@ -123,6 +123,12 @@ impl Request {
             Self::Session(SessionRequest::Configure(..)) => op("a session", SESSIONS, WORKER, UNAUDITED, Command),
             Self::Session(SessionRequest::Remove { .. }) =>
                 op("removing a session", SESSIONS, OPERATOR, UNAUDITED, Command),
+            Self::Session(SessionRequest::Search(..)) =>
+                op("searching sessions", PAUSES, VIEWER, UNAUDITED, Read(Server)),
+            Self::Session(SessionRequest::Stop { is_operator: false, .. }) =>
+                op("stopping a turn", PAUSES, WORKER, UNAUDITED, Command),
+            Self::Session(SessionRequest::Stop { is_operator: true, .. }) =>
+                op("stopping a turn that does not pause", PAUSES, OPERATOR, UNAUDITED, Command),
             Self::Session(SessionRequest::Publish(_)) => op("an event", SESSIONS, WORKER, UNAUDITED, Other),
             Self::Session(SessionRequest::Events(_)) => op("reading events", SESSIONS, VIEWER, UNAUDITED, Other),
             Self::Session(SessionRequest::Deliver(..)) =>
@@ -146,6 +152,12 @@ impl Request {
             Self::RemoveTasks(_) => op("removing tasks", FAILURES, OPERATOR, UNAUDITED, Command),
 
             // Workflows.
+            Self::Workflow(WorkflowRequest::Write(write)) if write.level() == PAUSES =>
+                op("a save or this note in a journal", PAUSES, WORKER, UNAUDITED, Command),
+            Self::Workflow(WorkflowRequest::RetryPaused(_)) =>
+                op("retrying paused runs", PAUSES, OPERATOR, UNAUDITED, Command),
+            Self::Workflow(WorkflowRequest::Search(search, _)) if search.paused.is_some() =>
+                op("listing paused runs", PAUSES, VIEWER, UNAUDITED, Read(Server)),
             Self::Workflow(WorkflowRequest::Write(write)) if write.level() == REPLAY =>
                 op("an event, a send or a note in a journal", REPLAY, WORKER, UNAUDITED, Command),
             Self::Workflow(WorkflowRequest::RetryFrom(..)) =>
@@ -201,6 +213,8 @@ impl Request {
             Self::Register(_) | Self::Deregister(..) =>
                 op("a registration", 1, WORKER, UNAUDITED, Command),
             Self::AgentRouting(_) => read("reading agents", OwnCopy),
+            Self::RegisterAgent(registration) if registration.profile.describes_runs() =>
+                op("a worker with a version or a handler that pauses", PAUSES, WORKER, UNAUDITED, Command),
             Self::RegisterAgent(registration) if !registration.profile.is_default() =>
                 op("an agent with labels, a weight or pass-through", ROUTING, WORKER, UNAUDITED, Command),
             Self::RegisterAgent(registration) =>
@@ -265,6 +279,7 @@ impl Request {
             Self::Worker(WorkerRequest::Metrics(..)) => op("reporting metrics", 1, WORKER, UNAUDITED, Other),
             Self::Worker(WorkerRequest::DeferTask(_)) =>
                 op("a worker's progress, output or deferral", HANDLERS, WORKER, UNAUDITED, Command),
+            Self::Worker(WorkerRequest::PauseTask(_)) => op("pausing a run", PAUSES, WORKER, UNAUDITED, Command),
             Self::Worker(WorkerRequest::ReadOutput(..)) =>
                 op("a worker's progress, output or deferral", HANDLERS, VIEWER, UNAUDITED, Other),
 

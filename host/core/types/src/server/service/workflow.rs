@@ -56,6 +56,8 @@ pub enum WorkflowRequest {
     Links(LinkQuery, Consistency),
     /// Removes up to [`LINKS_MAX`] tasks of one shard, unless that would leave a child behind.
     RemoveSubtrees(Vec<TaskId>),
+    /// Retries the paused runs among these tasks. Requires feature level 27.
+    RetryPaused(TaskSelector),
 }
 
 /// The most tasks in a [`LinkPage`] or a removal, which is the size of a filter's page.

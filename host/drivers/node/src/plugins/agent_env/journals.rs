@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_types::progress::Progress;
+use quorate_types::run::Pause;
 use quorate_types::service::{
     Consistency, NodePhase, Publication, StateQuery, WorkflowRequest, op,
 };
@@ -94,6 +95,11 @@ impl JournalEnv for AgentEnvironment {
 
     fn defer(&self, deferral: Deferral) -> Action<'_, ()> {
         let request = Request::Worker(WorkerRequest::DeferTask(deferral));
+        Box::pin(persist(move || self.commit(request.clone())))
+    }
+
+    fn pause(&self, pause: Pause) -> Action<'_, ()> {
+        let request = Request::Worker(WorkerRequest::PauseTask(pause));
         Box::pin(persist(move || self.commit(request.clone())))
     }
 

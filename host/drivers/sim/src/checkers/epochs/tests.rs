@@ -51,6 +51,8 @@ fn assign(state: u64) -> Command {
         load: LoadSample::default(),
         term_ms: 1,
         attester: None,
+        version: None,
+        pauses: false,
     };
     ShardCommand::Assign(vec![assignment]).into()
 }

@@ -1,8 +1,8 @@
 //! Checks of queues, deployments, rollouts and policies.
 
 use quorate_types::doctor::{
-    Evictions, Finding, ReachedLimit, SLOT_LOADING, StuckDeployment, StuckQueue, StuckRollout,
-    StuckWork,
+    Evictions, Finding, PausedRuns, ReachedLimit, SLOT_LOADING, StuckDeployment, StuckQueue,
+    StuckRollout, StuckWork,
 };
 use quorate_types::queue::ScopedName;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -15,6 +15,7 @@ pub(super) fn check(work: &StuckWork) -> impl Iterator<Item = Finding> {
     queues
         .chain(work.full.iter().map(limit))
         .chain(work.paused.iter().map(paused))
+        .chain(work.paused_runs.iter().map(paused_runs))
         .chain(work.deployments.iter().map(deployment))
         .chain(work.rollouts.iter().map(rollout))
         .chain(work.evictions.iter().map(evictions))
@@ -79,6 +80,17 @@ fn paused(queue: &ScopedName) -> Finding {
     let repair =
         format!("run `quorate queue resume {}{}`", word(&queue.name), namespace_flag(queue));
     Finding::new("queue-paused", summary, "an operator paused it", repair).notice_if(true)
+}
+
+fn paused_runs(PausedRuns { namespace, count, task, reason }: &PausedRuns) -> Finding {
+    let runs = if *count == 1 { "run" } else { "runs" };
+    let summary = format!("namespace `{namespace}` has {count} paused {runs}");
+    let flag = namespace_flag(&ScopedName::new(namespace, ""));
+    let repair = format!(
+        "run `quorate task why {task}` and repair the cause; then start a worker of another \
+         version, or run `quorate task retry --paused{flag}`"
+    );
+    Finding::new("runs-paused", summary, reason, repair)
 }
 
 fn deployment(stuck: &StuckDeployment) -> Finding {

@@ -42,16 +42,16 @@ impl Run {
         assert_eq!(self.outcome(ShardCommand::ChangeQuota(change, 1)), Outcome::Done);
     }
 
-    fn set(&mut self, lease: Lease, value: Option<Payload>) -> Result<(), RequestError> {
+    pub(super) fn set(&mut self, lease: Lease, value: Option<Payload>) -> Result<(), RequestError> {
         self.commit(lease, Effects { state: [("key".into(), value)].into(), events: Vec::new() })
     }
 
-    fn value(&self, name: &str) -> Option<Payload> {
+    pub(super) fn value(&self, name: &str) -> Option<Payload> {
         let page = self.ledger.session_state(&session(name), &StateQuery::Key("key".into()));
         page?.values.remove("key")
     }
 
-    fn current(&self, name: &str) -> Option<TaskId> {
+    pub(super) fn current(&self, name: &str) -> Option<TaskId> {
         self.ledger.session(&session(name))?.current
     }
 
@@ -63,7 +63,7 @@ impl Run {
         );
     }
 
-    fn refused_retry(&mut self, id: TaskId) -> String {
+    pub(super) fn refused_retry(&mut self, id: TaskId) -> String {
         self.refusal(ShardCommand::RetryTasks(TaskSelector::Id(id))).to_string()
     }
 

@@ -1,0 +1,113 @@
+//! Reads of paused runs, and of the versions that runs are tied to.
+
+use quorate_types::run::RunView;
+use quorate_types::{Requirements, TaskId};
+
+use crate::command::Resumption;
+use crate::ledger::Ledger;
+use crate::shard::Shard;
+use crate::shard::streams::stream_of;
+use crate::shard::task::Task;
+use crate::system::agents::Tag;
+use crate::system::records::Agent;
+
+/// A task's version, pause and cancel, unless it has nothing to show.
+pub(crate) fn run_view(shard: &Shard, task: &Task) -> Option<Box<RunView>> {
+    let mut view = task.run_view(shard.clock());
+    if task.finished().is_none() && shard.journals().seq(task.id) > 0 {
+        let stream = shard.streams().get(&stream_of(task));
+        view.stored_outside_steps = Some(stream.map_or(0, |it| it.stored_outside_steps(task.id)));
+    }
+    (view != RunView::default()).then(|| Box::new(view))
+}
+
+/// Reads of a shard.
+impl Ledger {
+    /// Whether the shard has a paused run.
+    pub fn has_paused_runs(&self) -> bool {
+        !self.shard.tasks().runs().paused().is_empty()
+    }
+
+    /// The unfinished runs of a namespace that stay with a version.
+    pub fn runs_of_version(&self, namespace: &str, version: &str) -> u64 {
+        self.shard.tasks().runs().tied_to(namespace, version)
+    }
+
+    /// The paused runs that a worker of another version could try. That version must be new to the
+    /// run, or the worker must have come up since the run began to fail. Otherwise two failing
+    /// versions would pass the run back and forth for ever.
+    pub fn resumptions(
+        &self,
+        system: &Self,
+        takes_work: &dyn Fn(&Agent) -> bool,
+        limit: usize,
+    ) -> Vec<Resumption> {
+        let mut found = Vec::new();
+        for (kind, runs) in self.shard.tasks().runs().paused() {
+            let others = system.agents_for(&kind.wanted).filter(|agent| {
+                agent.profile.version != kind.version
+                    && agent.serves(&kind.queue)
+                    && takes_work(agent)
+            });
+            let is_new = |agent: &Agent| !kind.tried.contains(&agent.profile.version);
+            let Some(agent) = others.max_by_key(|agent| (is_new(agent), agent.registered)) else {
+                continue;
+            };
+
+            let came_up = agent.registered.map(|at| self.clock_offset().undo(at));
+            let due =
+                runs.iter().take_while(|(since, _id)| is_new(agent) || Some(*since) < came_up);
+            for task in due.filter_map(|(_since, id)| self.shard.task(*id)) {
+                if found.len() == limit {
+                    return found;
+                }
+                let version = agent.profile.version.clone();
+                found.push(Resumption {
+                    task: task.id,
+                    attempts: task.progress().attempts,
+                    version,
+                });
+            }
+        }
+        found
+    }
+
+    /// Whether a task's handler pauses on failure. Before the first attempt, that is so if a worker
+    /// of `system` says so. Returns `None` unless the task is unfinished.
+    pub fn pauses_on_failure(&self, task: TaskId, system: &Self) -> Option<bool> {
+        let task = self.shard.task(task).filter(|task| task.finished().is_none())?;
+        if task.progress().attempts > 0 {
+            return Some(task.run().pauses);
+        }
+
+        let wanted = task.wanted();
+        let pauses = |agent: &Agent| agent.profile.pauses(wanted.capabilities.names());
+        let tags = Tag::all_of(Some(&wanted.namespace), &wanted.capabilities);
+        let mut registered = system.find_agents(&tags).peekable();
+        if registered.peek().is_some() {
+            return Some(registered.any(pauses));
+        }
+
+        // In the gap of a deploy, only the records of retired workers are left.
+        Some(system.agents().any(|agent| agent.spec.satisfies(wanted) && pauses(agent)))
+    }
+}
+
+/// Reads of the system group.
+impl Ledger {
+    /// The version that runs with these requirements stay with, if a worker of it can take them.
+    pub fn held_tie<'a>(
+        &self,
+        wanted: &'a Requirements,
+        takes_work: impl Fn(&Agent) -> bool,
+    ) -> Option<&'a str> {
+        let tie = wanted.tie.as_ref()?;
+        let mut tags = Tag::all_of(Some(&wanted.namespace), &wanted.capabilities);
+        tags.extend([Tag::Active, Tag::Version(&tie.version)]);
+
+        let mut agents = self.find_agents(&tags);
+        let is_held =
+            agents.any(|it| it.serves(&tie.queue) && !self.is_draining(it) && takes_work(it));
+        is_held.then_some(&tie.version)
+    }
+}

@@ -1,0 +1,55 @@
+//! A worker's request to pause a run, and the leader's decision to try it at another version.
+
+use quorate_types::run::Pause;
+use quorate_types::worker::Deferral;
+
+use super::release::{self, End};
+use super::report::{defer, reject_unsigned};
+use crate::command::Resumption;
+use crate::limits::clip;
+use crate::outcome::{Outcome, StepResult};
+use crate::shard::context::Ctx;
+use crate::shard::journals::Journals;
+use crate::shard::task::Task;
+
+/// A run that is being cancelled waits this long instead of pausing, since a worker with other code
+/// may yet compensate. The delay is part of the replicated state.
+const CANCELLING_DELAY_MS: u64 = 2_000;
+
+pub(in crate::shard) fn pause(cx: &mut Ctx<'_>, journals: &Journals, pause: Pause) -> StepResult {
+    let Pause { task: id, token, reason } = pause;
+    let task = cx.find(id)?;
+    if task.progress().failed == Some(token) || task.was_deferred(token) {
+        return Ok(Outcome::Done);
+    }
+    let lease = cx.check_token(&task, token)?;
+    reject_unsigned(lease, id)?;
+
+    if journals.is_cancelling(id) && !task.is_stopped() {
+        return defer(cx, Deferral { task: id, token, delay_ms: CANCELLING_DELAY_MS, reason });
+    }
+
+    let reason = clip(reason);
+    let mut failed = Task::clone(&task);
+    release::record_failure(&mut failed, token, &reason);
+    release::give_up(cx, journals, failed, lease, reason, End::Paused);
+    Ok(Outcome::Done)
+}
+
+pub(in crate::shard) fn resume(
+    cx: &mut Ctx<'_>,
+    journals: &mut Journals,
+    runs: Vec<Resumption>,
+) -> Outcome {
+    for Resumption { task: id, attempts, version } in runs {
+        let Some(task) = cx.task(id) else { continue };
+        if !task.is_paused() || task.progress().attempts != attempts {
+            continue;
+        }
+
+        let mut task = Task::clone(task);
+        task.note_resumption(version);
+        journals.requeue_because(cx, task, "a worker of another version is up");
+    }
+    Outcome::Done
+}

@@ -1,0 +1,212 @@
+//! A turn pays, and then meets an outage, two versions that cannot run it, and a stop.
+
+use quorate_types::agent::Registration;
+use quorate_types::run::Pause;
+use quorate_types::service::{Consistency, StateQuery, op};
+use quorate_types::session::SessionId;
+use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::task_info::TaskInfo;
+use quorate_types::worker::WorkerRequest;
+use quorate_types::workflow::{EntryContent, JournalWrite, NewEntry};
+use quorate_types::{
+    AgentId, Faults, Incarnation, NodeId, NodeService as _, Payload, Reply, Request, Submission,
+    TaskDefinition, TaskId, TaskState, Token,
+};
+
+use crate::invariant::Invariant;
+use crate::runner::Outcome;
+use crate::scenarios::Fixture;
+use crate::scenarios::steps::{NODES, handle, run_script, send, submit};
+use crate::workload::workers::external_spec;
+
+const CAPABILITY: &str = "chat";
+const SESSION: &str = "customer";
+/// More than a task has by default.
+const FAILURES: usize = 4;
+/// These rounds of polls together outlast the longest backoff of those failures.
+const ROUNDS: usize = 10;
+const POLL_MS: u64 = 300;
+
+/// Follows one turn that pauses on failure. The seed chooses the nodes of its workers and its client.
+pub fn run_paused_turn(seed: u64, shards: u16, faults: &Faults) -> Outcome {
+    run_script(seed, shards, faults, Invariant::NeverAbandoned, async |fixture| {
+        let node = |nth: u64| NODES[usize::try_from((seed + nth) % 3).unwrap_or(0)];
+        let old = Worker::register(fixture, node(0), "v1").await?;
+        let turn = Turn::send(fixture, node(1)).await?;
+
+        let mut token = turn.lease(&[old], old).await?;
+        turn.pay(token).await?;
+
+        // The new worker polls first each time, and must get nothing.
+        let new = Worker::register(fixture, node(2), "v2").await?;
+        let both = [new, old];
+        for _failure in 0..FAILURES {
+            turn.fail(token).await?;
+            token = turn.lease(&both, old).await?;
+        }
+
+        turn.pause(token).await?;
+        let token = turn.lease(&[old, new], new).await?;
+        turn.pause(token).await?;
+        turn.expect_to_stay_paused(&both).await?;
+
+        let next = Turn::send(fixture, node(1)).await?;
+        let token = turn.lease(&[new], new).await?;
+        turn.pause(token).await?;
+
+        turn.stop().await?;
+        let token = turn.lease(&[new], new).await?;
+        turn.pause(token).await?;
+        turn.expect_to_be_cancelled_with_its_save().await?;
+        next.lease(&[new], new).await.map(drop)
+    })
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Worker {
+    version: &'static str,
+    node: NodeId,
+    agent: AgentId,
+    incarnation: Incarnation,
+}
+
+impl Worker {
+    async fn register(
+        fixture: &Fixture,
+        node: NodeId,
+        version: &'static str,
+    ) -> Result<Self, String> {
+        let mut registration = Registration::from(external_spec(version, node, &[CAPABILITY], 1));
+        registration.profile.version = Some(version.to_owned());
+        registration.profile.pausing.insert(CAPABILITY.to_owned());
+
+        let (agent, incarnation) =
+            send(fixture, node, op::register_with_options(registration)).await?;
+        Ok(Self { version, node, agent, incarnation })
+    }
+
+    async fn poll(self, fixture: &Fixture) -> Result<Option<(TaskId, Token)>, String> {
+        let Self { node, agent, incarnation, .. } = self;
+        // A node that is behind would otherwise deliver a lease that has ended.
+        send(
+            fixture,
+            node,
+            Request::ReadBarrier(handle(fixture, node)?.layout().shards().collect()),
+        )
+        .await?;
+
+        let take = Request::Take { agent, incarnation, max: 1, wait_ms: POLL_MS, holding: None };
+        let Reply::Leases(grants) = send(fixture, node, op::untyped(take)).await? else {
+            return Err("a poll got no list of leases".to_owned());
+        };
+        Ok(grants.first().map(|grant| (grant.lease.task, grant.lease.token)))
+    }
+}
+
+struct Turn<'a> {
+    fixture: &'a Fixture,
+    /// The node that takes all requests other than polls.
+    node: NodeId,
+    task: TaskId,
+}
+
+fn session() -> SessionId {
+    SessionId::new(NAMESPACE_DEFAULT, CAPABILITY, SESSION)
+}
+
+impl<'a> Turn<'a> {
+    async fn send(fixture: &'a Fixture, node: NodeId) -> Result<Self, String> {
+        let capabilities = vec![CAPABILITY.to_owned()];
+        let spec = TaskDefinition { capabilities, ..TaskDefinition::default() }.in_session(SESSION);
+        let task = submit(fixture, node, Submission::new(spec, (0, 0, 0))).await?;
+        Ok(Self { fixture, node, task })
+    }
+
+    async fn read(&self) -> Result<TaskInfo, String> {
+        Ok(send(self.fixture, self.node, op::task(self.task, Consistency::Linearizable)).await?.0)
+    }
+
+    async fn next_lease(
+        &self,
+        workers: &[Worker],
+    ) -> Result<Option<(Worker, TaskId, Token)>, String> {
+        for worker in workers.iter().cycle().take(ROUNDS * workers.len()) {
+            if let Some((task, token)) = worker.poll(self.fixture).await? {
+                return Ok(Some((*worker, task, token)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Lets the workers poll in turn, until the expected one gets this turn.
+    async fn lease(&self, workers: &[Worker], expected: Worker) -> Result<Token, String> {
+        match self.next_lease(workers).await? {
+            Some((worker, task, token)) if worker == expected && task == self.task => Ok(token),
+            Some((worker, task, _token)) => Err(format!(
+                "{} got {task}, but {} should get {}",
+                worker.version, expected.version, self.task
+            )),
+            None => {
+                Err(format!("no worker got {}, which is {}", self.task, self.read().await?.state))
+            }
+        }
+    }
+
+    async fn pay(&self, token: Token) -> Result<(), String> {
+        let step = EntryContent::Step { result: Ok(Payload::default()), took_ms: 0 };
+        let save = EntryContent::Save([("paid".to_owned(), Some(Payload::default()))].into());
+        let write = JournalWrite {
+            task: self.task,
+            token,
+            after: 0,
+            entries: vec![
+                NewEntry::new("pay".into(), step),
+                NewEntry::new("$save/1/1".into(), save),
+            ],
+            handled: Vec::new(),
+            suspend: None,
+            events: Vec::new(),
+        };
+        send(self.fixture, self.node, op::write_journal(write)).await.map(drop)
+    }
+
+    async fn fail(&self, token: Token) -> Result<(), String> {
+        let failure = Request::Fail(self.task, token, "the model is down".to_owned(), true);
+        send(self.fixture, self.node, failure).await
+    }
+
+    async fn pause(&self, token: Token) -> Result<(), String> {
+        let pause = Pause { task: self.task, token, reason: "the replay diverged".to_owned() };
+        send(self.fixture, self.node, Request::Worker(WorkerRequest::PauseTask(pause))).await
+    }
+
+    async fn stop(&self) -> Result<(), String> {
+        send(self.fixture, self.node, op::stop_turn(session(), self.task, false)).await.map(drop)
+    }
+
+    async fn expect_to_stay_paused(&self, workers: &[Worker]) -> Result<(), String> {
+        if let Some((worker, task, _token)) = self.next_lease(workers).await? {
+            return Err(format!("{} got {task}, which both versions have paused", worker.version));
+        }
+
+        let info = self.read().await?;
+        if info.run.is_none_or(|run| run.paused.is_none()) {
+            return Err(format!("{} is {}, and not paused", self.task, info.state));
+        }
+        Ok(())
+    }
+
+    async fn expect_to_be_cancelled_with_its_save(&self) -> Result<(), String> {
+        let state = self.read().await?.state;
+        if state != TaskState::Cancelled {
+            return Err(format!("{} is {state} after its stop", self.task));
+        }
+
+        let read =
+            op::session_state(session(), StateQuery::Key("paid".into()), Consistency::Linearizable);
+        if send(self.fixture, self.node, read).await?.values.is_empty() {
+            return Err(format!("{} lost its save", self.task));
+        }
+        Ok(())
+    }
+}
