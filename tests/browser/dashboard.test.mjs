@@ -8,6 +8,7 @@ import { delimiter, join } from "node:path";
 import test from "node:test";
 
 import { WAIT_MS, startCluster, until } from "./cluster.mjs";
+import { pauses } from "./pauses.mjs";
 import { resources } from "./resources.mjs";
 import { routing } from "./routing.mjs";
 import { sessions } from "./sessions.mjs";
@@ -311,6 +312,7 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
   await resources(t, { cluster, page, base, open, see, button });
   await routing(t, { cluster, page, base, open, see, confirm });
   await sessions(t, { cluster, page, base, open, see, button, confirm });
+  await pauses(t, { cluster, page, open, see, button, confirm });
 }
 
 /** Four nodes are the fewest that form a council. */

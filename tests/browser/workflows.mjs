@@ -175,7 +175,7 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     await screenshot("failed-run");
   });
 
-  await t.test("a failed step is named in each client's quotes, without a journal", async () => {
+  await t.test("an earlier release's failed step is read from each client's error text", async () => {
     const cases = [
       [String.raw`StepFailed: the step 'a\\b \'c\' "d"\xa0e' failed: no`, `a\\b 'c' "d"\xa0e`],
       [`StepFailed: the step "it's" failed: no`, "it's"],
@@ -215,7 +215,7 @@ export async function workflows(t, { cluster, page, open, see, button, confirm }
     await write(note("$running/charge"), note("$timer/charge"), note("$patch/0/mail"));
     await open(`tasks/${run}`);
     await row("charge").getByText("running").waitFor();
-    await see(".notice", "In progress: step `charge` has been running");
+    await see(".notice", "In progress: step charge has been running");
     assert.deepEqual(await rowNames(), ["charge"]);
 
     // The result removes the note, and the new note keeps the number of entries from falling.

@@ -45,6 +45,8 @@ const TONES = {
     "requested",
     "timed-out",
     "unread",
+    "aborted",
+    "in-doubt",
     "withdrawn",
     "stale",
     "not-finite",
@@ -71,13 +73,20 @@ export const tone = (status) =>
 export const badge = (status, text = status.replaceAll("-", " ")) =>
   h(`span.badge.${tone(status)}`, null, text);
 /** A task's state, or what a workflow makes of it. */
-export function taskBadge({ state, finished, workflow, waiting }) {
-  if (workflow?.cancelling && !finished) return badge("cancelling");
+export function taskBadge({ state, finished, workflow, waiting, run }) {
+  if (workflow?.cancelling && !finished)
+    return badge(run?.cancel?.stop ? "stopping" : "cancelling");
+  if (run?.paused) return badge("paused");
   return badge(waiting ? "waiting" : state);
 }
 export const mono = (text) => h("code", null, text);
+/** Shows the parts of `text` that are in backticks as code. */
+export const withCode = (text) =>
+  text.split("`").map((part, index) => (index % 2 ? mono(part) : part));
 export const muted = (...children) => h("span.muted", null, children);
 export const digest = (hex) => h("code", { title: hex }, hex.slice(0, 12));
+/** A worker's version in a table, which has no room for a whole commit hash. */
+export const shortVersion = (version) => h("code.version", { title: version }, version);
 export const time = (at) => (at ? h("time", { title: date(at) }, relative(at)) : NONE);
 export const tags = (names) =>
   names?.length
@@ -89,6 +98,13 @@ export const tags = (names) =>
     : NONE;
 export const labels = (map) =>
   tags(Object.entries(map ?? {}).map(([key, value]) => `${key}=${value}`));
+
+/** The labels of a task, without the one that repeats its session's name. */
+export function ownLabels({ labels, session }) {
+  const own = { ...labels };
+  if (session) delete own["quorate.session"];
+  return own;
+}
 
 /** The address of a page, such as `href(["tasks", id])`. */
 export const href = (path, params) =>
@@ -120,7 +136,7 @@ export function tile(label, value, note, target) {
 }
 
 export const notice = (kind, ...children) =>
-  h(`p.notice.${kind}`, { role: kind === "bad" && "alert" }, children);
+  h(`p.notice.${kind}`, { role: kind.startsWith("bad") && "alert" }, children);
 
 /** An error's cause and next step. */
 export const describe = (error) =>

@@ -2,7 +2,7 @@
 
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { NONE, duration, percent, sentence } from "../format.js";
+import { NONE, duration, percent, plural, sentence } from "../format.js";
 import { readSlots, rolloutFor, rolloutState, servedBy, slotLink } from "../slots.js";
 import {
   PAGE_SIZE,
@@ -18,6 +18,7 @@ import {
   muted,
   notice,
   pager,
+  shortVersion,
   table,
   tabs,
   tags,
@@ -46,6 +47,12 @@ const latency = ({ reading }) => duration(reading?.latency_us || null);
 /** An agent without any measurement has a latency of zero and a success rate of 100%. */
 const success = ({ reading }) =>
   reading?.latency_us || reading?.success_ppm < 1e6 ? percent(reading.success_ppm / 1e6) : NONE;
+
+/** The runs are those of the whole version, and not only of this agent. */
+const versionRuns = (agent) => muted(plural(agent.version_runs ?? 0, "run"));
+
+const versionCell = (agent) =>
+  agent.version ? [shortVersion(agent.version), " ", versionRuns(agent)] : NONE;
 
 /** Returns a function from a node's id to its name. */
 export async function nodeNames() {
@@ -102,6 +109,7 @@ async function list(route) {
               link(["agents", `a${agent.id}`], { namespace: params.namespace }, agent.spec.name),
           ],
           ["Status", (agent) => badge(agent.status)],
+          page.agents.some((agent) => agent.version) && ["Version", versionCell, "tight"],
           ["Kind", kind, "tight"],
           ["Node", (agent) => nodeName(agent.spec.node), "tight"],
           ["Capabilities", (agent) => tags(agent.spec.capabilities)],
@@ -203,6 +211,7 @@ async function one({ path, params }) {
         ["Id", [mono(`a${agent.id}`), `, incarnation ${agent.incarnation}`]],
         ["Namespace", spec.namespace],
         ["Kind", kind(agent)],
+        ["Version", agent.version && [mono(agent.version), " ", versionRuns(agent)]],
         ["Capabilities", tags(spec.capabilities)],
         ["Labels", labels(agent.labels)],
         ["Weight", agent.weight ?? 1],

@@ -10,16 +10,47 @@ import { badge, card, empty, link, mono, muted } from "../widgets.js";
 const EVENTS_MAX = 10_000;
 const CHARACTERS_MAX = 200_000;
 const EXPIRED = 410;
+/** The types of the events in which `quorate.pydantic_ai` streams a model's tokens. */
+const TOKEN_TYPES = ["text", "thinking"];
 
-/** A JSON string, such as a model's token, continues the text before it. Other data gets a line. */
-function content(data) {
+function parseJson(text) {
   try {
-    const value = JSON.parse(data.text);
-    if (typeof value === "string") return { text: value, isText: true };
+    return JSON.parse(text);
   } catch {
     // An event need not be JSON.
+    return undefined;
   }
-  return { text: payload(data), isText: false };
+}
+
+/**
+ * The `text` of an event. A token also has the `source` whose text it continues, and a `label`
+ * if it is a thought or comes from a sub-agent.
+ */
+function content(data) {
+  const value = parseJson(data.text);
+  if (typeof value === "string") return { text: value, source: "" };
+
+  const { type, text, parent, run, agent } = value ?? {};
+  if (!TOKEN_TYPES.includes(type) || typeof text !== "string") return { text: payload(data) };
+
+  // Earlier releases do not name the sub-agent.
+  const speaker = parent && (agent ?? "sub-agent");
+  const label = [speaker, type === "thinking" && type].filter(Boolean).join(", ");
+  return { text, source: JSON.stringify([type, parent, run]), label };
+}
+
+/** Adds an event to `turn`. Tokens continue their source's line until other data comes between. */
+function append(turn, { text, source, label }) {
+  const open = turn.openLines.get(source);
+  if (open) {
+    open.text += text;
+    return;
+  }
+
+  const line = { text, source, label };
+  turn.lines.push(line);
+  if (source === undefined) turn.openLines.clear();
+  else turn.openLines.set(source, line);
 }
 
 class EventLog {
@@ -57,19 +88,23 @@ class EventLog {
 
     const turns = [];
     for (const event of this.#events) {
-      const { task, text, isText } = event;
-      if (turns.at(-1)?.task !== task || turns.at(-1).end) turns.push({ task, lines: [] });
+      const { task } = event;
+      if (turns.at(-1)?.task !== task || turns.at(-1).end) {
+        turns.push({ task, lines: [], openLines: new Map() });
+      }
 
       const turn = turns.at(-1);
       if (event.kind === "end") turn.end = event;
-      else if (isText && turn.lines.at(-1)?.isText) turn.lines.at(-1).text += text;
-      else turn.lines.push({ text, isText });
+      else append(turn, event);
     }
     return turns;
   }
 }
 
-const line = ({ text, isText }) => h("p", null, isText ? text : mono(text));
+function line({ text, source, label }) {
+  if (source === undefined) return h("p", null, mono(text));
+  return h("p", null, label && [h("span.tag", null, label), " "], text);
+}
 
 function eventsCard(log, body) {
   const note = log.isPartial && h("small.muted", null, "older events are not shown");

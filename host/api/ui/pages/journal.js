@@ -2,7 +2,7 @@
 
 import { get } from "../api.js";
 import { h, svg } from "../dom.js";
-import { NONE, count, date, duration, firstLine, payload, relative } from "../format.js";
+import { NONE, count, date, duration, firstLine, payload, plural, relative } from "../format.js";
 import {
   PAGE_SIZE,
   badge,
@@ -17,24 +17,19 @@ import {
   tabs,
   tone,
 } from "../widgets.js";
-import { retryFromButton } from "./task-actions.js";
+import { failingStep } from "./failing-step.js";
+import { canRetry, retryFromButton } from "./task-actions.js";
 
 const CANCEL = "$cancel";
 const INTERRUPTED = "$interrupted";
 // The notes that the page uses. `quorate_types::workflow::note` defines them.
+const ABORTED = "$aborted/";
 const DIVERGED = "$diverged";
+const DOUBT = "$doubt/";
 const REWOUND = "$rewound";
 const RUNNING = "$running/";
 const UNREAD = "$unread/";
 const RETRY = /^\$retry\/(?<number>\d+)\/(?<step>.*)$/s;
-
-/**
- * How the clients name the step that ended an attempt. Only the names of error types may come
- * first, because the error of a failed child quotes the child's own step.
- */
-const STEP_FAILED = /^(?:[\w.]+: )*the step (?<quote>['"`])(?<step>.*?)\k<quote> failed: /;
-const PYTHON_ESCAPE = /\\(x[\da-f]{2}|u[\da-f]{4}|U00(?:0[\da-f]|10)[\da-f]{4}|.)/g;
-const CONTROL_CHARACTERS = { n: "\n", r: "\r", t: "\t" };
 
 /** The share of the axis that keeps an instant visible, percent. */
 const BAR_MIN = 0.8;
@@ -59,7 +54,7 @@ function isCached(task) {
 
 /** Adds the changes after the `seq` `after` to `byName`, and returns the last `seq`. */
 async function readChanges(task, byName, after) {
-  for (let more = true; more; ) {
+  for (let more = true; more;) {
     const page = await get(`/v1/tasks/${task.id}/journal`, { after });
     for (const entry of page.entries) byName.set(entry.name, entry);
     after = page.entries.at(-1)?.seq ?? after;
@@ -109,29 +104,33 @@ export function divergence(journal) {
   return value && jsonText(value);
 }
 
-/** Undoes the escapes of Python's `repr`. */
-function unescapePython(text) {
-  return text.replace(PYTHON_ESCAPE, (_escape, code) => {
-    if (code.length > 1) return String.fromCodePoint(Number.parseInt(code.slice(1), 16));
-    return CONTROL_CHARACTERS[code] ?? code;
-  });
-}
+/** The row of the step that fails `task`, if there is one. */
+function failedRow(task, journal) {
+  const failing = failingStep(task);
+  if (!failing) return null;
 
-/** The row of the step whose failure ended the latest attempt, if the task's error names one. */
-function failedRow({ state, error }, journal) {
-  if (!error || !["dead-letter", "retrying", "cancelled"].includes(state)) return null;
-  const match = STEP_FAILED.exec(firstLine(error));
-  if (!match) return null;
-
-  // Python uses double quotes only for a name with an apostrophe.
-  const { quote, step } = match.groups;
-  const isPython = quote === "'" || (quote === '"' && step.includes("'"));
-  const name = isPython ? unescapePython(step) : step;
-
+  const { step: name, tries, error } = failing;
   const entry = journal.get(name);
   if (entry?.kind === "step") return entry.error == null ? null : entry;
+
   // The failure is not in the journal, so its times are unknown.
-  return { name, kind: "step", error: error.slice(match[0].length) };
+  const statusText = tries && `failed ${plural(tries, "time")}`;
+  return { name, kind: "step", error, tries, statusText };
+}
+
+/** The row of a step that a cancel has left without a result, from one of its two notes. */
+function unfinishedRow({ name, seq }, journal) {
+  const label = name.slice(name.indexOf("/") + 1);
+  // A retry withdraws the cancel, and runs the step again.
+  const isCurrent = seq > journal.get(CANCEL)?.seq && journal.get(label)?.kind !== "step";
+  if (!isCurrent) return null;
+
+  // The note is written when the step is given up, and does not say when the step began.
+  const row = { name, label, kind: "step", order: journal.get(CANCEL).created - 1 };
+  if (name.startsWith(ABORTED))
+    return { ...row, status: "aborted", summary: "its events are kept" };
+  if (journal.has(ABORTED + label)) return null;
+  return { ...row, status: "in-doubt", summary: "it may have had its effect" };
 }
 
 /** The row of a note, if it has one. `leased` is the time of the task's latest lease. */
@@ -146,6 +145,8 @@ function noteRow(note, task, journal, leased) {
     return isRunning ? { name, label, kind, created, statusText: "running" } : null;
   }
 
+  if (name.startsWith(ABORTED) || name.startsWith(DOUBT)) return unfinishedRow(note, journal);
+
   if (name.startsWith(UNREAD)) {
     return { ...note, label: name.slice(UNREAD.length), status: "unread" };
   }
@@ -159,11 +160,14 @@ function noteRow(note, task, journal, leased) {
 /**
  * The rows of `journal`: the step that failed the task, then the rest in the order in which they
  * started. A row is an entry, in which `label`, `status`, `statusText` and `summary` may override
- * what is shown.
+ * what is shown. A row without times is placed by its `order`.
  */
 export function journalRows(task, journal, leased) {
   const toRow = (entry) => {
     if (isNote(entry)) return noteRow(entry, task, journal, leased);
+    if (entry.name === CANCEL && task.run?.cancel?.stop) {
+      return { ...entry, value: null, summary: "the turn was stopped" };
+    }
     if (entry.name !== INTERRUPTED || !entry.value) return entry;
     return { ...entry, value: null, summary: `interrupted at ${jsonText(entry.value)}` };
   };
@@ -172,7 +176,8 @@ export function journalRows(task, journal, leased) {
 
   // Entries of one write start together, and `seq` changes when they settle.
   const { compare } = new Intl.Collator("en", { numeric: true });
-  rows.sort((a, b) => a.created - b.created || compare(a.name, b.name));
+  const start = (row) => row.order ?? row.created;
+  rows.sort((a, b) => start(a) - start(b) || compare(labelOf(a), labelOf(b)));
   return failed ? [failed, ...rows] : rows;
 }
 
@@ -225,7 +230,7 @@ function details(task, entry, child) {
   // The value of a failed step holds facts for a replay, and is not a result.
   const value = entry.error == null && entry.value && payload(entry.value);
   const isRecordedStep = entry.kind === "step" && entry.settled && !entry.name.startsWith("$");
-  const canRetry = isRecordedStep && ["dead-letter", "cancelled"].includes(task.state);
+  const canRewind = isRecordedStep && task.finished && canRetry(task);
 
   return h(
     "tr.details",
@@ -238,11 +243,12 @@ function details(task, entry, child) {
         ["Settled", entry.settled && date(entry.settled)],
         ["Due", entry.due && date(entry.due)],
         ["Task", entry.task && [mono(entry.task), " ", badge(child?.state ?? "unavailable")]],
+        ["Tries", entry.tries && count(entry.tries)],
         text("Input", child && payload(child.spec.input)),
         text(entry.kind === "signal" ? "Value" : "Result", value),
         text("Error", entry.error),
       ]),
-      canRetry && h("div.actions", null, retryFromButton(task, entry.name)),
+      canRewind && h("div.actions", null, retryFromButton(task, entry.name)),
     ),
   );
 }

@@ -20,6 +20,7 @@ import {
   pager,
   table,
   tile,
+  withCode,
 } from "../widgets.js";
 
 const LATENCY_AXIS_US_MIN = 5000;
@@ -37,9 +38,6 @@ function findings(state) {
   }
   return state.findings ?? [];
 }
-
-/** Shows the parts of `text` that are in backticks as code. */
-const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? mono(part) : part));
 
 const findingsCard = (found) =>
   card(

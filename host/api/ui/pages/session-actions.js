@@ -1,8 +1,11 @@
-// The buttons that send to, signal and delete the session at `path`.
+// The buttons that send to, signal, stop and delete a session.
 
-import { post, remove } from "../api.js";
+import { post, remove, segment } from "../api.js";
 import { plural } from "../format.js";
 import { action, field, href } from "../widgets.js";
+
+export const sessionPath = ({ capability, name }) =>
+  `/v1/sessions/${segment(capability)}/${segment(name)}`;
 
 export function sendButton(path, { namespace, name }) {
   return action("Send message", {
@@ -26,6 +29,19 @@ export function signalButton(path, { namespace, current: turn, awaits }) {
     done: `Turn ${turn} has the signal.`,
     role: "worker",
     style: "primary",
+  });
+}
+
+/** Like a signal, a stop names its turn, so a dialog left open cannot stop the next. */
+export function stopButton(session, turn) {
+  const { namespace, name } = session;
+  return action("Stop", {
+    question: `Stop turn ${turn} of the session ${name}? Steps that are not interruptible finish first. A stopped turn cannot be retried.`,
+    run: () => post(`${sessionPath(session)}/stop`, { namespace }, { turn }),
+    done: (stopped) =>
+      stopped.turn ? `Turn ${turn} is being stopped.` : `Turn ${turn} had already ended.`,
+    role: "worker",
+    style: "danger",
   });
 }
 

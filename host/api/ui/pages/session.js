@@ -1,6 +1,6 @@
 // One session: its live events, its turns, its state and the signals that it awaits.
 
-import { get, getText, segment } from "../api.js";
+import { get, getText } from "../api.js";
 import { h } from "../dom.js";
 import { count, date, duration, firstLine, payload } from "../format.js";
 import {
@@ -19,13 +19,22 @@ import {
   time,
 } from "../widgets.js";
 import { sessionEvents } from "./events.js";
-import { deleteButton, sendButton, signalButton } from "./session-actions.js";
-import { sessionBadge, stateSize } from "./sessions.js";
+import { runNotices } from "./run-status.js";
+import {
+  deleteButton,
+  sendButton,
+  sessionPath,
+  signalButton,
+  stopButton,
+} from "./session-actions.js";
+import { canStop, sessionBadge, stateSize } from "./sessions.js";
+import { canRetry, retryButton } from "./task-actions.js";
 
 /** More characters than fit in a row. */
 const PREVIEW_LENGTH = 200;
 /** A larger value is shown as a reference to its blob. */
 const BLOB_BYTES_MAX = 1 << 20;
+const ENDED = ["completed", "dead-letter", "cancelled"];
 
 /** One page of the state, and the whole text of the key that the route selects. */
 async function readState({ namespace, params }, path) {
@@ -83,9 +92,12 @@ function stateCard(route, session, { rows, cursor, selected }) {
   );
 }
 
-function turnsCard({ params: { namespace } }, { turns = [], current, awaits }) {
+function turnsCard({ params: { namespace } }, session) {
+  const { turns = [], current } = session;
+  // A turn that was retried is also listed with its earlier ends.
+  const isCurrent = ({ task, state }) => task === current && !ENDED.includes(state);
   const status = ({ task, state, error }) => [
-    badge(task === current && state === "queued" && awaits ? "waiting" : state),
+    isCurrent({ task, state }) ? sessionBadge(session) : badge(state),
     error && h("small.muted.clamp", null, firstLine(error)),
   ];
 
@@ -121,13 +133,25 @@ function detailsCard(session) {
   );
 }
 
+/** The current turn and the explanation of its wait, if it is failing. */
+async function readFailingTurn({ status, current }) {
+  if (status !== "paused" && status !== "retrying") return null;
+
+  const path = `/v1/tasks/${current}`;
+  const [task, { waits }] = await Promise.all([get(path), get(`${path}/why`)]);
+  return { task, waits };
+}
+
 export async function sessionPage(route) {
   const [, capability, ...parts] = route.path;
   // An address that was typed by hand may have unescaped slashes.
   const name = parts.join("/");
-  const path = `/v1/sessions/${segment(capability)}/${segment(name)}`;
+  const path = sessionPath({ capability, name });
   const session = await get(path, { namespace: route.namespace });
-  const state = await cachedState(route, path, session);
+  const [state, failing] = await Promise.all([
+    cachedState(route, path, session),
+    readFailingTurn(session),
+  ]);
 
   const { namespace } = route.params;
   return [
@@ -139,9 +163,12 @@ export async function sessionPage(route) {
         link(["sessions"], { namespace, capability }, capability),
       ],
       session.awaits && signalButton(path, session),
+      failing && canRetry(failing.task) && retryButton(failing.task, "primary"),
       sendButton(path, session),
+      canStop(session) && stopButton(session, session.current),
       deleteButton(path, session),
     ),
+    failing && runNotices(failing.task, failing.waits),
     session.awaits &&
       notice("info", h("strong", null, "The current turn awaits a signal: "), tags(session.awaits)),
     h(

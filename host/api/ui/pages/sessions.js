@@ -15,18 +15,55 @@ import {
   tags,
   time,
 } from "../widgets.js";
+import { stopButton } from "./session-actions.js";
+
+/** The most requests for one page. A search's answer can be short although more names match. */
+const SEARCHES_MAX = 10;
 
 /** A session whose unfinished turns are all delayed has no current one. */
-export const sessionBadge = ({ current, open_turns }) =>
-  badge(current ? "active" : open_turns ? "scheduled" : "idle");
+export const sessionBadge = ({ status, current, open_turns }) =>
+  badge(open_turns && !current ? "scheduled" : status);
+
+export const canStop = ({ current, status }) => Boolean(current) && status !== "stopping";
 
 export const stateSize = ({ state_keys, state_bytes }) =>
   `${plural(state_keys, "key")}, ${plural(state_bytes, "byte")}`;
 
+/** Continues a search until it has filled a page. */
+async function find(query) {
+  const page = { sessions: [], cursor: query.cursor };
+  for (let searches = 0; searches < SEARCHES_MAX; searches++) {
+    const limit = PAGE_SIZE - page.sessions.length;
+    const { sessions, cursor } = await get("/v1/sessions", {
+      ...query,
+      cursor: page.cursor,
+      limit,
+    });
+
+    page.sessions.push(...sessions);
+    page.cursor = cursor;
+    if (!cursor || sessions.length === limit) break;
+  }
+  return page;
+}
+
+function whenEmpty(page, isFiltered) {
+  if (page.cursor) {
+    return empty("No session on this page matches. The search continues on the next page.");
+  }
+  if (isFiltered) return empty("No session matches.");
+
+  return empty(
+    "This namespace has no sessions. A message starts one:",
+    "quorate session send echo first -i hello",
+  );
+}
+
 export async function sessions(route) {
   const { namespace, params } = route;
   const { capability, cursor } = params;
-  const page = await get("/v1/sessions", { namespace, capability, cursor, limit: PAGE_SIZE });
+  const search = params.search?.trim();
+  const page = await find({ namespace, capability, search, cursor });
 
   const nameLink = ({ capability, name }) =>
     link(["sessions", capability, name], { namespace: params.namespace }, name);
@@ -35,7 +72,10 @@ export async function sessions(route) {
     card(
       null,
       null,
-      filters(route, [["capability", "Capability"]]),
+      filters(route, [
+        ["search", "Name"],
+        ["capability", "Capability"],
+      ]),
       table(
         page.sessions,
         ({ capability, name }) => JSON.stringify([capability, name]),
@@ -47,13 +87,9 @@ export async function sessions(route) {
           ["Ended turns", (session) => count(session.ended_turns), "number"],
           ["State", stateSize, "number"],
           ["Last active", (session) => time(session.active), "number"],
+          ["", (session) => canStop(session) && stopButton(session, session.current), "control"],
         ],
-        capability || cursor
-          ? empty("No session matches.")
-          : empty(
-              "This namespace has no sessions. A message starts one:",
-              "quorate session send echo first -i hello",
-            ),
+        whenEmpty(page, search || capability || cursor),
       ),
       pager(route, page.cursor),
     ),

@@ -3,6 +3,12 @@
 import { post, put, segment } from "../api.js";
 import { action, field } from "../widgets.js";
 
+/** A stopped turn cannot be retried, though its children can. */
+export function canRetry({ state, spec, run }) {
+  if (spec.session && run?.cancel?.stop) return false;
+  return ["dead-letter", "cancelled", "retrying"].includes(state);
+}
+
 export function retryButton({ id }, style) {
   return action("Retry", {
     run: () => post(`/v1/tasks/${id}/retry`),

@@ -12,6 +12,7 @@ import {
   mono,
   muted,
   notice,
+  ownLabels,
   tags,
   taskBadge,
   tone,
@@ -19,10 +20,11 @@ import {
 import { taskEvents } from "./events.js";
 import { divergence, journalCard, journalRows, readJournal } from "./journal.js";
 import { isUnderway, taskOutput } from "./output.js";
-import { cancelButton, retryButton, signalButton } from "./task-actions.js";
+import { runFacts, runNotices } from "./run-status.js";
+import { stopButton } from "./session-actions.js";
+import { canRetry, cancelButton, retryButton, signalButton } from "./task-actions.js";
 
 const LABEL_FAIRNESS_KEY = "quorate.fairness-key";
-const LABEL_SESSION = "quorate.session";
 const SUBMITTED = "Submitted";
 /** The outcome of an attempt that ended in a wait. */
 const SUSPENDED = "suspended";
@@ -81,14 +83,17 @@ function groupSuspensions(decisions) {
 /** `task.attempts` counts leases. One that follows a suspension is a wake-up, not a new attempt. */
 function attemptFacts(task, why) {
   const limit = task.spec.retry.attempts_max;
-  if (!task.workflow) {
+  if (!task.workflow && !task.run?.pauses) {
     return [["Attempts", `${task.attempts} made, ${task.failures} failed, limit ${limit}`]];
   }
 
   const wakeUps = why.decisions.slice(0, -1).filter(isSuspended).length;
   const attempts = task.attempts - wakeUps;
   // A workflow's progress resets its failures.
-  const failures = ["Failures", `${task.failures} in a row, limit ${limit}`];
+  const failures = [
+    "Failures",
+    task.run?.pauses ? `${task.failures} in a row` : `${task.failures} in a row, limit ${limit}`,
+  ];
   const forgotten = forgottenLeases(task, why);
   if (!forgotten) return [["Attempts", count(attempts)], ["Wake-ups", count(wakeUps)], failures];
 
@@ -177,6 +182,7 @@ function timeline(task, why, names, params) {
     step("plain", task.created, SUBMITTED, muted(`The task entered the queue ${task.spec.queue}.`)),
     forgotten > 0 && h("li.plain", null, muted(`${plural(forgotten, "earlier lease")}, not kept`)),
     groupSuspensions(why.decisions).map(item),
+    task.run?.paused && step("warn", task.run.paused, "Paused"),
     task.finished &&
       step(
         tone(task.state),
@@ -187,8 +193,12 @@ function timeline(task, why, names, params) {
   );
 }
 
-function sessionLink({ namespace, capabilities: [capability], session }) {
-  return link(["sessions", capability, session], { namespace }, session);
+function sessionOf({ namespace, capabilities: [capability], session: name }) {
+  return { namespace, capability, name };
+}
+
+function sessionLink({ namespace, capability, name }) {
+  return link(["sessions", capability, name], { namespace }, name);
 }
 
 export async function task(route) {
@@ -203,10 +213,8 @@ export async function task(route) {
 
   const entries = journalRows(task, journal, why.decisions.at(-1)?.at);
   const diverged = divergence(journal);
-  const waitsLabel = state === "leased" ? "In progress: " : "Why it waits: ";
   const { namespace } = route.params;
-  const { [LABEL_FAIRNESS_KEY]: fairnessKey, ...otherLabels } = spec.labels ?? {};
-  if (spec.session) delete otherLabels[LABEL_SESSION];
+  const { [LABEL_FAIRNESS_KEY]: fairnessKey, ...otherLabels } = ownLabels(spec);
   const text = (value) => h("pre", { tabindex: 0 }, payload(value));
   return [
     heading(
@@ -220,10 +228,11 @@ export async function task(route) {
         workflow?.name ?? spec.queue,
       ],
       !task.finished && workflow && signalButton(task, entries),
-      ["dead-letter", "cancelled", "retrying"].includes(state) && retryButton(task, "primary"),
+      canRetry(task) && retryButton(task, "primary"),
+      !task.finished && spec.session && stopButton(sessionOf(spec), task.id),
       !task.finished && cancelButton(task),
     ),
-    why.waits && notice("info", h("strong", null, waitsLabel), why.waits),
+    runNotices(task, why.waits),
     diverged && notice("warn", h("strong", null, "A replay diverged: "), diverged),
     why.suspected &&
       notice("warn", "This task is suspected of crashing its worker. It runs alone after a second loss."),
@@ -233,7 +242,6 @@ export async function task(route) {
         h("progress", { max: 1e6, value: progress.done_ppm, "aria-label": "Progress" }),
         ` ${percent(progress.done_ppm / 1e6)} ${progress.note}`,
       ),
-    state === "dead-letter" && workflow && task.error && notice("bad", firstLine(task.error)),
     entries.length > 0 && (await journalCard(route, task, entries)),
     h(
       "div.columns",
@@ -256,12 +264,13 @@ export async function task(route) {
         null,
         facts([
           ["Namespace", spec.namespace],
-          ["Session", spec.session && sessionLink(spec)],
+          ["Session", spec.session && sessionLink(sessionOf(spec))],
           ["Queue", spec.queue],
           ["Capabilities", tags(spec.capabilities)],
           ["Labels", Object.keys(otherLabels).length > 0 && labels(otherLabels)],
           ["Priority", spec.priority],
           ["Fairness key", fairnessKey && mono(fairnessKey)],
+          ...runFacts(task),
           ...attemptFacts(task, why),
           ["Not before", spec.not_before && date(spec.not_before)],
           ["Deadline", spec.deadline && date(spec.deadline)],

@@ -6,6 +6,7 @@ import { NONE, count, duration, firstLine, plural, sum } from "../format.js";
 import {
   PAGE_SIZE,
   action,
+  badge,
   card,
   empty,
   filters,
@@ -15,7 +16,9 @@ import {
   link,
   mono,
   notice,
+  ownLabels,
   pager,
+  shortVersion,
   table,
   tabs,
   tags,
@@ -23,16 +26,23 @@ import {
   time,
   values,
 } from "../widgets.js";
-import { retryButton } from "./task-actions.js";
+import { failingStep } from "./failing-step.js";
+import { canRetry, retryButton } from "./task-actions.js";
 
 /** The most requests for one page. Each examines 10,000 tasks, which may all be children. */
 const SEARCHES_MAX = 6;
+
+/** The queues that one request returns. A paused queue beyond them is not marked. */
+const QUEUES_MAX = 1000;
+/** Not a state: a paused run is `retrying`, and is counted there. */
+const PAUSED = "paused";
 
 const STATES = [
   ["", "All"],
   ["queued", "Queued"],
   ["leased", "Leased"],
   ["retrying", "Retrying"],
+  [PAUSED, "Paused runs"],
   ["completed", "Completed"],
   ["dead-letter", "Dead letters"],
   ["cancelled", "Cancelled"],
@@ -40,19 +50,33 @@ const STATES = [
 
 function stateTabs(route, counts) {
   const total = (state) => (state ? (counts[state] ?? 0) : sum(Object.values(counts)));
-  const option = ([state, label]) => [state, label, " ", h("small", null, count(total(state)))];
+  const option = ([state, label]) =>
+    state === PAUSED ? [state, label] : [state, label, " ", h("small", null, count(total(state)))];
   return tabs(route, "Task states", "state", STATES.map(option));
 }
 
-function retryAllButton(namespace, queue) {
+/** `selection` has the list's filters, so the button retries no task that they hide. */
+function retryAllButton(selection, isNarrowed) {
+  const { namespace, queue, paused } = selection;
+  const what = paused ? "paused run" : "dead letter";
+  const which = isNarrowed ? " that matches the filters" : "";
   const scope = queue ? `the queue ${queue}` : `namespace ${namespace}`;
+
   return action("Retry all", {
-    question: `Queue every dead letter in ${scope} again, including child tasks?`,
-    run: () => post("/v1/tasks:retry", { namespace, queue, state: "dead-letter" }),
+    question: `Queue every ${what}${which} in ${scope} again, including child tasks?`,
+    run: () => post("/v1/tasks:retry", selection),
     done: ({ count, skipped }) =>
       `Queued ${plural(count, "task")} again.${skipped ? ` Skipped ${skipped} past their deadline.` : ""}`,
     style: "primary",
   });
+}
+
+/** The names of the paused queues, if any of `tasks` could be held by one. */
+async function pausedQueues(namespace, tasks) {
+  if (tasks.every((task) => task.finished)) return new Set();
+
+  const { queues } = await get("/v1/queues", { namespace, limit: QUEUES_MAX });
+  return new Set(queues.filter((queue) => queue.paused).map((queue) => queue.name));
 }
 
 /** Continues a search until it has filled a page. */
@@ -77,9 +101,9 @@ function childrenToggle({ path, params }) {
   return h("a.button", { href: target }, params.children ? "Hide children" : "Show children");
 }
 
-/** A task's id, above its idempotency key or its name in its parent's journal. */
+/** A task's id, above its session, its idempotency key or its name in its parent's journal. */
 function identity({ id, spec, workflow }, { namespace }) {
-  const name = spec.idempotency_key ?? workflow?.name;
+  const name = spec.session ?? spec.idempotency_key ?? workflow?.name;
   return [link(["tasks", id], { namespace }, mono(id)), name && h("div", null, name)];
 }
 
@@ -92,26 +116,48 @@ function progress({ workflow }) {
   ];
 }
 
+function failingCell(task) {
+  const { step, tries } = failingStep(task) ?? {};
+  if (!step) return NONE;
+  return [mono(step), tries && h("div.muted", null, `failed ${plural(tries, "time")}`)];
+}
+
+function subtitle({ namespace, params }) {
+  if (params.state === PAUSED) {
+    return `Runs and children in namespace ${namespace} that paused after a failure. Tasks in a paused queue are under Queued.`;
+  }
+  if (params.children) return `All tasks in namespace ${namespace}, newest first.`;
+  return `Runs in namespace ${namespace}, newest first. The counts include their children.`;
+}
+
 export async function tasks(route) {
   const { namespace, params } = route;
   const { state, queue, cursor, idempotency_key } = params;
   const [capability, label] = [values(params.capability), values(params.label)];
+  const isPaused = state === PAUSED;
+  const status = isPaused ? { paused: true } : { state };
+  const selection = { namespace, queue, capability, label, ...status };
+
   const page = await search({
-    namespace,
-    state,
-    queue,
-    capability,
-    label,
+    ...selection,
     idempotency_key,
     cursor,
     order: "newest",
-    roots: params.children ? null : true,
+    // The parent of a paused child only waits, so a list of runs would hide the failure.
+    roots: params.children || isPaused ? null : true,
   });
+  const held = await pausedQueues(namespace, page.tasks);
+  const queueCell = ({ spec, finished }) => [
+    spec.queue,
+    !finished && held.has(spec.queue) && [" ", badge("paused", "queue paused")],
+  ];
+
   const any = (has) => page.tasks.some(has);
-  const isDeadLetters = state === "dead-letter";
+  const hasLabels = any((task) => Object.keys(ownLabels(task.spec)).length > 0);
+  const isFailures = isPaused || state === "dead-letter";
   const hasOtherFilters = params.capability || params.label || idempotency_key;
-  // The button selects by queue only, so it would retry tasks that the other filters hide.
-  const canRetryAll = isDeadLetters && page.tasks.length > 0 && !hasOtherFilters;
+  // A retry cannot select by idempotency key.
+  const canRetryAll = isFailures && page.tasks.length > 0 && !idempotency_key;
   const isFiltered = state || queue || cursor || hasOtherFilters;
   // A workflow's count includes its wake-ups.
   const attemptsTitle = any((task) => task.workflow?.entries) ? "Leases" : "Attempts";
@@ -123,11 +169,9 @@ export async function tasks(route) {
   return [
     heading(
       "Tasks",
-      params.children
-        ? `All tasks in namespace ${namespace}, newest first.`
-        : `Runs in namespace ${namespace}, newest first. The counts include their children.`,
-      childrenToggle(route),
-      canRetryAll && retryAllButton(namespace, queue),
+      subtitle(route),
+      !isPaused && childrenToggle(route),
+      canRetryAll && retryAllButton(selection, hasOtherFilters),
     ),
     page.skipped > 0 &&
       notice(
@@ -151,20 +195,24 @@ export async function tasks(route) {
         (task) => task.id,
         [
           ["Task", (task) => identity(task, params)],
-          ["State", taskBadge],
-          any((task) => task.workflow?.entries) && ["Progress", progress, "tight"],
-          ["Queue", (task) => task.spec.queue],
+          !isPaused && ["State", taskBadge],
+          !isPaused && any((task) => task.workflow?.entries) && ["Progress", progress, "tight"],
+          ["Queue", queueCell],
           ["Capabilities", (task) => tags(task.spec.capabilities)],
-          any((task) => task.spec.labels) && ["Labels", (task) => labels(task.spec.labels)],
-          isDeadLetters && ["Error", (task) => h("span.clamp", null, firstLine(task.error ?? ""))],
-          [attemptsTitle, (task) => count(task.attempts), "number"],
-          ["Submitted", (task) => time(task.created), "number"],
-          !isDeadLetters && [
+          hasLabels && ["Labels", (task) => labels(ownLabels(task.spec))],
+          isPaused && ["Version", ({ run }) => (run?.version ? shortVersion(run.version) : NONE)],
+          isPaused && ["Failing step", failingCell],
+          isFailures && ["Error", (task) => h("span.clamp", null, firstLine(task.error ?? ""))],
+          !isPaused && [attemptsTitle, (task) => count(task.attempts), "number"],
+          isPaused
+            ? ["Paused", (task) => time(task.run?.paused), "number"]
+            : ["Submitted", (task) => time(task.created), "number"],
+          !isFailures && [
             "Took",
             (task) => (task.finished ? duration(task.finished - task.created) : NONE),
             "number",
           ],
-          isDeadLetters && ["", (task) => retryButton(task), "control"],
+          isFailures && ["", (task) => canRetry(task) && retryButton(task), "control"],
         ],
         nothing,
       ),
