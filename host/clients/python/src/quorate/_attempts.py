@@ -138,6 +138,7 @@ class Attempts:
             if _pauses(outcome, settings):
                 if settings.has_level_27 and await _pause(post, id, outcome):
                     return True
+                log.warning("deferring task %s, which cannot pause: %s", id, outcome.summary)
                 outcome = replace(outcome, deferral=(_PAUSE_DELAY, outcome.summary))
             if outcome.deferral:
                 self._count_deferral(id, settings.deferrals + 1)

@@ -72,6 +72,10 @@ def ends_run(error: BaseException) -> bool:
     return _is_deliberate(sole) if sole._ends_run is None else sole._ends_run
 
 
+def is_cancel(error: BaseException) -> bool:
+    return isinstance(_sole_member(error), Cancelled)
+
+
 def is_about_input(error: BaseException | None) -> bool:
     sole = error and _sole_member(error)
     return isinstance(sole, PermanentError) and sole._is_about_input

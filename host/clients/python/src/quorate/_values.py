@@ -227,7 +227,7 @@ class Task:
 
     @property
     def run(self) -> RunInfo | None:
-        """The version, pause, failing step and cancel of the run, if it has any of them."""
+        """The run's version, pause, failing step and cancel. A task from `wait` lacks them."""
         return RunInfo._of(self.record)
 
 

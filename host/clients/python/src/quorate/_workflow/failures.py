@@ -5,7 +5,7 @@ import time
 from dataclasses import replace
 
 from .._errors import StepFailed
-from .._failure import ends_run
+from .._failure import ends_run, is_cancel
 from .journal import Journal
 from .operations import Operation
 from .unobserved import TaskWatch
@@ -47,6 +47,9 @@ class Failures:
 
     def behind(self, error: BaseException) -> Operation | None:
         """The step whose unrecorded failure has most likely ended the handler with `error`."""
+        # A compensation that goes on to raise `Cancelled` has dealt with its failures.
+        if is_cancel(error):
+            return None
         steps = [operation for operation in self._raised if operation.plan]
         return next((one for one in steps if one.error is error), steps[0] if steps else None)
 
