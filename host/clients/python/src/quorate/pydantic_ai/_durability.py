@@ -5,6 +5,7 @@ import time
 from collections.abc import AsyncIterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 
 from pydantic_ai import (
@@ -21,13 +22,13 @@ from pydantic_ai.durable_exec import (
     DurabilityEngineSpec,
     conversation_id_from_run_id,
 )
-from pydantic_ai.models import Model
+from pydantic_ai.models import Model, ModelRequestContext
 
 from .._durations import Duration, milliseconds
 from .._errors import Cancelled, PermanentError
 from .._workflow import steps
 from .._workflow.journal import AttemptEnded
-from . import _events, _scope, _waits
+from . import _approvals, _events, _history, _scope, _usage, _waits
 from ._steps import StepBackend, StepOptions, checked
 
 
@@ -112,16 +113,37 @@ class QuorateDurability(BaseDurabilityCapability[Any]):
         scope = _scope.current()
         if not (scope and self.in_durable_context) or scope.agent == self.name:
             return await super().wrap_run(ctx, **arguments)
-        with scope.enter(self.name):
+        with scope.enter_run(self.name):
             return await super().wrap_run(ctx, **arguments)
+
+    async def before_model_request(
+        self, ctx: RunContext[Any], request_context: ModelRequestContext
+    ) -> ModelRequestContext:
+        if self.in_durable_context:
+            _history.follow(_scope.required(), ctx)
+        return await super().before_model_request(ctx, request_context)
 
     async def wrap_tool_validate(self, ctx: RunContext[Any], **arguments: Any) -> Any:
         with _call_scope("validate:", arguments["call"]):
             return await super().wrap_tool_validate(ctx, **arguments)
 
     async def wrap_tool_execute(self, ctx: RunContext[Any], **arguments: Any) -> Any:
-        with _call_scope("", arguments["call"]):
-            return await super().wrap_tool_execute(ctx, **arguments)
+        call = arguments["call"]
+        execute = partial(super().wrap_tool_execute, ctx, **arguments)
+        if not self.in_durable_context:
+            with _call_scope("", call):
+                return await execute()
+
+        scope = _scope.required()
+        approvals = _approvals.Approvals.of(scope)
+        if ctx.tool_call_approved:
+            approvals.resume_recorded_execution(scope, call, _label(call))
+        else:
+            is_inline = arguments["tool_def"].durable is False
+            execute = partial(approvals.hold_back, scope, call, execute, is_inline=is_inline)
+
+        with _call_scope("", call), _usage.shared(ctx.usage):
+            return await _history.track(scope, ctx, call, execute)
 
     async def handle_deferred_tool_calls(
         self, ctx: RunContext[Any], *, requests: DeferredToolRequests
@@ -129,22 +151,39 @@ class QuorateDurability(BaseDurabilityCapability[Any]):
         if not (self.in_durable_context and requests.approvals):
             return None
 
-        waits = [_waits.approval(call, self._approval_timeout) for call in requests.approvals]
+        scope = _scope.required()
+        signals = _approvals.Approvals.of(scope).name_signals(scope, requests.approvals)
+        await _history.save_before_wait(scope, ctx)
+
+        emitter = _emitter(scope, ctx)
+        waits = [
+            _waits.approval(emitter, call, signal, self._approval_timeout)
+            for call, signal in zip(requests.approvals, signals, strict=True)
+        ]
         verdicts = await asyncio.gather(*waits)
         ids = [call.tool_call_id for call in requests.approvals]
         return DeferredToolResults(approvals=dict(zip(ids, verdicts, strict=True)))
 
 
-def _call_scope(prefix: str, call: ToolCallPart) -> AbstractContextManager[None]:
+def _label(call: ToolCallPart) -> str:
+    return f"{call.tool_name}:{call.tool_call_id}"
+
+
+def _call_scope(prefix: str, call: ToolCallPart) -> AbstractContextManager[object]:
     if not (scope := _scope.current()):
         return nullcontext()
-    return scope.enter(f"{prefix}{call.tool_name}:{call.tool_call_id}", call=call.tool_call_id)
+    return scope.enter_call(prefix + _label(call), call.tool_call_id)
+
+
+def _emitter(scope: _scope.Scope, ctx: RunContext[Any]) -> _events.Emitter:
+    name = ctx.agent.name if ctx.agent else None
+    return _events.Emitter(scope, name or "", ctx.run_id)
 
 
 def _emit_and(handler: EventStreamHandler[Any] | None) -> EventStreamHandler[Any]:
     async def handle(ctx: RunContext[Any], events: AsyncIterable[AgentStreamEvent]) -> None:
         if scope := _scope.current():
-            events = _events.emitting(scope, events)
+            events = _events.emitting(_emitter(scope, ctx), events)
         if handler:
             await handler(ctx, events)
 

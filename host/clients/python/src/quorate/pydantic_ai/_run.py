@@ -1,10 +1,10 @@
 """Runs an agent in a job, with its messages in the session's state."""
 
-import json
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, TypeVar
 
-from pydantic_ai import AgentRunResult, ModelMessagesTypeAdapter, UserContent
+from pydantic_ai import AgentRunResult, ModelHTTPError, SystemPromptPart, UserContent
 from pydantic_ai.agent import AbstractAgent
 from pydantic_ai.durable_exec import is_non_retryable, replay_scope
 
@@ -14,8 +14,12 @@ from .._job import Job
 from .._workflow import steps
 from . import _scope
 from ._durability import QuorateDurability
+from ._history import History, Prompt
 
 Output = TypeVar("Output")
+
+# The statuses with which providers refuse the content or the size of a request.
+_REFUSALS = (400, 413, 422)
 
 
 async def run_agent(
@@ -28,8 +32,11 @@ async def run_agent(
 ) -> AgentRunResult[Output]:
     """Calls `agent.run(prompt, **options)`, with each model request and tool call as a step.
 
-    `history` is the key of the session's state that holds the conversation. An error that no retry
-    can fix, such as `UsageLimitExceeded`, is raised as the cause of a `PermanentError`.
+    `history` is the key of the session's state that holds the conversation. A Stop saves the turn
+    so far there, and raises `Cancelled`. With `on_failure="pause"`, each tool call is saved too.
+
+    An error that no retry can fix, such as `UsageLimitExceeded`, is raised as the cause of a
+    `PermanentError`.
     """
     if not (durability := QuorateDurability.from_agent(agent)):
         raise PermanentError("the agent needs `capabilities=[QuorateDurability()]`")
@@ -39,24 +46,58 @@ async def run_agent(
         raise PermanentError("pass either `history` or `message_history`")
 
     # The run gets its name before any wait, which could reorder concurrent runs.
-    with _scope.Scope.of(job).enter(durability.name, agent=durability.name), replay_scope():
-        if history is not None:
-            options["message_history"] = await _messages(job, history)
+    outer = _scope.Scope.of(job)
+    with outer.enter_run(durability.name, agent=durability.name) as scope, replay_scope():
+        if history is None:
+            # A replay has to know its recorded approvals before the first tool call.
+            await scope.run.read(None)
+            return await _run(agent, prompt, options)
+
+        stored = await History.load(scope, history)
         try:
-            result: AgentRunResult[Output] = await agent.run(prompt, **options)
+            with stored.tracking():
+                result = await _continue(agent, prompt, options, stored)
         except Exception as error:
-            if is_non_retryable(error):
-                raise PermanentError(summarize(error)) from error
+            if job.cancelling:
+                system_prompt = partial(_system_prompt, agent, options)
+                await stored.save_interrupted(error, prompt, system_prompt)
             raise
 
-    if history is not None:
-        job.state.set(history, json.loads(result.all_messages_json()))
+    stored.set(result.all_messages())
     return result
 
 
-async def _messages(job: Job, key: str) -> object:
-    stored = await job.state.get(key, [])
+async def _continue(
+    agent: AbstractAgent[Any, Output],
+    prompt: Prompt | None,
+    options: dict[str, Any],
+    history: History,
+) -> AgentRunResult[Output]:
+    """A message that the provider refuses must not fail each turn after the Stop that ends its own."""
     try:
-        return ModelMessagesTypeAdapter.validate_json(json.dumps(stored))
-    except ValueError as error:
-        raise PermanentError(f"the state {key!r} is not a list of messages: {error}") from None
+        return await _run(agent, prompt, options | {"message_history": history.earlier})
+    except ModelHTTPError as error:
+        may_drop = prompt is not None and history.scope.run.settings.pauses
+        if not (may_drop and error.status_code in _REFUSALS and history.drop_stopped_prompts()):
+            raise
+    return await _run(agent, prompt, options | {"message_history": history.earlier})
+
+
+async def _run(
+    agent: AbstractAgent[Any, Output], prompt: Prompt | None, options: dict[str, Any]
+) -> AgentRunResult[Output]:
+    try:
+        result: AgentRunResult[Output] = await agent.run(prompt, **options)
+    except Exception as error:
+        if is_non_retryable(error):
+            raise PermanentError(summarize(error)) from error
+        raise
+    return result
+
+
+async def _system_prompt(
+    agent: AbstractAgent[Any, Any], options: dict[str, Any], prompt: Prompt
+) -> Sequence[SystemPromptPart]:
+    return await agent.system_prompt_parts(
+        deps=options.get("deps"), model=options.get("model"), prompt=prompt
+    )

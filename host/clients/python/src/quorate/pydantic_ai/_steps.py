@@ -1,12 +1,15 @@
 """Runs Pydantic AI's durable operations as steps."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypedDict, cast
 
 from pydantic_ai.durable_exec import (
     DurableOperationId,
     EventStreamHandlerId,
     JournalCallableOperationBackend,
+    ModelCompactMessagesId,
+    ModelCountTokensId,
     ModelRequestId,
     RoleBasedOperationConfig,
     ToolsetCallToolId,
@@ -16,10 +19,10 @@ from pydantic_ai.durable_exec import (
 from pydantic_ai.exceptions import UserError
 
 from .._durations import Duration
-from .._errors import PermanentError, StepFailed
+from .._errors import Cancelled, PermanentError, StepFailed
 from .._failure import summarize
 from .._workflow import causes
-from . import _scope
+from . import _history, _scope, _usage
 
 
 class StepOptions(TypedDict, total=False):
@@ -28,11 +31,14 @@ class StepOptions(TypedDict, total=False):
     retries: int
     backoff: Duration
     timeout: Duration | None
+    interruptible: bool
 
 
 def checked(options: Any) -> StepOptions:
     if not (isinstance(options, dict) and options.keys() <= StepOptions.__optional_keys__):
-        raise UserError(f"expected a dict of `retries`, `backoff` or `timeout`, not {options!r}")
+        raise UserError(
+            f"expected a dict of `retries`, `backoff`, `timeout` or `interruptible`, not {options!r}"
+        )
     return cast(StepOptions, options)
 
 
@@ -70,20 +76,39 @@ class StepBackend(JournalCallableOperationBackend[StepOptions]):
             # This only calls `job.emit`, which needs no step to happen once.
             return await body()
 
+        if isinstance(operation_id, ToolsetCallToolId):
+            return await _run_tool(body, config)
+        if isinstance(operation_id, ModelRequestId | ModelCompactMessagesId | ModelCountTokensId):
+            config = StepOptions(interruptible=True) | config
+
         if isinstance(operation_id, ModelRequestId):
             # Without the model's id, a deploy can change the model while a task waits.
-            label = "model"
-        elif isinstance(operation_id, ToolsetCallToolId):
-            label = "call"
-        else:
-            label = name.removeprefix(f"{self._agent}__")
-        return await run_step(label, body, config)
+            return await run_step(_scope.MODEL, body, config)
+        return await run_step(name.removeprefix(f"{self._agent}__"), body, config)
+
+
+async def _run_tool(body: Callable[[], Awaitable[object]], options: StepOptions) -> object:
+    scope = _scope.required()
+    name = scope.name_of(_scope.TOOL, scope.next_number(_scope.TOOL))
+    meter = _usage.Meter()
+
+    try:
+        result = await run_step(_scope.TOOL, partial(meter.measure, body), options)
+    except Cancelled as cancel:
+        if name not in cancel.in_doubt:
+            _history.note_not_begun()
+        raise
+    return meter.restore(result)
 
 
 async def run_step(label: str, body: Callable[[], Awaitable[object]], options: StepOptions) -> Any:
     """Raises the body's own error, because hooks and fallbacks select errors by their class."""
     scope = _scope.required()
     has_run = False
+
+    if scope.run.is_stopping and scope.job.cancelling and not scope.is_compensation:
+        # A hook that handles every error of a tool has swallowed the first `Cancelled`.
+        raise Cancelled("the turn was stopped")
 
     async def function() -> Any:
         nonlocal has_run
@@ -99,6 +124,9 @@ async def run_step(label: str, body: Callable[[], Awaitable[object]], options: S
 
     try:
         return await scope.job.step(scope.name(label), function, **options)
+    except Cancelled as cancel:
+        scope.interruptions.append(cancel)
+        raise
     except StepFailed as failure:
         cause = failure.__cause__ or failure
     finally:

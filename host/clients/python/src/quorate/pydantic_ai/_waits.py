@@ -1,6 +1,5 @@
 """Waits for approvals and external events, as signals."""
 
-import json
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import Any
@@ -14,15 +13,12 @@ from . import _events, _scope
 from ._steps import run_step
 
 
-async def approval(call: ToolCallPart, timeout: Duration | None) -> ToolApproved | ToolDenied:
-    scope = _scope.required()
-    # An answer must fit no other turn, nor other arguments after a retry from an earlier step.
-    subject = [scope.job.id, scope.name("approval"), call.tool_name, call.args_as_dict()]
-    signal = f"approve-{_scope.digest(json.dumps(subject, sort_keys=True))}"
-
-    _events.emit(scope, "approval", signal=signal, **_events.describe(call))
-    verdict = _verdict(await scope.job.signal(signal, timeout))
-    _events.emit(scope, "decision", signal=signal, approved=isinstance(verdict, ToolApproved))
+async def approval(
+    emitter: _events.Emitter, call: ToolCallPart, signal: str, timeout: Duration | None
+) -> ToolApproved | ToolDenied:
+    emitter.emit("approval", signal=signal, **_events.describe(call))
+    verdict = _verdict(await _scope.required().job.signal(signal, timeout))
+    emitter.emit("decision", signal=signal, approved=isinstance(verdict, ToolApproved))
     return verdict
 
 
