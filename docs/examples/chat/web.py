@@ -9,7 +9,7 @@ from fastapi import Body, FastAPI, Header, Request
 from fastapi.responses import FileResponse, PlainTextResponse
 from fastapi.sse import EventSourceResponse, ServerSentEvent
 
-from quorate import AsyncClient, QuorateError
+from quorate import AsyncClient, NotFoundError, QuorateError
 
 client = AsyncClient()
 
@@ -29,8 +29,22 @@ async def page() -> FileResponse:
 
 
 @app.post("/chats/{name}/messages")
-async def send(name: str, text: Annotated[str, Body(max_length=4000)]) -> None:
-    await client.session("chat", name).send(text)
+async def send(name: str, text: Annotated[str, Body(max_length=4000)]) -> str:
+    return await client.session("chat", name).send(text)
+
+
+@app.post("/chats/{name}/stop")
+async def stop(name: str, turn: str | None = None) -> str | None:
+    return await client.session("chat", name).stop(turn=turn)
+
+
+@app.get("/chats/{name}/status")
+async def status(name: str) -> dict[str, str | None]:
+    try:
+        info = await client.session("chat", name).info()
+    except NotFoundError:
+        return {"status": "idle", "turn": None}
+    return {"status": info.status, "turn": info.current}
 
 
 @app.post("/chats/{name}/approvals/{signal}")
