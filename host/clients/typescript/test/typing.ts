@@ -1,5 +1,5 @@
 // Compiled against the installed package, to check how handlers, jobs and streams are typed.
-import { type Handler, Job, type Payload, RetryLater, type Schema } from "quorate";
+import { CancelledError, type Handler, Job, type Payload, RetryLater, type Schema } from "quorate";
 import { LocalCluster } from "quorate/testing";
 
 const cluster = await LocalCluster.start({ binary: "quorate" });
@@ -38,7 +38,7 @@ worker.task(
   async (job) => {
     const { at } = await job.step("charge", () => job.parse(receipt), { schema: receipt });
     await job.step("poll", (signal) => signal.throwIfAborted(), { timeoutMs: at.getTime() });
-    // @ts-expect-error Only a step with a timeout gets a signal.
+    // @ts-expect-error Only a step that can be aborted gets a signal.
     await job.step("plain", (signal: AbortSignal) => signal.aborted);
 
     const [count, child] = await job.all([job.step("count", () => 1), job.spawn("a", "a")]);
@@ -64,11 +64,28 @@ worker.session(
   },
   { schema: receipt },
 );
+cluster.worker({ version: "v1", onFailure: "pause" }).session(
+  "stoppable",
+  async (job) => {
+    await job.state.save();
+    try {
+      return await job.step("model", (signal) => signal.aborted, { interruptible: true });
+    } catch (error) {
+      if (!(error instanceof CancelledError)) throw error;
+      return error.events.join("") + error.inDoubt[0]?.trim();
+    }
+  },
+  { onFailure: "fail" },
+);
 // @ts-expect-error Only a turn has a state.
 worker.task("stateless", (job) => job.emit(job.state));
 const chat = client.session("chat", "a", { idleExpiryMs: 1 });
 await chat.signal("approve", true, { turn: await chat.send({ at: 0 }, { key: "k" }) });
 for await (const event of chat.events({ after: await chat.state("seen", 0) })) event.drops(1);
+(await chat.stop({ turn: "t1" }))?.trim();
+for await (const { status } of client.sessions({ search: "a" })) status?.trim();
+for await (const { run } of client.tasks({ paused: true })) run?.failing?.tries.toFixed();
+await client.retryAll({ paused: true, capability: "chat" });
 const graph = await client.submitGraph({
   a: { capability: "a" },
   b: { capability: "b", after: "a" },

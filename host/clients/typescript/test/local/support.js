@@ -10,6 +10,8 @@ import { fileURLToPath } from "node:url";
 import { LocalCluster } from "quorate/testing";
 
 export const patient = { timeoutMs: 120_000 };
+/** Makes a run pause after few attempts, so that skipping its ten minutes takes few requests. */
+export const fewRetries = { backoffMs: 300_000, backoffMaxMs: 300_000 };
 export const range = (count) => [...Array(count).keys()];
 export const problem = (kind, status) => {
   return { type: `urn:quorate:problem:${kind}`, status, detail: kind };
@@ -69,6 +71,21 @@ export const waiting = (client, id, name) =>
 export async function wake(client, id, name, value) {
   await waiting(client, id, name);
   await client.signal(id, name, value);
+}
+
+/** Waits until a run has paused, and returns its task. */
+export const paused = (client, id) =>
+  until(async () => {
+    const task = await client.task(id);
+    return task.run?.paused && task;
+  });
+
+/** The values that a reader of a task's events keeps. */
+export async function shown(client, id) {
+  const events = await all(client.events(id));
+  const drops = events.filter(({ kind }) => kind === "drop");
+  const isKept = ({ kind, offset }) => kind === "data" && !drops.some((it) => it.drops(offset));
+  return events.filter(isKept).map((event) => event.json());
 }
 
 export const cluster = await LocalCluster.start(patient);
