@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import itertools
 import json
 import os
 import shlex
@@ -12,16 +13,29 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict
 from pathlib import Path
 
 from .checks import upgrade_violations, violations
-from .driver import Driver, Trial
+from .driver import Driver
+from .plans import SCENARIOS
+from .rollout import Rollout
+from .trials import Trial, TurnTrial
+from .turn_checks import coverage, turn_violations
+from .turns import Turn
 from .wire import Node as Server
 
 LANGUAGES = ("python", "typescript", "rust")
 # The failed runs that are printed in full.
 SHOWN_MAX = 2
+
+# The seeds that share their workers. A seed's block and last digit decide what becomes of it.
+BLOCK = 200
+TASK_DIGITS = range(4)
+# The versions of the three deploys: the odd seeds of a block have one row, and the even another.
+VERSIONS: list[list[tuple[str | None, ...]]] = [
+    [(None, None, None), (None, "b", "c"), (None, None, None), ("a", None, "a")],
+    [("a", "b", "a"), ("a", "b", "c")],
+]
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -41,6 +55,11 @@ def parse_arguments() -> argparse.Namespace:
         "--released",
         action="store_true",
         help="use only the methods of release 17d08f67, and expect no order in inherited journals",
+    )
+    parser.add_argument(
+        "--only",
+        choices=["tasks", "turns", *SCENARIOS],
+        help="make every program a task, or a turn; a scenario also skips the other turns",
     )
     parser.add_argument("--expect", metavar="KIND", help="run until this violation is found")
     return parser.parse_args()
@@ -64,7 +83,15 @@ def one_node(quorate: str, home: Path) -> Iterator[tuple[str, str]]:
 def describe(trial: Trial) -> str:
     run = trial.run
     assert run
-    lines = [f"program: {json.dumps(asdict(trial.program))}"]
+    lines = [f"program: {trial.program}"]
+    if isinstance(run, Turn):
+        plan = run.plan
+        lines += [f"deploy {at}: {one}" for at, one in enumerate(plan.programs) if at]
+        lines.append(f"{plan.scenario}, {plan.capability}, versions {run.versions}; {run.pauses}")
+        lines.append(f"events: {run.stream}; state: {run.state}; run: {run.task.get('run')}")
+        written = [(at, [entry["name"] for entry in entries]) for at, entries in run.writes]
+        lines.append(f"writes: {written}")
+
     for attempt, events in sorted(run.attempts.items()):
         lines.append(f"attempt {attempt}: " + ", ".join(" ".join(one).strip() for one in events))
     for name, entry in run.journal.items():
@@ -78,6 +105,8 @@ def describe(trial: Trial) -> str:
 def violations_of(trial: Trial, arguments: argparse.Namespace) -> list[str]:
     if not trial.run:
         return []
+    if isinstance(trial.run, Turn):
+        return turn_violations(trial.run)
     if trial.inherited is None or not arguments.released:
         return violations(trial.run)
     return upgrade_violations(trial.run, has_fixed_names=trial.program.has_fixed_names)
@@ -87,34 +116,97 @@ def kinds_of(found: list[str]) -> list[str]:
     return [violation.partition(":")[0] for violation in found]
 
 
+async def run_upgrades(
+    language: str, server: Server, log: int, arguments: argparse.Namespace, seeds: list[int]
+) -> list[Trial]:
+    trials = [Trial.of(one, only_released=arguments.released, is_upgrade=True) for one in seeds]
+    driver = Driver[Trial](server, arguments.timeout, log, is_strict=not arguments.released)
+    await driver.suspend(shlex.split(getattr(arguments, f"from_{language}")), trials)
+
+    trials = [trial for trial in trials if trial.inherited is not None]
+    await driver.finish(shlex.split(getattr(arguments, language)), trials)
+    return trials
+
+
+def is_task(seed: int, arguments: argparse.Namespace) -> bool:
+    if arguments.only or arguments.released:
+        return bool(arguments.only in (None, "tasks"))
+    return seed % 10 in TASK_DIGITS
+
+
+async def run_block(
+    language: str, server: Server, log: int, arguments: argparse.Namespace, seeds: list[int]
+) -> list[Trial]:
+    command = shlex.split(getattr(arguments, language))
+    released = arguments.released
+    tasks = [
+        Trial.of(seed, only_released=released, is_upgrade=False)
+        for seed in seeds
+        if is_task(seed, arguments)
+    ]
+    turns = [TurnTrial.draw(seed) for seed in seeds if not is_task(seed, arguments)]
+    if arguments.only in SCENARIOS:
+        turns = [trial for trial in turns if trial.plan.scenario == arguments.only]
+    everything = sorted([*tasks, *turns], key=lambda trial: trial.seed)
+
+    async with asyncio.TaskGroup() as group:
+        drivers = []
+        if tasks:
+            driver = Driver[Trial](server, arguments.timeout, log, is_strict=not released)
+            drivers.append(group.create_task(driver.finish(command, tasks)))
+        for parity, rows in enumerate(VERSIONS):
+            if trials := [trial for trial in turns if trial.seed % 2 == parity]:
+                versions = rows[block_of(seeds[0]) % len(rows)]
+                rollout = Rollout(server, arguments.timeout, log, versions)
+                drivers.append(group.create_task(rollout.finish(command, trials)))
+
+        if arguments.expect:
+            await cancel_at_find(drivers, everything, arguments)
+    return everything
+
+
+def has_expected(trials: list[Trial], arguments: argparse.Namespace) -> bool:
+    return any(arguments.expect in kinds_of(violations_of(one, arguments)) for one in trials)
+
+
+async def cancel_at_find(
+    drivers: list[asyncio.Task[None]], trials: list[Trial], arguments: argparse.Namespace
+) -> None:
+    while not all(driver.done() for driver in drivers):
+        running = [trial for trial in trials if not trial.run]
+        await asyncio.wait(drivers, timeout=0.5)
+        if has_expected(running, arguments):
+            for driver in drivers:
+                driver.cancel()
+            return
+
+
+def block_of(seed: int) -> int:
+    return (seed - 1) // BLOCK
+
+
 async def run_programs(
     language: str, server: Server, log: int, arguments: argparse.Namespace
 ) -> list[Trial]:
-    released = getattr(arguments, f"from_{language}")
-    only_released = arguments.released
     seeds = range(arguments.first_seed, arguments.first_seed + arguments.programs)
-    trials = [
-        Trial.of(one, only_released=only_released, is_upgrade=bool(released)) for one in seeds
-    ]
+    if getattr(arguments, f"from_{language}"):
+        return await run_upgrades(language, server, log, arguments, list(seeds))
 
-    driver = Driver(server, arguments.timeout, log, is_strict=not only_released)
-    if released:
-        await driver.suspend(shlex.split(released), trials)
-        trials = [trial for trial in trials if trial.inherited is not None]
-
-    command = shlex.split(getattr(arguments, language))
-    await driver.finish(
-        command, trials, lambda trial: arguments.expect in kinds_of(violations_of(trial, arguments))
-    )
-    return [trial for trial in trials if trial.run]
+    trials: list[Trial] = []
+    for _, block in itertools.groupby(seeds, block_of):
+        ended = await run_block(language, server, log, arguments, list(block))
+        trials += ended
+        if arguments.expect and has_expected(ended, arguments):
+            break
+    return trials
 
 
 def check(language: str, server: Server, home: Path, arguments: argparse.Namespace) -> bool:
     started = time.monotonic()
-    with (home / f"{language}.log").open("w+") as log:
+    with (home / f"{language}.log").open("a+") as log:
         try:
             trials = asyncio.run(run_programs(language, server, log.fileno(), arguments))
-        except AssertionError:
+        except (AssertionError, ExceptionGroup):
             log.seek(0)
             print(log.read()[-4000:])
             raise
@@ -133,6 +225,8 @@ def check(language: str, server: Server, home: Path, arguments: argparse.Namespa
         f"replay: {language}: {len(failed)} of {len(runs)} programs failed {dict(kinds)};",
         f"{attempts} attempts; {states}; in {time.monotonic() - started:.0f} s",
     )
+    if turns := [run for run in runs if isinstance(run, Turn)]:
+        print(f"replay: {language}: {len(turns)} were turns, with {dict(coverage(turns))}")
 
     if arguments.expect:
         return arguments.expect in kinds

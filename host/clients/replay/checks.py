@@ -5,24 +5,36 @@ A worker logs lines of `[task, attempt, kind, name, what]`:
 | Kind          | The handler                                        | `what`                   |
 |---------------|----------------------------------------------------|--------------------------|
 | `ask`, `undo` | asks for an entry; `undo` within a compensation    |                          |
-| `run`         | runs a step's function                             |                          |
+| `run`         | runs a step's function                             | the node's id            |
 | `return`      | has got to the end of a step's function            |                          |
 | `see`         | gets a result, or a child's failure                | the node's id, the value |
 | `fail`        | gets a step's failure                              | the node's id, the cause |
 | `cancel`      | is interrupted                                     | the node's id            |
+
+A turn also logs these:
+
+| Kind          | The handler                                        | `what`                   |
+|---------------|----------------------------------------------------|--------------------------|
+| `begin`       | starts                                             | the number of the deploy |
+| `end`         | returns                                            |                          |
+| `emit`        | has emitted an event outside a step                |                          |
+| `token`       | has emitted an event in a step                     | the event                |
+| `saved`       | has finished the save with this number             | the node's id            |
+| `kept`        | has got these events with its interruption         | the events               |
+| `doubt`       | has got these steps in doubt with its interruption | the steps                |
 
 A step's value and failure are `NODE@ATTEMPT`. A violation is `KIND: DETAILS`.
 """
 
 import itertools
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 Json = dict[str, Any]
 
-OBSERVATIONS = ("see", "fail", "cancel")
+OBSERVATIONS = ("see", "fail", "cancel", "saved")
 STAMP = re.compile(r"(\d+)@(\d+)")
 KIND_CLASH = re.compile(r"journal, not a ")
 
@@ -43,8 +55,12 @@ class Run:
 
 
 def violations(run: Run) -> list[str]:
-    return first_of_each(
-        changed_minds(run),
+    return first_of_each(changed_minds(run), *replay_checks(run), bad_endings(run))
+
+
+def replay_checks(run: Run) -> list[Iterator[str]]:
+    """The checks that hold even if the program changes between attempts."""
+    return [
         repeated_steps(run),
         lost_steps(run),
         early_steps(run),
@@ -52,9 +68,8 @@ def violations(run: Run) -> list[str]:
         ignored_cancels(run),
         late_results(run),
         late_spawns(run),
-        bad_endings(run),
         suspicions(run),
-    )
+    ]
 
 
 def upgrade_violations(run: Run, *, has_fixed_names: bool) -> list[str]:
@@ -87,9 +102,9 @@ def binding_observations(events: list[Event]) -> list[Event]:
     return observations(events)
 
 
-def changed_minds(run: Run) -> Iterator[str]:
+def changed_minds(run: Run, among: Iterable[int] | None = None) -> Iterator[str]:
     last = max(run.attempts, default=0)
-    for earlier, later in itertools.combinations(sorted(run.attempts), 2):
+    for earlier, later in itertools.combinations(sorted(among or run.attempts), 2):
         # An attempt may end before it has seen all that an earlier one saw.
         bound = binding_observations(run.attempts[earlier])
         seen = binding_observations(run.attempts[later])
@@ -125,7 +140,7 @@ def early_steps(run: Run) -> Iterator[str]:
     for attempt, events in run.attempts.items():
         begun = None
         for kind, name, what in events:
-            stamp = STAMP.search(what) if name in run.journal else None
+            stamp = STAMP.search(what) if kind in OBSERVATIONS and name in run.journal else None
             if kind == "run":
                 begun = name
             elif begun and stamp and int(stamp[2]) < attempt:

@@ -2,141 +2,112 @@
 
 import asyncio
 import json
-import os
-import random
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import asdict, dataclass, field
-from typing import Any
+from dataclasses import asdict
+from typing import Generic, TypeVar
 
 from .checks import Event, Run
-from .programs import Generator, Node
+from .processes import WorkerProcess
+from .trials import Trial
+from .turns import Write
 from .wire import Json, proxy
 from .wire import Node as Server
 
-RUNS_AT_ONCE = 24
+RUNS_AT_ONCE = 16
+# While the node is slower than this, only a few runs begin. An overloaded node makes workers repeat
+# their writes, and lets the grace periods of Stops run out.
+LATENCY_MAX_SECONDS = 0.15
+RUNS_AT_ONCE_MIN = 2
 HOUR_MS = 3_600_000
-POLL_SECONDS = 0.15
+POLL_SECONDS = 0.1
+# A task that logs nothing is read less and less often, down to once in this many polls.
+POLLS_SKIPPED_MAX = 4
+
+T = TypeVar("T", bound=Trial)
 
 
-@dataclass
-class Trial:
-    """One program, and what is done to it. Everything but the timing follows from the seed."""
+class Driver(Generic[T]):
+    """Has a namespace of its own, and a proxy through which its workers reach the node."""
 
-    seed: int
-    rng: random.Random
-    program: Node
-    # The chance that an attempt loses its lease right after a write.
-    crash_chance: float
-    # The number of writes after which the task is cancelled.
-    cancel_after: int | None
-    # The chance that a signal follows a suspension at once.
-    wake_chance: float
-
-    id: str = ""
-    writes: int = 0
-    unsent: list[str] = field(default_factory=list)
-    forced: set[int] = field(default_factory=set)
-    # The journal with which a released worker left the run suspended.
-    inherited: dict[str, Json] | None = None
-    run: Run | None = None
-
-    @classmethod
-    def of(cls, seed: int, *, only_released: bool, is_upgrade: bool) -> "Trial":
-        rng = random.Random(seed)
-        generator = Generator(rng, only_released=only_released)
-        program = generator.suspending_program() if is_upgrade else generator.program()
-        cancel_after = rng.randint(1, 6) if rng.random() < 0.3 else None
-        crash_chance = rng.choice([1, 1, 0.3, 0])
-        return cls(seed, rng, program, crash_chance, cancel_after, 0 if is_upgrade else 0.6)
-
-
-class Driver:
     def __init__(self, server: Server, timeout: float, log: int, *, is_strict: bool) -> None:
         self._server = server
         self._timeout = timeout
         self._log = log
-        self._is_strict = is_strict
         self._namespace = f"replay-{uuid.uuid4().hex[:8]}"
-        self._trials: dict[str, Trial] = {}
+        self._settings = {
+            "QUORATE_TOKEN": server.token,
+            "QUORATE_NAMESPACE": self._namespace,
+            "REPLAY_STRICT": "1" if is_strict else "",
+        }
+        self._workers: list[WorkerProcess] = []
+        self._trials: dict[str, T] = {}
+        # A worker may log a task before the answer to its submission has come.
         self._events: dict[str, dict[int, list[Event]]] = defaultdict(lambda: defaultdict(list))
+        # The attempt of each task and token.
+        self._leases: dict[tuple[str, int], int] = {}
+        # A failure of any task in this group ends the run.
+        self._tasks = asyncio.TaskGroup()
 
-    async def suspend(self, command: list[str], trials: list[Trial]) -> None:
+    async def suspend(self, command: list[str], trials: list[T]) -> None:
         """Runs each program to one of its waits for a signal. Sets `inherited` if it stays there."""
-        await self._each(command, trials, self._suspend_one, lambda _: False)
+        async with self._serving():
+            await self._start_worker(command, {})
+            await self._each(trials, self._suspend_one)
 
         for trial in trials:
             if (await self._task(trial)).get("waiting"):
                 trial.inherited = await self._journal(trial)
 
-    async def finish(
-        self, command: list[str], trials: list[Trial], is_enough: Callable[[Trial], bool]
-    ) -> None:
-        """Runs each program to its end, and sets its `run`. Begins no more once one `is_enough`."""
-        await self._each(command, trials, self._finish_one, is_enough)
+    async def finish(self, command: list[str], trials: list[T]) -> None:
+        """Runs each program to its end, and sets its `run`."""
+        async with self._serving():
+            await self._start_worker(command, {})
+            await self._each(trials, self._finish_one)
 
-    async def _each(
-        self,
-        command: list[str],
-        trials: list[Trial],
-        drive: Callable[[Trial], Awaitable[None]],
-        is_enough: Callable[[Trial], bool],
-    ) -> None:
-        waiting = trials[::-1]
+    async def _each(self, trials: Sequence[T], drive: Callable[[T], Awaitable[None]]) -> None:
+        waiting = list(reversed(trials))
 
-        async def take_turns() -> None:
+        async def take_turns(slot: int) -> None:
+            await asyncio.sleep(slot * self._server.latency)
             while waiting:
-                trial = waiting.pop()
-                await drive(trial)
-                if is_enough(trial):
-                    waiting.clear()
+                if slot < RUNS_AT_ONCE_MIN or self._server.latency < LATENCY_MAX_SECONDS:
+                    await drive(waiting.pop())
+                else:
+                    await asyncio.sleep(slot * POLL_SECONDS)
 
-        async with self._worker(command) as exited:
-            ended = asyncio.gather(*(take_turns() for _ in range(RUNS_AT_ONCE)))
-            either: list[asyncio.Future[Any]] = [ended, exited]
-            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
-            assert ended.done(), "the worker has exited"
-            ended.result()
+        await asyncio.gather(*map(take_turns, range(min(RUNS_AT_ONCE, len(waiting)))))
 
     @asynccontextmanager
-    async def _worker(self, command: list[str]) -> AsyncIterator[asyncio.Task[None]]:
-        """Yields a task that ends with the worker's output."""
-        async with proxy(self._server, self._on_write) as url:
-            settings = {
-                "QUORATE_URL": url,
-                "QUORATE_TOKEN": self._server.token,
-                "QUORATE_NAMESPACE": self._namespace,
-                "REPLAY_STRICT": "1" if self._is_strict else "",
-            }
-            env = {name: it for name, it in os.environ.items() if not name.startswith("QUORATE_")}
-            worker = await asyncio.create_subprocess_exec(
-                *command, env=env | settings, stdout=asyncio.subprocess.PIPE, stderr=self._log
-            )
-            assert worker.stdout
-            reading = asyncio.create_task(self._read_events(worker.stdout))
-
+    async def _serving(self) -> AsyncIterator[None]:
+        self._tasks = asyncio.TaskGroup()
+        async with proxy(self._server, self._on_lease, self._on_write) as url, self._tasks:
+            self._settings["QUORATE_URL"] = url
             try:
-                yield reading
+                yield
             finally:
-                if worker.returncode is None:
-                    worker.kill()
-                await asyncio.gather(reading, worker.wait())
+                await asyncio.gather(*(worker.kill() for worker in self._workers))
 
         # The cluster would otherwise go on offering tasks to the dead worker.
-        for agent in (await self._server.send("GET", "/v1/agents"))["agents"]:
-            if agent["spec"]["namespace"] == self._namespace:
-                path = f"/v1/agents/{agent['id']}?incarnation={agent['incarnation']}"
-                await self._server.send("DELETE", path)
+        for agent in await self._agents():
+            path = f"/v1/agents/{agent['id']}?incarnation={agent['incarnation']}"
+            await self._server.send("DELETE", path)
 
-    async def _read_events(self, lines: asyncio.StreamReader) -> None:
-        async for line in lines:
-            task, attempt, *event = json.loads(line)
-            self._events[task][attempt].append(Event(*event))
+    async def _start_worker(self, command: list[str], settings: dict[str, str]) -> WorkerProcess:
+        settings = self._settings | settings
+        worker = await WorkerProcess.start(command, settings, self._log, self._on_event)
+        self._workers.append(worker)
+        self._tasks.create_task(worker.watch())
+        return worker
 
-    async def _suspend_one(self, trial: Trial) -> None:
+    async def _agents(self) -> list[Json]:
+        page = await self._server.send("GET", f"/v1/agents?namespace={self._namespace}")
+        return [one for one in page["agents"] if one["spec"]["namespace"] == self._namespace]
+
+    async def _suspend_one(self, trial: T) -> None:
         await self._submit(trial)
         async for task in self._follow(trial):
             if not task.get("waiting"):
@@ -152,7 +123,7 @@ class Driver:
                 return
             await self._signal_any(trial)
 
-    async def _finish_one(self, trial: Trial) -> None:
+    async def _finish_one(self, trial: T) -> None:
         if not trial.id:
             await self._submit(trial)
         async for task in self._follow(trial):
@@ -160,28 +131,40 @@ class Driver:
                 await self._signal_any(trial)
 
         task = await self._task(trial)
-        trial.run = Run(task, await self._journal(trial), self._events[trial.id], trial.forced)
+        trial.run = Run(task, await self._journal(trial), trial.attempts, trial.forced)
 
-    async def _follow(self, trial: Trial) -> AsyncIterator[Json]:
+    async def _follow(self, trial: T) -> AsyncIterator[Json]:
         """Yields the task again and again, until it has ended or its time is up."""
         deadline = time.monotonic() + self._timeout
+        silent_polls = 0
         while time.monotonic() < deadline:
-            await asyncio.sleep(POLL_SECONDS)
+            # Reading a task costs the node more than a step does, so a busy one is left alone.
+            activity = trial.activity
+            await asyncio.sleep(POLL_SECONDS * min(silent_polls + 1, POLLS_SKIPPED_MAX))
+            silent_polls = silent_polls + 1 if trial.activity == activity else 0
+            if not silent_polls:
+                continue
+
             task = await self._task(trial)
             if task.get("finished"):
                 return
             yield task
 
-    async def _task(self, trial: Trial) -> Json:
+    async def _trial(self, id: str) -> T:
+        while id not in self._trials:  # the worker has overtaken `_submit`
+            await asyncio.sleep(0.01)
+        return self._trials[id]
+
+    async def _task(self, trial: T) -> Json:
         task: Json = await self._server.send("GET", f"/v1/tasks/{trial.id}")
         return task
 
-    async def _journal(self, trial: Trial) -> dict[str, Json]:
+    async def _journal(self, trial: T) -> dict[str, Json]:
         page = await self._server.send("GET", f"/v1/tasks/{trial.id}/journal")
         return {entry["name"]: entry for entry in page["entries"]}
 
-    async def _submit(self, trial: Trial) -> None:
-        task = {
+    def _submission(self, trial: T) -> Json:
+        return {
             "namespace": self._namespace,
             "capabilities": ["program"],
             "input": json.dumps(asdict(trial.program)),
@@ -189,35 +172,64 @@ class Driver:
             "timeouts": {"heartbeat_ms": 120_000},
             "idempotency_key": str(trial.seed),
         }
-        trial.id = str((await self._server.send("POST", "/v1/tasks", task))["id"])
+
+    async def _submit(self, trial: T) -> None:
+        submitted = await self._server.send("POST", "/v1/tasks", self._submission(trial))
+        trial.id = str(submitted["id"])
+        trial.attempts = self._events[trial.id]
         self._trials[trial.id] = trial
 
         if trial.rng.random() < 0.3:
             await self._signal(trial, f"g{trial.rng.randrange(3)}")
 
-    async def _signal(self, trial: Trial, name: str) -> None:
+    async def _signal(self, trial: T, name: str) -> None:
         await self._server.send("PUT", f"/v1/tasks/{trial.id}/signals/{name}", {"value": name})
 
-    async def _signal_any(self, trial: Trial) -> None:
+    async def _signal_any(self, trial: T) -> None:
         if trial.unsent:
             await self._signal(trial, trial.unsent.pop(trial.rng.randrange(len(trial.unsent))))
 
+    async def _cancel(self, trial: T) -> None:
+        await self._server.send("POST", f"/v1/tasks/{trial.id}/cancel?grace_ms={HOUR_MS}")
+
+    def _on_event(self, id: str, attempt: int, event: Event) -> None:
+        self._events[id][attempt].append(event)
+
+    def _on_lease(self, lease: Json) -> None:
+        self._leases[lease["task"], lease["token"]] = lease["attempt"]
+
     async def _on_write(self, write: Json, written: Json) -> None:
-        id = write["task"]
-        while not (trial := self._trials.get(id)):  # the worker has overtaken `_submit`
-            await asyncio.sleep(0.01)
-        trial.writes += 1
-        is_cancel_due = trial.writes == trial.cancel_after
+        trial = await self._trial(write["task"])
+        attempt = self._leases[trial.id, write["token"]]
+
+        # A worker repeats a write whose answer is slow.
+        if write in trial.requests:
+            return
+        trial.requests.append(write)
+
+        # A replay writes its latest save again, so ending every such attempt would end them all.
+        known = {entry["name"] for _, entries in trial.writes for entry in entries}
+        names = {entry["name"] for entry in write["entries"]} - known
+        has_progressed = any(not name.startswith("$running/") for name in names)
+
+        trial.writes.append(Write(attempt, write["entries"]))
+        is_cancel_due = len(trial.writes) == trial.cancel_after
         trial.unsent += [entry["name"] for entry in write["entries"] if entry.get("signal")]
 
-        has_progressed = any(not one["name"].startswith("$running/") for one in write["entries"])
-        if has_progressed and not written["suspended"] and trial.rng.random() < trial.crash_chance:
-            trial.forced.add((await self._task(trial))["attempts"])
+        is_parked = await self._parks(trial)
+        is_crash = has_progressed and trial.rng.random() < trial.crash_chance
+        if (is_parked or is_crash) and not written["suspended"]:
+            trial.forced.add(attempt)
             body = {"token": write["token"], "delay_ms": 1, "reason": "a forced replay"}
-            await self._server.send("POST", f"/v1/tasks/{id}/defer", body)
+            await self._server.send("POST", f"/v1/tasks/{trial.id}/defer", body)
+
         if is_cancel_due:
-            await self._server.send("POST", f"/v1/tasks/{id}/cancel?grace_ms={HOUR_MS}")
+            await self._cancel(trial)
         while trial.unsent and trial.rng.random() < (
             trial.wake_chance if written["suspended"] else 0.2
         ):
             await self._signal_any(trial)
+
+    async def _parks(self, trial: T) -> bool:
+        """Runs before the worker has the answer to a write. Returns whether to end the attempt."""
+        return False

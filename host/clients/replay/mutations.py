@@ -26,6 +26,46 @@ VIOLATIONS = {
     "unrecorded-step": "lost a result",
 }
 
+# For the behaviours that only turns show: the scenario that shows each soonest, and its violation.
+TURN_VIOLATIONS = {
+    # A Stop aborts every step.
+    "aborted-payment": ("stop", "cut a step short"),
+    # A Stop aborts no step.
+    "ignored-stop": ("stop", "did not end"),
+    # A replay gets no events with its interruption.
+    "forgotten-events": ("stop", "got other events at a cancel"),
+    # An abort drops the last event of its step.
+    "dropped-token": ("stop", "lost an aborted step's event"),
+    # A step's first event is not stored with its result.
+    "unstored-token": ("stop", "stored other tokens than it emitted"),
+    # A step that an earlier attempt may have begun is not in doubt.
+    "trusted-crash": ("stop", "missed a step in doubt"),
+    # A replay has no steps in doubt.
+    "forgotten-doubt": ("stop", "doubted the wrong steps"),
+    # Nothing is saved during a cancel.
+    "cancelled-save": ("stop", "lost a save"),
+    # A replay's saves count as new ones.
+    "replayed-save": ("stop", "went back to an earlier save"),
+    # A save ends when its request does, so a replay's branches go on in another order.
+    "unordered-save": ("stop", "changed its mind"),
+    # A failure that no retry can repair ends the run in spite of the option.
+    "dead-letter": ("entries", "died instead of pausing"),
+    # A wait counts as skipped although the handler has asked for it.
+    "needless-pause": ("stop", "paused without a reason"),
+    # The cluster does not learn the worker's version, so a rollback resumes no run.
+    "unknown-version": ("bug", "did not end"),
+    # A draining worker hands a run over without its step's result.
+    "hasty-drain": ("drain", "lost a result"),
+    # Changed code may skip a signal.
+    "skipped-signal": ("entries", "acted after a divergence"),
+    # Changed code may skip a sleep in spite of the option.
+    "skipped-sleep": ("entries", "acted after a divergence"),
+    # Events are matched by count after a change of version too.
+    "counted-events": ("events", "lost an event"),
+    # After a change of version, an event with other content is a new one.
+    "hashed-events": ("bug", "repeated an event"),
+}
+
 
 @dataclass(frozen=True)
 class Mutation:
@@ -39,7 +79,11 @@ class Mutation:
 
     @property
     def violation(self) -> str:
-        return VIOLATIONS[self.name]
+        return VIOLATIONS.get(self.name) or TURN_VIOLATIONS[self.name][1]
+
+    @property
+    def programs(self) -> str:
+        return "tasks" if self.name in VIOLATIONS else TURN_VIOLATIONS[self.name][0]
 
     def changes(self, source: Path) -> dict[Path, str]:
         """Returns the new text of each changed file. Exits if the source no longer matches."""
@@ -72,14 +116,14 @@ PYTHON = {
     "failure-position": {'self.position = after, 1, entry["seq"]': "pass"},
     "lost-cause": {"causes.restore(facts)": "None"},
     "late-spawn": {
-        "self.cancellation.interrupt(waits)": (
-            "self.cancellation.interrupt(waits);"
+        "self.cancellation.interrupt(waits, self._operations.values())": (
+            "self.cancellation.interrupt(waits, self._operations.values());"
             " [self.stage(one) for one in self._new if one.kind == 'child']"
         ),
     },
     "one-branch-cancel": {
-        "self.cancellation.interrupt(waits)": (
-            "self.cancellation.interrupt(waits);"
+        "self.cancellation.interrupt(waits, self._operations.values())": (
+            "self.cancellation.interrupt(waits, self._operations.values());"
             " self._end_wait(waits[0], self.cancellation.error());"
             " self._arrived += waits[1:]; return self.poke()"
         ),
@@ -87,6 +131,39 @@ PYTHON = {
     },
     "late-result": {"any(map(self.cancellation.is_late, met))": "False"},
     "unrecorded-step": {"await self._until(lambda: not scheduler.steps.are_running)": "pass"},
+    "aborted-payment": {"operation.plan.is_interruptible": "True"},
+    "ignored-stop": {"self.steps.abort_interruptible()": "pass"},
+    "forgotten-events": {
+        "self._aborted.update(events)": 'self._aborted.update((one, b"[]") for one, _ in events)'
+    },
+    "dropped-token": {"events = this_try.events": "events = this_try.events[:-1]"},
+    "unstored-token": {"events=this_try.events": "events=this_try.events[1:]"},
+    "trusted-crash": {"operation.has_begun or operation.may_have_run": "operation.has_begun"},
+    "forgotten-doubt": {"if name.startswith(_DOUBT)}": "if False}"},
+    "cancelled-save": {
+        "if save.position < self._marker:": (
+            'if save.position < self._marker or "$cancel" in self._journal.entries:'
+        )
+    },
+    "replayed-save": {"place = self._journal.events.place": "place = self._journal.seq"},
+    "unordered-save": {"await self.read(write)": "await self._read_unordered(write)"},
+    "dead-letter": {"settings.pauses and is_abandoned": "False"},
+    "needless-pause": {"self._waits.pop(name, None)": "pass"},
+    "unknown-version": {
+        "fields = [field for field in _OPTIONS": (
+            'registration.pop("version", None); fields = [field for field in _OPTIONS'
+        )
+    },
+    "hasty-drain": {
+        "return await self._record(operation, step, value, this_try)": (
+            "return self._stop(step, RetryLater(0.001)) if self._gate.is_closed()"
+            " else await self._record(operation, step, value, this_try)"
+        )
+    },
+    "skipped-signal": {'return ("signal",) if settings.is_strict else ()': "return ()"},
+    "skipped-sleep": {'return "signal", "sleep"': 'return ("signal",)'},
+    "counted-events": {"self._unused = event_notes.Unused(noted)": "pass"},
+    "hashed-events": {"taken = min(wanted, self._counts[place])": "taken = 0"},
 }
 
 TYPESCRIPT = {
@@ -100,20 +177,27 @@ TYPESCRIPT = {
     "failure-position": {"[facts.after, 1, seq]": "[seq, 0, 0]"},
     "lost-cause": {"= restoreCause(facts);": "= undefined;"},
     "late-spawn": {
-        "cancellation.interrupt(waits);": (
-            "cancellation.interrupt(waits); for (const one of this.#new)"
+        "cancellation.interrupt(waits, inDoubt);": (
+            "cancellation.interrupt(waits, inDoubt); for (const one of this.#new)"
             ' if (one.kind === "child") this.journal.add(one.addition);'
         )
     },
     "one-branch-cancel": {
-        "cancellation.interrupt(waits);": (
-            "cancellation.interrupt(waits); this.#onDelivered();"
+        "cancellation.interrupt(waits, inDoubt);": (
+            "cancellation.interrupt(waits, inDoubt); this.#onDelivered(cancellation.seq);"
             " for (const other of waits.slice(1)) this.#waits.register(other);"
             " this.#waits.remove(waits[0]); waits[0].reject(cancellation.error()); return false;"
         )
     },
     "late-result": {"this.cancellation.isLate(operation)": "false"},
     "unrecorded-step": {"this.#running.get(operation)?.ended": "undefined"},
+    "aborted-payment": {"isInterruptible: interruptible,": "isInterruptible: true,"},
+    "trusted-crash": {"this.#isRetracing = isReplay;": "this.#isRetracing = false;"},
+    "dead-letter": {"!failure.isFinal && this.#pauses(grant)": "false"},
+    "skipped-signal": {
+        "isStrict ? this.history.skippedWait(": "pauses ? this.history.skippedWait("
+    },
+    "counted-events": {"noted && hasChanged ?": "noted && false ?"},
 }
 
 RUST = {

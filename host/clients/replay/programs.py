@@ -1,6 +1,6 @@
 """Random workflows, as data that each language interprets with its own combinators.
 
-A node has an `op`, an `id`, an `amount`, a `flag` and `parts`:
+A node has an `op`, an `id`, an `amount`, a `flag`, `parts` and a `name`:
 
 | Op           | Meaning                                          | With `flag`                       |
 |--------------|--------------------------------------------------|-----------------------------------|
@@ -20,14 +20,27 @@ A node has an `op`, an `id`, an `amount`, a `flag` and `parts`:
 | `finally`    | Runs its second part however the first ends      |                                   |
 | `compensate` | Runs its second part if the first is cancelled   |                                   |
 
+The turns of sessions also have these:
+
+| Op           | Meaning                                          | With `flag`                       |
+|--------------|--------------------------------------------------|-----------------------------------|
+| `stream`     | An interruptible step that emits three tokens,   |                                   |
+|              | and waits `amount` milliseconds after each       |                                   |
+| `emit`       | Emits its name, outside any step                 | The event also holds the attempt  |
+| `save`       | Sets `last` and `kN` to N, its number, and saves |                                   |
+| `bug`        | Raises an ordinary error                         |                                   |
+| `catch`      | Like `compensate`, but then succeeds             |                                   |
+
 A Python step with an odd `id` is a plain function, which runs on a thread and cannot be cancelled.
 
 All branches take their entries' names from one counter, so any change of order changes the names.
+A node with a `name` uses that instead, so that an edit of the program leaves the other names alone.
 """
 
 import itertools
 import random
-from dataclasses import dataclass, field
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 
 DEPTH_MAX = 3
 # The weight of each op. The second part of `finally` and `compensate` never fails.
@@ -47,6 +60,13 @@ COMBINATORS = {
 # These are missing from the clients of earlier releases.
 NEW_OPS = {"patched", "all", "first"}
 
+TURN_AWAITED = AWAITED | {"stream": 3}
+TURN_LEAVES = TURN_AWAITED | {"emit": 4, "save": 4}
+# The `amount` of a stream that only an abort ends.
+ENDLESS_MS = 600_000
+# The signal that a turn waits for before its last part.
+GATE = "gate"
+
 
 @dataclass(frozen=True)
 class Node:
@@ -55,6 +75,18 @@ class Node:
     amount: int = 1
     flag: bool = False
     parts: list["Node"] = field(default_factory=list)
+    name: str = ""
+
+    def __str__(self) -> str:
+        label = f"{self.op}{'!' if self.flag else ''}#{self.id}"
+        if self.op in TURN_LEAVES | LEAVES:
+            return f"{label}({self.name}{' ' if self.name else ''}{self.amount})"
+        return f"{label}[{', '.join(map(str, self.parts))}]"
+
+    def walk(self) -> Iterator["Node"]:
+        yield self
+        for part in self.parts:
+            yield from part.walk()
 
     @property
     def has_fixed_names(self) -> bool:
@@ -71,6 +103,9 @@ class Node:
 
 
 class Generator:
+    _awaited = AWAITED
+    _leaves = LEAVES
+
     def __init__(self, rng: random.Random, *, only_released: bool) -> None:
         self._rng = rng
         self._excluded = NEW_OPS if only_released else set()
@@ -101,11 +136,11 @@ class Generator:
     def _node(self, depth: int, may_fail: bool) -> Node:
         rng = self._rng
         if depth == 0 or (depth < DEPTH_MAX and rng.random() < 0.3):
-            return self._leaf(LEAVES, may_fail)
+            return self._leaf(self._leaves, may_fail)
 
         op = self._choose(COMBINATORS)
         if op in ("all", "first"):
-            parts = [self._leaf(AWAITED, may_fail) for _ in range(rng.randint(2, 3))]
+            parts = [self._leaf(self._awaited, may_fail) for _ in range(rng.randint(2, 3))]
         elif op in ("try", "finally", "compensate"):
             first = self._node(depth - 1, may_fail)
             parts = [first, self._node(min(depth - 1, 1), may_fail and op == "try")]
@@ -113,3 +148,73 @@ class Generator:
             count = 1 if op == "loop" else rng.randint(2, 3)
             parts = [self._node(depth - 1, may_fail) for _ in range(count)]
         return Node(op, next(self._ids), 2 if op == "loop" else 1, rng.random() < 0.5, parts)
+
+
+class TurnGenerator(Generator):
+    _awaited = TURN_AWAITED
+    _leaves = TURN_LEAVES
+
+    def __init__(self, rng: random.Random, *, has_names: bool, is_stopped: bool) -> None:
+        super().__init__(rng, only_released=False)
+        self._has_names = has_names
+        self._is_stopped = is_stopped
+        if has_names:  # a loop would use each name twice
+            self._excluded = {"loop"}
+
+    def body(self, *, may_fail: bool) -> Node:
+        """A sequence that does most of its work before it waits at the gate."""
+        before = [self._node(depth, may_fail) for depth in (0, 2, 0, 1)]
+        if self._is_stopped and self._rng.random() < 0.6:
+            before.insert(self._rng.randint(0, 3), self._long_wait(may_fail))
+        gate = Node("signal", next(self._ids), name=GATE)
+        after = [self._node(depth, may_fail) for depth in (0, 1)]
+        return self.node("sequence", *before, gate, *after)
+
+    def compensation(self) -> Node:
+        return self.node("sequence", *(self.leaf(op) for op in ("save", "step", "emit")))
+
+    def node(self, op: str, *parts: Node) -> Node:
+        return Node(op, next(self._ids), parts=list(parts))
+
+    def leaf(self, op: str) -> Node:
+        return self._leaf({op: 1}, may_fail=False)
+
+    def _long_wait(self, may_fail: bool) -> Node:
+        """Waits for an endless stream, and for something beside it."""
+        parts = [
+            replace(self.leaf("stream"), amount=ENDLESS_MS),
+            self._leaf(TURN_AWAITED, may_fail),
+        ]
+        self._rng.shuffle(parts)
+        return self.node(self._rng.choice(["all", "parallel"]), *parts)
+
+    def _node(self, depth: int, may_fail: bool) -> Node:
+        node = super()._node(depth, may_fail)
+        if node.op in ("finally", "compensate"):
+            # A compensation is not interrupted, so an endless stream in it would never end.
+            first, second = node.parts
+            return replace(node, parts=[first, self._without_streams(second)])
+        return node
+
+    def _without_streams(self, node: Node) -> Node:
+        if node.op == "stream":
+            return self.leaf("step")
+        return replace(node, parts=[self._without_streams(part) for part in node.parts])
+
+    def _leaf(self, weights: dict[str, int], may_fail: bool) -> Node:
+        rng = self._rng
+        leaf = super()._leaf(weights, may_fail)
+        if self._has_names:
+            leaf = replace(leaf, name=f"{leaf.op}{leaf.id}")
+
+        # A worker takes up to 250 ms to learn of a Stop, so some steps must last longer.
+        if leaf.op == "stream":
+            amounts = [5, 120, ENDLESS_MS] if self._is_stopped else [0, 5]
+            return replace(leaf, amount=rng.choice(amounts), flag=False)
+        if leaf.op == "step" and self._is_stopped and rng.random() < 0.25:
+            return replace(leaf, amount=350)
+
+        # An event whose content varies cannot be told from one that an edit has added.
+        if leaf.op == "emit":
+            return replace(leaf, flag=not self._has_names and rng.random() < 0.5)
+        return leaf

@@ -1,6 +1,7 @@
 """Runs the replay checker against copies of this tree's clients, on a new cluster.
 
-Other options go to the checker: --programs N, --first-seed N and --timeout SECONDS.
+Other options go to the checker: --programs N, --first-seed N, --timeout SECONDS and
+--only tasks|turns|SCENARIO.
 
 Variables:
   QUORATE      The binary. The default is target/debug/quorate.
@@ -12,6 +13,7 @@ Variables:
 """
 
 import argparse
+import compileall
 import os
 import re
 import shlex
@@ -45,6 +47,9 @@ def python_worker(stage: Path, mutation: Mutation | None) -> Command:
     shutil.copytree(SOURCES["python"], stage / "quorate")
     if mutation:
         mutation.apply(stage / "quorate")
+
+    # Each deploy starts a process, which would otherwise compile the client again.
+    compileall.compile_dir(stage, quiet=1)
     return ["env", f"PYTHONPATH={stage}:{TOOLS}", sys.executable, HERE / "workers/worker.py"]
 
 
@@ -111,7 +116,8 @@ def finds_all(mutations: list[Mutation], options: list[str]) -> bool:
     missed = 0
     for mutation in mutations:
         print(f"== {mutation}", flush=True)
-        expecting = [*MUTANT_OPTIONS, *options, "--expect", mutation.violation]
+        expecting = [*MUTANT_OPTIONS, "--only", mutation.programs, *options]
+        expecting += ["--expect", mutation.violation]
         is_found = passes(mutation.language, mutation, expecting)
         missed += not is_found
         print(f"{'found' if is_found else 'MISSED'}: {mutation.violation}", flush=True)

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from typing import Any
@@ -12,7 +13,10 @@ Json = dict[str, Any]
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 # Gets a committed write and its answer, before the worker gets that answer.
 OnWrite = Callable[[Json, Json], Awaitable[None]]
+# Gets a lease before the worker does.
+OnLease = Callable[[Json], None]
 
+LEASE = re.compile(rb'"lease": ?(\{[^{}]*\})')
 JOURNAL_WRITE = re.compile(rb"POST /v1/(?:tasks(?:/(\w+)/|:)journal|agents/\w+/exchange)[ ?]")
 
 
@@ -22,18 +26,18 @@ async def read_message(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
 
 
 async def read_body(reader: asyncio.StreamReader, head: bytes) -> bytes:
-    assert b"transfer-encoding" not in head.lower(), head
+    if b"transfer-encoding" in head.lower():
+        return b"".join([chunk async for chunk in read_chunks(reader)])
     length = re.search(rb"(?i)\r\ncontent-length: *(\d+)", head)
     return await reader.readexactly(int(length[1]) if length else 0)
 
 
-async def relay_chunks(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def read_chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+    """The last chunk is empty."""
     size = None
     while size != 0:
-        line = await reader.readuntil(b"\r\n")
-        size = int(line, 16)
-        writer.write(line + await reader.readexactly(size + 2))
-        await writer.drain()
+        size = int(await reader.readuntil(b"\r\n"), 16)
+        yield (await reader.readexactly(size + 2))[:size]
 
 
 class Node:
@@ -41,12 +45,23 @@ class Node:
         self._address = urlsplit(url)
         self.token = token
         self._idle: list[Connection] = []
+        # A moving average of the seconds that a request takes.
+        self.latency = 0.0
 
     async def connect(self) -> Connection:
         return await asyncio.open_connection(self._address.hostname, self._address.port)
 
     async def send(self, method: str, path: str, body: object = None) -> Any:
         """Returns the answer, or `None` for a conflict, as with a task that has just ended."""
+        answer = await self._request(method, path, body)
+        return None if answer is None else json.loads(answer or b"{}")
+
+    async def events(self, path: str) -> list[Json]:
+        """Reads a stream of server-sent events that ends."""
+        lines = (await self._request("GET", path, None) or b"").splitlines()
+        return [json.loads(line[5:]) for line in lines if line.startswith(b"data:")]
+
+    async def _request(self, method: str, path: str, body: object) -> bytes | None:
         data = b"" if body is None else json.dumps(body).encode()
         head = (
             f"{method} {path} HTTP/1.1\r\nhost: {self._address.netloc}\r\n"
@@ -55,6 +70,7 @@ class Node:
         )
         while True:
             reader, writer = self._idle.pop() if self._idle else await self.connect()
+            started = time.monotonic()
             try:
                 writer.write(head.encode() + data)
                 answer_head, answer = await read_message(reader)
@@ -62,17 +78,30 @@ class Node:
                 writer.close()
                 continue
             self._idle.append((reader, writer))
+            self.latency += (time.monotonic() - started - self.latency) / 4
 
             status = int(answer_head.split()[1])
             if status not in (429, 503, 504):
                 assert status < 300 or status == 409, f"{method} {path}: {answer!r}"
-                return None if status == 409 else json.loads(answer or b"{}")
+                return None if status == 409 else answer
             await asyncio.sleep(0.1)
 
 
 @asynccontextmanager
-async def proxy(node: Node, on_write: OnWrite) -> AsyncIterator[str]:
+async def proxy(node: Node, on_lease: OnLease, on_write: OnWrite) -> AsyncIterator[str]:
     """Yields the proxy's URL."""
+
+    def find_leases(answer: bytes) -> None:
+        for lease in LEASE.findall(answer):
+            on_lease(json.loads(lease))
+
+    async def relay_events(answers: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        partial = b""
+        async for chunk in read_chunks(answers):
+            lines, _, partial = (partial + chunk).rpartition(b"\n")
+            find_leases(lines)
+            writer.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
+            await writer.drain()
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         answers, upstream = await node.connect()
@@ -84,10 +113,12 @@ async def proxy(node: Node, on_write: OnWrite) -> AsyncIterator[str]:
                 answer_head = await answers.readuntil(b"\r\n\r\n")
                 if b"text/event-stream" in answer_head:
                     writer.write(answer_head)
-                    await relay_chunks(answers, writer)
+                    await relay_events(answers, writer)
                     continue
 
+                assert b"transfer-encoding" not in (head + answer_head).lower(), head
                 answer = await read_body(answers, answer_head)
+                find_leases(answer)
                 found = JOURNAL_WRITE.match(head)
                 if found and answer_head.split()[1] == b"200":
                     writes = _writes(found[1], json.loads(body), json.loads(answer))

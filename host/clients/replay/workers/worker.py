@@ -12,6 +12,9 @@ from quorate import Cancelled, ChildFailed, Job, Payload, PermanentError, StepFa
 
 Node = dict[str, Any]
 
+DEPLOY = os.environ.get("REPLAY_DEPLOY", "")
+VERSION = os.environ.get("REPLAY_VERSION")
+
 
 class Declined(Exception):
     def __init__(self, stamp: str) -> None:
@@ -24,6 +27,8 @@ class Interpreter:
         self.job = job
         self.entries = itertools.count()
         self.signals = itertools.count()
+        self.events = itertools.count()
+        self.saves = itertools.count()
 
     def log(self, kind: str, name: str, what: str = "") -> None:
         if kind == "return" or not self.job.cancelled:
@@ -32,14 +37,45 @@ class Interpreter:
             os.write(1, f"{line}\n".encode())
 
     async def work(self, node: Node, name: str) -> str:
-        self.log("run", name)
+        self.log("run", name, str(node["id"]))
         await asyncio.sleep(node["amount"] / 1000)
         return self.outcome(node, name)
 
     def work_on_thread(self, node: Node, name: str) -> str:
-        self.log("run", name)
+        self.log("run", name, str(node["id"]))
         time.sleep(node["amount"] / 1000)
         return self.outcome(node, name)
+
+    async def stream(self, node: Node, name: str) -> str:
+        self.log("run", name, str(node["id"]))
+        for number in range(3):
+            self.emit_token(name, number)
+            await asyncio.sleep(node["amount"] / 1000)
+        return self.outcome(node, name)
+
+    def stream_on_thread(self, node: Node, name: str) -> str:
+        self.log("run", name, str(node["id"]))
+        for number in range(3):
+            self.emit_token(name, number)
+            time.sleep(node["amount"] / 1000)
+        return self.outcome(node, name)
+
+    def emit_token(self, name: str, number: int) -> None:
+        token = f"{name}.{number}@{self.job.attempt}"
+        self.job.emit(token)
+        self.log("token", name, token)
+
+    def emit(self, node: Node) -> None:
+        name = node["name"] or f"e{next(self.events)}"
+        self.job.emit(f"{name}@{self.job.attempt}" if node["flag"] else name)
+        self.log("emit", name)
+
+    async def save(self, node: Node) -> None:
+        number = next(self.saves)
+        self.job.state.set("last", number)
+        self.job.state.set(f"k{number}", number)
+        await self.job.state.save()
+        self.log("saved", str(number), str(node["id"]))
 
     def outcome(self, node: Node, name: str) -> str:
         stamp = f"{node['id']}@{self.job.attempt}"
@@ -50,12 +86,17 @@ class Interpreter:
 
     def ask(self, node: Node, is_undoing: bool) -> tuple[str, Any]:
         job = self.job
-        name = f"g{next(self.signals)}" if node["op"] == "signal" else f"n{next(self.entries)}"
+        name = node["name"] or (
+            f"g{next(self.signals)}" if node["op"] == "signal" else f"n{next(self.entries)}"
+        )
         self.log("undo" if is_undoing else "ask", name)
         match node["op"]:
             case "step":
                 work = self.work_on_thread if node["id"] % 2 else self.work
                 return name, job.step(name, work, node, name)
+            case "stream":
+                work = self.stream_on_thread if node["id"] % 2 else self.stream
+                return name, job.step(name, work, node, name, interruptible=True)
             case "signal":
                 return name, job.signal(name)
             case "sleep":
@@ -74,8 +115,11 @@ class Interpreter:
         except ChildFailed:
             self.log("see", name, f"{id} failed")
             raise
-        except Cancelled:
+        except Cancelled as stop:
             self.log("cancel", name, str(id))
+            if DEPLOY:
+                self.log("kept", name, ",".join(stop.events))
+                self.log("doubt", name, ",".join(stop.in_doubt))
             raise
 
     async def run(self, node: Node, is_undoing: bool) -> None:
@@ -103,12 +147,19 @@ class Interpreter:
                     await self.run(parts[0], is_undoing)
                 finally:
                     await self.run(parts[1], True)
-            case "compensate":
+            case "compensate" | "catch":
                 try:
                     await self.run(parts[0], is_undoing)
                 except Cancelled:
                     await self.run(parts[1], True)
-                    raise
+                    if node["op"] == "compensate":
+                        raise
+            case "emit":
+                self.emit(node)
+            case "save":
+                await self.save(node)
+            case "bug":
+                raise NameError("drawn bug")
             case "spawn":
                 self.ask(node, is_undoing)
             case _:
@@ -143,15 +194,26 @@ async def program(job: Job) -> str:
     return "done"
 
 
+async def turn(job: Job, programs: Any) -> str:
+    interpreter = Interpreter(job)
+    interpreter.log("begin", "", DEPLOY)
+    await interpreter.run(programs[int(DEPLOY)], False)
+    interpreter.log("end", "")
+    return "done"
+
+
 async def leaf(job: Job) -> str:
     if job.text == "fail":
         raise PermanentError("drawn to fail")
     return "passed"
 
 
-worker = Worker(concurrency=64)
-# The clients of earlier releases have no such option.
+# The clients of earlier releases have no such options.
+worker = Worker(concurrency=64, version=VERSION) if VERSION else Worker(concurrency=64)
 options: dict[str, Any] = {"strict": True} if os.environ.get("REPLAY_STRICT") else {}
 worker.task("program", **options)(program)
 worker.task(leaf)
+if DEPLOY:
+    worker.session("pausing", on_failure="pause")(turn)
+    worker.session("strict")(turn)
 worker.run()

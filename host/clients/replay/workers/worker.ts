@@ -3,7 +3,7 @@
 import { setTimeout } from "node:timers/promises";
 
 import { CancelledError, ChildFailedError, Payload, PermanentError } from "quorate";
-import { StepFailedError, Worker, type TaskJob } from "quorate";
+import { StepFailedError, Worker, type SessionJob, type TaskJob } from "quorate";
 
 interface Node {
   op: string;
@@ -11,13 +11,22 @@ interface Node {
   amount: number;
   flag: boolean;
   parts: Node[];
+  name: string;
 }
+
+const { REPLAY_DEPLOY: deploy, REPLAY_VERSION: version } = process.env;
 
 class Interpreter {
   #entries = 0;
   #signals = 0;
+  #events = 0;
+  #saves = 0;
 
   constructor(private readonly job: TaskJob) {}
+
+  get turn(): SessionJob {
+    return this.job as SessionJob;
+  }
 
   log(kind: string, name: string, what = ""): void {
     if (this.job.signal.aborted && kind !== "return") return;
@@ -25,7 +34,7 @@ class Interpreter {
   }
 
   async work(node: Node, name: string): Promise<string> {
-    this.log("run", name);
+    this.log("run", name, `${node.id}`);
     await setTimeout(node.amount);
     const stamp = `${node.id}@${this.job.attempt}`;
     if (node.flag && this.job.attempt % 3) throw Object.assign(new Error(stamp), { stamp });
@@ -33,13 +42,46 @@ class Interpreter {
     return stamp;
   }
 
+  async stream(node: Node, name: string, signal: AbortSignal): Promise<string> {
+    this.log("run", name, `${node.id}`);
+    for (const number of [0, 1, 2]) {
+      const token = `${name}.${number}@${this.job.attempt}`;
+      this.turn.emit(token);
+      this.log("token", name, token);
+      // Every other stream ignores the abort, and must not keep the process alive.
+      await setTimeout(node.amount, undefined, node.id % 2 ? { ref: false } : { signal });
+    }
+    this.log("return", name);
+    return `${node.id}@${this.job.attempt}`;
+  }
+
+  emit(node: Node): void {
+    const name = node.name || `e${this.#events++}`;
+    this.turn.emit(node.flag ? `${name}@${this.job.attempt}` : name);
+    this.log("emit", name);
+  }
+
+  async save(node: Node): Promise<void> {
+    const { state } = this.turn;
+    const number = this.#saves++;
+    state.set("last", number);
+    state.set(`k${number}`, number);
+    await state.save();
+    this.log("saved", `${number}`, `${node.id}`);
+  }
+
   ask(node: Node, isUndoing: boolean): [string, PromiseLike<unknown>] {
     const { job } = this;
-    const name = node.op === "signal" ? `g${this.#signals++}` : `n${this.#entries++}`;
+    const name =
+      node.name || (node.op === "signal" ? `g${this.#signals++}` : `n${this.#entries++}`);
     this.log(isUndoing ? "undo" : "ask", name);
     switch (node.op) {
       case "step":
         return [name, job.step(name, () => this.work(node, name))];
+      case "stream": {
+        const options = { interruptible: true };
+        return [name, job.step(name, (signal) => this.stream(node, name, signal), options)];
+      }
       case "signal":
         return [name, job.waitForSignal(name)];
       case "sleep":
@@ -58,7 +100,13 @@ class Interpreter {
       if (error instanceof StepFailedError) {
         this.log("fail", name, `${id} ${(error.cause as { stamp?: string } | undefined)?.stamp}`);
       } else if (error instanceof ChildFailedError) this.log("see", name, `${id} failed`);
-      else if (error instanceof CancelledError) this.log("cancel", name, `${id}`);
+      else if (error instanceof CancelledError) {
+        this.log("cancel", name, `${id}`);
+        if (deploy) {
+          this.log("kept", name, error.events.join());
+          this.log("doubt", name, error.inDoubt.join());
+        }
+      }
       throw error;
     }
   }
@@ -92,10 +140,18 @@ class Interpreter {
       case "finally":
         return this.run(body, isUndoing).finally(() => this.run(second, true));
       case "compensate":
+      case "catch":
         return this.run(body, isUndoing).catch(async (error: unknown) => {
-          if (error instanceof CancelledError) await this.run(second, true);
-          throw error;
+          if (!(error instanceof CancelledError)) throw error;
+          await this.run(second, true);
+          if (node.op === "compensate") throw error;
         });
+      case "emit":
+        return this.emit(node);
+      case "save":
+        return this.save(node);
+      case "bug":
+        throw new ReferenceError("drawn bug");
       case "spawn":
         return void this.ask(node, isUndoing);
       default:
@@ -119,11 +175,20 @@ function show(value: unknown): string {
 const program = (job: TaskJob) =>
   new Interpreter(job).run(job.json() as Node, false).then(() => "done");
 
+async function turn(job: SessionJob, programs: Node[]): Promise<string> {
+  const interpreter = new Interpreter(job);
+  interpreter.log("begin", "", deploy);
+  await interpreter.run(programs[Number(deploy)] as Node, false);
+  interpreter.log("end", "");
+  return "done";
+}
+
 function leaf(job: TaskJob): string {
   if (job.text === "fail") throw new PermanentError("drawn to fail");
   return "passed";
 }
 
-const worker = new Worker({ concurrency: 64 });
+const worker = new Worker({ concurrency: 64, ...(version && { version }) });
+if (deploy) worker.session("pausing", turn, { onFailure: "pause" }).session("strict", turn);
 const strict = Boolean(process.env.REPLAY_STRICT);
 await worker.task("program", program, { strict }).task("leaf", leaf).run();
