@@ -7,10 +7,10 @@ import asyncio
 
 from quorate import AsyncClient, Cancelled, ChildFailed, Job, PermanentError, Worker
 
-worker = Worker()
+worker = Worker(on_failure="pause")
 
 
-@worker.task("order", strict=True)
+@worker.task("order")
 async def order(job: Job) -> str:
     item = job.text
     payment = job.key("charge")

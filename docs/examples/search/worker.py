@@ -11,10 +11,10 @@ from embedding import embed
 
 from quorate import Job, Worker
 
-worker = Worker(concurrency=2)
+worker = Worker(on_failure="pause", concurrency=2)
 
 
-@worker.task("index", strict=True)
+@worker.task("index")
 async def index(job: Job) -> str:
     request = job.json()
     documents = await job.step("split", split, request["folder"])
