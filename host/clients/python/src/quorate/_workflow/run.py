@@ -77,7 +77,7 @@ class Run:
 
     @property
     def is_stopping(self) -> bool:
-        """Whether the attempt has learnt that its turn was stopped."""
+        """Whether the attempt knows that its turn was stopped."""
         return bool(self._scheduler and self._scheduler.cancellation.is_stop)
 
     def polls_as_cancelling(self) -> bool:
