@@ -51,6 +51,6 @@ pub use tasks::watch::TaskStream;
 pub use tasks::workflows::{GraphTask, WithWorkflow, WorkflowPage, WorkflowTree};
 pub use worker::push::PushedWork;
 pub use worker_loop::{
-    Child, Emitter, EntryValue, Job, JobError, ReplayProblem, SessionState, StepOptions, Worker,
-    WorkflowFailure,
+    Child, Emitter, EntryValue, Job, JobError, OnFailure, ReplayProblem, SessionState, StepOptions,
+    Worker, WorkflowFailure,
 };

@@ -9,6 +9,7 @@ mod grant;
 mod job;
 pub(crate) mod metrics;
 mod open_poll;
+mod outcome;
 pub(crate) mod persist;
 pub(crate) mod poll;
 mod push_window;
@@ -29,13 +30,16 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use quorate_types::http::Registration;
+use quorate_types::problem::Problem;
 use quorate_types::routing::AgentProfile;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
 
 use self::attempt::Attempts;
 pub use self::failure::{JobError, WorkflowFailure};
+pub use self::functions::OnFailure;
 use self::functions::{Function, Functions};
 pub use self::job::Job;
 use self::metrics::MetricsSource;
@@ -185,6 +189,35 @@ impl Worker {
         self
     }
 
+    /// Names the version of the worker's code, such as a commit's hash, in 1 to 128 bytes. A run stays
+    /// with its version while a worker of that version is up. Needs feature level 27.
+    pub fn version(mut self, version: impl Into<String>) -> Self {
+        self.functions.version = Some(version.into());
+        self
+    }
+
+    /// Sets the fate of the runs that keep failing, for all of the worker's functions.
+    ///
+    /// With [`OnFailure::Pause`], replays are strict, and a run that cannot go on waits for a retry or
+    /// for another [version](Self::version). Of a function's errors, only [`JobError::permanent`], a
+    /// cancel and a bad input end it. Needs feature level 27.
+    ///
+    /// ```no_run
+    /// # fn add(worker: quorate_client::Worker) -> quorate_client::Worker {
+    /// worker.version(env!("CARGO_PKG_VERSION")).on_failure(quorate_client::OnFailure::Pause)
+    /// # }
+    /// ```
+    pub fn on_failure(mut self, on_failure: OnFailure) -> Self {
+        self.functions.on_failure = on_failure;
+        self
+    }
+
+    /// Overrides [`Self::on_failure`] for one capability, which the worker must serve.
+    pub fn on_failure_of(mut self, capability: impl Into<String>, on_failure: OnFailure) -> Self {
+        self.functions.on_failure_overrides.insert(capability.into(), on_failure);
+        self
+    }
+
     /// Sets the function that serves a capability. An error or a panic fails the attempt. The
     /// worker cancels a job by dropping its future.
     ///
@@ -203,6 +236,7 @@ impl Worker {
 
     /// Like [`Self::task`], for a workflow that must not go on once a replay has diverged: the task
     /// becomes a dead letter before it begins new work without having asked for a recorded step.
+    /// If it skips a signal that it had awaited, it pauses instead.
     pub fn strict_task<F, Fut, T>(mut self, capability: impl Into<String>, function: F) -> Self
     where
         F: Fn(Job) -> Fut + Send + Sync + 'static,
@@ -238,8 +272,9 @@ impl Worker {
         })
     }
 
-    /// Replays the waiting runs of the worker's namespace against its functions, and returns those
-    /// that would diverge or begin new steps in their past. Call it before deploying changed code.
+    /// Replays the waiting and paused runs of the worker's namespace against its functions. Returns
+    /// those that would diverge, begin new steps in their past, or emit more or fewer events there.
+    /// Call it before deploying changed code.
     ///
     /// It runs no step and writes nothing. Code outside steps does run.
     pub async fn check_replay(&self) -> Result<Vec<ReplayProblem>, ClientError> {
@@ -265,12 +300,20 @@ impl Worker {
     }
 
     async fn serve(self, stops: impl Stream<Item = ()>) -> Result<(), ClientError> {
-        let Self { client, mut registration, profile, metrics, functions, drain_timeout } = self;
+        let Self { client, mut registration, mut profile, metrics, functions, drain_timeout } =
+            self;
+        functions.check_overrides().map_err(Problem::from)?;
         registration.capabilities = functions.capabilities().into_iter().collect();
+        functions.describe(&mut profile);
         client.prefer_random_node();
 
         let attempts = Attempts::new(client.clone(), functions, registration.slots);
         let drain = Arc::clone(&attempts.link.drain);
+
+        // Dropping the set ends the watch.
+        let mut cancel_watch = JoinSet::new();
+        cancel_watch.spawn(Arc::clone(&attempts.link).watch_cancels());
+
         let mut poller = Poller::new(client, registration, profile, metrics, attempts);
         let mut stops = pin!(stops);
         let outcome = tokio::select! {

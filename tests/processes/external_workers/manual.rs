@@ -3,10 +3,11 @@
 use std::error::Error;
 use std::time::Duration;
 
-use quorate_client::{EventJson as _, Job, JobError, Worker};
+use quorate_client::{Client, EventJson as _, Job, JobError, OnFailure, StepOptions, Worker};
 use quorate_types::task_event::{TaskEvent, TaskEventKind};
 use quorate_types::{Payload, TaskSpec};
 
+use super::chat::Reader;
 use super::flow::{Setup, spec};
 use crate::harness::{Program, TestCluster, TestNamespace, finished, write_file};
 use crate::manual::code_block;
@@ -29,6 +30,14 @@ macro_rules! from_page {
 fn assert_on_page(page: &str, code: &str) {
     let compact = |text: &str| text.split_whitespace().collect::<String>();
     assert!(compact(page).contains(&compact(code)), "the page no longer has this code: {code}");
+}
+
+fn pausing_worker(client: Client) -> Worker {
+    const GIT_SHA: &str = "1a2b3c4";
+    const OPTIONS: &str = "Worker::new(client).version(GIT_SHA).on_failure(OnFailure::Pause)";
+    assert_on_page(RUST_CLIENT, OPTIONS);
+    assert_on_page(RUST_SESSIONS, OPTIONS);
+    Worker::new(client).version(GIT_SHA).on_failure(OnFailure::Pause)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,7 +126,7 @@ async fn rust_chat_streams_and_remembers() {
 
     let cluster = TestCluster::of(1).await;
     let client = cluster.connect();
-    let worker = Worker::new(client.clone()).session("chat", chat).task("render", render);
+    let worker = pausing_worker(client.clone()).session("chat", chat).task("render", render);
 
     let check = async || -> Result<(), Box<dyn Error>> {
         from_page! { RUST_SESSIONS:
@@ -144,6 +153,51 @@ async fn rust_chat_streams_and_remembers() {
         let id = client.submit(spec("render", "")).await?.id;
         let first = client.task_events(id, 0, true).await?.next().await.expect("an event")?;
         assert_eq!(first.json::<String>()?, "page 1");
+        Ok(())
+    };
+    worker.run_until(async { check().await.expect("no error") }).await.expect("a clean exit");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rust_support_answers_with_the_words_before_a_stop() {
+    async fn pay(_key: &str) -> Result<String, JobError> {
+        Ok("receipt".to_owned())
+    }
+    async fn ask(job: &Job, message: &str) -> Result<String, JobError> {
+        message.split_inclusive(' ').try_for_each(|word| job.emit(word))?;
+        std::future::pending().await
+    }
+    from_page! { RUST_SESSIONS:
+        async fn support(job: Job, message: String) -> Result<String, JobError> {
+            let key = job.key("pay")?;
+            let receipt: String = job.step("pay", || pay(&key)).await?;
+            job.state().set("paid", &receipt)?;
+            job.state().save().await?;
+
+            let options = StepOptions::default().interruptible();
+            match job.step_with("model", options, || ask(&job, &message)).await {
+                Err(stop) if stop.is_cancelled() => Ok(stop.events::<String>()?.concat()),
+                answer => answer,
+            }
+        }
+    }
+
+    let cluster = TestCluster::of(1).await;
+    let client = cluster.connect();
+    let worker = pausing_worker(client.clone()).session("chat", support);
+
+    let check = async || -> Result<(), Box<dyn Error>> {
+        let chat = client.session("chat", "customer-42");
+        let turn = chat.send("so far").await?.id;
+        Reader::of(&client, turn).await.until(&["so ", "far"]).await;
+
+        from_page! { RUST_SESSIONS:
+            let stopped = client.session("chat", "customer-42").stop(None).await?;
+        }
+        assert_eq!(stopped, Some(turn));
+        let result = finished(&client, turn).await.result;
+        assert_eq!(result, Some(Payload::Inline(r#""so far""#.into())));
+        assert_eq!(chat.state("paid").await?, Some("receipt".to_owned()));
         Ok(())
     };
     worker.run_until(async { check().await.expect("no error") }).await.expect("a clean exit");

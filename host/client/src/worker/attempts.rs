@@ -1,12 +1,13 @@
-//! Client methods for a worker's running attempts: progress, streamed output and deferral.
+//! Client methods for a worker's running attempts: progress, streamed output, deferral and pausing.
 //!
-//! All of them need feature level 18, and fail with a conflict once the attempt has ended.
+//! All of them need feature level 18 or higher, and fail with a conflict once the attempt has ended.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::http::{
-    CallAnswer, CallOutput, DeferCall, DeferTask, ReportProgress, ResponsePart, TaskOutput,
+    CallAnswer, CallOutput, DeferCall, DeferTask, PauseTask, ReportProgress, ResponsePart,
+    TaskOutput,
 };
 use quorate_types::progress::Progress;
 use quorate_types::worker::WorkerCallId;
@@ -57,6 +58,17 @@ impl Client {
     ) -> Result<(), ClientError> {
         let body = DeferTask { token, delay_ms: millis(delay), reason: reason.to_owned() };
         self.send_discarding(about_task(task, "defer").json(&body)?).await
+    }
+
+    /// Ends a lease, and pauses the task's run until it is retried. Needs feature level 27.
+    pub(crate) async fn pause_run(
+        &self,
+        task: TaskId,
+        token: Token,
+        reason: &str,
+    ) -> Result<(), ClientError> {
+        let body = PauseTask::new(token, reason.to_owned());
+        self.send_discarding(about_task(task, "pause").prefer_leader().json(&body)?).await
     }
 
     /// Sends a part of a call's reply to its caller, `offset` bytes from the start.

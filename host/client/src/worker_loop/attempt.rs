@@ -16,7 +16,7 @@ use quorate_types::session::StateChanges;
 use quorate_types::text::error_chain;
 use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::worker::{WorkerCall, WorkerCallId};
-use quorate_types::{ErrorCode, Payload, TaskId, TraceId};
+use quorate_types::{Payload, TaskId, TraceId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,12 +25,13 @@ use super::failure::JobError;
 use super::feed::{CHUNK_BYTES_MAX, FLUSH_WAIT, Feed};
 use super::grant::Leased;
 use super::job::Job;
+use super::outcome::Report;
 use super::persist::{
-    OnOutage, has_ended, is_transient, lacks_space, load, persist, persist_upload, space_delay,
+    OnOutage, has_ended, is_transient, lacks_space, load, persist, persist_upload,
 };
 use super::slots::{Slot, Slots};
 use super::turns::{Claim, Turns, superseded};
-use super::workflow::{Attempt, Link, Live, Mode, OpenRun, Run, TurnState, failure};
+use super::workflow::{Attempt, Link, Live, Mode, OpenRun, Run, TurnState};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::retry::HttpRequest;
@@ -145,60 +146,46 @@ impl Attempts {
             Ok(returned) => self.store(&grant.lease, &run, returned).await,
             Err(error) => Err(error),
         };
-        drop(run);
-        match stored {
-            Ok((result, effects)) => self.complete(&grant.lease, &result, &effects).await,
-            Err(failure) => self.fail(&grant.lease, failure).await,
-        }
-    }
-
-    /// Fails the task if the cluster refuses its effects.
-    async fn complete(
-        &self,
-        lease: &LeaseView,
-        result: &Payload,
-        effects: &ResultEffects,
-    ) -> Result<(), ClientError> {
-        let reports = &self.link.reports;
-        if effects.state.is_empty() && effects.events.is_empty() {
-            return persist("complete a task", || reports.complete(lease, result, None)).await;
-        }
-
-        let complete = || reports.complete(lease, result, Some(effects));
-        let Err(error) = persist_upload("complete a task", complete).await else { return Ok(()) };
-        if error.kind() == Some(ProblemKind::Conflict)
-            && error.code() != Some(ErrorCode::NeedsUpgrade)
+        if let Err(failure) = &stored
+            && !failure.is_cancelled()
         {
-            return Err(error);
+            run.note_failing_steps(&grant.lease).await;
         }
-        self.fail(lease, failure("cannot commit the state and the events", &error)).await
+        drop(run);
+
+        let report = Report { client, link: &self.link, leased, pauses: self.pauses(leased) };
+        match stored {
+            Ok((result, effects)) => report.complete(&result, &effects).await,
+            Err(failure) => report.fail(failure).await,
+        }
     }
 
-    async fn fail(&self, lease: &LeaseView, failure: JobError) -> Result<(), ClientError> {
-        let client = &self.client;
-        let LeaseView { task, token, .. } = *lease;
-        let reason = failure.reason.as_str();
-
-        let delay =
-            if failure.needs_space { Some(space_delay(lease.attempt)) } else { failure.delay };
-        if let Some(delay) = delay {
-            let deferred = persist("defer a task", || client.defer(task, token, delay, reason));
-            if deferred.await.is_ok() {
-                return Ok(());
-            }
-        }
-        tracing::warn!(%task, reason, "task failed");
-        persist("fail a task", || client.fail(task, token, reason, failure.retry)).await
+    /// Whether the task's function has [`OnFailure::Pause`](super::OnFailure::Pause).
+    fn pauses(&self, leased: &Leased) -> bool {
+        let served = self.functions.find(&leased.grant.spec.capabilities);
+        served.is_ok_and(|(capability, _served)| self.functions.pauses(capability))
     }
 
     fn open_run(&self, leased: &Leased, claim: Option<&Claim<'_>>) -> OpenRun {
         let LeaseGrant { lease, spec } = &leased.grant;
         let served = self.functions.find(&spec.capabilities);
-        let mode = served.map_or(Mode::Lenient, |(_capability, served)| served.mode);
+        let own_mode = served.map_or(Mode::Lenient, |(_capability, served)| served.mode);
+        let pauses = self.pauses(leased);
         let LeaseView { task, token, attempt: number, .. } = *lease;
         let turn = TurnState::of_lease(leased, claim.map(|claim| claim.presence.clone()));
-        let is_replay = number > 1 || leased.is_repeat;
-        Run::open(&self.link, Attempt { task, spec, token, is_replay, mode, turn })
+
+        let attempt = Attempt {
+            task,
+            spec,
+            token,
+            is_replay: number > 1 || leased.is_repeat,
+            mode: if pauses { Mode::Strict } else { own_mode },
+            pauses,
+            has_run_features: leased.has_run_features,
+            version: self.functions.version.as_deref(),
+            turn,
+        };
+        Run::open(&self.link, attempt)
     }
 
     async fn run_task(
@@ -358,7 +345,7 @@ impl Attempts {
         if rest.len() > CALL_BYTES_MAX {
             let size = rest.len();
             let reason = format!("the reply has {size} bytes; the limit is {CALL_BYTES_MAX}");
-            return Err(JobError::permanent(reason));
+            return Err(JobError::needs_repair(reason));
         }
         Ok(Reply { offset, rest })
     }

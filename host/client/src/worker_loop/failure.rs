@@ -5,9 +5,11 @@ use std::fmt;
 use std::panic::Location;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_types::limits::{DEFER_MS_MAX, REASON_BYTES_MAX};
 use quorate_types::text::{clipped, error_chain};
 use quorate_types::{RequestError, TaskId};
+use serde::de::DeserializeOwned;
 
 const DELAY_MAX: Duration = Duration::from_millis(DEFER_MS_MAX);
 /// The longest line of a trace, bytes, so that one long cause does not displace the others.
@@ -29,7 +31,30 @@ pub struct JobError {
     pub(super) delay: Option<Duration>,
     /// Whether the cluster has no space for a write. The worker chooses the delay.
     pub(super) needs_space: bool,
+    pub(super) permanence: Permanence,
     workflow: Option<Box<WorkflowFailure>>,
+    interruption: Option<Box<Interruption>>,
+}
+
+/// Decides whether a failure that is not retried ends its run, or pauses it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Permanence {
+    /// The application's own verdict, or a cancel. It always ends the run.
+    Final,
+    /// The input does not decode. That is final, unless earlier code has accepted the input.
+    BadInput,
+    /// Other code, or an operator, may get past the failure. It pauses a run that has that option.
+    Repairable,
+    /// A replay has skipped a signal. That pauses any run, because a dead letter would be sent again.
+    SkippedSignal,
+}
+
+/// The facts that a branch gets with a graceful cancel.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Interruption {
+    /// The events of the branch's aborted step, as a JSON array.
+    pub(super) events: Option<Bytes>,
+    pub(super) in_doubt: Vec<String>,
 }
 
 /// A failure of a workflow method that a function can deal with, before it goes on.
@@ -74,13 +99,34 @@ impl JobError {
             retry: true,
             delay: None,
             needs_space: false,
+            permanence: Permanence::Repairable,
             workflow: None,
+            interruption: None,
         }
     }
 
-    /// A failure that ends the task or call without another attempt.
+    /// A failure that ends the task or call without another attempt, even with
+    /// [`OnFailure::Pause`](crate::OnFailure::Pause).
     pub fn permanent(reason: impl Into<String>) -> Self {
+        Self::needs_repair(reason).with_permanence(Permanence::Final)
+    }
+
+    /// A failure that the library has found, and that another attempt of the same code would repeat.
+    pub(super) fn needs_repair(reason: impl Into<String>) -> Self {
         Self { retry: false, ..Self::retryable(reason) }
+    }
+
+    pub(super) fn with_permanence(self, permanence: Permanence) -> Self {
+        Self { permanence, ..self }
+    }
+
+    /// Whether the failure pauses its run at once.
+    pub(super) const fn pauses(&self, has_option: bool) -> bool {
+        match self.permanence {
+            Permanence::Final | Permanence::BadInput => false,
+            Permanence::Repairable => has_option && !self.retry,
+            Permanence::SkippedSignal => true,
+        }
     }
 
     /// Hands the job back, to run again after `delay`, which is capped at 30 days. This uses none of
@@ -110,6 +156,22 @@ impl JobError {
         self.workflow_failure() == Some(&WorkflowFailure::Cancelled)
     }
 
+    /// After a graceful cancel, the events that the [interruptible](crate::StepOptions::interruptible)
+    /// step of this branch had emitted when it was aborted. Every replay gets the same ones. The list
+    /// is empty for any other error.
+    pub fn events<T: DeserializeOwned>(&self) -> Result<Vec<T>, serde_json::Error> {
+        match self.interruption.as_ref().and_then(|facts| facts.events.as_ref()) {
+            Some(array) => serde_json::from_slice(array),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// After a graceful cancel, the steps that have no result but may have had their effect, sorted
+    /// by name. The list is empty for any other error, and below feature level 27.
+    pub fn in_doubt(&self) -> &[String] {
+        self.interruption.as_ref().map_or(&[], |facts| &facts.in_doubt)
+    }
+
     /// Turns the error of a step's function into that of the step.
     pub(super) fn of_step(self, name: String) -> Self {
         let named = |text| clipped(format!("the step `{name}` failed: {text}"), REASON_BYTES_MAX);
@@ -127,22 +189,23 @@ impl JobError {
     }
 
     pub(super) fn child_failed(name: String, id: TaskId, error: String) -> Self {
-        let failed = Self::permanent(format!("the child `{name}` ({id}) failed: {error}"));
+        let failed = Self::needs_repair(format!("the child `{name}` ({id}) failed: {error}"));
         Self { workflow: Some(Box::new(WorkflowFailure::Child { name, id, error })), ..failed }
     }
 
     /// An argument that every attempt would refuse.
     pub(super) fn invalid(error: RequestError) -> Self {
-        Self::permanent(error.to_string())
+        Self::needs_repair(error.to_string())
     }
 
     pub(super) fn attempt_ended() -> Self {
         Self::retryable("the attempt has ended, or its task has suspended")
     }
 
-    pub(super) fn cancelled(place: &str) -> Self {
+    pub(super) fn cancelled(place: &str, interruption: Interruption) -> Self {
         let cancelled = Self::permanent(format!("the task was cancelled at `{place}`"));
-        Self { workflow: Some(Box::new(WorkflowFailure::Cancelled)), ..cancelled }
+        let workflow = Some(Box::new(WorkflowFailure::Cancelled));
+        Self { workflow, interruption: Some(Box::new(interruption)), ..cancelled }
     }
 
     pub(super) fn panicked(message: &str, location: Option<String>) -> Self {

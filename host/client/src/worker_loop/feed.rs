@@ -76,7 +76,7 @@ impl State {
 }
 
 fn too_large() -> JobError {
-    JobError::permanent(format!("the output exceeds the limit of {OUTPUT_BYTES_MAX} bytes"))
+    JobError::needs_repair(format!("the output exceeds the limit of {OUTPUT_BYTES_MAX} bytes"))
 }
 
 impl fmt::Debug for Feed {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_types::feature_level::FEATURE_LEVEL_PAUSES;
 use quorate_types::session::SessionId;
 use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::worker::{WorkerCall, WorkerCallId};
@@ -27,6 +28,8 @@ pub(super) struct Leased {
     pub(super) journal: Option<Vec<JournalEntry>>,
     /// Whether this worker has started the attempt before, and may have recorded steps.
     pub(super) is_repeat: bool,
+    /// Whether the cluster has feature level 27, with its notes and routes for runs.
+    pub(super) has_run_features: bool,
 }
 
 #[derive(Deserialize)]
@@ -35,6 +38,8 @@ struct LeaseBody {
     spec: SpecBody,
     state: Option<BTreeMap<String, Payload>>,
     journal: Option<Vec<JournalEntry>>,
+    /// Absent below level 27.
+    feature_level: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -46,10 +51,17 @@ struct SpecBody {
 }
 
 impl From<LeaseBody> for Leased {
-    fn from(LeaseBody { lease, spec, state, journal }: LeaseBody) -> Self {
+    fn from(LeaseBody { lease, spec, state, journal, feature_level }: LeaseBody) -> Self {
         let SpecBody { spec, session } = spec;
         let capability = spec.capabilities.first().map_or("", String::as_str);
         let session = session.map(|name| SessionId::new(&spec.namespace, capability, &name));
-        Self { grant: LeaseGrant { lease, spec }, session, state, journal, is_repeat: false }
+        Self {
+            grant: LeaseGrant { lease, spec },
+            session,
+            state,
+            journal,
+            is_repeat: false,
+            has_run_features: feature_level >= Some(FEATURE_LEVEL_PAUSES),
+        }
     }
 }

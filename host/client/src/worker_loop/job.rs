@@ -11,7 +11,7 @@ use quorate_types::limits::NOTE_BYTES_MAX;
 use quorate_types::progress::Progress;
 use serde::de::DeserializeOwned;
 
-use super::failure::JobError;
+use super::failure::{JobError, Permanence};
 use super::feed::Feed;
 use super::workflow::Run;
 
@@ -63,9 +63,13 @@ impl Job {
     }
 
     /// Like [`Self::json`], with a permanent error that names the field, since input that does not
-    /// parse would fail every attempt.
+    /// parse would fail every attempt. With [`OnFailure::Pause`](crate::OnFailure::Pause), the error
+    /// pauses a run that already has a step or a child.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, JobError> {
-        let unfit = |error: &dyn Display| JobError::permanent(format!("invalid input: {error}"));
+        let unfit = |error: &dyn Display| {
+            JobError::needs_repair(format!("invalid input: {error}"))
+                .with_permanence(Permanence::BadInput)
+        };
         let mut reader = serde_json::Deserializer::from_slice(without_mark(&self.data));
         let value = serde_path_to_error::deserialize(&mut reader).map_err(|error| unfit(&error))?;
         reader.end().map_err(|error| unfit(&error))?;

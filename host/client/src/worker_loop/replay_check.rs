@@ -22,6 +22,7 @@ use super::workflow::{Attempt, Link, Mode, OpenRun, Run, TurnState};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::tasks::sessions::labelled_session;
+use crate::tasks::workflows::WithWorkflow;
 
 /// The runs that are replayed at a time.
 const RUNS_MAX: usize = 16;
@@ -66,7 +67,7 @@ async fn waiting_runs(
     client: &Client,
     namespace: &str,
     functions: &Functions,
-) -> Result<BTreeMap<TaskId, TaskView>, ClientError> {
+) -> Result<BTreeMap<TaskId, WithWorkflow<TaskView>>, ClientError> {
     let mut runs = BTreeMap::new();
     for state in [TaskState::Queued, TaskState::Retrying] {
         for capability in functions.capabilities() {
@@ -81,9 +82,10 @@ async fn waiting_runs(
             loop {
                 let page = client.find_with_workflows(&query, Consistency::Linearizable).await?;
                 for found in page.tasks {
-                    let has_entries = found.workflow.is_some_and(|summary| summary.entries > 0);
+                    let has_entries =
+                        found.workflow.as_ref().is_some_and(|summary| summary.entries > 0);
                     if has_entries && found.task.attempts > 0 {
-                        runs.insert(found.task.id, found.task);
+                        runs.insert(found.task.id, found);
                     }
                 }
                 query.filter.cursor = page.cursor;
@@ -100,27 +102,43 @@ async fn check_one(
     client: &Client,
     link: &Arc<Link>,
     functions: &Functions,
-    task: TaskView,
+    listed: WithWorkflow<TaskView>,
 ) -> Result<Option<ReplayProblem>, ClientError> {
+    let task = &listed.task;
     let Ok((capability, _served)) = functions.find(&task.spec.capabilities) else {
         return Ok(None);
     };
-    let reason = match timeout(REPLAY_TIMEOUT, replay(client, link, functions, &task)).await {
-        Ok(Ok(())) => return Ok(None),
-        Ok(Err(error)) => error.to_string(),
+
+    let replayed = timeout(REPLAY_TIMEOUT, replay(client, link, functions, task)).await;
+    let (reason, is_about_events) = match replayed {
+        Ok(Ok(run)) => match event_mismatch(&run, &listed) {
+            Some(mismatch) => (mismatch, true),
+            None => return Ok(None),
+        },
+        Ok(Err(error)) => (error.to_string(), false),
         Err(_elapsed) => {
-            format!("the replay did not reach the end of the journal within {REPLAY_TIMEOUT:?}")
+            let limit = REPLAY_TIMEOUT;
+            (format!("the replay did not reach the end of the journal within {limit:?}"), false)
         }
     };
 
-    // The task may have been removed during its replay.
-    match client.task_with_workflow(task.id, Consistency::Linearizable).await {
-        Err(error) if error.kind() == Some(ProblemKind::NotFound) => Ok(None),
-        Err(error) => Err(error),
-        Ok(_task) => {
-            Ok(Some(ReplayProblem { id: task.id, capability: capability.clone(), reason }))
-        }
+    // The task may have been removed during its replay, or have woken up and emitted more.
+    let now = match client.task_with_workflow(task.id, Consistency::Linearizable).await {
+        Err(error) if error.kind() == Some(ProblemKind::NotFound) => return Ok(None),
+        read => read?,
+    };
+    let has_woken = now.waiting.is_none() || now.task.task.attempts != task.attempts;
+    if is_about_events && has_woken {
+        return Ok(None);
     }
+    Ok(Some(ReplayProblem { id: task.id, capability: capability.clone(), reason }))
+}
+
+/// Only a suspended run has stored every event that its replay should emit.
+fn event_mismatch(replayed: &Run, listed: &WithWorkflow<TaskView>) -> Option<String> {
+    listed.waiting.as_ref()?;
+    let run = listed.run.as_ref()?;
+    replayed.event_mismatch(run.stored_outside_steps?, run.version.as_deref())
 }
 
 async fn replay(
@@ -128,15 +146,24 @@ async fn replay(
     link: &Arc<Link>,
     functions: &Functions,
     task: &TaskView,
-) -> Result<(), JobError> {
+) -> Result<Arc<Run>, JobError> {
     let spec = &task.spec;
     let (capability, served) = functions.find(&spec.capabilities)?;
     // No lease has the token 0, so the cluster would refuse any write.
     let token = Token(0);
     let number = task.attempts.saturating_add(1);
     let turn = labelled_session(spec).and_then(TurnState::without_lease);
-    let attempt =
-        Attempt { task: task.id, spec, token, is_replay: number > 1, mode: Mode::Check, turn };
+    let attempt = Attempt {
+        task: task.id,
+        spec,
+        token,
+        is_replay: number > 1,
+        mode: Mode::Check,
+        pauses: functions.pauses(capability),
+        has_run_features: true,
+        version: functions.version.as_deref(),
+        turn,
+    };
     let open = Run::open(link, attempt);
     let OpenRun(run) = &open;
 
@@ -159,7 +186,8 @@ async fn replay(
 
     tokio::select! {
         biased;
-        ended = function => ended,
-        verdict = run.write_until_suspended(None) => verdict,
+        ended = function => ended?,
+        verdict = run.write_until_suspended(None) => verdict?,
     }
+    Ok(open.end())
 }

@@ -6,6 +6,7 @@
 
 mod activity;
 mod cache;
+mod cancel_watch;
 mod cancellation;
 mod emitter;
 mod events;
@@ -14,6 +15,7 @@ mod journal;
 mod link;
 mod operation;
 mod run;
+mod saves;
 mod scheduler;
 mod session;
 mod step;
@@ -145,7 +147,7 @@ impl Job {
         Step::ask(self.workflow()?, name.into())?.once(function).await
     }
 
-    /// Like [`Self::step`], with retries or a timeout.
+    /// Like [`Self::step`], with retries, a timeout or a function that a cancel may abort.
     pub async fn step_with<T, F>(
         &self,
         name: impl Into<String>,
@@ -252,7 +254,7 @@ impl Job {
         let name: String = name.into();
         let value = self.await_entry(name.clone(), Content::Signal { timeout: None }).await?;
         // Earlier code may have given the entry a timeout.
-        value.ok_or_else(|| JobError::permanent(format!("the signal `{name}` has timed out")))
+        value.ok_or_else(|| JobError::needs_repair(format!("the signal `{name}` has timed out")))
     }
 
     /// Like [`Self::signal`], and returns `None` if `timeout` passes first.
@@ -280,7 +282,7 @@ impl Job {
 
     fn workflow(&self) -> Result<&Arc<Run>, JobError> {
         let reason = "only a task has a journal; submit this work as a task, instead of calling it";
-        self.run.as_ref().ok_or_else(|| JobError::permanent(reason))
+        self.run.as_ref().ok_or_else(|| JobError::needs_repair(reason))
     }
 
     fn add_child(&self, name: String, child: Content) -> Result<Child, JobError> {
@@ -293,7 +295,7 @@ impl Job {
         let run = self.workflow()?;
         match children.iter().find(|child| !Arc::ptr_eq(&child.run, run)) {
             Some(other) => {
-                Err(JobError::permanent(format!("`{}` is a child of another job", other.name)))
+                Err(JobError::needs_repair(format!("`{}` is a child of another job", other.name)))
             }
             None => Ok(children.iter().map(|child| child.id).collect()),
         }
@@ -302,10 +304,10 @@ impl Job {
 
 async fn first(run: &Run, children: &[OperationId]) -> Result<EntryValue, JobError> {
     let first = run.join(children, Need::One).await?.pop();
-    first.map_or_else(|| Err(JobError::permanent("`first` needs at least one child")), value_of)
+    first.map_or_else(|| Err(JobError::needs_repair("`first` needs at least one child")), value_of)
 }
 
 /// The value of a child or a dependency, neither of which can time out.
 fn value_of(delivery: Delivery) -> Result<EntryValue, JobError> {
-    delivery?.ok_or_else(|| JobError::permanent("the entry has no value"))
+    delivery?.ok_or_else(|| JobError::needs_repair("the entry has no value"))
 }

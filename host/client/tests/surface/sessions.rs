@@ -120,6 +120,7 @@ functions! {
         -> Result<Submitted, ClientError>;
     async fn SessionState::get(SessionState<'_>, &str) -> Result<Option<u8>, JobError>;
     async fn SessionState::keys(SessionState<'_>) -> Result<Vec<String>, JobError>;
+    async fn SessionState::save(SessionState<'_>) -> Result<(), JobError>;
     async fn TaskEventStream::next(&mut TaskEventStream) -> Option<Result<TaskEvent, ClientError>>;
 }
 

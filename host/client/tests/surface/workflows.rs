@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::{
-    Child, Client, ClientError, EntryValue, GraphTask, Job, JobError, ReplayProblem, StepOptions,
-    WithWorkflow, Worker, WorkflowFailure, WorkflowPage,
+    Child, Client, ClientError, EntryValue, GraphTask, Job, JobError, OnFailure, ReplayProblem,
+    StepOptions, WithWorkflow, Worker, WorkflowFailure, WorkflowPage,
 };
 use quorate_types::http::{TaskCounts, TaskResponse};
 use quorate_types::query::Consistency;
@@ -29,7 +29,7 @@ traits! {
     [Clone + Debug + IntoFuture<Output = Result<EntryValue, JobError>> + Send + Sync] Child;
     [Display] JobError, ReplayProblem;
     [Clone + Debug + Eq + Send + Sync] EntryValue, GraphTask, ReplayProblem, WorkflowFailure;
-    [Copy + Debug + Default + Eq + Send + Sync] StepOptions;
+    [Copy + Debug + Default + Eq + Send + Sync] OnFailure, StepOptions;
     [Clone + Debug + Eq + Serde + Send + Sync]
         EntryKind, GraphSubmitted, JournalEntry, JournalPage, TaskTree, TreeTask, Waiting,
         WithWorkflow<TaskView>, WorkflowPage, WorkflowSummary;
@@ -72,6 +72,7 @@ fields! {
 
 variants! {
     EntryKind { Step {}, Child {}, Signal {}, Sleep {}, Dependency {}, Cancel {} }
+    OnFailure { Fail {}, Pause {} }
     WorkflowFailure {
         Step { name: String, message: String }, Child { name: String, id: TaskId, error: String },
         Cancelled {}
@@ -89,14 +90,19 @@ functions! {
     fn Job::spawn(&Job, &str, &str, Bytes) -> Result<Child, JobError>;
     fn Job::spawn_detached(&Job, &str, TaskSpec) -> Result<Child, JobError>;
     fn Job::spawn_spec(&Job, &str, TaskSpec) -> Result<Child, JobError>;
+    fn JobError::in_doubt(&JobError) -> &[String];
     fn JobError::is_cancelled(&JobError) -> bool;
     fn JobError::workflow_failure(&JobError) -> Option<&WorkflowFailure>;
+    fn Worker::on_failure(Worker, OnFailure) -> Worker;
+    fn Worker::on_failure_of(Worker, &str, OnFailure) -> Worker;
     fn Worker::strict_task(Worker, &str, fn(Job) -> Ready<Result<String, JobError>>) -> Worker;
+    fn Worker::version(Worker, &str) -> Worker;
 }
 
 functions! {
     const fn EntryKind::name(EntryKind) -> &'static str;
     const fn StepOptions::backoff(StepOptions, Duration) -> StepOptions;
+    const fn StepOptions::interruptible(StepOptions) -> StepOptions;
     const fn StepOptions::retries(StepOptions, u32) -> StepOptions;
     const fn StepOptions::timeout(StepOptions, Duration) -> StepOptions;
 }
@@ -138,3 +144,4 @@ functions! {
 
 const _: fn(&EntryValue) -> Result<Vec<u8>, serde_json::Error> = |value| value.json();
 const _: fn(&Job) -> Result<Vec<u8>, JobError> = |job| job.parse();
+const _: fn(&JobError) -> Result<Vec<u8>, serde_json::Error> = |error| error.events();

@@ -1,41 +1,65 @@
 //! A graceful cancel, and the place at which it interrupts the function.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use quorate_types::workflow::{ENTRY_CANCEL, ENTRY_INTERRUPTED, JournalEntry};
+use bytes::Bytes;
+use quorate_types::run::CANCEL_STOP;
+use quorate_types::workflow::{ENTRY_CANCEL, ENTRY_INTERRUPTED, JournalEntry, note};
 use quorate_types::{Payload, Time};
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::events::TryEvents;
 use super::journal::{Addition, Content, Journal};
 use super::operation::Operation;
-use crate::worker_loop::failure::JobError;
+use crate::worker_loop::failure::{Interruption, JobError};
+
+/// The value of the cancel's entry, if the cancel is a Stop.
+const STOP: Payload = Payload::Inline(Bytes::from_static(CANCEL_STOP.as_bytes()));
 
 pub(super) struct Cancellation {
     /// The `seq` of the cancel.
     request: Option<u64>,
     checked: Instant,
-    /// Until then, running steps delay the interruption.
-    pub(super) steps_deadline: Instant,
+    /// Until then, running steps delay the interruption. A Stop has no such limit.
+    pub(super) steps_deadline: Option<Instant>,
     /// The entry at which the function was interrupted, in this or an earlier attempt.
     pub(super) place: Option<String>,
     /// Earlier releases interrupted one branch, at `place` and nowhere else.
     is_single: bool,
     recorded_seq: Option<u64>,
     pub(super) has_interrupted: bool,
+    /// The events of each aborted step, as a JSON array.
+    aborted: BTreeMap<String, Bytes>,
+    in_doubt: BTreeSet<String>,
 }
 
 impl Cancellation {
     pub(super) fn new() -> Self {
-        let now = Instant::now();
         Self {
             request: None,
-            checked: now,
-            steps_deadline: now,
+            checked: Instant::now(),
+            steps_deadline: None,
             place: None,
             is_single: false,
             recorded_seq: None,
             has_interrupted: false,
+            aborted: BTreeMap::new(),
+            in_doubt: BTreeSet::new(),
+        }
+    }
+
+    /// Reads the notes of earlier attempts, whose blobs have been fetched.
+    pub(super) fn on_loaded(&mut self, journal: &Journal) {
+        for (name, entry) in journal.entries() {
+            if let Some(step) = name.strip_prefix(note::DOUBT) {
+                self.in_doubt.insert(step.to_owned());
+            } else if let Some(step) = name.strip_prefix(note::ABORTED)
+                && let Some(Payload::Inline(events)) = &entry.value
+            {
+                self.aborted.insert(step.to_owned(), events.clone());
+            }
         }
     }
 
@@ -48,7 +72,9 @@ impl Cancellation {
             let half = request.due.map_or(Duration::ZERO, |due| due.since(request.created) / 2);
             // This machine's clock may be wrong, but the cancel came after the previous read.
             let age = age_of(request.created).min(self.checked.elapsed());
-            self.steps_deadline = Instant::now() + half.saturating_sub(age);
+            if request.value != Some(STOP) {
+                self.steps_deadline = Some(Instant::now() + half.saturating_sub(age));
+            }
         }
         self.checked = Instant::now();
 
@@ -60,6 +86,15 @@ impl Cancellation {
             self.is_single = !value.ends_with(b"\n");
             self.place = serde_json::from_slice(value).ok();
         }
+    }
+
+    pub(super) const fn is_requested(&self) -> bool {
+        self.request.is_some()
+    }
+
+    /// The `seq` of the cancel, or 0.
+    pub(super) fn seq(&self) -> u64 {
+        self.request.unwrap_or(0)
     }
 
     /// Whether the function may begin nothing until it has been interrupted.
@@ -82,10 +117,30 @@ impl Cancellation {
         is_here
     }
 
-    /// Notes the interruption of every branch. The first attempt to get here records `place`.
-    pub(super) fn interrupt(&mut self, place: &str, journal: &mut Journal) {
+    /// Keeps the events of an aborted step's current try, if it is in one.
+    pub(super) fn on_aborted(
+        &mut self,
+        step: &str,
+        mut events: Option<TryEvents>,
+        journal: &mut Journal,
+    ) {
+        let array = events.as_mut().map_or(Bytes::from_static(b"[]"), TryEvents::abort);
+        self.aborted.insert(step.to_owned(), array.clone());
+
+        let note = Addition::encoded_note(&format!("{}{step}", note::ABORTED), array);
+        journal.add_beside_steps(Addition { events, ..note });
+    }
+
+    /// Notes the interruption of every branch. The first attempt to get here records `place`, and
+    /// the steps in doubt.
+    pub(super) fn interrupt(&mut self, place: &str, in_doubt: Vec<String>, journal: &mut Journal) {
         self.has_interrupted = true;
         if self.place.is_none() {
+            for step in in_doubt {
+                journal.add(Addition::note(&format!("{}{step}", note::DOUBT), &json!(true)));
+                self.in_doubt.insert(step);
+            }
+
             self.place = Some(place.to_owned());
             // The newline says that every branch was interrupted. Older workers ignore it.
             let data = format!("{}\n", json!(place)).into();
@@ -94,8 +149,12 @@ impl Cancellation {
         }
     }
 
-    pub(super) fn error(&self) -> JobError {
-        JobError::cancelled(self.place.as_deref().unwrap_or_default())
+    /// The error of a branch that was waiting for the entry `awaited`. A step is always awaited alone.
+    pub(super) fn error(&self, awaited: Option<&str>) -> JobError {
+        let events = awaited.and_then(|name| self.aborted.get(name)).cloned();
+        let in_doubt = self.in_doubt.iter().cloned().collect();
+        let place = self.place.as_deref().unwrap_or_default();
+        JobError::cancelled(place, Interruption { events, in_doubt })
     }
 }
 

@@ -25,8 +25,16 @@ impl Emitter {
         let Some(run) = &self.run else { return Ok(()) };
 
         // An emitter from outside may be used in a step, which a replay skips.
-        run.events.emit(current_try().unwrap_or(self.origin), data)?;
-        if run.events.needs_write() {
+        let origin = current_try().unwrap_or(self.origin);
+        let needs_notes = origin == Origin::OUTSIDE && run.events.needs_notes();
+        let place = {
+            let scheduler = &mut run.state().scheduler;
+            scheduler.needs_journal |= needs_notes;
+            scheduler.place
+        };
+
+        run.events.emit(origin, place, data)?;
+        if needs_notes || run.events.needs_write() {
             run.has_work.notify_one();
         }
         Ok(())
@@ -37,7 +45,8 @@ impl Job {
     /// Emits a value as JSON, which the task's readers get at once. Needs feature level 26.
     ///
     /// A step's events are stored with its result, and dropped if its try fails. Outside a step,
-    /// every attempt must emit the same events, and a replay leaves out those that are stored.
+    /// every attempt must emit the same events, and a replay leaves out those that are stored. If the
+    /// workers have [versions](crate::Worker::version), a new version may add or remove events.
     ///
     /// Fails beyond 64 KiB for one event or 1 MiB for one step, and in a call. A spawned task or a
     /// thread needs an [`Self::emitter`].
@@ -61,6 +70,6 @@ impl Job {
                 return Ok(Emitter { run: run.clone(), origin: step.unwrap_or(Origin::OUTSIDE) });
             }
         };
-        Err(JobError::permanent(reason))
+        Err(JobError::needs_repair(reason))
     }
 }

@@ -2,6 +2,7 @@
 //! `docs/reference/event-protocol.md`.
 
 mod buffer;
+mod recorded;
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -17,6 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(super) use self::buffer::{BATCH_WEIGHT, Batch};
 use self::buffer::{Buffer, TryId};
+pub(super) use self::recorded::Recorded;
+use super::journal::{Addition, Entries};
 use super::link::failure;
 use crate::client::Client;
 use crate::error::ClientError;
@@ -31,13 +34,11 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which the leader may lack an event before it is sent again. A write may have it.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 
-#[derive(Default)]
 pub(in crate::worker_loop) struct Events {
     state: Mutex<State>,
     changed: Notify,
 }
 
-#[derive(Default)]
 struct State {
     buffer: Buffer,
     /// Whether a write that is not committed has events.
@@ -48,7 +49,7 @@ struct State {
 }
 
 /// The place from which an event is emitted: one try of a step, or outside any step.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Origin(Option<TryId>);
 
 impl Origin {
@@ -74,6 +75,13 @@ impl TryEvents {
         self.weight = self.events.state().buffer.close_try(self.id);
     }
 
+    /// Closes a try that has not returned, and returns its events as a JSON array.
+    pub(super) fn abort(&mut self) -> Bytes {
+        self.close();
+        let events = self.events.state().buffer.data_of_try(self.id).join(&b","[..]);
+        [&b"["[..], &events, &b"]"[..]].concat().into()
+    }
+
     pub(super) fn add_to(self, batch: &mut Batch) {
         self.events.state().buffer.take_try(self.id, batch);
     }
@@ -88,13 +96,10 @@ impl Drop for TryEvents {
 }
 
 impl Events {
-    /// `stored` is the number of events outside steps to leave out, unless the leader must be asked.
-    pub(super) fn new(stored: Option<u64>) -> Self {
-        let events = Self::default();
-        if let Some(count) = stored {
-            events.state().buffer.on_stored_outside_steps(count);
-        }
-        events
+    pub(super) fn new(recorded: Recorded) -> Self {
+        let buffer = Buffer::new(recorded);
+        let state = State { buffer, is_writing: false, has_ended: false, refusal: None };
+        Self { state: Mutex::new(state), changed: Notify::new() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -120,17 +125,40 @@ impl Events {
     pub(super) fn begin_try(self: &Arc<Self>) -> TryEvents {
         TryEvents {
             events: Arc::clone(self),
-            id: self.state().buffer.begin_try(),
+            id: self.change(|state| state.buffer.begin_try()),
             weight: 0,
             is_next: false,
         }
     }
 
-    pub(super) fn emit(&self, Origin(step): Origin, data: Bytes) -> Result<(), JobError> {
+    pub(super) fn emit(
+        &self,
+        Origin(step): Origin,
+        place: u64,
+        data: Bytes,
+    ) -> Result<(), JobError> {
         self.change(|state| match state.has_ended {
             true => Err(JobError::attempt_ended()),
-            false => state.buffer.emit(step, data).map_err(JobError::invalid),
+            false => state.buffer.emit(step, place, data).map_err(JobError::invalid),
         })
+    }
+
+    /// Whether events outside steps wait for the journal's notes about the stored ones.
+    pub(super) fn needs_notes(&self) -> bool {
+        self.state().buffer.recorded.needs_notes()
+    }
+
+    pub(super) fn on_journal_loaded(&self, entries: &Entries) {
+        self.change(|state| state.buffer.on_journal_loaded(entries));
+    }
+
+    /// The notes that describe a write's events from outside steps.
+    pub(super) fn notes_for(&self, batch: &Batch) -> Vec<Addition> {
+        self.state().buffer.recorded.on_storing(&batch.fingerprints)
+    }
+
+    pub(super) fn mismatch(&self, stored: u64, latest: Option<&str>) -> Option<String> {
+        self.state().buffer.recorded.mismatch(stored, latest)
     }
 
     /// The last events before a failure may report it. If a last write stored them, the next attempt
@@ -226,12 +254,13 @@ impl Events {
 
     /// Waits for an item from `cursor` on, or for `pause` while earlier ones are not stored.
     async fn until_due(&self, cursor: u32, pause: Duration) {
-        let has_work_from =
-            |seq| move |state: &State| state.buffer.has_held() || state.buffer.has_items_from(seq);
+        let has_work_from = |seq| {
+            move |state: &State| state.buffer.needs_count() || state.buffer.has_items_from(seq)
+        };
         loop {
             self.until(has_work_from(1)).await;
             timeout(pause, self.until(has_work_from(cursor))).await.ok();
-            if !self.state().buffer.has_held() {
+            if !self.state().buffer.needs_count() {
                 sleep(PUBLISH_DELAY).await;
             }
             if has_work_from(1)(&self.state()) {

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::journal::{Addition, Entries};
 use crate::tasks::millis;
-use crate::worker_loop::failure::JobError;
+use crate::worker_loop::failure::{JobError, Permanence};
 
 /// A function that does much outside its steps would otherwise get a mark for each of them.
 const MARKS_MAX: usize = 100;
@@ -32,6 +32,10 @@ pub(super) struct History {
     unasked: BTreeSet<String>,
     /// Those, and the signals and sleeps.
     ahead: BTreeSet<String>,
+    /// The signals among them, if skipping one counts as a divergence.
+    unasked_signals: BTreeSet<String>,
+    /// The same for the sleeps.
+    unasked_sleeps: BTreeSet<String>,
     /// The calls of `patched` in this attempt, by name.
     patches: BTreeMap<String, u32>,
     /// The failed tries of each step that has backed off.
@@ -42,10 +46,17 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn new(entries: &Entries) -> Self {
+    /// `guarded` are the kinds of waits that the function must not skip.
+    pub(super) fn new(entries: &Entries, guarded: &[EntryKind]) -> Self {
         let own = || entries.values().filter(|entry| entry.is_from_handler());
         let work = own().filter(|entry| matches!(entry.kind, EntryKind::Step | EntryKind::Child));
+        let waits = |kind: EntryKind| {
+            let waits = own().filter(|entry| entry.kind == kind && guarded.contains(&kind));
+            waits.map(|entry| entry.name.clone()).collect()
+        };
         let mut history = Self {
+            unasked_signals: waits(EntryKind::Signal),
+            unasked_sleeps: waits(EntryKind::Sleep),
             unasked: work.map(|entry| entry.name.clone()).collect(),
             ahead: own().map(|entry| entry.name.clone()).collect(),
             ..Self::default()
@@ -70,13 +81,19 @@ impl History {
 
     pub(super) fn on_asked(&mut self, name: &str) {
         self.unasked.remove(name);
+        self.unasked_signals.remove(name);
+        self.unasked_sleeps.remove(name);
         self.marks.remove(name);
         self.ahead.remove(name);
     }
 
-    /// A recorded step or child that the function has not asked for.
+    /// A recorded step, child or guarded wait that the function has not asked for.
     pub(super) fn skipped(&self) -> Option<&String> {
-        self.unasked.first()
+        // Unchanged code may skip a wait that it began after a native timer.
+        if !self.marks.is_empty() {
+            return self.unasked.first();
+        }
+        self.unasked.first().or(self.unasked_signals.first()).or(self.unasked_sleeps.first())
     }
 
     /// Whether an earlier attempt got further than this one has.
@@ -115,7 +132,10 @@ impl History {
     }
 
     pub(super) fn forget_marks(&mut self) {
-        self.marks.clear();
+        if !std::mem::take(&mut self.marks).is_empty() {
+            self.unasked_signals.clear();
+            self.unasked_sleeps.clear();
+        }
     }
 
     pub(super) fn was_abandoned(&self, step: &str) -> bool {
@@ -124,7 +144,7 @@ impl History {
 
     pub(super) fn missed_timer(&self, new: &str) -> Option<JobError> {
         let marked = self.marks.keys().next()?;
-        Some(JobError::permanent(format!(
+        Some(JobError::needs_repair(format!(
             "the replay diverged: it would begin `{new}`, but never asked for `{marked}`, which an \
              earlier attempt began after a timer or other event outside the journal; replace \
              native timers with `StepOptions::timeout`, or with `job.sleep` in `select!`"
@@ -135,11 +155,16 @@ impl History {
     pub(super) fn divergence(&self, new: Option<&str>) -> Option<JobError> {
         let skipped = self.skipped()?;
         let action = new.map_or("ended".to_owned(), |new| format!("began `{new}`"));
-        Some(JobError::permanent(format!(
+        let divergence = JobError::needs_repair(format!(
             "the replay diverged: it {action} without asking for the recorded `{skipped}`; guard \
              changed code with `job.patched`, and move whatever can differ between attempts into \
              a step"
-        )))
+        ));
+
+        if self.unasked_signals.contains(skipped) {
+            return Some(divergence.with_permanence(Permanence::SkippedSignal));
+        }
+        Some(divergence)
     }
 
     /// The divergence, if any, of a checked replay, which can go no further, or has ended with `error`.
@@ -149,7 +174,7 @@ impl History {
         error: Option<&JobError>,
     ) -> Result<(), JobError> {
         let Some(missing) = self.skipped().or(self.ahead.first()) else { return Ok(()) };
-        Err(JobError::permanent(match (new, error) {
+        Err(JobError::needs_repair(match (new, error) {
             (Some(new), _) => format!(
                 "it would begin `{new}` in its past, before it asks for the recorded `{missing}`; \
                  guard the change with `job.patched`"

@@ -11,6 +11,7 @@ use quorate_types::workflow::{EntryKind, JournalEntry, note};
 use serde_json::Value;
 
 use super::events::TryEvents;
+use super::turn_state::Changes;
 use crate::worker_loop::drain::{Drain, WaitingResult};
 use crate::worker_loop::failure::JobError;
 
@@ -38,6 +39,8 @@ pub(super) enum Content {
         took: Duration,
         /// The journal's `seq` when the step failed.
         after: u64,
+        /// Whether the function returned [`JobError::permanent`].
+        is_final: bool,
     },
     Child {
         spec: Box<TaskSpec>,
@@ -55,6 +58,8 @@ pub(super) enum Content {
     Sleep(Duration),
     /// Marks a child's failure as one that the function has dealt with.
     Handled,
+    /// Changes to the state of a turn's session.
+    Save(Changes),
 }
 
 impl Addition {
@@ -68,7 +73,10 @@ impl Addition {
         match self.content {
             Content::Child { .. } | Content::Send { .. } | Content::Signal { .. } => true,
             Content::Sleep(_) => !note::is_note(&self.name),
-            Content::Step { .. } | Content::Failure { .. } | Content::Handled => false,
+            Content::Step { .. }
+            | Content::Failure { .. }
+            | Content::Handled
+            | Content::Save(_) => false,
         }
     }
 
@@ -77,14 +85,20 @@ impl Addition {
     }
 
     pub(super) fn note(name: &str, value: &Value) -> Self {
-        Self::new(name, Content::Step { data: value.to_string().into(), took: Duration::ZERO })
+        Self::encoded_note(name, value.to_string().into())
+    }
+
+    pub(super) fn encoded_note(name: &str, data: Bytes) -> Self {
+        Self::new(name, Content::Step { data, took: Duration::ZERO })
     }
 }
 
 impl Content {
     pub(super) const fn kind(&self) -> EntryKind {
         match self {
-            Self::Step { .. } | Self::Failure { .. } | Self::Send { .. } => EntryKind::Step,
+            Self::Step { .. } | Self::Failure { .. } | Self::Send { .. } | Self::Save(_) => {
+                EntryKind::Step
+            }
             Self::Child { .. } | Self::Handled => EntryKind::Child,
             Self::Signal { .. } => EntryKind::Signal,
             Self::Sleep(_) => EntryKind::Sleep,
@@ -99,7 +113,8 @@ impl Content {
             | Self::Failure { .. }
             | Self::Child { .. }
             | Self::Send { .. }
-            | Self::Handled => None,
+            | Self::Handled
+            | Self::Save(_) => None,
         }
     }
 }
@@ -169,7 +184,7 @@ impl Journal {
         match self.entries.get(name) {
             // The cluster sets such a signal aside, so that no outside sender can break a run.
             Some(entry) if entry.kind != kind && entry.is_early_signal() => Ok(None),
-            Some(entry) if entry.kind != kind => Err(JobError::permanent(format!(
+            Some(entry) if entry.kind != kind => Err(JobError::needs_repair(format!(
                 "`{name}` is a {} in the journal, not a {kind}; use another name",
                 entry.kind
             ))),
@@ -198,8 +213,8 @@ impl Journal {
     pub(super) fn take(&mut self, end: Option<&str>) -> Result<Option<Addition>, JobError> {
         while let Some(next) = self.buffer.pop_front_if(|next| Some(next.name.as_str()) != end) {
             let is_stored = self.entry(&next.name, next.content.kind())?.is_some();
-            let is_update =
-                matches!(next.content, Content::Handled) || next.name.starts_with(note::RUNNING);
+            let is_update = matches!(next.content, Content::Handled | Content::Save(_))
+                || next.name.starts_with(note::RUNNING);
             if !is_stored || is_update {
                 return Ok(Some(next));
             }

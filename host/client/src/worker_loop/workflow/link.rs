@@ -1,5 +1,6 @@
 //! The journal requests of a worker, and what its attempts remember between them.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -8,17 +9,19 @@ use quorate_types::query::Consistency;
 use quorate_types::text::error_chain;
 use quorate_types::view::LeaseView;
 use quorate_types::workflow::{JournalEntry, JournalWritten, note};
-use quorate_types::{ErrorCode, TaskId};
+use quorate_types::{ErrorCode, Payload, TaskId};
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::cache::{Cache, Cached};
+use super::cancel_watch::CancelWatch;
 use super::journal::Entries;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::worker_loop::drain::Drain;
 use crate::worker_loop::failure::JobError;
-use crate::worker_loop::persist::{lacks_space, persist, persist_while_space};
+use crate::worker_loop::grant::Leased;
+use crate::worker_loop::persist::{OnOutage, lacks_space, load, persist, persist_while_space};
 use crate::worker_loop::reports::Reports;
 
 /// The time for which no notes are sent to a cluster that has refused them.
@@ -33,6 +36,7 @@ pub(in crate::worker_loop) struct Link {
     pub(super) client: Client,
     pub(in crate::worker_loop) reports: Reports,
     pub(in crate::worker_loop) drain: Arc<Drain>,
+    pub(super) cancel_watch: CancelWatch,
     memory: Mutex<Memory>,
 }
 
@@ -49,8 +53,14 @@ impl Link {
             reports: Reports::new(client.clone()),
             client,
             drain: Arc::default(),
+            cancel_watch: CancelWatch::default(),
             memory: Mutex::default(),
         }
+    }
+
+    /// Tells the runs with interruptible steps of their cancels.
+    pub(in crate::worker_loop) async fn watch_cancels(self: Arc<Self>) -> Infallible {
+        self.cancel_watch.poll(&self.client).await
     }
 
     /// Keeps the journal of a task that has suspended.
@@ -90,6 +100,15 @@ impl Link {
         Ok(entries.into_values().filter(|entry| entry.seq < start).chain(changed).collect())
     }
 
+    /// Fetches the events of aborted steps, which an interruption needs at hand.
+    pub(super) async fn fetch_aborted(&self, entries: &mut [JournalEntry]) -> Result<(), JobError> {
+        let notes = entries.iter_mut().filter(|entry| entry.name.starts_with(note::ABORTED));
+        for value in notes.filter_map(|entry| entry.value.as_mut()) {
+            *value = Payload::Inline(load(&self.client, value.clone(), OnOutage::Defer).await?);
+        }
+        Ok(())
+    }
+
     /// Reads all pages, so that the function never sees a part of the changes.
     pub(super) async fn changes(
         &self,
@@ -118,10 +137,15 @@ impl Link {
     /// `may_wait`, a busy cluster gets a moment to make space.
     pub(super) async fn write(
         &self,
-        lease: &LeaseView,
+        leased: &Leased,
         body: &mut Value,
         may_wait: bool,
     ) -> Result<JournalWritten, JobError> {
+        let lease = &leased.grant.lease;
+        if leased.has_run_features {
+            return self.send(lease, body, may_wait).await.map_err(refused);
+        }
+
         let mut entries = body["entries"].as_array().into_iter().flatten();
         let has_patch = entries.any(|entry| name_of(entry).starts_with(note::PATCH));
         let refused_at = self.memory().notes_refused_at;
@@ -204,5 +228,5 @@ pub(in crate::worker_loop) fn failure(what: &str, error: &ClientError) -> JobErr
     }
 
     let may_pass = matches!(error, ClientError::Refused(problem) if problem.status >= 500);
-    if may_pass { JobError::retryable(reason) } else { JobError::permanent(reason) }
+    if may_pass { JobError::retryable(reason) } else { JobError::needs_repair(reason) }
 }

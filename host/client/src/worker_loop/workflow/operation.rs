@@ -3,14 +3,22 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_types::Payload;
-use quorate_types::workflow::{EntryKind, JournalEntry};
+use quorate_types::run::CHILD_PERMANENT;
+use quorate_types::text::clipped;
+use quorate_types::workflow::{EntryKind, JournalEntry, note};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::journal::{Addition, Content};
 use super::waits::WaitId;
-use crate::worker_loop::failure::JobError;
+use crate::worker_loop::failure::{JobError, Permanence};
+
+const FAILURE_NOTE_BYTES_MAX: usize = 4 << 10;
+/// The value of a failed child's entry, if the child declared its failure permanent.
+const PERMANENT: Payload = Payload::Inline(Bytes::from_static(CHILD_PERMANENT.as_bytes()));
 
 /// The index of an operation. An attempt numbers them in the order in which they were asked for.
 pub(super) type OperationId = usize;
@@ -40,6 +48,8 @@ pub(super) enum Phase {
     Running,
     /// A step waits for the sleep of this name before its next try.
     BackingOff(String),
+    /// A graceful cancel has ended an interruptible step, whose branch waits for the interruption.
+    Aborted,
     /// Only a change of the journal can settle it.
     Pending,
     Settled,
@@ -63,10 +73,23 @@ pub(super) struct Operation {
     pub(super) due: Option<Instant>,
     /// A step's failed tries, in all attempts.
     pub(super) tries: u32,
+    /// A step's failed tries in this attempt.
+    pub(super) failures: Failures,
     pub(super) has_backed_off: bool,
+    /// Whether the journal lacked the entry, so that any outcome is a product of this attempt.
+    pub(super) is_fresh: bool,
+    /// Whether this attempt, or an earlier one, may have called the step's function.
+    pub(super) may_have_begun: bool,
     /// Whether the step's future has the result, which therefore need not be fetched.
     pub(super) has_result: bool,
     pub(super) outcome: Outcome,
+}
+
+#[derive(Default)]
+pub(super) struct Failures {
+    pub(super) count: u32,
+    /// The latest error, until a note has it.
+    pub(super) unnoted: Option<String>,
 }
 
 /// The end of an operation. It means nothing before that has settled.
@@ -81,10 +104,22 @@ pub(super) struct Outcome {
     pub(super) is_patched: bool,
 }
 
-/// The part of a failed step's recorded cause that every client writes.
+/// The part of a failed step's recorded cause that the clients share.
 #[derive(Deserialize)]
 struct Cause {
     after: u64,
+    /// Whether the application had declared the failure permanent.
+    ends_run: Option<bool>,
+    #[serde(rename = "type")]
+    type_name: Option<Value>,
+}
+
+impl Cause {
+    fn is_final(&self) -> bool {
+        // Other clients may have recorded only the type.
+        let has_type = self.type_name.as_ref().is_some_and(|name| name == "PermanentError");
+        self.ends_run.unwrap_or(has_type)
+    }
 }
 
 impl Operation {
@@ -106,7 +141,10 @@ impl Operation {
             mark: None,
             due: None,
             tries: 0,
+            failures: Failures::default(),
             has_backed_off: false,
+            is_fresh: false,
+            may_have_begun: false,
             has_result: false,
             outcome: Outcome::default(),
         }
@@ -130,12 +168,19 @@ impl Operation {
         match &self.phase {
             Phase::BackingOff(timer) => Some(timer),
             Phase::Pending => Some(&self.name),
-            Phase::New | Phase::Running | Phase::Settled => None,
+            Phase::New | Phase::Running | Phase::Aborted | Phase::Settled => None,
         }
     }
 
     pub(super) fn start_timer(&mut self, duration: Option<Duration>) {
         self.due = duration.and_then(|duration| Instant::now().checked_add(duration));
+    }
+
+    /// The note that shows a step's failed tries in `task why`, unless it has been taken.
+    pub(super) fn take_failure_note(&mut self) -> Option<Addition> {
+        let error = self.failures.unnoted.take()?;
+        let name = format!("{}{}/{}", note::FAILED, self.failures.count, self.name);
+        Some(Addition::encoded_note(&name, clipped(error, FAILURE_NOTE_BYTES_MAX).into()))
     }
 
     /// The value that the function needs from the journal.
@@ -158,16 +203,21 @@ impl Outcome {
         let name = entry.name.clone();
 
         if let Some(error) = entry.error.clone() {
-            if entry.kind == EntryKind::Step {
-                if let Some(Cause { after }) = cause_of(&entry) {
+            let (error, is_final) = if entry.kind == EntryKind::Step {
+                let cause = cause_of(&entry);
+                if let Some(Cause { after, .. }) = cause {
                     outcome.position = Position { seq: after, failure: Some(entry.seq) };
                 }
-                outcome.error = Some(JobError::permanent(error).of_step(name));
+                let is_final = cause.is_some_and(|cause| cause.is_final());
+                (JobError::needs_repair(error).of_step(name), is_final)
             } else {
                 outcome.record = Some(Addition::new(&name, Content::Handled));
                 let id = entry.task.unwrap_or_default();
-                outcome.error = Some(JobError::child_failed(name, id, error));
-            }
+                (JobError::child_failed(name, id, error), entry.value == Some(PERMANENT))
+            };
+
+            let permanence = if is_final { Permanence::Final } else { Permanence::Repairable };
+            outcome.error = Some(error.with_permanence(permanence));
         }
 
         Self { entry: Some(entry), ..outcome }

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::activity::Activity;
-use super::events::Events;
+use super::events::{Events, Recorded};
 use super::link::Link;
 use super::operation::{OperationId, Request};
 use super::scheduler::{Delivery, Mode, Scheduler, Turn};
@@ -37,6 +37,11 @@ pub(in crate::worker_loop) struct Attempt<'a> {
     /// Whether the function may have run before.
     pub(in crate::worker_loop) is_replay: bool,
     pub(in crate::worker_loop) mode: Mode,
+    /// Whether the function pauses on failure.
+    pub(in crate::worker_loop) pauses: bool,
+    /// Whether the cluster has feature level 27.
+    pub(in crate::worker_loop) has_run_features: bool,
+    pub(in crate::worker_loop) version: Option<&'a str>,
     pub(in crate::worker_loop) turn: Option<TurnState>,
 }
 
@@ -66,6 +71,8 @@ pub(super) struct State {
     pub(super) scheduler: Scheduler,
     /// The number of additions that are to be written even while the function runs on.
     pub(super) needs_committed: usize,
+    /// Whether the journal is known to have a cancel that the attempt has yet to read.
+    pub(super) needs_read: bool,
     /// The number of times that the writer has woken the waits of a function which stays in a poll.
     pub(super) probes: u64,
     has_ended: bool,
@@ -100,7 +107,8 @@ impl fmt::Debug for Run {
 impl Run {
     pub(in crate::worker_loop) fn open(link: &Arc<Link>, attempt: Attempt<'_>) -> OpenRun {
         let scheduler = Scheduler::new(&attempt, Arc::clone(&link.drain));
-        let Attempt { task, spec, token, is_replay, mode, turn } = attempt;
+        let events = Arc::new(Events::new(Recorded::new(&attempt)));
+        let Attempt { task, spec, token, turn, .. } = attempt;
         let inherited = TaskSpec {
             namespace: spec.namespace.clone(),
             queue: spec.queue.clone(),
@@ -108,9 +116,8 @@ impl Run {
             trace: spec.trace,
             ..TaskSpec::default()
         };
-        // A checked replay leaves out every event.
-        let stored_events =
-            if mode == Mode::Check { Some(u64::MAX) } else { (!is_replay).then_some(0) };
+        let state =
+            State { scheduler, needs_committed: 0, needs_read: false, probes: 0, has_ended: false };
 
         OpenRun(Arc::new(Self {
             link: Arc::clone(link),
@@ -118,8 +125,8 @@ impl Run {
             token,
             inherited,
             stay_deadline: stay_deadline(spec.timeouts.run_ms.map(Duration::from_millis)),
-            state: Mutex::new(State { scheduler, needs_committed: 0, probes: 0, has_ended: false }),
-            events: Arc::new(Events::new(stored_events)),
+            state: Mutex::new(state),
+            events,
             turn,
             activity: Arc::default(),
             has_work: Notify::new(),
@@ -214,6 +221,15 @@ impl Run {
         self.state().scheduler.is_workflow()
     }
 
+    /// Describes how the events of a checked replay differ in number from the `stored` ones.
+    pub(in crate::worker_loop) fn event_mismatch(
+        &self,
+        stored: u64,
+        latest_version: Option<&str>,
+    ) -> Option<String> {
+        self.events.mismatch(stored, latest_version)
+    }
+
     pub(super) const fn inherited(&self) -> &TaskSpec {
         &self.inherited
     }
@@ -277,7 +293,7 @@ impl Run {
 
     fn enter(&self) -> Result<MutexGuard<'_, State>, JobError> {
         if let Some(step) = current_step() {
-            return Err(JobError::permanent(format!(
+            return Err(JobError::needs_repair(format!(
                 "the step `{step}` calls a workflow method, which a replay would skip; call it \
                  outside the step"
             )));
@@ -329,11 +345,15 @@ impl Waiter<'_> {
         .await
     }
 
-    /// Returns only if a graceful cancel interrupts the step that is running.
-    pub(super) async fn interruption(&mut self) -> JobError {
-        poll_fn(|context| match self.poll_turn(&mut self.run.state(), context) {
-            Poll::Ready(Err(cancelled)) => Poll::Ready(cancelled),
-            Poll::Ready(Ok(_)) | Poll::Pending => Poll::Pending,
+    /// Returns only if a graceful cancel interrupts the running `step`, or with `None` if it aborts it.
+    pub(super) async fn interruption(&mut self, step: OperationId) -> Option<JobError> {
+        poll_fn(|context| {
+            let state = &mut *self.run.state();
+            match self.poll_turn(state, context) {
+                Poll::Ready(Err(cancelled)) => Poll::Ready(Some(cancelled)),
+                Poll::Pending if state.scheduler.is_aborted(step) => Poll::Ready(None),
+                Poll::Ready(Ok(_)) | Poll::Pending => Poll::Pending,
+            }
         })
         .await
     }

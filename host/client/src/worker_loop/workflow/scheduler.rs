@@ -13,25 +13,26 @@ mod backpressure;
 mod divergence;
 mod ending;
 mod handover;
+mod interruption;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::workflow::{JournalEntry, note};
+use quorate_types::workflow::{EntryKind, JournalEntry, note};
 use quorate_types::{Payload, TaskId};
 use tokio::time::Instant;
 
 pub(super) use self::asking::{Delivery, Turn};
 use self::backpressure::Refused;
-use self::divergence::DOUBT_STRICT;
 use self::steps::Running;
 use super::cancellation::Cancellation;
 use super::history::History;
 use super::journal::{Addition, Journal};
 use super::operation::{Operation, OperationId, Outcome, Phase};
 use super::run::Attempt;
+use super::saves::Saves;
 use super::suspension::Blocked;
 use super::timers::NativeEvents;
 use super::turn_state::StatePart;
@@ -55,11 +56,16 @@ pub(in crate::worker_loop) enum Mode {
 pub(super) struct Scheduler {
     task: TaskId,
     pub(super) mode: Mode,
+    /// Whether the function pauses on failure.
+    pauses: bool,
+    /// Whether the cluster takes the notes of feature level 27.
+    pub(super) has_run_features: bool,
     pub(super) journal: Journal,
     pub(super) waits: Waits,
     pub(super) cancellation: Cancellation,
     history: History,
     native: NativeEvents,
+    saves: Saves,
 
     operations: Vec<Operation>,
     /// The steps, children, signals and sleeps.
@@ -76,6 +82,10 @@ pub(super) struct Scheduler {
     /// The failures that the function has got, and may yet return.
     raised: Vec<OperationId>,
     failure_count: u64,
+    /// The highest `seq` among the outcomes that the function has got. It orders saves and events.
+    pub(super) place: u64,
+    /// Whether the function has got an outcome that no earlier attempt can have got.
+    has_fresh_outcome: bool,
 
     /// Whether an earlier attempt may have written to the journal.
     is_replay: bool,
@@ -108,15 +118,18 @@ pub(super) struct Scheduler {
 
 impl Scheduler {
     pub(super) fn new(attempt: &Attempt<'_>, drain: Arc<Drain>) -> Self {
-        let Attempt { task, spec, mode, is_replay, .. } = *attempt;
+        let Attempt { task, spec, mode, is_replay, pauses, has_run_features, .. } = *attempt;
         Self {
             task,
             mode,
+            pauses,
+            has_run_features,
             journal: Journal::default(),
             waits: Waits::default(),
             cancellation: Cancellation::new(),
             history: History::default(),
             native: NativeEvents::new(),
+            saves: Saves::default(),
             operations: Vec::new(),
             by_name: BTreeMap::new(),
             resolved: 0,
@@ -126,6 +139,8 @@ impl Scheduler {
             running: BTreeMap::new(),
             raised: Vec::new(),
             failure_count: 0,
+            place: 0,
+            has_fresh_outcome: false,
             is_replay,
             needs_journal: false,
             has_threads: false,
@@ -154,8 +169,11 @@ impl Scheduler {
         self.journal.merge(&changed);
         self.cancellation.refresh(&self.journal);
         if is_first && self.is_replay {
-            self.history = History::new(self.journal.entries());
+            self.history = History::new(self.journal.entries(), self.guarded_waits());
+            self.cancellation.on_loaded(&self.journal);
+            self.saves.on_loaded(&self.journal);
         }
+        self.abort_steps();
 
         for entry in changed.into_iter().filter(|entry| entry.settled.is_some()) {
             let name = note::retried_step(&entry.name).unwrap_or(&entry.name);
@@ -167,6 +185,16 @@ impl Scheduler {
             } else if operation.name == entry.name && operation.kind == Some(entry.kind) {
                 self.settle(id, Outcome::of_entry(entry));
             }
+        }
+    }
+
+    /// The kinds of waits whose skipping is a divergence.
+    const fn guarded_waits(&self) -> &'static [EntryKind] {
+        match self.mode {
+            Mode::Strict if self.pauses => &[EntryKind::Signal, EntryKind::Sleep],
+            Mode::Strict => &[EntryKind::Signal],
+            // A checked replay reports every entry that it has not reached.
+            Mode::Lenient | Mode::Check => &[],
         }
     }
 
@@ -184,7 +212,8 @@ impl Scheduler {
         }
 
         self.resolve();
-        if self.ending.is_some() || self.deliver() {
+        // Nothing overtakes a save, so the order is the same in a replay that skips it.
+        if self.ending.is_some() || !self.saves.are_committed(&self.journal) || self.deliver() {
             return true;
         }
 
@@ -249,50 +278,6 @@ impl Scheduler {
             self.alarm = Some(deadline);
         }
         is_ahead
-    }
-
-    fn interrupt(&mut self) {
-        if self.waits.has_offers() {
-            return;
-        }
-
-        let awaited = || {
-            let ids = self.waits.iter().flat_map(|(_id, wait)| &wait.operations);
-            ids.map(|id| &self.operations[*id])
-        };
-        let is_unmet = |operation: &&Operation| {
-            operation.phase != Phase::Settled || self.cancellation.is_late(operation)
-        };
-        let Some(place) = awaited().find(is_unmet).map(|one| one.name.clone()) else { return };
-        let is_any_idle = awaited().any(|operation| operation.phase != Phase::Running);
-        let recorded = self.cancellation.place.as_ref();
-        let has_arrived = recorded.is_none_or(|place| awaited().any(|one| one.name == *place));
-
-        if !self.running.is_empty() {
-            let is_recording = self.running.values().any(|step| step.is_recording);
-            if is_recording || !is_any_idle || self.holds_until(self.cancellation.steps_deadline) {
-                return;
-            }
-        }
-        if !has_arrived && self.holds_until(self.active_at + DOUBT_STRICT) {
-            return;
-        }
-
-        self.keep_failures();
-        self.cancellation.interrupt(&place, &mut self.journal);
-        self.native.on_delivered();
-        for id in self.waits.iter().map(|(id, _wait)| id).collect::<Vec<_>>() {
-            self.waits.offer(id, Offer::Interruption);
-        }
-        for id in std::mem::take(&mut self.new) {
-            let operation = &self.operations[id];
-            if operation.is_child() && operation.phase == Phase::New {
-                let name = operation.name.clone();
-                let reason = "it was cancelled".to_owned();
-                let error = JobError::child_failed(name, TaskId::default(), reason);
-                self.settle(id, Outcome::refused(error));
-            }
-        }
     }
 
     /// The first operation that has to begin. A child does so even if no branch waits for it.

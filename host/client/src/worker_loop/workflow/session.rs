@@ -14,7 +14,7 @@ use super::step::current_step;
 use super::turn_state::{StatePart, TurnState};
 use super::waits::Need;
 use crate::tasks::sessions::{CONTENT_TYPE_JSON, addressed, decode_state, encode, message_spec};
-use crate::worker_loop::failure::JobError;
+use crate::worker_loop::failure::{JobError, Permanence};
 use crate::worker_loop::job::Job;
 
 /// A session's JSON values by key, as one turn sees them. The turn's changes commit with its result,
@@ -49,10 +49,27 @@ impl<'a> SessionState<'a> {
         self.change(key, None)
     }
 
+    /// Commits the changes so far, so that the session keeps them even if this turn fails or is
+    /// cancelled. Readers see them once the turn has ended. Needs feature level 27.
+    ///
+    /// A cancel never interrupts a save. A save that exceeds the state's limits ends the attempt.
+    /// Fails where [`Self::set`] does.
+    pub async fn save(self) -> Result<(), JobError> {
+        let (run, turn) = self.turn()?;
+        if let Some(place) = skippable_place(run) {
+            return Err(JobError::needs_repair(format!(
+                "{place} saves the state, but a replay may skip it; save it afterwards"
+            )));
+        }
+
+        run.state().scheduler.save(turn)?;
+        run.join(&[], Need::All).await.map(drop)
+    }
+
     fn turn(self) -> Result<(&'a Run, &'a TurnState), JobError> {
         let reason = "this job is no turn of a session; send its input to a session";
         let turn = self.0.and_then(|run| run.turn.as_ref());
-        self.0.zip(turn).ok_or_else(|| JobError::permanent(reason))
+        self.0.zip(turn).ok_or_else(|| JobError::needs_repair(reason))
     }
 
     /// Outside a step, a read goes through the scheduler even if its value is at hand. So the branches
@@ -72,18 +89,23 @@ impl<'a> SessionState<'a> {
         let (run, turn) = self.turn()?;
         check_state_key(key).map_err(JobError::invalid)?;
 
-        let place = match current_step() {
-            Some(step) => format!("the step `{step}`"),
-            None if !run.is_own_future() => "a spawned task or a thread".to_owned(),
-            None => {
-                turn.change(key, value);
-                return Ok(());
-            }
+        let Some(place) = skippable_place(run) else {
+            turn.change(key, value);
+            return Ok(());
         };
-        Err(JobError::permanent(format!(
+        Err(JobError::needs_repair(format!(
             "{place} changes the state, but a replay may skip it; return the value from there, and \
              set `{key}` afterwards"
         )))
+    }
+}
+
+/// Describes the caller, if it is code that a replay may skip.
+fn skippable_place(run: &Run) -> Option<String> {
+    match current_step() {
+        Some(step) => Some(format!("the step `{step}`")),
+        None if !run.is_own_future() => Some("a spawned task or a thread".to_owned()),
+        None => None,
     }
 }
 
@@ -144,7 +166,7 @@ impl Job {
 
     /// The message of a turn. Other clients send a string as plain text.
     pub(in crate::worker_loop) fn message<T: DeserializeOwned>(&self) -> Result<T, JobError> {
-        self.state().turn()?;
+        self.state().turn().map_err(|error| error.with_permanence(Permanence::BadInput))?;
         self.parse().or_else(|error| {
             let is_json = self.content_type.starts_with(CONTENT_TYPE_JSON);
             let text = self.text().ok().filter(|_text| !is_json);

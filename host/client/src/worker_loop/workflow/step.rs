@@ -1,5 +1,6 @@
 //! Runs a step's function, with its timeout and retries, and hands the outcome to the scheduler.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,18 +36,20 @@ pub(super) fn current_try() -> Option<Origin> {
     TRY.try_with(|origin| *origin).ok()
 }
 
-/// The retries and the timeout of [`Job::step_with`](crate::Job::step_with). The default has neither.
+/// The options of [`Job::step_with`](crate::Job::step_with). By default, a step has no retries and no
+/// timeout, and a graceful cancel lets it finish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct StepOptions {
     retries: u32,
     backoff: Duration,
     timeout: Option<Duration>,
+    is_interruptible: bool,
 }
 
 impl Default for StepOptions {
     fn default() -> Self {
-        Self { retries: 0, backoff: BACKOFF_DEFAULT, timeout: None }
+        Self { retries: 0, backoff: BACKOFF_DEFAULT, timeout: None, is_interruptible: false }
     }
 }
 
@@ -67,6 +70,13 @@ impl StepOptions {
         Self { timeout: Some(timeout), ..self }
     }
 
+    /// Lets a Stop, or any other graceful cancel, drop the function's future at once. The events that
+    /// it has emitted stay, and [`JobError::events`] returns them. Use it for a model's answer, and
+    /// not for a payment. It has no effect below feature level 27.
+    pub const fn interruptible(self) -> Self {
+        Self { is_interruptible: true, ..self }
+    }
+
     /// The pause after a failed try, unless it is the last of its round. Each attempt has a round.
     fn pause(&self, earlier_tries: u32) -> Option<Duration> {
         let number = earlier_tries % self.retries.saturating_add(1);
@@ -79,14 +89,14 @@ impl StepOptions {
 type Tried<T> = Result<(T, TryEvents), JobError>;
 
 pub(super) struct Step<'a> {
-    run: &'a Run,
+    run: &'a Arc<Run>,
     name: String,
     id: OperationId,
     waiter: Waiter<'a>,
 }
 
 impl<'a> Step<'a> {
-    pub(super) fn ask(run: &'a Run, name: String) -> Result<Self, JobError> {
+    pub(super) fn ask(run: &'a Arc<Run>, name: String) -> Result<Self, JobError> {
         let id = run.ask(name.clone(), Request::Step)?;
         Ok(Self { run, name, id, waiter: run.wait(&[id], Need::All)? })
     }
@@ -99,7 +109,7 @@ impl<'a> Step<'a> {
         if let Some(recorded) = self.turn().await? {
             return self.decode(&recorded);
         }
-        let outcome = self.try_once(async move { function().await }).await?;
+        let outcome = self.try_once(async move { function().await }, false).await?;
         self.end(outcome).await
     }
 
@@ -112,12 +122,17 @@ impl<'a> Step<'a> {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
+        let run = self.run;
+        let is_interruptible = options.is_interruptible && run.state().scheduler.has_run_features;
+
         let mut needs_turn = true;
         loop {
             if needs_turn && let Some(recorded) = self.turn().await? {
                 return self.decode(&recorded);
             }
-            let error = match self.try_once(within(options.timeout, &mut function)).await? {
+            let watching = is_interruptible.then(|| run.link.cancel_watch.add(run));
+            let next_try = within(options.timeout, &mut function);
+            let error = match self.try_once(next_try, is_interruptible).await? {
                 Err(error) if error.delay.is_none() => error,
                 outcome => return self.end(outcome).await,
             };
@@ -137,6 +152,7 @@ impl<'a> Step<'a> {
             if !needs_turn {
                 self.call(sleep(pause)).await?;
             }
+            drop(watching);
         }
     }
 
@@ -151,19 +167,37 @@ impl<'a> Step<'a> {
     async fn try_once<T>(
         &mut self,
         function: impl Future<Output = Result<T, JobError>>,
+        is_interruptible: bool,
     ) -> Result<Tried<T>, JobError> {
-        let mut events = self.run.events.begin_try();
-        let outcome = self.call(TRY.scope(events.origin(), function)).await?;
+        let events = self.run.events.begin_try();
+        let origin = events.origin();
+        self.run.state().scheduler.begin_try(self.id, events, is_interruptible);
+
+        let outcome = self.call(TRY.scope(origin, function)).await?;
+        let events = self.run.state().scheduler.end_try(self.id, outcome.as_ref().err());
+        let Some(mut events) = events else { return Err(self.after_abort().await) };
         events.close();
         Ok(outcome.map(|value| (value, events)))
     }
 
-    /// Runs a part of the step. Fails if a graceful cancel can wait for it no longer.
+    /// Runs a part of the step. Fails if a graceful cancel aborts it, or can wait for it no longer.
     async fn call<F: Future>(&mut self, part: F) -> Result<F::Output, JobError> {
-        tokio::select! {
+        let interruption = tokio::select! {
             biased;
-            cancelled = self.waiter.interruption() => Err(cancelled),
-            output = STEP.scope(self.name.clone(), part) => Ok(output),
+            interruption = self.waiter.interruption(self.id) => interruption,
+            output = STEP.scope(self.name.clone(), part) => return Ok(output),
+        };
+        match interruption {
+            Some(cancelled) => Err(cancelled),
+            None => Err(self.after_abort().await),
+        }
+    }
+
+    /// The branch of an aborted step is interrupted with the others, once their steps have finished.
+    async fn after_abort(&mut self) -> JobError {
+        match self.waiter.turn().await {
+            Err(cancelled) => cancelled,
+            Ok(_turn) => unreachable!("an aborted step neither starts nor settles"),
         }
     }
 
@@ -211,7 +245,7 @@ impl<'a> Step<'a> {
 
     fn decode<T: DeserializeOwned>(&self, data: &[u8]) -> Result<T, JobError> {
         serde_json::from_slice(data).map_err(|error| {
-            JobError::permanent(format!(
+            JobError::needs_repair(format!(
                 "the recorded result of the step `{}` has another type: {error}",
                 self.name
             ))
@@ -232,7 +266,7 @@ where
 /// Returns a step's JSON, and the value that later attempts will decode from it.
 fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<(Bytes, T), JobError> {
     let unfit = |error: serde_json::Error| {
-        JobError::permanent(format!("its result cannot be stored as JSON: {error}"))
+        JobError::needs_repair(format!("its result cannot be stored as JSON: {error}"))
     };
     let data = serde_json::to_vec(value).map_err(unfit)?;
     let decoded = serde_json::from_slice(&data).map_err(unfit)?;

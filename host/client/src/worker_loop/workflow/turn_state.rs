@@ -23,8 +23,11 @@ use crate::worker_loop::turns::Presence;
 
 /// The encoding of a change apart from its key, if its value is a blob.
 const CHANGE_BYTES: usize = 64;
-/// The blobs that one completion uploads at a time.
+/// The blobs that one completion or save uploads at a time.
 const UPLOADS_MAX: usize = 8;
+
+/// New values by key. `None` deletes the key.
+pub(super) type Changes = BTreeMap<String, Option<Bytes>>;
 
 /// The part of the state that a function reads.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +50,9 @@ struct Values {
     /// The values that have been read. `None` stands for a key that is known to be absent.
     stored: BTreeMap<String, Option<Payload>>,
     has_all_keys: bool,
-    changes: BTreeMap<String, Option<Bytes>>,
+    changes: Changes,
+    /// The changes since the last save.
+    unsaved: Changes,
 }
 
 impl Values {
@@ -142,40 +147,56 @@ impl TurnState {
     }
 
     pub(super) fn change(&self, key: &str, value: Option<Bytes>) {
-        self.values().changes.insert(key.to_owned(), value);
+        let mut values = self.values();
+        values.unsaved.insert(key.to_owned(), value.clone());
+        values.changes.insert(key.to_owned(), value);
     }
 
-    /// Returns the changes, after it has stored those that do not fit into a completion as blobs.
+    pub(super) fn take_unsaved(&self) -> Changes {
+        std::mem::take(&mut self.values().unsaved)
+    }
+
+    /// Returns all changes, for the completion.
     pub(in crate::worker_loop) async fn finish(
         &self,
         client: &Client,
     ) -> Result<StateChanges, JobError> {
-        let mut changes = Vec::from_iter(std::mem::take(&mut self.values().changes));
-        // Keeping the smallest values inline takes the fewest uploads.
-        changes.sort_by_key(|(_key, value)| value.as_ref().map(Bytes::len));
-        let overhead: usize = changes.iter().map(|(key, _value)| key.len() + CHANGE_BYTES).sum();
-        let mut space = (WRITE_BYTES_MAX - BATCH_WEIGHT).saturating_sub(overhead);
+        let changes = std::mem::take(&mut self.values().changes);
+        store_changes(client, changes, WRITE_BYTES_MAX - BATCH_WEIGHT).await
+    }
+}
 
-        let mut inline = StateChanges::new();
-        let mut uploads = Vec::new();
-        for (key, value) in changes {
-            match value {
-                Some(data) if data.len() > space.clamp(CHANGE_BYTES / 2, INLINE_BYTES_MAX) => {
-                    uploads.push(upload(client, key, data));
-                }
-                value => {
-                    space = space.saturating_sub(value.as_ref().map_or(0, Bytes::len));
-                    inline.insert(key, value.map(Payload::Inline));
-                }
+/// Returns the changes for a request, after it has stored as blobs those that exceed `bytes_max`.
+pub(super) async fn store_changes(
+    client: &Client,
+    changes: Changes,
+    bytes_max: usize,
+) -> Result<StateChanges, JobError> {
+    let mut changes = Vec::from_iter(changes);
+    // Keeping the smallest values inline takes the fewest uploads.
+    changes.sort_by_key(|(_key, value)| value.as_ref().map(Bytes::len));
+    let overhead: usize = changes.iter().map(|(key, _value)| key.len() + CHANGE_BYTES).sum();
+    let mut space = bytes_max.saturating_sub(overhead);
+
+    let mut inline = StateChanges::new();
+    let mut uploads = Vec::new();
+    for (key, value) in changes {
+        match value {
+            Some(data) if data.len() > space.clamp(CHANGE_BYTES / 2, INLINE_BYTES_MAX) => {
+                uploads.push(upload(client, key, data));
+            }
+            value => {
+                space = space.saturating_sub(value.as_ref().map_or(0, Bytes::len));
+                inline.insert(key, value.map(Payload::Inline));
             }
         }
-
-        let uploaded = stream::iter(uploads).buffer_unordered(UPLOADS_MAX).try_collect().await;
-        let mut all: StateChanges =
-            uploaded.map_err(|error| failure("cannot store the state", &error))?;
-        all.append(&mut inline);
-        Ok(all)
     }
+
+    let uploaded = stream::iter(uploads).buffer_unordered(UPLOADS_MAX).try_collect().await;
+    let mut all: StateChanges =
+        uploaded.map_err(|error| failure("cannot store the state", &error))?;
+    all.append(&mut inline);
+    Ok(all)
 }
 
 async fn read(client: &Client, request: HttpRequest) -> Result<StatePage, JobError> {

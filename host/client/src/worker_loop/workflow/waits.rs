@@ -191,6 +191,12 @@ impl Waits {
         wait.offer.take()
     }
 
+    pub(super) fn wake(&self, id: WaitId) {
+        if let Some(wait) = self.all.get(&id) {
+            wait.waker.wake_by_ref();
+        }
+    }
+
     pub(super) fn wake_all(&self) {
         self.all.values().for_each(|wait| wait.waker.wake_by_ref());
     }

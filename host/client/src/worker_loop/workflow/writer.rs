@@ -1,32 +1,33 @@
 //! Sends the requests of one attempt's journal, one at a time, and suspends its task.
 
+mod encoding;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_types::Payload;
 use quorate_types::view::LeaseView;
 use quorate_types::workflow::{
     ENTRY_CANCEL, ENTRY_INTERRUPTED, EntryKind, JournalEntry, JournalWritten, WRITE_ENTRIES_MAX,
+    note,
 };
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::events::Batch;
 use super::journal::{Addition, Content};
-use super::link::{failure, name_of};
+use super::link::name_of;
 use super::run::{Run, State};
 use super::scheduler::Mode;
 use super::suspension::Blocked;
 use super::turn_state::StatePart;
 use super::waits::WaitId;
-use crate::tasks::{delayed_task_body, millis, task_body};
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::feed::Feed;
 use crate::worker_loop::grant::Leased;
-use crate::worker_loop::persist::{OnOutage, lacks_space, load, persist_while_space};
+use crate::worker_loop::persist::{OnOutage, load};
 
 /// With one more entry, a request stays below the 1 MiB to which proxies commonly limit a body.
 const WRITE_BYTES: usize = 768 << 10;
@@ -40,8 +41,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const FETCHES_MAX: usize = 8;
 /// The pause before a step's result is sent again, if the cluster has no space for it.
 const NO_SPACE_PAUSE: Duration = Duration::from_millis(500);
-/// An upload reports a lack of space at least this often, because a drain gives up on a silent cluster.
-const STORE_BUSY_MAX: Duration = Duration::from_secs(10);
+/// The entries that a write leaves to the notes about its events, which is more than `WRITE_BYTES` needs.
+const EVENT_NOTES_MAX: usize = 32;
+/// The time for which the notes about failing steps may delay the report of the failure.
+const FAILURE_NOTES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parts of a real attempt, which a checked replay lacks.
 #[derive(Clone, Copy)]
@@ -90,7 +93,8 @@ impl Run {
                     // Any write would have loaded the journal, so the lease's copy lacks none.
                     let leased = live.and_then(|live| live.leased.journal.clone());
                     let reader = live.filter(|_live| leased.is_none());
-                    let entries = self.link.load(self.task, leased).await?;
+                    let mut entries = self.link.load(self.task, leased).await?;
+                    self.link.fetch_aborted(&mut entries).await?;
                     self.merge(self.under_lease(reader, entries).await?, None);
                 }
                 Next::Read => {
@@ -121,6 +125,25 @@ impl Run {
         }
     }
 
+    /// Shows which steps have failed the attempt, in `task why`. An error here changes nothing.
+    pub(in crate::worker_loop) async fn note_failing_steps(&self, lease: &LeaseView) {
+        let notes = self.state().scheduler.take_failure_notes();
+        let mut entries = Vec::new();
+        for note in notes.into_iter().take(WRITE_ENTRIES_MAX) {
+            entries.extend(self.encode(note).await.ok());
+        }
+        if entries.is_empty() {
+            return;
+        }
+
+        let after = self.state().scheduler.journal.seq();
+        let body = json!({ "token": self.token, "after": after, "entries": entries });
+        let write = self.link.reports.write(lease, &body, Duration::ZERO);
+        if let Ok(Err(error)) = timeout(FAILURE_NOTES_TIMEOUT, write).await {
+            tracing::debug!(task = %self.task, %error, "cannot note the failing steps");
+        }
+    }
+
     /// Passes on what was read if the lease still holds. The next attempt may order later entries
     /// differently, and may have its own result for a step that has run here.
     async fn under_lease(
@@ -140,6 +163,9 @@ impl Run {
         let state = &mut *self.state();
         if state.scheduler.needs_journal && !state.scheduler.journal.is_loaded() {
             return Next::Load;
+        }
+        if std::mem::take(&mut state.needs_read) {
+            return Next::Read;
         }
         let has_work = self.advance(state);
         let notice = state.scheduler.note_running_steps();
@@ -253,7 +279,9 @@ impl Run {
         let mut size = 0;
         let mut batch = Batch::default();
 
-        while entries.len() < WRITE_ENTRIES_MAX && size + batch.weight < WRITE_BYTES {
+        while entries.len() < WRITE_ENTRIES_MAX - EVENT_NOTES_MAX
+            && size + batch.weight < WRITE_BYTES
+        {
             // The cluster would cancel the compensation's children along with the earlier ones.
             let end = (after < seq).then_some(ENTRY_INTERRUPTED);
             let next = self.state().scheduler.next_addition(end)?;
@@ -270,7 +298,12 @@ impl Run {
             if addition.begins_work() {
                 new_work.push(addition.without_events());
             }
+            let is_save = matches!(addition.content, Content::Save(_));
             let mut encoded = match self.encode(addition).await {
+                Err(error) if is_save => {
+                    self.state().scheduler.stop(Err(error));
+                    continue;
+                }
                 Err(error) if error.needs_space => {
                     self.hold_back(std::mem::take(&mut new_work), &mut entries, error);
                     continue;
@@ -287,9 +320,13 @@ impl Run {
             if encoded.is_string() { &mut handled } else { &mut entries }.push(encoded);
         }
 
+        let (taken, suspend) = self.close_write(size, &mut batch);
+        for note in self.events.notes_for(&batch) {
+            entries.push(self.encode(note).await?);
+        }
+
         let mut body =
             json!({ "token": self.token, "after": after, "entries": entries, "handled": handled });
-        let (taken, suspend) = self.close_write(size, &mut batch);
         if !batch.events.is_empty() {
             batch.events.sort_unstable_by_key(|event| event.seq);
             body["events"] = json!(batch.events);
@@ -305,8 +342,8 @@ impl Run {
             return Ok(false);
         }
 
-        let live = live.ok_or_else(|| JobError::permanent("a checked replay cannot write"))?;
-        let mut written = self.send(&live.leased.grant.lease, body, new_work).await?;
+        let live = live.ok_or_else(|| JobError::needs_repair("a checked replay cannot write"))?;
+        let mut written = self.send(live.leased, body, new_work).await?;
         if written.suspended {
             return Ok(true);
         }
@@ -324,15 +361,20 @@ impl Run {
     /// slot, because the next attempt would repeat a step whose result is lost.
     async fn send(
         &self,
-        lease: &LeaseView,
+        leased: &Leased,
         mut body: Value,
         mut new_work: Vec<Addition>,
     ) -> Result<JournalWritten, JobError> {
         loop {
             let may_wait = self.state().scheduler.journal.lacks_space();
-            let error = match self.link.write(lease, &mut body, may_wait).await {
+            let error = match self.link.write(leased, &mut body, may_wait).await {
                 Err(error) if error.needs_space && !may_wait => {
                     self.on_refusal();
+                    continue;
+                }
+                // The results of steps must not be lost with a save that the state has no space for.
+                Err(error) if remove_saves(&mut body) => {
+                    self.state().scheduler.stop(Err(error));
                     continue;
                 }
                 Err(error) if error.needs_space => error,
@@ -412,69 +454,15 @@ impl Run {
         (taken, wait.map(|wait| json!(wait)))
     }
 
-    /// An entry as JSON, or the name of a handled failure.
-    async fn encode(&self, Addition { name, content, .. }: Addition) -> Result<Value, JobError> {
-        Ok(match content {
-            Content::Step { data, took } => {
-                let value = loop {
-                    match self.store(&name, data.clone()).await {
-                        Err(error) if error.needs_space => self.pause_for_space(&error).await,
-                        stored => break stored?,
-                    }
-                };
-                json!({ "name": name, "value": value, "took_ms": whole_millis(took) })
-            }
-            Content::Failure { error, took, after } => {
-                let cause = json!({ "after": after }).to_string();
-                let took_ms = whole_millis(took);
-                json!({ "name": name, "error": error, "took_ms": took_ms, "cause": cause })
-            }
-            Content::Child { mut spec, detached } => {
-                if let Payload::Inline(data) = spec.input.clone() {
-                    spec.input = self.store(&name, data).await?;
-                }
-                json!({ "name": name, "child": task_body(&spec, false), "detached": detached })
-            }
-            Content::Send { mut spec, session, delay } => {
-                if let Payload::Inline(data) = spec.input.clone() {
-                    spec.input = self.store(&name, data).await?;
-                }
-                let mut turn = delayed_task_body(&spec, false, delay);
-                turn["session"] = json!(session.name());
-                json!({ "name": name, "send": turn })
-            }
-            Content::Signal { timeout: Some(timeout) } => {
-                json!({ "name": name, "signal": true, "timeout_ms": millis(timeout) })
-            }
-            Content::Signal { timeout: None } => json!({ "name": name, "signal": true }),
-            Content::Sleep(duration) => json!({ "name": name, "sleep_ms": millis(duration) }),
-            Content::Handled => Value::String(name),
-        })
-    }
-
-    async fn store(&self, name: &str, data: Bytes) -> Result<Payload, JobError> {
-        let client = &self.link.client;
-        let store = |busy_max| {
-            let data = &data;
-            persist_while_space("store a value", move || {
-                client.payload_within(data.clone(), busy_max)
-            })
-        };
-
-        let wait_max = client.0.timeout.min(STORE_BUSY_MAX);
-        let may_wait = self.state().scheduler.journal.lacks_space();
-        let mut stored = store(if may_wait { wait_max } else { Duration::ZERO }).await;
-        if !may_wait && stored.as_ref().is_err_and(lacks_space) {
-            self.on_refusal();
-            stored = store(wait_max).await;
-        }
-        stored.map_err(|error| failure(&format!("cannot store the value of `{name}`"), &error))
-    }
-
     /// Applies the node's answer. After a write, the first `committed` additions are committed.
     fn merge(&self, changed: Vec<JournalEntry>, committed: Option<usize>) {
         let scheduler = &mut self.state().scheduler;
+        let is_first = !scheduler.journal.is_loaded();
         scheduler.merge(changed);
+        if is_first {
+            self.events.on_journal_loaded(scheduler.journal.entries());
+        }
+
         scheduler.is_suspending = false;
         if let Some(count) = committed {
             scheduler.journal.commit(count);
@@ -483,13 +471,16 @@ impl Run {
     }
 }
 
+/// Returns whether the write had any.
+fn remove_saves(body: &mut Value) -> bool {
+    let Some(entries) = body["entries"].as_array_mut() else { return false };
+    let count = entries.len();
+    entries.retain(|entry| !name_of(entry).starts_with(note::SAVE));
+    entries.len() < count
+}
+
 /// The time from the last answer to the next read, for a task that cannot suspend.
 fn poll_pause(branches: &Blocked<'_>, answered: Instant) -> Option<Duration> {
     let pause = || branches.next_due(answered).map_or(POLL_INTERVAL, |due| due - answered);
     branches.awaits_entries().then(|| pause().clamp(POLL_INTERVAL_MIN, POLL_INTERVAL))
-}
-
-/// Rounding up could date a step's start before the result that it followed.
-fn whole_millis(took: Duration) -> u64 {
-    u64::try_from(took.as_millis()).unwrap_or(u64::MAX)
 }

@@ -11,6 +11,9 @@ use quorate_types::task_event::{
     EVENT_BATCH_BYTES_MAX, EVENT_OVERHEAD_BYTES, EVENT_SEQ_MAX, EventDrop,
 };
 
+use super::recorded::{Fingerprint, Recorded};
+use crate::worker_loop::workflow::journal::Entries;
+
 /// The weight from which the events outside steps get a write of their own, and at which a
 /// publication ends.
 pub(in crate::worker_loop::workflow) const BATCH_WEIGHT: usize = 256 << 10;
@@ -18,6 +21,8 @@ pub(in crate::worker_loop::workflow) const BATCH_WEIGHT: usize = 256 << 10;
 /// what a stream keeps.
 const BACKLOG_WEIGHT_MAX: usize = 128 << 20;
 const EVENT_JSON_BYTES: usize = 52;
+/// The bytes that an event from outside a step adds to a note.
+const FINGERPRINT_JSON_BYTES: usize = 40;
 const RANGE_JSON_BYTES: usize = 16;
 
 /// The number of one try of a step, within its attempt.
@@ -33,6 +38,8 @@ const fn weight(data: &Bytes) -> usize {
 pub(in crate::worker_loop::workflow) struct Batch {
     pub(in crate::worker_loop::workflow) events: Vec<EventInput>,
     pub(in crate::worker_loop::workflow) weight: usize,
+    /// Those of the events from outside steps, if the write is to note them.
+    pub(super) fingerprints: Vec<Fingerprint>,
 }
 
 enum Item {
@@ -43,24 +50,35 @@ enum Item {
 #[derive(Default)]
 struct Try {
     seqs: Vec<u32>,
+    /// The events, including any that have no number yet.
+    data: Vec<Bytes>,
     /// The size that counts against a step's limit.
     bytes: usize,
     weight: usize,
     has_returned: bool,
 }
 
-#[derive(Default)]
+/// An event that has no number yet.
+struct Emitted {
+    step: Option<TryId>,
+    /// The function's place at the time.
+    place: u64,
+    data: Bytes,
+}
+
 pub(super) struct Buffer {
-    /// The events outside steps that a replay has yet to leave out, once that number is known.
-    skip: Option<u64>,
-    /// The events that wait for `skip` before they get a number, in the order of emission.
-    held: Vec<(Option<TryId>, Bytes)>,
+    pub(super) recorded: Recorded,
+    /// The events that wait until it is known which ones to leave out, in the order of emission.
+    held: Vec<Emitted>,
+    /// The events from one place outside steps, each of which is new or a changed form of a stored one.
+    /// That depends on the place's further events.
+    undecided: Vec<Emitted>,
     last_seq: u32,
     /// The drops, and the events that no write has taken.
     items: BTreeMap<u32, Item>,
-    /// Those of the events that are from outside a step.
-    outside: VecDeque<u32>,
-    /// Their weight, with that of the held ones.
+    /// Those of the events that are from outside a step, with their places.
+    outside: VecDeque<(u32, u64)>,
+    /// Their weight, with that of the held and the undecided ones.
     outside_weight: usize,
     tries: BTreeMap<TryId, Try>,
     last_try: TryId,
@@ -69,10 +87,31 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
-    pub(super) fn emit(&mut self, step: Option<TryId>, data: Bytes) -> Result<(), RequestError> {
+    pub(super) const fn new(recorded: Recorded) -> Self {
+        Self {
+            recorded,
+            held: Vec::new(),
+            undecided: Vec::new(),
+            last_seq: 0,
+            items: BTreeMap::new(),
+            outside: VecDeque::new(),
+            outside_weight: 0,
+            tries: BTreeMap::new(),
+            last_try: 0,
+            trailing: 0,
+        }
+    }
+
+    pub(super) fn emit(
+        &mut self,
+        step: Option<TryId>,
+        place: u64,
+        data: Bytes,
+    ) -> Result<(), RequestError> {
         check_size("an event", data.len(), INLINE_BYTES_MAX)?;
         // Each try may need a number for its drop.
-        if self.last_seq as usize + self.held.len() + self.tries.len() >= EVENT_SEQ_MAX as usize {
+        let unnumbered = self.held.len() + self.undecided.len() + self.tries.len();
+        if self.last_seq as usize + unnumbered >= EVENT_SEQ_MAX as usize {
             let reason = format!("an attempt can emit at most {EVENT_SEQ_MAX} events");
             return Err(RequestError::Invalid(reason));
         }
@@ -85,6 +124,7 @@ impl Buffer {
             check_size("the list of a step's events", bytes, EVENT_BATCH_BYTES_MAX)?;
             open.bytes = bytes;
             open.weight += weight(&data);
+            open.data.push(data.clone());
         } else {
             let backlog = self.outside_weight + weight(&data);
             check_size("the encoded backlog of events", backlog, BACKLOG_WEIGHT_MAX)?;
@@ -92,25 +132,54 @@ impl Buffer {
             self.trailing += 1;
         }
 
-        if self.has_held() || (step.is_none() && self.skip.is_none()) {
-            self.held.push((step, data));
+        let event = Emitted { step, place, data };
+        if self.has_held() || (step.is_none() && !self.recorded.is_known()) {
+            self.held.push(event);
         } else {
-            self.number(step, data);
+            self.admit(event);
         }
         Ok(())
     }
 
-    fn number(&mut self, step: Option<TryId>, data: Bytes) {
+    /// Numbers an event, unless an earlier attempt has stored it or may have.
+    fn admit(&mut self, event: Emitted) {
+        let place = event.place;
+        if event.step.is_some() || self.undecided.first().is_some_and(|it| it.place != place) {
+            self.decide();
+        }
+        if event.step.is_some() {
+            return self.number(event);
+        }
+
+        if self.recorded.claim(place, &event.data) {
+            self.outside_weight -= weight(&event.data);
+        } else {
+            self.undecided.push(event);
+        }
+        if !self.recorded.has_unclaimed(place) {
+            self.decide();
+        }
+    }
+
+    /// Takes the first undecided events for the stored ones that are left, since an event may hold
+    /// the time. The rest are new.
+    fn decide(&mut self) {
+        for event in std::mem::take(&mut self.undecided) {
+            if self.recorded.claim_any(event.place) {
+                self.outside_weight -= weight(&event.data);
+            } else {
+                self.number(event);
+            }
+        }
+    }
+
+    fn number(&mut self, Emitted { step, place, data }: Emitted) {
         let seq = self.last_seq + 1;
         if let Some(id) = step {
             let Some(open) = self.tries.get_mut(&id) else { return };
             open.seqs.push(seq);
-        } else if let Some(skip @ 1..) = &mut self.skip {
-            *skip -= 1;
-            self.outside_weight -= weight(&data);
-            return;
         } else {
-            self.outside.push_back(seq);
+            self.outside.push_back((seq, place));
         }
 
         self.last_seq = seq;
@@ -120,9 +189,11 @@ impl Buffer {
     /// Forgets the events outside steps that follow the start of the last try, unless a write has them.
     pub(super) fn discard_trailing(&mut self) {
         for _event in 0..std::mem::take(&mut self.trailing) {
-            if let Some(at) = self.held.iter().rposition(|(step, _data)| step.is_none()) {
-                self.outside_weight -= weight(&self.held.remove(at).1);
-            } else if let Some(seq) = self.outside.pop_back()
+            if let Some(at) = self.held.iter().rposition(|event| event.step.is_none()) {
+                self.outside_weight -= weight(&self.held.remove(at).data);
+            } else if let Some(event) = self.undecided.pop() {
+                self.outside_weight -= weight(&event.data);
+            } else if let Some((seq, _place)) = self.outside.pop_back()
                 && let Some(Item::Data { data, .. }) = self.items.remove(&seq)
             {
                 self.outside_weight -= weight(&data);
@@ -130,12 +201,25 @@ impl Buffer {
         }
     }
 
-    /// Only the first number counts, because later ones include this attempt's own events.
     pub(super) fn on_stored_outside_steps(&mut self, count: u64) {
-        self.skip.get_or_insert(count);
-        for (step, data) in std::mem::take(&mut self.held) {
-            self.number(step, data);
+        self.recorded.on_count(count);
+        self.admit_held();
+    }
+
+    pub(super) fn on_journal_loaded(&mut self, entries: &Entries) {
+        self.recorded.on_journal_loaded(entries);
+        self.admit_held();
+    }
+
+    fn admit_held(&mut self) {
+        if self.recorded.is_known() {
+            std::mem::take(&mut self.held).into_iter().for_each(|event| self.admit(event));
         }
+    }
+
+    /// Whether events wait for the number of the stored ones, which only a publication returns.
+    pub(super) const fn needs_count(&self) -> bool {
+        self.has_held() && self.recorded.needs_count()
     }
 
     pub(super) const fn has_held(&self) -> bool {
@@ -151,6 +235,7 @@ impl Buffer {
     }
 
     pub(super) fn begin_try(&mut self) -> TryId {
+        self.decide();
         self.trailing = 0;
         self.last_try += 1;
         self.tries.insert(self.last_try, Try::default());
@@ -162,6 +247,10 @@ impl Buffer {
         let Some(open) = self.tries.get_mut(&id) else { return 0 };
         open.has_returned = true;
         open.weight
+    }
+
+    pub(super) fn data_of_try(&self, id: TryId) -> &[Bytes] {
+        self.tries.get(&id).map_or(&[], |open| &open.data)
     }
 
     /// Withdraws the events of a try, unless a write has them. Returns whether there were any.
@@ -187,19 +276,24 @@ impl Buffer {
 
     /// Takes events from outside steps until the batch has this weight. Returns whether none is left.
     pub(super) fn take_outside(&mut self, batch: &mut Batch, weight_max: usize) -> bool {
-        let before = batch.weight;
-        while let Some(seq) = self.outside.pop_front_if(|_seq| batch.weight < weight_max) {
-            self.take(seq, batch);
+        self.decide();
+
+        while let Some((seq, place)) = self.outside.pop_front_if(|_it| batch.weight < weight_max) {
+            let Some(data) = self.take(seq, batch) else { continue };
+            self.outside_weight -= weight(&data);
+            if self.recorded.writes_notes() {
+                batch.weight += FINGERPRINT_JSON_BYTES;
+                batch.fingerprints.push(Fingerprint::new(place, &data));
+            }
         }
-        self.outside_weight -= batch.weight - before;
         self.outside_weight == 0
     }
 
-    fn take(&mut self, seq: u32, batch: &mut Batch) {
-        if let Some(Item::Data { data, in_step }) = self.items.remove(&seq) {
-            batch.weight += weight(&data);
-            batch.events.push(EventInput::new(seq, data, in_step));
-        }
+    fn take(&mut self, seq: u32, batch: &mut Batch) -> Option<Bytes> {
+        let Some(Item::Data { data, in_step }) = self.items.remove(&seq) else { return None };
+        batch.weight += weight(&data);
+        batch.events.push(EventInput::new(seq, data.clone(), in_step));
+        Some(data)
     }
 
     /// Copies the items from `cursor` on, and advances it. Returns whether all of them fit.

@@ -8,12 +8,15 @@ use quorate_types::workflow::{ENTRY_NAME_BYTES_MAX, EntryKind, JournalEntry};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::Scheduler;
+use super::{Mode, Scheduler};
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::workflow::EntryValue;
 use crate::worker_loop::workflow::history::retry_timer;
 use crate::worker_loop::workflow::journal::Addition;
-use crate::worker_loop::workflow::operation::{Operation, OperationId, Outcome, Phase, Request};
+use crate::worker_loop::workflow::operation::{
+    Operation, OperationId, Outcome, Phase, Position, Request,
+};
+use crate::worker_loop::workflow::turn_state::TurnState;
 use crate::worker_loop::workflow::waits::{Need, Offer, WaitId};
 
 /// The outcome of an operation. A signal that has timed out has no value, and neither has a call of
@@ -37,12 +40,15 @@ impl Scheduler {
         let id = self.operations.len();
         let mut operation = Operation::new(name, request);
         operation.follows_failure = !self.raised.is_empty();
+        // An earlier attempt may have got as far, and died during the step.
+        operation.may_have_begun = operation.is_step() && self.is_replay && !self.has_fresh_outcome;
 
         if operation.kind == Some(EntryKind::Dependency) {
             self.needs_journal = true;
         } else {
             self.check_name(&operation)?;
-            self.needs_journal |= self.is_replay;
+            // A turn that pauses may have been stopped before its first attempt.
+            self.needs_journal |= self.is_replay || self.pauses;
         }
         if operation.creates_entry() {
             self.by_name.insert(operation.name.clone(), id);
@@ -54,6 +60,22 @@ impl Scheduler {
         self.operations.push(operation);
         self.active_at = Instant::now();
         Ok(id)
+    }
+
+    /// Saves the turn's changes before anything more is delivered.
+    pub(in crate::worker_loop::workflow) fn save(
+        &mut self,
+        turn: &TurnState,
+    ) -> Result<(), JobError> {
+        if !self.has_run_features {
+            return Err(JobError::retryable("`state.save` needs feature level 27"));
+        }
+
+        if self.mode != Mode::Check {
+            self.needs_journal |= self.is_replay;
+            self.saves.request(self.place, turn.take_unsaved());
+        }
+        Ok(())
     }
 
     fn check_name(&self, operation: &Operation) -> Result<(), JobError> {
@@ -68,7 +90,7 @@ impl Scheduler {
             return Ok(());
         };
         let name = clipped(name.clone(), ENTRY_NAME_BYTES_MAX);
-        Err(JobError::permanent(format!("the name `{name}` {defect}")))
+        Err(JobError::needs_repair(format!("the name `{name}` {defect}")))
     }
 
     pub(in crate::worker_loop::workflow) fn add_wait(
@@ -107,7 +129,9 @@ impl Scheduler {
             Offer::Outcome | Offer::Interruption => {
                 self.native.on_delivered();
                 self.remove_wait(id);
-                Some(Err(self.cancellation.error()))
+                self.place = self.place.max(self.cancellation.seq());
+                let awaited = first.map(|first| self.operations[first].name.as_str());
+                Some(Err(self.cancellation.error(awaited)))
             }
         }
     }
@@ -122,6 +146,14 @@ impl Scheduler {
         }
         self.remove_wait(id);
 
+        for operation in met.iter().map(|one| &self.operations[*one]) {
+            // A step that fails again in a later attempt has another position then.
+            let Position { seq, failure } = operation.outcome.position;
+            if failure.is_none() {
+                self.place = self.place.max(seq);
+            }
+            self.has_fresh_outcome |= operation.is_fresh;
+        }
         self.raised
             .extend(met.iter().filter(|one| self.operations[**one].outcome.record.is_some()));
         let pairs = met.into_iter().zip(values);
@@ -149,6 +181,8 @@ impl Scheduler {
 
     /// Looks up what the function has asked for since it was last quiet.
     pub(super) fn resolve(&mut self) {
+        self.saves.stage(&mut self.journal);
+
         let unresolved = self.resolved..self.operations.len();
         self.resolved = self.operations.len();
         for id in unresolved.clone() {
@@ -188,6 +222,7 @@ impl Scheduler {
 
         let operation = &mut self.operations[id];
         let Some(entry) = entry else {
+            operation.is_fresh = true;
             operation.mark = self.native.mark(id, &name, &mut self.history);
             operation.tries = if operation.is_step() { self.history.tries(&name) } else { 0 };
             let timer = (operation.tries > 0).then(|| retry_timer(&name, operation.tries));
@@ -211,7 +246,7 @@ impl Scheduler {
     fn entry_for(&self, name: &str, kind: EntryKind) -> Result<Option<JournalEntry>, JobError> {
         let entry = self.journal.entry(name, kind)?;
         if kind == EntryKind::Dependency && entry.is_none_or(|entry| entry.value.is_none()) {
-            return Err(JobError::permanent(format!(
+            return Err(JobError::needs_repair(format!(
                 "the task has no completed dependency `{name}`; list it in the task's `after`"
             )));
         }

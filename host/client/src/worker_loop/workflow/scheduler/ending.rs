@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_types::workflow::EntryKind;
 use tokio::time::Instant;
 
 use super::{Mode, Scheduler};
-use crate::worker_loop::failure::{JobError, WorkflowFailure};
+use crate::worker_loop::failure::{Interruption, JobError, Permanence, WorkflowFailure};
 use crate::worker_loop::workflow::operation::Phase;
 
 /// The time that running steps get once the attempt is to end. It needs a limit, because a step may
@@ -51,7 +52,7 @@ impl Scheduler {
         if let Some(first) = first.as_ref().filter(|_first| self.cancellation.is_pending()) {
             // Completing the task would report a success although these children never existed.
             if error.is_none() {
-                self.stop(Err(JobError::cancelled(first)));
+                self.stop(Err(JobError::cancelled(first, Interruption::default())));
             }
             return;
         }
@@ -65,8 +66,20 @@ impl Scheduler {
         children.into_iter().for_each(|id| self.stage(id));
     }
 
-    /// Says how to go on, if the function has returned a failure that every attempt would get.
+    /// Adds what the journal knows to the error that the function has returned.
     pub(in crate::worker_loop::workflow) fn explain(&self, error: JobError) -> JobError {
+        let mut own = self.journal.entries().values().filter(|entry| entry.is_from_handler());
+        let is_input_accepted = error.permanence == Permanence::BadInput
+            && own.any(|entry| matches!(entry.kind, EntryKind::Step | EntryKind::Child));
+
+        if is_input_accepted {
+            return self.advise(error.with_permanence(Permanence::Repairable));
+        }
+        self.advise(error)
+    }
+
+    /// Says how to go on, if the error is a failure that every attempt would get.
+    fn advise(&self, error: JobError) -> JobError {
         let Some(WorkflowFailure::Step { name, .. }) = error.workflow_failure() else {
             return error;
         };

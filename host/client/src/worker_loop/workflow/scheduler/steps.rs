@@ -7,7 +7,7 @@ use quorate_types::workflow::note;
 use tokio::time::Instant;
 
 use super::Scheduler;
-use crate::worker_loop::failure::JobError;
+use crate::worker_loop::failure::{JobError, Permanence};
 use crate::worker_loop::workflow::events::TryEvents;
 use crate::worker_loop::workflow::history::retry_timer;
 use crate::worker_loop::workflow::journal::{Addition, Content};
@@ -24,6 +24,9 @@ pub(super) struct Running {
     began_after: u64,
     is_noted: bool,
     pub(super) is_recording: bool,
+    is_interruptible: bool,
+    /// The events of the current try.
+    events: Option<TryEvents>,
 }
 
 impl Scheduler {
@@ -33,9 +36,71 @@ impl Scheduler {
             began_after: self.journal.seq(),
             is_noted: false,
             is_recording: false,
+            is_interruptible: false,
+            events: None,
         };
         self.operations[id].phase = Phase::Running;
         self.running.insert(id, step);
+    }
+
+    /// Keeps the events of a try, so that an abort can store them without the step's help.
+    pub(in crate::worker_loop::workflow) fn begin_try(
+        &mut self,
+        id: OperationId,
+        events: TryEvents,
+        is_interruptible: bool,
+    ) {
+        let Some(step) = self.running.get_mut(&id) else { return };
+        step.events = Some(events);
+        step.is_interruptible = is_interruptible;
+
+        // The cancel may have arrived since the step was told to start.
+        self.abort_steps();
+        self.operations[id].may_have_begun |= self.running.contains_key(&id);
+    }
+
+    /// Returns the events of a try that has returned, unless the step was aborted first.
+    pub(in crate::worker_loop::workflow) fn end_try(
+        &mut self,
+        id: OperationId,
+        error: Option<&JobError>,
+    ) -> Option<TryEvents> {
+        let step = self.running.get_mut(&id)?;
+        match error {
+            // From here on, no abort may take the result away.
+            None => step.is_interruptible = false,
+            Some(error) if error.delay.is_none() => {
+                let failures = &mut self.operations[id].failures;
+                failures.count = failures.count.saturating_add(1);
+                failures.unnoted = self.has_run_features.then(|| error.summary.clone());
+            }
+            Some(_deferral) => {}
+        }
+        step.events.take()
+    }
+
+    /// Ends the interruptible steps, if a graceful cancel is pending.
+    pub(super) fn abort_steps(&mut self) {
+        if !self.cancellation.is_pending() {
+            return;
+        }
+
+        for (id, step) in self.running.extract_if(.., |_id, step| step.is_interruptible) {
+            let operation = &mut self.operations[id];
+            operation.phase = Phase::Aborted;
+            self.cancellation.on_aborted(&operation.name, step.events, &mut self.journal);
+            // The step's future drops its function when it is next polled.
+            operation.waits.iter().for_each(|wait| self.waits.wake(*wait));
+        }
+    }
+
+    pub(in crate::worker_loop::workflow) fn is_aborted(&self, id: OperationId) -> bool {
+        self.operations[id].phase == Phase::Aborted
+    }
+
+    /// The notes about the steps whose failures the function has got, and has not gone on after.
+    pub(in crate::worker_loop::workflow) fn take_failure_notes(&mut self) -> Vec<Addition> {
+        self.raised.iter().filter_map(|id| self.operations[*id].take_failure_note()).collect()
     }
 
     /// Notes the steps that have been running for a while. Returns when the next one is due.
@@ -74,6 +139,9 @@ impl Scheduler {
     ) -> String {
         let timer = retry_timer(&self.operations[id].name, self.operations[id].tries);
         self.journal.add_beside_steps(Addition::new(&timer, Content::Sleep(pause)));
+        if let Some(note) = self.operations[id].take_failure_note() {
+            self.journal.add_beside_steps(note);
+        }
         timer
     }
 
@@ -125,7 +193,8 @@ impl Scheduler {
         let took = step.started.elapsed();
         self.drain.on_step_ended(took);
 
-        let failure = Content::Failure { error: error.summary.clone(), took, after };
+        let is_final = error.permanence == Permanence::Final;
+        let failure = Content::Failure { error: error.summary.clone(), took, after, is_final };
         let began_after = Some(step.began_after);
         let record = Some(Addition { began_after, ..Addition::new(&name, failure) });
 
