@@ -17,6 +17,8 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 CLIENTS = ROOT / "host/clients"
 REPLAY_WORKERS = CLIENTS / "replay/workers"
+# The first release with a Rust interpreter of random programs. Earlier clients can compile it too.
+FIRST_INTERPRETER = "b12c7535"
 
 # For each test, the text of its failure, or `None` if it passed.
 Outcomes = dict[str, str | None]
@@ -239,11 +241,13 @@ def build_rust(setup: Setup, release: str) -> dict[str, Path]:
     (tree / "Cargo.toml").write_text(manifest)
 
     examples = tree / "host/client/examples"
-    sources = [
-        examples / "conformance_worker.rs",
-        HERE / "tour.rs",
-        ROOT / "host/client/examples/replay_worker.rs",
-    ]
+    interpreter = examples / "replay_worker.rs"
+    if not interpreter.exists():
+        archive = subprocess.check_output(
+            ["git", "archive", FIRST_INTERPRETER, interpreter.relative_to(tree)], cwd=ROOT
+        )
+        subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
+    sources = [examples / "conformance_worker.rs", HERE / "tour.rs", interpreter]
 
     # The new version changes the lock file, which rules out `--locked`. Its other entries stay.
     command: Command = ["cargo", "build", "--target-dir", setup.target, "-p", "quorate-client"]

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all, select_all, try_join_all};
-use quorate_client::{Client, ClientOptions, Job, JobError, Worker, WorkflowFailure};
+use quorate_client::{
+    Client, ClientOptions, Job, JobError, OnFailure, StepOptions, Worker, WorkflowFailure,
+};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -14,11 +16,15 @@ use serde_json::json;
 #[serde(rename_all = "lowercase")]
 enum Op {
     Step,
+    Stream,
     Signal,
     Sleep,
     Child,
     Spawn,
     Patched,
+    Emit,
+    Save,
+    Bug,
     Sequence,
     Loop,
     Parallel,
@@ -28,12 +34,16 @@ enum Op {
     Try,
     Finally,
     Compensate,
+    Catch,
 }
 
 #[derive(Deserialize)]
 struct Node {
     op: Op,
     id: u32,
+    /// The name of the entry or the event. If it is empty, a counter gives the name.
+    #[serde(default)]
+    name: String,
     /// The milliseconds of a step or a sleep, or the turns of a loop.
     amount: u64,
     /// Whether a step or a child fails, or a combinator takes its second form.
@@ -45,21 +55,28 @@ struct Interpreter {
     job: Job,
     entries: AtomicU32,
     signals: AtomicU32,
+    events: AtomicU32,
+    saves: AtomicU32,
 }
 
 type Ended = Result<(), JobError>;
 
-/// Lets this file compile with a released client too. A client's own method takes precedence.
-#[allow(dead_code, reason = "the current client has the method")]
-trait Unreleased {
-    async fn patched(&self, _name: &str) -> Result<bool, JobError> {
-        Err(JobError::permanent("this client has no `patched`"))
+impl Node {
+    fn name(&self, prefix: &str, counter: &AtomicU32) -> String {
+        if self.name.is_empty() {
+            format!("{prefix}{}", counter.fetch_add(1, Ordering::Relaxed))
+        } else {
+            self.name.clone()
+        }
     }
 }
 
-impl Unreleased for Job {}
-
 impl Interpreter {
+    fn new(job: Job) -> Self {
+        let [entries, signals, events, saves] = Default::default();
+        Self { job, entries, signals, events, saves }
+    }
+
     fn log(&self, kind: &str, name: &str, what: &str) {
         let event = json!([self.job.id, self.job.attempt, kind, name, what]);
         writeln!(std::io::stdout(), "{event}").ok();
@@ -67,9 +84,9 @@ impl Interpreter {
 
     fn ask(&self, node: &Node, is_undoing: bool) -> String {
         let name = if matches!(node.op, Op::Signal) {
-            format!("g{}", self.signals.fetch_add(1, Ordering::Relaxed))
+            node.name("g", &self.signals)
         } else {
-            format!("n{}", self.entries.fetch_add(1, Ordering::Relaxed))
+            node.name("n", &self.entries)
         };
         self.log(if is_undoing { "undo" } else { "ask" }, &name, "");
         name
@@ -87,7 +104,47 @@ impl Interpreter {
             Err(None) => return outcome.map(drop),
         };
         self.log(kind, &name, &format!("{} {what}", node.id));
+
+        if let Err(stop) = &outcome
+            && stop.is_cancelled()
+            && self.job.session().is_some()
+        {
+            self.log("kept", &name, &stop.events::<String>()?.join(","));
+            self.log("doubt", &name, &stop.in_doubt().join(","));
+        }
         outcome.map(drop)
+    }
+
+    async fn stream(&self, node: &Node, name: &str) -> Result<String, JobError> {
+        self.log("run", name, &node.id.to_string());
+        for number in 0..3 {
+            let token = format!("{name}.{number}@{}", self.job.attempt);
+            self.job.emit(&token)?;
+            self.log("token", name, &token);
+            tokio::time::sleep(Duration::from_millis(node.amount)).await;
+        }
+
+        self.log("return", name, "");
+        Ok(format!("{}@{}", node.id, self.job.attempt))
+    }
+
+    fn emit(&self, node: &Node) -> Ended {
+        let name = node.name("e", &self.events);
+        let event = if node.flag { format!("{name}@{}", self.job.attempt) } else { name.clone() };
+        self.job.emit(&event)?;
+        self.log("emit", &name, "");
+        Ok(())
+    }
+
+    async fn save(&self, node: &Node) -> Ended {
+        let number = self.saves.fetch_add(1, Ordering::Relaxed);
+        let state = self.job.state();
+        state.set("last", &number)?;
+        state.set(&format!("k{number}"), &number)?;
+
+        state.save().await?;
+        self.log("saved", &number.to_string(), &node.id.to_string());
+        Ok(())
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "only leaves get here")]
@@ -101,9 +158,13 @@ impl Interpreter {
             Op::Child => job.spawn(name, "leaf", input)?.await?.text()?.to_owned(),
             Op::Spawn => job.spawn(name, "leaf", input).map(|_child| String::new())?,
             Op::Patched => job.patched("patch").await?.to_string(),
+            Op::Stream => {
+                let options = StepOptions::default().interruptible();
+                job.step_with(name, options, || self.stream(node, name)).await?
+            }
             _ => {
                 let work = || async {
-                    self.log("run", name, "");
+                    self.log("run", name, &node.id.to_string());
                     tokio::time::sleep(duration).await;
                     let value = format!("{}@{}", node.id, job.attempt);
                     let fails = node.flag && !job.attempt.is_multiple_of(3);
@@ -125,9 +186,16 @@ impl Interpreter {
     async fn evaluate(&self, node: &Node, is_undoing: bool) -> Ended {
         let parts = || node.parts.iter().map(|part| self.run(part, is_undoing)).collect::<Vec<_>>();
         match node.op {
-            Op::Step | Op::Signal | Op::Sleep | Op::Child | Op::Spawn | Op::Patched => {
-                self.leaf(node, is_undoing).await
-            }
+            Op::Step
+            | Op::Stream
+            | Op::Signal
+            | Op::Sleep
+            | Op::Child
+            | Op::Spawn
+            | Op::Patched => self.leaf(node, is_undoing).await,
+            Op::Emit => self.emit(node),
+            Op::Save => self.save(node).await,
+            Op::Bug => Err(JobError::retryable("drawn bug")),
             Op::Sequence | Op::Loop => {
                 for part in (0..node.amount).flat_map(|_turn| parts()) {
                     part.await?;
@@ -146,13 +214,13 @@ impl Interpreter {
                 }
                 ended => ended,
             },
-            Op::Finally | Op::Compensate => {
+            Op::Finally | Op::Compensate | Op::Catch => {
                 let ended = self.run(&node.parts[0], is_undoing).await;
                 let is_cancelled = ended.as_ref().is_err_and(JobError::is_cancelled);
                 if is_cancelled || matches!(node.op, Op::Finally) {
                     self.run(&node.parts[1], true).await?;
                 }
-                ended
+                if is_cancelled && matches!(node.op, Op::Catch) { Ok(()) } else { ended }
             }
         }
     }
@@ -160,8 +228,20 @@ impl Interpreter {
 
 async fn program(job: Job) -> Result<&'static str, JobError> {
     let root: Node = job.json()?;
-    let interpreter = Interpreter { job, entries: AtomicU32::new(0), signals: AtomicU32::new(0) };
-    interpreter.run(&root, false).await.map(|()| "done")
+    Interpreter::new(job).run(&root, false).await.map(|()| "done")
+}
+
+/// Runs the one of the message's programs that this deploy has.
+async fn turn(job: Job, programs: Vec<Node>, deploy: usize) -> Result<&'static str, JobError> {
+    let interpreter = Interpreter::new(job);
+    interpreter.log("begin", "", &deploy.to_string());
+    interpreter.run(&programs[deploy], false).await?;
+    interpreter.log("end", "", "");
+    Ok("done")
+}
+
+fn setting(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 async fn leaf(job: Job) -> Result<&'static str, JobError> {
@@ -173,6 +253,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let token = Some(std::env::var("QUORATE_TOKEN")?);
     let client = Client::new(ClientOptions::new([std::env::var("QUORATE_URL")?], token))?;
 
-    let worker = Worker::new(client).namespace(std::env::var("QUORATE_NAMESPACE")?).concurrency(64);
-    Ok(worker.task("program", program).task("leaf", leaf).run().await?)
+    let mut worker = Worker::new(client)
+        .namespace(std::env::var("QUORATE_NAMESPACE")?)
+        .concurrency(64)
+        .task("program", program)
+        .task("leaf", leaf);
+    if let Some(version) = setting("REPLAY_VERSION") {
+        worker = worker.version(version);
+    }
+    if let Some(deploy) = setting("REPLAY_DEPLOY") {
+        let deploy: usize = deploy.parse()?;
+        let serve = move |job: Job, programs: Vec<Node>| turn(job, programs, deploy);
+        worker = worker.session("strict", serve).session("pausing", serve);
+        worker = worker.on_failure_of("pausing", OnFailure::Pause);
+    }
+    Ok(worker.run().await?)
 }
