@@ -33,7 +33,7 @@ def typescript_order(options: Options) -> Path:
     manifest = client / "package.json"
 
     def build(folder: Path) -> None:
-        handler = _excerpt(page, r'^(worker\.task\("order".*?^\}\);)')
+        handler = _excerpt(page, r'^(worker\.task\("order".*?^\}[^\n]*\);)')
         shutil.copytree(client / "src", folder / "src")
         (folder / "src/order.ts").write_text(template.read_text().replace("// HANDLER", handler))
         # The program is inside the package, where "quorate" names the package itself.

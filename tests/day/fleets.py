@@ -1,10 +1,17 @@
 """Starts and stops workers and proxies in the ways that the manual prescribes."""
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 from .cluster import DRAIN_TIMEOUT
 from .processes import Command, Process
 from .site import Site
+
+
+@dataclass(frozen=True)
+class Release:
+    version: str
+    env: Mapping[str, str]
 
 
 class Fleet:
@@ -18,10 +25,16 @@ class Fleet:
         self._command = command
         self._env = env or {}
         self._replicas: list[Process] = []
+        # What new replicas run.
+        self.release = self.new_release()
+
+    def new_release(self, **env: str) -> Release:
+        return Release(f"v{next(self._site.numbers)}", env)
 
     async def scale_up(self) -> None:
         site = self._site
-        env = {**site.env(self.name), **self._env}
+        env = {**site.env(self.name), **self._env, **self.release.env}
+        env["VERSION"] = self.release.version
         replica = await site.processes.start(self.name, self._command, env)
         self._replicas.append(replica)
 
@@ -36,8 +49,9 @@ class Fleet:
     async def scale_down(self) -> None:
         await self._site.processes.terminate(self._replicas.pop(0))
 
-    async def deploy(self) -> None:
+    async def deploy(self, release: Release | None = None) -> None:
         """Starts each successor first, as docs/guides/running-handlers.md says."""
+        self.release = release or self.new_release()
         for _ in range(len(self._replicas)):
             await self.scale_up()
             await self.scale_down()

@@ -11,19 +11,22 @@ from typing import Any
 from aiohttp import web
 
 from .effects import Effects
+from .gates import Gates
 
 # The time between a payment and its receipt, in which a step that is cut would pay again.
 _BANK_SECONDS = 2
 
 
 class Bank:
-    def __init__(self, effects: Effects) -> None:
+    def __init__(self, effects: Effects, gates: Gates) -> None:
         self._effects = effects
+        self._gates = gates
 
     async def pay(self, request: web.Request) -> web.StreamResponse:
         payment = await request.text()
         self._effects.record(payment)
 
+        await self._gates.pass_through(payment)
         await asyncio.sleep(_BANK_SECONDS)
         return web.json_response({"receipt": payment})
 
@@ -41,12 +44,25 @@ class Reply:
 class Model:
     """An OpenAI-compatible server. Each application adds a script under the name of its model."""
 
-    def __init__(self, effects: Effects, closing: asyncio.Event) -> None:
+    def __init__(self, effects: Effects, gates: Gates, closing: asyncio.Event) -> None:
         self.scripts: dict[str, Callable[[Any], Reply]] = {}
         # The replies in progress, by the server's URL and the model's name.
         self.running: Counter[tuple[str, str]] = Counter()
+        # The models that have an outage, and the requests that they have refused, by effect.
+        self.down: set[str] = set()
+        self.refused: Counter[str] = Counter()
         self._effects = effects
+        self._gates = gates
         self._closing = closing
+
+    async def refusal(self, request: web.Request) -> web.Response | None:
+        """Returns the answer to a request for a model that is down."""
+        body = await request.json()
+        if body["model"] not in self.down:
+            return None
+
+        self.refused[self.scripts[body["model"]](body).effect] += 1
+        return web.json_response({"error": {"message": "the model is down"}}, status=503)
 
     async def complete(self, request: web.Request) -> web.StreamResponse:
         body = await request.json()
@@ -77,6 +93,7 @@ class Model:
                 await asyncio.sleep(reply.seconds / len(deltas))
             await response.write(_chunk(delta, None))
 
+        await self._gates.pass_through(reply.effect)
         last = _chunk({}, "tool_calls" if reply.calls else "stop")
         await response.write_eof(last + b"data: [DONE]\n\n")
 

@@ -3,6 +3,7 @@
 import asyncio
 import time
 import traceback
+from random import Random
 
 from . import schedule
 from .applications import Applications
@@ -11,12 +12,16 @@ from .verdict import Violation, describe, expect_equal
 from .waiting import Hang
 
 _NOT_COMPLETED = ("queued", "leased", "retrying", "dead-letter", "cancelled")
+# The latest start of an incident, as a part of its share of the time.
+_INCIDENT_START_MAX = 0.2
+# The time that the longest incident takes by design, which does not count towards a hang.
+_INCIDENT_SECONDS = 45
 
 
 async def run(site: Site) -> None:
     applications = Applications(site)
-    events = schedule.plan(site, applications)
-    if not events:
+    plan = schedule.plan(site, applications)
+    if not plan.count:
         raise Violation("--only matches no event")
 
     await site.open()
@@ -27,7 +32,9 @@ async def run(site: Site) -> None:
             for user in range(application.users):
                 users.create_task(application.simulate_user(user))
 
-        await _operate(site, events)
+        await asyncio.gather(
+            _operate(site, plan.events), *(_suffer(site, series) for series in plan.incidents)
+        )
         site.closing.set()
 
     site.verdict.phase = "during the final checks"
@@ -38,7 +45,7 @@ async def run(site: Site) -> None:
     for application in applications.all:
         if not site.verdict.completed[application.name]:
             site.verdict.fail(application.name, "no request was completed")
-    expect_equal("the number of completed events", site.verdict.completed["events"], len(events))
+    expect_equal("the number of completed events", site.verdict.completed["events"], plan.count)
 
 
 async def _operate(site: Site, events: list[schedule.Event]) -> None:
@@ -69,11 +76,33 @@ async def _operate(site: Site, events: list[schedule.Event]) -> None:
     await asyncio.sleep(interval)
 
 
+async def _suffer(site: Site, incidents: list[schedule.Event]) -> None:
+    """Starts each incident early in its share of the time, so that it ends within that share."""
+    verdict = site.verdict
+    started = time.monotonic()
+
+    for position, (name, perform) in enumerate(incidents):
+        offset = Random(f"{site.options.seed}/{name}/{position}").uniform(0, _INCIDENT_START_MAX)
+        due = started + (position + offset) * site.options.seconds / len(incidents)
+        await asyncio.sleep(due - time.monotonic())
+        verdict.say(f"incident: {name}")
+
+        verdict.incidents.append(name)
+        async with site.checked("incidents", name, _INCIDENT_SECONDS):
+            await perform()
+            verdict.completed["events"] += 1
+        verdict.incidents.remove(name)
+        verdict.say(f"the end of {name}")
+
+
 async def _expect_rest(site: Site) -> None:
-    """Checks that every task has completed, and that `doctor` is clean."""
+    """Checks that every task has completed or was stopped, and that `doctor` is clean."""
     for namespace, client in site.clients.items():
         for state in _NOT_COMPLETED:
-            async for task in client.tasks(state=state, limit=5):
+            async for task in client.tasks(state=state, limit=5 + len(site.stopped)):
+                if task.id in site.stopped:
+                    continue
+
                 reason = task.error or (await client.why(task.id)).waits
                 site.verdict.fail("tasks", f"{task.id} in {namespace} is {state}: {reason}")
 

@@ -1,13 +1,17 @@
-"""Chooses the events of a run and their order. To add an event, list it in `_round`."""
+"""Chooses the events of a run and their order. To add an event, list it in `_round`.
+
+Incidents take long and leave the servers alone, so they run beside the operator's events.
+"""
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from random import Random
 
 from .applications import Applications
 from .applications.streams import MODEL
 from .cluster import Server
-from .events import burst, credentials, policies, servers, storage
+from .events import burst, credentials, outage, policies, releases, servers, storage
 from .fleets import Proxy
 from .site import Site
 
@@ -17,20 +21,56 @@ Event = tuple[str, Callable[[], Awaitable[None]]]
 _ROUND_SECONDS = 200
 
 
-def plan(site: Site, applications: Applications) -> list[Event]:
-    options = site.options
-    if options.rolling:
-        events = _rolling_restart(site, applications)
-    else:
-        random = Random(options.seed)
-        balancers = random.sample(policies.BALANCERS, len(policies.BALANCERS))
-        events = []
-        for index in range(max(1, round(options.seconds / _ROUND_SECONDS))):
-            events += _round(site, applications, random, balancers[index % len(balancers)])
+@dataclass(frozen=True)
+class Plan:
+    events: list[Event]
+    # Each series runs in order, beside the others.
+    incidents: list[list[Event]]
 
-    if not options.only:
-        return events
-    return [(name, run) for name, run in events if any(text in name for text in options.only)]
+    @property
+    def count(self) -> int:
+        return len(self.events) + sum(map(len, self.incidents))
+
+
+def plan(site: Site, applications: Applications) -> Plan:
+    options = site.options
+
+    def selected(events: list[Event]) -> list[Event]:
+        if not options.only:
+            return events
+        return [(name, run) for name, run in events if any(text in name for text in options.only)]
+
+    if options.rolling:
+        return Plan(selected(_rolling_restart(site, applications)), [])
+
+    random = Random(options.seed)
+    rounds = max(1, round(options.seconds / _ROUND_SECONDS))
+    balancers = random.sample(policies.BALANCERS, len(policies.BALANCERS))
+    events = []
+    for index in range(rounds):
+        events += _round(site, applications, random, balancers[index % len(balancers)])
+
+    outages: list[Event] = [
+        ("a model outage", partial(outage.model_outage, site, applications.chat))
+    ]
+    deploys = [event for _ in range(rounds) for event in _releases(site, applications, random)]
+    return Plan(selected(events), [selected(outages * rounds), selected(deploys)])
+
+
+def _releases(site: Site, applications: Applications, random: Random) -> list[Event]:
+    claims = applications.claims
+    rolls_back = random.random() < 0.5
+    repair = "rollback" if rolls_back else "fix"
+
+    events: list[Event] = [
+        ("two versions", partial(releases.run_two_versions, site, claims)),
+        (
+            f"a bad deploy and its {repair}",
+            partial(releases.deploy_broken, site, claims, rolls_back),
+        ),
+    ]
+    random.shuffle(events)
+    return events
 
 
 def _round(site: Site, applications: Applications, random: Random, balancer: str) -> list[Event]:

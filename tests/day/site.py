@@ -5,6 +5,7 @@ import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 from aiohttp import web
 from with_cluster import reserve_addresses
@@ -14,10 +15,11 @@ from quorate import AsyncClient
 from .balancer import Balancer
 from .cluster import SERVERS, Cluster
 from .effects import Effects
+from .gates import Gates
 from .mocks import Bank, Model
 from .options import Options
 from .processes import Processes
-from .verdict import Verdict, describe
+from .verdict import Verdict, describe, expect_equal
 from .waiting import Hang, Waits
 
 
@@ -35,11 +37,14 @@ class Site:
         self.numbers = itertools.count(1000)
         # The numbers of the calls that are running, which a revocation of their token would end.
         self.open_calls: set[int] = set()
+        # The turns that users have stopped, which are the only tasks that need not complete.
+        self.stopped: set[str] = set()
         self.clients: dict[str, AsyncClient] = {}
 
         self.waits = Waits(options.hang_limit)
         self.effects = Effects(verdict)
-        self.model = Model(self.effects, self.closing)
+        self.gates = Gates()
+        self.model = Model(self.effects, self.gates, self.closing)
         self.processes = Processes(home / "logs", verdict, self.waits)
         self.cluster = Cluster(options, home, self.reserve(2 * SERVERS), self.processes, verdict)
 
@@ -48,8 +53,8 @@ class Site:
         self.balancer = Balancer(self.cluster, self.verdict)
         self.stack.push_async_callback(self.balancer.close)
 
-        self.bank_url = await self.serve(Bank(self.effects).pay)
-        self.model_url = await self.serve(self.balancer.forward) + "/v1/http/llm/v1"
+        self.bank_url = await self.serve(Bank(self.effects, self.gates).pay)
+        self.model_url = await self.serve(self._ask_model) + "/v1/http/llm/v1"
         self.model_key = await self.cluster.create_token("models")
 
     def reserve(self, count: int) -> list[str]:
@@ -77,6 +82,19 @@ class Site:
             self.stack.push_async_callback(self.clients[namespace].close)
         return self.clients[namespace]
 
+    async def task(self, namespace: str, id: str) -> Any:
+        return await self.client(namespace).request("GET", f"/v1/tasks/{id}")
+
+    async def expect_stopped(self, namespace: str, turn: str) -> None:
+        """Checks that a turn has ended by a Stop, and that its handler had its say."""
+        self.stopped.add(turn)
+        task = await self.task(namespace, turn)
+        ending = (task["state"], task.get("run", {}).get("cancel"))
+
+        expected = ("cancelled", {"stop": True, "outcome": "compensated"})
+        expect_equal(f"the end of {turn}", ending, expected)
+        self.verdict.completed["stops"] += 1
+
     def env(self, namespace: str) -> dict[str, str]:
         """The environment of an application's programs."""
         return self.cluster.client_env() | {
@@ -99,6 +117,13 @@ class Site:
             self.verdict.fail(subject, f"{what}: {describe(error)}")
             if isinstance(error, Hang):
                 await self._consult_doctor(f"{subject}: {what}")
+
+    async def _ask_model(self, request: web.Request) -> web.StreamResponse:
+        # An outage is answered here, because the proxies also serve the model that stays up.
+        refusal = await self.model.refusal(request)
+        if refusal is not None:
+            return refusal
+        return await self.balancer.forward(request)
 
     async def _consult_doctor(self, stuck: str) -> None:
         if problems := await self.cluster.problems():

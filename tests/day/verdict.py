@@ -36,6 +36,8 @@ def clock() -> str:
 class Verdict:
     def __init__(self, log: TextIO) -> None:
         self.phase = "during the setup"
+        # The names of the incidents that are underway beside the operator's event.
+        self.incidents: list[str] = []
         self.completed: Counter[str] = Counter()
         self._failures: dict[str, list[str]] = {}
         self._log = log
@@ -50,7 +52,7 @@ class Verdict:
         return time.monotonic() - self._started
 
     def moment(self) -> str:
-        return f"at {clock()} {self.phase}"
+        return ", and during ".join([f"at {clock()} {self.phase}", *self.incidents])
 
     def log(self, text: str) -> None:
         print(clock(), text, file=self._log, flush=True)

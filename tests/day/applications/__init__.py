@@ -6,21 +6,24 @@ from ..site import Site
 from . import office
 from .base import Application
 from .chat import Chat
+from .claims import Claims
 from .orders import HostedOrders, PythonOrders, TypeScriptOrders
 from .streams import Streams
 
 
 class Applications:
     def __init__(self, site: Site) -> None:
-        chat = Chat(site)
         python_orders = PythonOrders(site)
         typescript_orders = TypeScriptOrders(site)
+        self.chat = Chat(site)
+        self.claims = Claims(site)
         self.hosted_orders = HostedOrders(site)
         self.streams = Streams(site)
         self.attachments = office.Attachments(site)
 
         self.all: list[Application] = [
-            chat,
+            self.chat,
+            self.claims,
             python_orders,
             typescript_orders,
             self.hosted_orders,
@@ -29,7 +32,13 @@ class Applications:
             office.Reports(site),
             office.Payments(site),
         ]
-        self.fleets = [chat.fleet, python_orders.fleet, typescript_orders.fleet, office.fleet(site)]
+        # The claims worker is left out, because its releases are events of their own.
+        self.fleets = [
+            self.chat.fleet,
+            python_orders.fleet,
+            typescript_orders.fleet,
+            office.fleet(site),
+        ]
         self._site = site
 
     async def start(self) -> None:

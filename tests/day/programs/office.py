@@ -10,7 +10,12 @@ import urllib.request
 
 from quorate import Job, Worker
 
-worker = Worker(concurrency=int(sys.argv[1]), drain_timeout=float(sys.argv[2]))
+worker = Worker(
+    version=os.environ["VERSION"],
+    on_failure="pause",
+    concurrency=int(sys.argv[1]),
+    drain_timeout=float(sys.argv[2]),
+)
 
 
 def write(section: str) -> str:
@@ -29,7 +34,7 @@ def write(section: str) -> str:
     return "".join(chunk["choices"][0]["delta"].get("content", "") for chunk in chunks)
 
 
-@worker.task("report", strict=True)
+@worker.task("report")
 async def report(job: Job) -> list[str]:
     return [await job.step(section, write, section) for section in job.json()]
 
@@ -58,7 +63,7 @@ async def file(job: Job, message: dict[str, str]) -> str | None:
     return None
 
 
-@worker.task("remind", strict=True)
+@worker.task("remind")
 async def remind(job: Job) -> None:
     request = job.json()
     options = {"delay": 86400, "queue": request["queue"]}
@@ -69,7 +74,7 @@ async def remind(job: Job) -> None:
     await job.all(reminders)
 
 
-@worker.task("send", strict=True)
+@worker.task("send")
 async def send(job: Job) -> None:
     request = job.json()
     for message in request["messages"]:
