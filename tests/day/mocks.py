@@ -48,21 +48,11 @@ class Model:
         self.scripts: dict[str, Callable[[Any], Reply]] = {}
         # The replies in progress, by the server's URL and the model's name.
         self.running: Counter[tuple[str, str]] = Counter()
-        # The models that have an outage, and the requests that they have refused, by effect.
+        # The names of the models that have an outage.
         self.down: set[str] = set()
-        self.refused: Counter[str] = Counter()
         self._effects = effects
         self._gates = gates
         self._closing = closing
-
-    async def refusal(self, request: web.Request) -> web.Response | None:
-        """Returns the answer to a request for a model that is down."""
-        body = await request.json()
-        if body["model"] not in self.down:
-            return None
-
-        self.refused[self.scripts[body["model"]](body).effect] += 1
-        return web.json_response({"error": {"message": "the model is down"}}, status=503)
 
     async def complete(self, request: web.Request) -> web.StreamResponse:
         body = await request.json()

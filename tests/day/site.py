@@ -19,8 +19,11 @@ from .gates import Gates
 from .mocks import Bank, Model
 from .options import Options
 from .processes import Processes
-from .verdict import Verdict, describe, expect_equal
+from .verdict import Verdict, Violation, describe, expect_equal
 from .waiting import Hang, Waits
+
+# Without `on_failure="pause"`, a task is a dead letter after this many attempts.
+_DEFAULT_ATTEMPTS = 3
 
 
 class Site:
@@ -85,6 +88,27 @@ class Site:
     async def task(self, namespace: str, id: str) -> Any:
         return await self.client(namespace).request("GET", f"/v1/tasks/{id}")
 
+    async def unfinished_task(self, namespace: str, id: str) -> Any:
+        task = await self.task(namespace, id)
+        if task.get("finished"):
+            reason = task.get("error", "").partition("\n")[0]
+            raise Violation(f"{id} is already {task['state']}: {reason}")
+        return task
+
+    async def await_failures(self, namespace: str, id: str) -> str:
+        """Waits until a run has outlasted the default attempts, and returns its failing step."""
+
+        async def has_outlasted() -> bool:
+            task = await self.unfinished_task(namespace, id)
+            return bool(task["failures"] >= _DEFAULT_ATTEMPTS)
+
+        await self.waits.until(f"the failures of {id}", has_outlasted)
+
+        task = await self.unfinished_task(namespace, id)
+        if "failing" not in task["run"]:
+            raise Violation(f"{id} does not name its failing step")
+        return str(task["run"]["failing"]["step"])
+
     async def expect_stopped(self, namespace: str, turn: str) -> None:
         """Checks that a turn has ended by a Stop, and that its handler had its say."""
         self.stopped.add(turn)
@@ -120,9 +144,10 @@ class Site:
 
     async def _ask_model(self, request: web.Request) -> web.StreamResponse:
         # An outage is answered here, because the proxies also serve the model that stays up.
-        refusal = await self.model.refusal(request)
-        if refusal is not None:
-            return refusal
+        body = await request.json()
+        if body["model"] in self.model.down:
+            return web.json_response({"error": {"message": "the model is down"}}, status=503)
+
         return await self.balancer.forward(request)
 
     async def _consult_doctor(self, stuck: str) -> None:

@@ -69,7 +69,8 @@ class Chat(Application):
                 stop = next(self._stops) if position < _TURNS else None
                 is_approved = stop is not None or random.random() < 0.6
                 turn = Turn(next(self.site.numbers), position, is_approved, stop)
-                await conversation.converse(turn, random)
+                await conversation.send(turn)
+                await conversation.follow(turn, random)
 
                 if self.site.closing.is_set():
                     break

@@ -54,14 +54,11 @@ class Conversation:
         self._seen: list[Any] = []
         self._ended: list[Turn] = []
 
-    async def converse(self, turn: Turn, random: Random) -> None:
-        await self.send(turn)
-        await self.follow(turn, random)
-
-    async def send(self, turn: Turn) -> None:
+    async def send(self, turn: Turn) -> str:
+        """Returns the turn's id."""
         if not turn.is_paid:
             self._site.effects.forbid(turn.payment)
-        await self._page.post("messages", turn.message)
+        return str(await self._page.post("messages", turn.message))
 
     async def follow(self, turn: Turn, random: Random) -> None:
         """Acts as the customer until the turn ends, and checks what the turn has left."""

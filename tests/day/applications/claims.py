@@ -5,7 +5,6 @@ import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
-from typing import Any
 
 from quorate import QuorateError
 
@@ -93,15 +92,9 @@ class Claims(Application):
 
     async def await_question(self, claim: Claim) -> None:
         async def is_waiting() -> bool:
-            return "waiting" in await self.unfinished_task(claim)
+            return "waiting" in await self.site.unfinished_task(NAMESPACE, claim.turn)
 
         await self.site.waits.until(f"the question of {claim.turn}", is_waiting)
-
-    async def unfinished_task(self, claim: Claim) -> Any:
-        task = await self.site.task(NAMESPACE, claim.turn)
-        if task.get("finished"):
-            raise Violation(f"{claim.turn} is already {task['state']}: {task.get('error')}")
-        return task
 
     async def expect_completed(self, claim: Claim) -> set[str]:
         """Returns the versions that ran the claim's steps. Call it in the order of the turns."""

@@ -4,12 +4,12 @@ import asyncio
 from random import Random
 
 from ..applications.chat import MODEL, Chat
-from ..applications.chat_page import Conversation
+from ..applications.chat_page import NAMESPACE
 from ..applications.chat_script import Turn
 from ..site import Site
 
-# Longer than three attempts last, with the `openai` package's own retries in each.
-_SECONDS = 10
+# The outage lasts longer on a slow machine, so that it always outlasts the default attempts.
+_SECONDS_MIN = 10
 
 
 async def model_outage(site: Site, chat: Chat) -> None:
@@ -19,19 +19,19 @@ async def model_outage(site: Site, chat: Chat) -> None:
     random = Random(site.options.seed)
 
     async with chat.open(next(site.numbers)) as conversation, asyncio.TaskGroup() as group:
-        group.create_task(_fail_model(site, conversation, paid, queued))
-        await conversation.converse(paid, random)
+        with site.gates.closed(paid.payment) as payment:
+            task = await conversation.send(paid)
+            following = group.create_task(conversation.follow(paid, random))
+            await payment.reached.wait()
+
+            await conversation.send(queued)
+            site.model.down.add(MODEL)
+
+        try:
+            await asyncio.sleep(_SECONDS_MIN)
+            await site.await_failures(NAMESPACE, task)
+        finally:
+            site.model.down.remove(MODEL)
+
+        await following
         await conversation.follow(queued, random)
-
-
-async def _fail_model(site: Site, conversation: Conversation, paid: Turn, queued: Turn) -> None:
-    with site.gates.closed(paid.payment) as payment:
-        await payment.reached.wait()
-        await conversation.send(queued)
-        site.model.down.add(MODEL)
-
-    try:
-        await site.waits.until("a refused request", lambda: site.model.refused[paid.answer])
-        await asyncio.sleep(_SECONDS)
-    finally:
-        site.model.down.remove(MODEL)

@@ -8,8 +8,6 @@ from ..verdict import Violation, expect_equal
 
 # With this many runs, they are unlikely to stay with their version by chance.
 _RUNS = 5
-# Without `on_failure="pause"`, a task is a dead letter after this many attempts.
-_DEFAULT_ATTEMPTS = 3
 
 
 async def run_two_versions(site: Site, claims: Claims) -> None:
@@ -50,8 +48,10 @@ async def deploy_broken(site: Site, claims: Claims, rolls_back: bool) -> None:
 
     # The other users need the repair even if a check fails.
     async with site.checked("broken release", "the runs before the repair"):
-        await _expect_paused(site, claims, denied)
-        await _expect_failing(site, claims, approved)
+        await _expect_paused(site, denied)
+        expect_equal(
+            "the failing step", await site.await_failures(NAMESPACE, approved.turn), "check"
+        )
     await fleet.deploy(good if rolls_back else fleet.new_release())
 
     await _finish(claims, denied)
@@ -76,23 +76,12 @@ async def _finish(claims: Claims, claim: Claim) -> set[str]:
     return versions
 
 
-async def _expect_paused(site: Site, claims: Claims, claim: Claim) -> None:
+async def _expect_paused(site: Site, claim: Claim) -> None:
     async def is_paused() -> bool:
-        task = await claims.unfinished_task(claim)
+        task = await site.unfinished_task(NAMESPACE, claim.turn)
         return "paused" in task.get("run", {})
 
     await site.waits.until(f"the pause of {claim.turn}", is_paused)
 
     listed = [task.id async for task in site.client(NAMESPACE).tasks(paused=True)]
     expect_equal("the list of paused runs", listed, [claim.turn])
-
-
-async def _expect_failing(site: Site, claims: Claims, claim: Claim) -> None:
-    async def outlasts_default_attempts() -> bool:
-        task = await claims.unfinished_task(claim)
-        return bool(task["failures"] >= _DEFAULT_ATTEMPTS)
-
-    await site.waits.until(f"the failures of {claim.turn}", outlasts_default_attempts)
-
-    task = await claims.unfinished_task(claim)
-    expect_equal("the failing step", task["run"].get("failing", {}).get("step"), "check")
