@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 import unittest
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
@@ -18,49 +19,24 @@ from pydantic_ai import (
     ModelHTTPError,
     ModelMessage,
     ModelRetry,
+    RunUsage,
     UsageLimitExceeded,
+    UsageLimits,
 )
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.exceptions import UserError
 from pydantic_ai.external_events import wait_for_external_event
-from pydantic_ai.models.function import DeltaThinkingPart, DeltaToolCall, FunctionModel
+from pydantic_ai.models.function import DeltaThinkingPart
 from python.tests.test_surface import check
 from python.tests.waiting import WAIT, until
+from scripts import Script, add_pay, call
 
 import quorate.pydantic_ai
 from quorate import ConflictError, PermanentError
 from quorate.pydantic_ai import QuorateDurability, run_agent
-from quorate.testing import LocalCluster
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/pydantic-ai.md"
 numbers = itertools.count()
-
-
-class Script:
-    """An agent whose model gives each response once, so that a repeated request fails the test."""
-
-    def __init__(self, *responses, name="agent", capabilities=(), **options):
-        self.requests = []
-        self._responses = responses
-        self.model = FunctionModel(stream_function=self._stream)
-        capabilities = [*capabilities, QuorateDurability(**options)]
-        self.agent = Agent(self.model, name=name, capabilities=capabilities)
-
-    async def _stream(self, messages, _):
-        self.requests.append(messages)
-        for index, chunk in enumerate(self._responses[len(self.requests) - 1]):
-            if isinstance(chunk, Exception):
-                raise chunk
-            yield chunk if isinstance(chunk, str) else {index: chunk}
-            # A real stream also lets the worker renew its leases.
-            await asyncio.sleep(0)
-
-    def last_results(self):
-        return {part.tool_call_id: part.content for part in self.requests[-1][-1].parts}
-
-
-def call(id, tool, **args):
-    return DeltaToolCall(tool, json.dumps(args), tool_call_id=id)
 
 
 class Chat:
@@ -120,30 +96,11 @@ class Chat:
         return [it.name for it in entries if it.kind == "step" and not it.name.startswith("$")]
 
 
-@pytest.fixture(scope="module")
-def cluster():
-    with LocalCluster() as cluster:
-        yield cluster
-
-
 @pytest.fixture
 def chat(cluster):
     chat = Chat(cluster)
     yield chat
     chat.worker.stop()
-
-
-def add_pay(agent, **options):
-    paid = []
-
-    @agent.tool_plain(**options)
-    def pay(amount: int, note: str = "") -> int:
-        paid.append(amount)
-        if amount < 0:
-            raise ModelRetry("the amount is negative")
-        return amount
-
-    return paid
 
 
 def test_steps_and_events_with_a_model_retry(chat):
@@ -269,6 +226,94 @@ def test_sub_agent(chat, is_one_step):
     assert chat.steps()[1:-1] == [f"agent/ask:a/{name}" for name in names]
     texts = [(event["text"], event.get("parent")) for event in chat.events("text")]
     assert texts == [("inner", "a"), ("outer", None)]
+
+
+@pytest.mark.parametrize("is_one_step", [True, False])
+def test_readers_can_tell_two_sub_agents_in_one_tool_apart(chat, is_one_step):
+    both_have_begun = asyncio.Barrier(2).wait
+    outer = Script([call("a", "ask")], ["ok"])
+    inner = Script(["A1", both_have_begun, "A2"], ["B1", both_have_begun, "B2"], name="sub")
+
+    @outer.agent.tool_plain(durable=is_one_step)
+    async def ask() -> None:
+        await asyncio.gather(inner.agent.run("hi"), inner.agent.run("hi"))
+
+    chat.start(outer.agent)
+    chat.finish()
+
+    *tokens, reply = chat.events("text")
+    assert reply == {"type": "text", "text": "ok"}
+    assert {(event["parent"], event["agent"]) for event in tokens} == {("a", "sub")}
+    assert {event["text"] for event in tokens[:2]} == {"A1", "B1"}
+    texts = defaultdict(str)
+    for event in tokens:
+        texts[event["run"]] += event["text"]
+    assert sorted(texts.values()) == ["A1A2", "B1B2"]
+
+
+@pytest.mark.parametrize("is_one_step", [True, False])
+@pytest.mark.parametrize(("rounds", "width", "expected"), [(2, 1, 13), (1, 2, 12)])
+def test_the_usage_of_sub_agents_survives_suspensions(chat, rounds, width, expected, is_one_step):
+    """In each round, tools ask an expert that makes five requests, and then the turn suspends."""
+    asks = [call(f"ask{number}", "ask") for number in range(width)]
+    outer = Script(*[[*asks, call("pay", "pay", amount=1)]] * rounds, ["ok"])
+    add_pay(outer.agent, requires_approval=True)
+    all_have_begun = asyncio.Barrier(width).wait
+
+    @outer.agent.tool(durable=is_one_step)
+    async def ask(ctx) -> str:
+        return (await experts[ctx.tool_call_id].agent.run("hi", usage=ctx.usage)).output
+
+    def expert():
+        thinks = [[call("b", "pay", amount=0)]] * 4
+        script = Script(*[*thinks, [all_have_begun, "yes"]] * rounds, name="expert")
+        add_pay(script.agent)
+        return script
+
+    experts = {f"ask{number}": expert() for number in range(width)}
+
+    async def run(job, message):
+        return (await run_agent(job, outer.agent, message)).usage
+
+    chat.start_with(run)
+    for count in range(1, rounds + 1):
+        chat.session.signal(chat.approvals(count)[-1], True)
+    usage = chat.finish()
+
+    requests = [request for it in (outer, *experts.values()) for request in it.requests]
+    assert type(usage) is RunUsage
+    assert usage.requests == len(requests) == expected
+    assert usage.tool_calls == rounds * (5 * width + 1)
+    # The scripted model counts 50 tokens for each request.
+    assert usage.input_tokens == 50 * expected
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(None, 15), (10, 10)])
+def test_a_usage_limit_counts_requests_from_before_a_suspension(chat, limit, expected):
+    one_round = [call("a", "ask"), call("b", "pay", amount=1)]
+    outer = Script(*[one_round] * 4, ["ok"])
+    add_pay(outer.agent, requires_approval=True)
+    expert = Script(*[["yes"]] * 10, name="expert")
+    questions = [3, 3, 2, 2]
+    limits = UsageLimits(request_limit=limit)
+
+    @outer.agent.tool
+    async def ask(ctx) -> None:
+        for _ in range(questions.pop(0)):
+            await expert.agent.run("hi", usage=ctx.usage, usage_limits=limits)
+
+    async def run(job, message):
+        try:
+            return (await run_agent(job, outer.agent, message, usage_limits=limits)).usage.requests
+        except PermanentError as error:
+            return type(error.__cause__)
+
+    chat.start_with(run)
+    for count in range(1, 3 if limit else 5):
+        chat.session.signal(chat.approvals(count)[-1], True)
+
+    assert chat.finish() == (UsageLimitExceeded if limit else 15)
+    assert len(outer.requests) + len(expert.requests) == expected
 
 
 def test_concurrent_runs_have_their_own_stable_ids(chat):
@@ -413,11 +458,12 @@ def test_the_agent_also_runs_without_a_job():
 
 
 def test_the_guide(cluster):
-    worker, client = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    worker, client, interrupt = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     env = os.environ | {"QUORATE_URL": cluster.url, "QUORATE_TOKEN": cluster.token}
     with subprocess.Popen([sys.executable, "-c", worker], env=env) as process:
         try:
-            output = subprocess.check_output([sys.executable, "-c", client], env=env, timeout=WAIT)
+            command = [sys.executable, "-c", client + interrupt]
+            output = subprocess.check_output(command, env=env, timeout=WAIT)
         finally:
             process.kill()
     assert json.loads(output) == {"refund": "refunded"}

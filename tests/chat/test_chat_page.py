@@ -2,64 +2,20 @@
 
 import json
 import os
-import shutil
-import socket
-import subprocess
-import sys
-import threading
-import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
-from gated_model import ANSWERS, GatedModel
-from playwright.sync_api import expect, sync_playwright
-from python.tests.waiting import WAIT
+from example import EXAMPLE, MESSAGE, QUESTION, Example, screenshot
+from gated_model import ANSWERS
+from playwright.sync_api import expect
 from with_cluster import Cluster, until
 
-EXAMPLE = Path(__file__).resolve().parents[2] / "docs/examples/chat"
-MESSAGE = "Order 17 arrived broken."
-QUESTION = 'Allow refund {"order":17}? '
 
-
-class Application:
+class Application(Example):
     def __init__(self, home, stack):
-        self._stack = stack
-        self._output = home / "output"
-        self._processes = {}
         self.cluster = Cluster(os.environ["QUORATE_BIN"], home, stack)
-        self.model = stack.enter_context(GatedModel())
-        threading.Thread(target=self.model.serve_forever).start()
-        stack.callback(self.model.shutdown)
-
-        self._listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}/"
-        self.restart_worker()
-        self.restart_web()
-
-    def _restart(self, *arguments):
-        if old := self._processes.get(arguments):
-            old.kill()
-            old.wait()
-
-        model = {"OPENAI_BASE_URL": self.model.url, "OPENAI_API_KEY": "none", "MODEL": "mock"}
-        with self._output.open("a") as output:
-            process = subprocess.Popen(
-                [sys.executable, *arguments],
-                cwd=EXAMPLE,
-                env=self.cluster.env | self.cluster.settings | model,
-                stdout=output,
-                pass_fds=[self._listener.fileno()],
-            )
-        self._processes[arguments] = self._stack.enter_context(process)
-        self._stack.callback(process.kill)
-
-    def restart_worker(self):
-        self._restart("support.py")
-
-    def restart_web(self):
-        self._restart("-m", "uvicorn", "web:app", "--fd", str(self._listener.fileno()))
+        super().__init__(home, stack, self.cluster.env | self.cluster.settings)
 
     def restart_leader(self):
         """The session's shard is one of the groups, so the leader of each is killed in turn."""
@@ -75,7 +31,7 @@ class Application:
             list(pool.map(self.cluster.start, list(self.cluster.nodes)))
 
     def restart_everything(self):
-        self._processes["support.py",].kill()
+        self.kill_worker()
         self.restart_servers()
         self.restart_worker()
         self.restart_web()
@@ -91,36 +47,11 @@ class Application:
         live = {index + 1 for index, node in self.cluster.nodes.items() if node.poll() is None}
         return ids <= live and [id - 1 for id in ids]
 
-    def refunds(self):
-        return self._output.read_text().count("refunding order 17")
-
 
 @pytest.fixture(scope="module")
 def app(tmp_path_factory):
     with ExitStack() as stack:
         yield Application(tmp_path_factory.mktemp("chat"), stack)
-
-
-@pytest.fixture(scope="module")
-def browser():
-    path = shutil.which(os.environ.get("CHROMIUM", "chromium"))
-    assert path, "install Chromium, or set CHROMIUM to its path"
-    expect.set_options(timeout=WAIT * 1000)
-    with sync_playwright() as playwright:
-        args = ["--disable-gpu", "--disable-quic", "--disable-background-networking"]
-        yield playwright.chromium.launch(executable_path=path, args=args)
-
-
-@pytest.fixture
-def page(app, browser):
-    errors = []
-    with browser.new_page(viewport={"width": 800, "height": 600}) as page:
-        page.set_default_timeout(WAIT * 1000)
-        page.on("pageerror", lambda error: errors.append(error))
-        page.on("dialog", lambda dialog: (errors.append(dialog.message), dialog.dismiss()))
-        page.goto(f"{app.url}#{uuid.uuid4()}")
-        yield page
-    assert not errors
 
 
 def transcript(number, decision):
@@ -160,10 +91,6 @@ def converse(app, page, faults, *, number=1, button="Approve"):
     # The model counts the user's messages, so this also checks the history.
     expect(page.locator("main p").last).to_contain_text(f"message {number}.")
     return page.locator("main p").all_text_contents()
-
-
-def screenshot(page, name):
-    page.screenshot(path=Path(os.environ["SCREENSHOTS"], f"{name}.png"), full_page=True)
 
 
 def test_reloads(app, page):
