@@ -201,11 +201,11 @@ async def run_programs(
     return trials
 
 
-def check(language: str, server: Server, home: Path, arguments: argparse.Namespace) -> bool:
+async def check(language: str, server: Server, home: Path, arguments: argparse.Namespace) -> bool:
     started = time.monotonic()
     with (home / f"{language}.log").open("a+") as log:
         try:
-            trials = asyncio.run(run_programs(language, server, log.fileno(), arguments))
+            trials = await run_programs(language, server, log.fileno(), arguments)
         except (AssertionError, ExceptionGroup):
             log.seek(0)
             print(log.read()[-4000:])
@@ -248,6 +248,13 @@ def covers_upgrade(language: str, trials: list[Trial]) -> bool:
     return bool(interrupted and fixed)
 
 
+async def check_all(
+    languages: list[str], server: Server, home: Path, arguments: argparse.Namespace
+) -> list[bool]:
+    """The languages run side by side, because a deploy is mostly spent waiting."""
+    return await asyncio.gather(*(check(one, server, home, arguments) for one in languages))
+
+
 def main() -> int:
     arguments = parse_arguments()
     languages = [language for language in LANGUAGES if getattr(arguments, language)]
@@ -255,7 +262,7 @@ def main() -> int:
         sys.exit("name an interpreter, such as --python COMMAND")
 
     with tempfile.TemporaryDirectory() as folder, one_node(arguments.quorate, Path(folder)) as node:
-        verdicts = [check(one, Server(*node), Path(folder), arguments) for one in languages]
+        verdicts = asyncio.run(check_all(languages, Server(*node), Path(folder), arguments))
     return 0 if all(verdicts) else 1
 
 

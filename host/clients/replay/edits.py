@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from .programs import Node, TurnGenerator
 
-ENTRIES = ("step", "step", "signal", "signal", "sleep", "child")
+ENTRIES = ("step", "step", "signal", "signal", "sleep", "sleep", "child")
 # A name that moves to another kind of entry.
 RETYPED = {"step": "sleep", "sleep": "step"}
 
@@ -30,11 +30,11 @@ class Editor:
             program = self._apply(program, edit, "emit", ("sequence",))
         return program
 
-    def add_events(self, body: Node) -> Node:
-        """Gives `change_events` something to change."""
+    def add_early(self, body: Node, *ops: str) -> Node:
+        """Gives an edit something to change in a part that the run is likely to have passed."""
         parts = list(body.parts)
-        for _ in range(4):
-            parts.insert(self._rng.randint(0, len(parts)), self._generator.leaf("emit"))
+        for op in ops:
+            parts.insert(self._rng.randint(0, len(parts) // 2), self._generator.leaf(op))
         return replace(body, parts=parts)
 
     def add_bug(self, body: Node) -> Node:

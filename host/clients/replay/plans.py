@@ -65,9 +65,10 @@ def _programs(rng: random.Random, scenario: Scenario, *, pauses: bool) -> list[N
     if scenario == "bug":
         changed = editor.add_bug(body)
     elif scenario == "entries":
+        body = editor.add_early(body, rng.choice(["signal", "sleep"]))
         changed = editor.change_entries(body)
     elif scenario == "events":
-        body = editor.add_events(body)
+        body = editor.add_early(body, *["emit"] * 4)
         changed = editor.change_events(body)
     programs = [body, changed, body]
 

@@ -64,6 +64,8 @@ TURN_AWAITED = AWAITED | {"stream": 3}
 TURN_LEAVES = TURN_AWAITED | {"emit": 4, "save": 4}
 # The `amount` of a stream that only an abort ends.
 ENDLESS_MS = 600_000
+# Long enough for a Stop to arrive on a busy machine, and for a `$running/` note.
+LONG_STEP_MS = 1500
 # The signal that a turn waits for before its last part.
 GATE = "gate"
 
@@ -180,11 +182,12 @@ class TurnGenerator(Generator):
         return self._leaf({op: 1}, may_fail=False)
 
     def _long_wait(self, may_fail: bool) -> Node:
-        """Waits for an endless stream, and for something beside it."""
-        parts = [
-            replace(self.leaf("stream"), amount=ENDLESS_MS),
-            self._leaf(TURN_AWAITED, may_fail),
-        ]
+        """Waits for an endless stream, and often for a step that outlasts the Stop."""
+        other = self._leaf(TURN_AWAITED, may_fail)
+        if other.op == "step":
+            other = replace(other, amount=LONG_STEP_MS)
+
+        parts = [replace(self.leaf("stream"), amount=ENDLESS_MS), other]
         self._rng.shuffle(parts)
         return self.node(self._rng.choice(["all", "parallel"]), *parts)
 

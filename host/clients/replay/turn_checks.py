@@ -1,11 +1,13 @@
 """Checks a turn that went through deploys: its decisions, its pauses and its end."""
 
+import itertools
 import re
 from collections import Counter
 from collections.abc import Iterator
 
 from .checks import (
     KIND_CLASH,
+    OBSERVATIONS,
     Json,
     binding_observations,
     changed_minds,
@@ -129,12 +131,18 @@ def acts_off_the_path(turn: Turn) -> Iterator[str]:
             yield f"acted after a divergence: attempt {attempt} wrote {effects}, without {missing}"
 
 
+def skipped_at_end(turn: Turn, attempt: int) -> dict[str, str]:
+    """A handler may still ask while it unwinds, so nothing after its last outcome counts."""
+    events = reversed(turn.attempts[attempt])
+    earlier = itertools.dropwhile(lambda event: event.kind not in OBSERVATIONS, events)
+    return skipped(turn, attempt, {one.name for one in earlier if one.kind in ("ask", "undo")})
+
+
 def has_diverged(turn: Turn, attempt: int, error: str) -> bool:
-    """Whether changed code explains an error. A handler that unwinds may still log `undo`."""
+    """Whether changed code explains an error."""
     if turn.plan.scenario != "entries" or turn.deploy(attempt) != CHANGED:
         return False
-    asked = {event.name for event in turn.logged(attempt, "ask")}
-    return bool(KIND_CLASH.search(error) or skipped(turn, attempt, asked))
+    return bool(KIND_CLASH.search(error) or skipped_at_end(turn, attempt))
 
 
 def needless_pauses(turn: Turn) -> Iterator[str]:
@@ -170,8 +178,5 @@ def must_pause(turn: Turn, attempt: int, error: str) -> bool:
     if turn.plan.pauses:
         return not CHILD_FAILURE.search(error)
 
-    # A handler that unwinds from a divergence asks for the entries of its `finally` blocks.
-    asked = {event.name for event in turn.logged(attempt, "ask")}
-    return bool(DIVERGENCE.search(error)) and set(skipped(turn, attempt, asked).values()) == {
-        "signal"
-    }
+    kinds = set(skipped_at_end(turn, attempt).values())
+    return bool(DIVERGENCE.search(error)) and kinds == {"signal"}
