@@ -98,6 +98,7 @@ async def _run(
 async def _system_prompt(
     agent: AbstractAgent[Any, Any], options: dict[str, Any], prompt: Prompt
 ) -> Sequence[SystemPromptPart]:
-    return await agent.system_prompt_parts(
+    parts: Sequence[SystemPromptPart] = await agent.system_prompt_parts(
         deps=options.get("deps"), model=options.get("model"), prompt=prompt
     )
+    return parts
