@@ -20,7 +20,7 @@ const numbered = (...values) =>
 
 export async function pauses(t, { cluster, page, open, see, button, confirm }) {
   const { request } = cluster;
-  const namespace = "shop";
+  const namespace = "helpdesk";
   const capabilities = ["chat", "refund"];
   const worker = await cluster.worker({
     name: "support",
@@ -69,7 +69,7 @@ export async function pauses(t, { cluster, page, open, see, button, confirm }) {
 
   async function screenshot(name) {
     if (process.env.SCREENSHOTS)
-      await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`), fullPage: true });
+      await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`) });
   }
 
   await page.goto(cluster.dashboard);

@@ -201,7 +201,7 @@ export async function tasks(route) {
           ["Capabilities", (task) => tags(task.spec.capabilities)],
           hasLabels && ["Labels", (task) => labels(ownLabels(task.spec))],
           isPaused && ["Version", ({ run }) => (run?.version ? shortVersion(run.version) : NONE)],
-          isPaused && ["Failing step", failingCell],
+          isPaused && ["Failing step", failingCell, "tight"],
           isFailures && ["Error", (task) => h("span.clamp", null, firstLine(task.error ?? ""))],
           !isPaused && [attemptsTitle, (task) => count(task.attempts), "number"],
           isPaused
