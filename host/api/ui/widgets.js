@@ -85,7 +85,7 @@ export const withCode = (text) =>
   text.split("`").map((part, index) => (index % 2 ? mono(part) : part));
 export const muted = (...children) => h("span.muted", null, children);
 export const digest = (hex) => h("code", { title: hex }, hex.slice(0, 12));
-/** A worker's version in a table, which has no room for a whole commit hash. */
+/** A worker's version in a table, where a whole commit hash would be too wide. */
 export const shortVersion = (version) => h("code.version", { title: version }, version);
 export const time = (at) => (at ? h("time", { title: date(at) }, relative(at)) : NONE);
 export const tags = (names) =>

@@ -204,7 +204,7 @@ function sessionLink({ namespace, capability, name }) {
 export async function task(route) {
   const path = `/v1/tasks/${encodeURIComponent(route.path[1])}`;
   const [task, why] = await Promise.all([get(path), get(`${path}/why`)]);
-  const { spec, state, workflow } = task;
+  const { spec, workflow } = task;
   const [journal, names, { progress }] = await Promise.all([
     readJournal(task),
     agentNames(route, why.decisions),
