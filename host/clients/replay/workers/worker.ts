@@ -79,7 +79,7 @@ class Interpreter {
       case "step":
         return [name, job.step(name, () => this.work(node, name))];
       case "stream": {
-        const options = { interruptible: true };
+        const options = { interruptible: true } as const;
         return [name, job.step(name, (signal) => this.stream(node, name, signal), options)];
       }
       case "signal":
