@@ -174,6 +174,9 @@ async fn tasks_and_agents(walk: &mut Walk) {
         r#"POST /v1/tasks/{deferred}/defer {{"token": {token}, "delay_ms": 3600000, "reason": "x"}}"#
     );
     walk.write("POST /v1/tasks/{id}/defer", &defer, ["x", "y"]).await;
+    let (paused, token) = walk.lease_task(&worker).await;
+    let pause = format!(r#"POST /v1/tasks/{paused}/pause {{"token": {token}, "reason": "x"}}"#);
+    walk.write("POST /v1/tasks/{id}/pause", &pause, ["x", "y"]).await;
     let (dead, token) = walk.lease_task(&worker).await;
     let fail = format!(
         r#"POST /v1/tasks/{dead}/fail {{"token": {token}, "reason": "x", "retry": false}}"#
@@ -271,6 +274,11 @@ async fn sessions(walk: &mut Walk) {
     walk.plain(&format!(r#"POST /v1/tasks/{turn}/journal {{"token": {token}, {wait}}}"#)).await;
     let signal = r#"POST /v1/sessions/chat/a/signal {"name": "x"}"#;
     walk.write("POST /v1/sessions/{capability}/{name}/signal", signal, ["x", "y"]).await;
+
+    walk.plain("POST /v1/sessions/idle/stopped/turns {}").await;
+    walk.plain("POST /v1/sessions/idle/stopped/turns {}").await;
+    let stop = "POST /v1/sessions/idle/stopped/stop {}";
+    walk.write("POST /v1/sessions/{capability}/{name}/stop", stop, ["stopped", "other"]).await;
 
     let settings = r#"POST /v1/sessions/chat/a/settings {"idle_ms": 7000000}"#;
     walk.write("POST /v1/sessions/{capability}/{name}/settings", settings, ["7", "8"]).await;

@@ -108,7 +108,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "try a task again later, without using up an attempt: {token, delay_ms, reason}"),
     route!(Post "/v1/tasks/{id}/pause", WORKER, Task, attempts::pause(body),
         "pause a run that cannot go on: {token, reason}"),
-    route!(Post "/v1/tasks:cancelling", VIEWER, Body, attempts::cancelling(body),
+    route!(Post "/v1/tasks:cancelling", WORKER, Body, attempts::cancelling(body),
         "find the tasks that are being cancelled: {ids}").effect(Effect::Read),
     route!(Post "/v1/tasks/{id}/progress", WORKER, Task, attempts::progress(body),
         "report a task's progress: {token, done_ppm, note}").effect(Effect::Liveness),

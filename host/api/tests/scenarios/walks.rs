@@ -19,6 +19,8 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/tasks/{id}/complete", "", r#"{"token": 1, "result": "r"}"#),
     ("POST /v1/tasks/{id}/fail", "", r#"{"token": 1, "reason": "r"}"#),
     ("POST /v1/tasks/{id}/defer", "", r#"{"token": 1, "delay_ms": 5}"#),
+    ("POST /v1/tasks/{id}/pause", "", r#"{"token": 1, "reason": "r"}"#),
+    ("POST /v1/tasks:cancelling", "", r#"{"ids": ["TASK"]}"#),
     ("POST /v1/tasks/{id}/progress", "", r#"{"token": 1, "done_ppm": 5}"#),
     ("POST /v1/tasks/{id}/output", "", r#"{"token": 1, "offset": 0, "chunk": "r"}"#),
     ("POST /v1/calls/{id}/output", "", r#"{"offset": 0, "chunk": "r"}"#),
@@ -40,6 +42,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("GET /v1/tasks/{id}/state", "token=1", ""),
     ("POST /v1/sessions/{capability}/{name}/turns", "", r#"{"input": "r"}"#),
     ("POST /v1/sessions/{capability}/{name}/signal", "", r#"{"name": "s", "value": "r"}"#),
+    ("POST /v1/sessions/{capability}/{name}/stop", "", r#"{"turn": "TASK"}"#),
     ("POST /v1/sessions/{capability}/{name}/settings", "", r#"{"idle_ms": 5}"#),
     ("PUT /v1/quotas/{name}", "", r#"{"queue": "a", "rate": "20/s"}"#),
     ("POST /v1/schedules", "", r#"{"name": "s", "cron": "@daily", "task": {"queue": "a"}}"#),
@@ -228,7 +231,10 @@ async fn every_route_honours_or_rejects_a_namespace() {
             // The server itself filters the events: see `events_are_filtered_by_namespace`.
             "namespace" if route.path == "/v1/events" => {}
             // Each task of the batch gets its own answer.
-            "namespace" if ["/v1/tasks:journal", "/v1/tasks:wait"].contains(&&*route.path) => {
+            "namespace"
+                if ["/v1/tasks:journal", "/v1/tasks:wait", "/v1/tasks:cancelling"]
+                    .contains(&&*route.path) =>
+            {
                 let answer = other.text().await.expect("a body");
                 assert!(answer.contains("not in namespace `other`, but in `team`"), "{answer}");
                 assert!(!asked.contains("Write"), "{asked}");

@@ -13,6 +13,7 @@ use quorate_types::run::Pause;
 use quorate_types::service::op;
 use quorate_types::text::clipped;
 use quorate_types::worker::{Deferral, EXCHANGE_ITEMS_MAX, OutputPart, WorkerRequest};
+use quorate_types::workflow::WorkflowFields;
 use quorate_types::{Payload, Request, RequestError};
 
 use crate::server::answer::{Json, NoContent};
@@ -84,17 +85,14 @@ pub(crate) async fn cancelling(input: &Input, body: TaskIds) -> ApiResult<Json<T
         return Err(ApiError::invalid(detail, "send them in several requests"));
     }
 
-    let fields = input.request(op::workflow_fields(ids.clone())).await?;
-    let mut cancelling = Vec::new();
-    for (id, fields) in ids.into_iter().zip(fields) {
-        if !fields.workflow.is_some_and(|workflow| workflow.cancelling) {
-            continue;
-        }
-        // A task of another namespace is left out like any other, so that the answer tells nothing.
-        let owned =
-            ownership::check_resource(input, "task", Resource::Task(id), &id.to_string()).await;
-        cancelling.extend(owned.is_ok().then_some(id));
+    for id in &ids {
+        ownership::check_resource(input, "task", Resource::Task(*id), &id.to_string()).await?;
     }
+
+    let fields = input.request(op::workflow_fields(ids.clone())).await?;
+    let is_cancelling = |fields: WorkflowFields| fields.workflow.is_some_and(|it| it.cancelling);
+    let each = ids.into_iter().zip(fields);
+    let cancelling = each.filter_map(|(id, fields)| is_cancelling(fields).then_some(id)).collect();
     Ok(Json(TaskIds::new(cancelling)))
 }
 

@@ -114,12 +114,15 @@ pub(crate) async fn stop(input: &Input, body: StopTurn) -> ApiResult<Json<StopTu
     };
 
     // A restricted worker node may not speak for an operator, so that is the second try.
-    let stop = |is_operator| op::stop_turn(id.clone(), turn, is_operator);
-    let stopped = match input.api.request_raw(stop(false), input.deadline()).await {
-        Err(RequestError::Denied(_)) => {
+    let stop = |is_operator| {
+        let request = op::stop_turn(id.clone(), turn, is_operator);
+        input.write_as(identity.map(|key| key.step(1)), request, input.deadline())
+    };
+    let stopped = match stop(false).await {
+        Err(error) if error.problem().kind == ProblemKind::Denied => {
             let what = "stopping a turn whose handler does not pause on failure";
             input.access.check_role(Role::Operator, what)?;
-            input.request(stop(true)).await?
+            stop(true).await?
         }
         stopped => stopped?,
     };

@@ -333,6 +333,7 @@ impl FakeState {
             finished: None,
             found: Vec::new(),
             workflow: None,
+            run: None,
         };
         self.tasks.insert(id, task);
         self.changed(id, None);
