@@ -165,5 +165,5 @@ fn end_delay(cx: &mut Ctx<'_>, id: TaskId) {
     task.recovery_mut().retried = Some(cx.at.now);
 
     cx.events.push(task.event(None, Some("it is being cancelled".to_owned())));
-    cx.store.put(task);
+    cx.store.replace(task);
 }

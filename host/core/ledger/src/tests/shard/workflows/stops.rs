@@ -121,6 +121,19 @@ fn graceful_cancel_ends_a_delay_that_began_before_it_or_without_knowing_of_it() 
 }
 
 #[test]
+fn graceful_cancel_keeps_a_task_in_its_queue_if_its_delay_is_already_over() {
+    let mut run = Run::new();
+    let lease = run.begin();
+    run.write_newest(adds(lease, [step("book", "")]));
+    run.defer_for_an_hour(lease);
+    run.sweep_after(3_600_000);
+
+    run.cancel_gracefully(lease.0);
+    assert_eq!(run.ledger.ready_queues(run.now).count(), 1);
+    run.restart();
+}
+
+#[test]
 fn outcome_tells_a_failed_compensation_from_an_aborted_one() {
     let mut run = Run::new();
     let [failing, aborted] = [(); 2].map(|()| run.begin());
