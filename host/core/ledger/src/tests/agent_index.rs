@@ -34,6 +34,7 @@ fn has(agent: &Agent, tag: Tag<'_>) -> bool {
         Tag::Namespace(name) => agent.spec.namespace == name,
         Tag::Capability(name) => agent.spec.capabilities.names().iter().any(|one| one == name),
         Tag::Queue(name) => agent.options.queues.contains(name),
+        Tag::Version(version) => agent.profile.version.as_deref() == Some(version),
     }
 }
 

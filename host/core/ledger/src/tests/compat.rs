@@ -232,6 +232,11 @@ fn shard_commands() -> Samples<ShardCommand> {
         "write-with-notes" => WriteWithNotes(noted_write()),
         "write-with-ancestors" => WriteWithAncestors(noted_write()),
         "write-while-leaving" => WriteWhileLeaving(noted_write()),
+        "pause" => Pause(quorate_types::run::Pause { task: task(), token: TOKEN, reason: "why".into() }),
+        "resume" => Resume(vec![crate::Resumption { task: task(), attempts: 2, version: Some("v2".into()) }]),
+        "retry-paused" => RetryPaused(TaskSelector::Id(task())),
+        "cancel-with-outcome" => CancelWithOutcome(TaskSelector::Id(task()), 1500),
+        "stop-turn" => StopTurn(session_id(), task(), true),
         "submit-turns" => SubmitTasks(crate::TaskBatch::group(vec![turn()])),
         "write-with-events" => WriteWithNotes(sending_write()),
         "finish-turn" => Finish { namespace: None, attempts: vec![(end_of_turn(), None)] },
@@ -422,7 +427,9 @@ fn outcomes_match_frozen_samples() {
 #[test]
 fn delay_marks_match_frozen_samples() {
     let states = [("delay", true), ("start-time", false)].map(|(name, has_delay)| {
-        (name.to_owned(), RecoveryState { has_delay: Some(has_delay), ..RecoveryState::default() })
+        let mut state = RecoveryState::default();
+        state.has_delay = Some(has_delay);
+        (name.to_owned(), state)
     });
     let decode = |bytes: &[u8]| cbor::decode(bytes, bytes.len()).expect("a recovery state");
     check("delay-marks", &states, cbor::encode, decode);

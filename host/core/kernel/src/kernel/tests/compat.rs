@@ -107,6 +107,9 @@ fn worker_requests() -> Samples<WorkerRequest> {
         "defer-task" => DeferTask(Deferral {
             task: task(), token: TOKEN, delay_ms: 1500, reason: "why".into(),
         }),
+        "pause-task" => PauseTask(quorate_types::run::Pause {
+            task: task(), token: TOKEN, reason: "why".into(),
+        }),
         "call-output" => CallOutput { call: WORKER_CALL, part: output_part(), is_last: true },
         "defer-call" => DeferCall { call: WORKER_CALL, delay_ms: 1500, reason: "why".into() },
         "call-response" => CallResponse {
@@ -253,6 +256,8 @@ fn session_requests() -> Samples<SessionRequest> {
     let query =
         |stream| EventQuery { stream, turn: Some(task()), after: 7, waits: true, consistency };
     variants!(SessionRequest;
+        "search" => Search(listing.clone(), None, "ann".into(), consistency),
+        "stop" => Stop { session: session_id(), turn: task(), is_operator: true },
         "list" => List(listing, Some("chat".into()), consistency),
         "get" => Get(session_id(), consistency),
         "state" => State(session_id(), StateQuery::Key("key".into()), consistency),
@@ -284,6 +289,7 @@ fn workflow_requests() -> Samples<WorkflowRequest> {
         "journal" => Journal { task: task(), after: 5, consistency },
         "tree" => Tree { task: task(), limit: 6, consistency },
         "fields" => Fields(vec![task()]),
+        "retry-paused" => RetryPaused(TaskSelector::Id(task())),
         "roots" => Roots(TaskQuery::default(), consistency),
         "search" => Search(TaskQuery::default().into(), consistency),
         "write-with-notes" => Write(noted_write()),
@@ -544,6 +550,7 @@ fn task_view() -> TaskInfo {
         finished: Some(Time(TIME.0 + 2)),
         found: vec![attestation],
         workflow: None,
+        run: None,
     }
 }
 
@@ -631,6 +638,7 @@ fn node_facts() -> doctor::NodeFacts {
         }],
         evictions: None,
         full: Vec::new(),
+        paused_runs: Vec::new(),
     };
     doctor::NodeFacts {
         node: NODE,
