@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_types::session::LABEL_SESSION;
 use quorate_types::task_info::TaskInfo;
 use quorate_types::{EventKind, Index, NodeId, Payload, TaskId, TaskState, Token};
 
@@ -18,6 +19,10 @@ use crate::stats::Stats;
 
 /// The capability of deployed replicas. The results of their tasks come from [`result_under`].
 pub(crate) const DEPLOYED: &str = "deployed";
+
+/// The reasons for which a paused run, or one in a backoff, is queued before its time.
+pub(super) const ENDS_OF_DELAY: [&str; 3] =
+    ["it is being cancelled", "a worker of another version is up", "its session got a message"];
 
 /// A result that tells which lease's work made it.
 pub(crate) fn result_under(token: Token) -> Payload {
@@ -80,12 +85,16 @@ impl Tasks {
             };
         };
         // A suspended task is queued, and so is one that has woken. `workflows` tells them apart.
-        if [before.state, state] == [TaskState::Queued; 2] && Program::of(labels).is_some() {
+        // The same holds for a turn that comes to the front of its line.
+        let may_wake = Program::of(labels).is_some() || labels.contains_key(LABEL_SESSION);
+        if [before.state, state] == [TaskState::Queued; 2] && may_wake {
             return Ok(());
         }
         // Scripts also wait in lines, and operators retry them. `sessions` checks when they may run.
         let is_idle = !matches!(before.state, TaskState::Leased | TaskState::Completed);
-        if is_idle && state == TaskState::Queued && Script::of(labels).is_some() {
+        let ends_delay = before.state == TaskState::Retrying
+            && reason.as_deref().is_some_and(|reason| ENDS_OF_DELAY.contains(&reason));
+        if state == TaskState::Queued && (ends_delay || is_idle && Script::of(labels).is_some()) {
             self.entries.insert(task, TaskEntry { state, ..before });
             return Ok(());
         }

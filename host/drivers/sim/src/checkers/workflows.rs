@@ -9,7 +9,7 @@ mod journal;
 pub(crate) mod program;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem::take;
+use std::mem::{replace, take};
 
 use quorate_ledger::{Ledger, Views};
 use quorate_types::workflow::{
@@ -20,6 +20,7 @@ use quorate_types::{EventKind, GroupId, TaskId, TaskState, Time, Token};
 use self::interpreter::interpret;
 use self::journal::Journal;
 use self::program::{Program, number_of};
+use super::tasks::ENDS_OF_DELAY;
 use crate::invariant::{Invariant, Verdict};
 use crate::stats::Stats;
 
@@ -46,13 +47,22 @@ struct Record {
     requested: BTreeMap<Token, Wait>,
     /// Present while the task is suspended.
     wait: Option<Wait>,
+    is_retrying: bool,
     end: Option<End>,
 }
 
 impl Record {
     fn new(task: TaskId, program: Program) -> Self {
-        let (journal, detached, requested) = (Journal::new(task), BTreeSet::new(), BTreeMap::new());
-        Self { program, journal, attached_to: None, detached, requested, wait: None, end: None }
+        Self {
+            program,
+            journal: Journal::new(task),
+            attached_to: None,
+            detached: BTreeSet::new(),
+            requested: BTreeMap::new(),
+            wait: None,
+            is_retrying: false,
+            end: None,
+        }
     }
 }
 
@@ -130,6 +140,7 @@ impl Workflows {
         };
         record.journal.set_lease(token.filter(|_token| state == TaskState::Leased));
         let wait = record.wait.take();
+        let was_retrying = replace(&mut record.is_retrying, state == TaskState::Retrying);
         if state.is_final() {
             let is_completed = state == TaskState::Completed;
             record.end = Some(End { order: self.ends, is_completed });
@@ -147,6 +158,7 @@ impl Workflows {
         }
         match (*token, wait) {
             (None, Some(wait)) => self.woken.push((task, wait)),
+            (None, None) if was_retrying && ENDS_OF_DELAY.contains(&reason) => {}
             (None, None) => {
                 return Invariant::Wakeup.violated(format!("{task} woke, but was not suspended"));
             }

@@ -32,7 +32,7 @@ pub fn run_paused_turn(seed: u64, shards: u16, faults: &Faults) -> Outcome {
     run_script(seed, shards, faults, Invariant::NeverAbandoned, async |fixture| {
         let node = |nth: u64| NODES[usize::try_from((seed + nth) % 3).unwrap_or(0)];
         let old = Worker::register(fixture, node(0), "v1").await?;
-        let turn = Turn::send(fixture, node(1)).await?;
+        let turn = Turn::send(fixture, node(1), 1).await?;
 
         let mut token = turn.lease(&[old], old).await?;
         turn.pay(token).await?;
@@ -50,7 +50,7 @@ pub fn run_paused_turn(seed: u64, shards: u16, faults: &Faults) -> Outcome {
         turn.pause(token).await?;
         turn.expect_to_stay_paused(&both).await?;
 
-        let next = Turn::send(fixture, node(1)).await?;
+        let next = Turn::send(fixture, node(1), 2).await?;
         let token = turn.lease(&[new], new).await?;
         turn.pause(token).await?;
 
@@ -115,10 +115,10 @@ fn session() -> SessionId {
 }
 
 impl<'a> Turn<'a> {
-    async fn send(fixture: &'a Fixture, node: NodeId) -> Result<Self, String> {
+    async fn send(fixture: &'a Fixture, node: NodeId, number: u64) -> Result<Self, String> {
         let capabilities = vec![CAPABILITY.to_owned()];
         let spec = TaskDefinition { capabilities, ..TaskDefinition::default() }.in_session(SESSION);
-        let task = submit(fixture, node, Submission::new(spec, (0, 0, 0))).await?;
+        let task = submit(fixture, node, Submission::new(spec, (0, 0, number))).await?;
         Ok(Self { fixture, node, task })
     }
 

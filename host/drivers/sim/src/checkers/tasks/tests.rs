@@ -50,6 +50,7 @@ fn view(state: TaskState, result: Option<Payload>) -> TaskInfo {
         finished: None,
         found: Vec::new(),
         workflow: None,
+        run: None,
     }
 }
 
