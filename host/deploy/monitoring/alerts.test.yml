@@ -45,6 +45,21 @@ tests:
             exp_annotations:
               summary: "A task in queue mail has waited for more than 15 minutes."
               description: "Run `quorate queue ls`, and `quorate task why` for a waiting task."
+  - name: paused runs alert until they are retried
+    interval: 1m
+    input_series:
+      - series: 'quorate_runs_paused{job="quorate", instance="a"}'
+        values: 0x4 3x5 0x5
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuorateRunsPaused
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations:
+              summary: "Runs are paused after a failure, and wait for a repair."
+              description: "Run `quorate doctor`, which names the namespaces, and `quorate task ls --paused`."
+      - eval_time: 14m
+        alertname: QuorateRunsPaused
   - name: agents that are replaced before they count as down raise no alert
     interval: 1m
     input_series:

@@ -145,6 +145,14 @@ groups:
         annotations:
           summary: "Tasks are ready, and no live agent can take them."
           description: "Run `quorate doctor`, which names the queues and the capabilities."
+      - alert: QuorateRunsPaused
+        expr: quantile by (job) (0.5, quorate_runs_paused) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Runs are paused after a failure, and wait for a repair."
+          description: "Run `quorate doctor`, which names the namespaces, and `quorate task ls --paused`."
       - alert: QuorateDeploymentStuck
         expr: quantile by (job) (0.5, quorate_deployments_waiting) > 0
         for: 10m
