@@ -223,6 +223,26 @@ async fn divergence_is_a_warning_and_stops_a_strict_agent_before_its_new_work() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn strict_agent_pauses_at_a_skipped_signal_and_waits_for_other_code_in_a_cancel() {
+    let cluster = one_slot().await;
+    let read = async |task| cluster.client.task_with_workflow(task, Linearizable).await.ok();
+
+    let denied = start(&cluster, "strict; until 2 signal approval; step pay").await;
+    await_wait(&cluster, denied, "approval").await;
+    send(&cluster, denied, "approval").await;
+    until_async("the pause", async || read(denied).await?.run?.paused).await;
+    assert_eq!(names(&cluster, denied).await, ["approval"]);
+
+    // Only the second attempt has the code that skips `book`.
+    let script = "strict; until 2 step book; from 3 step book; from 2 until 3 step other; \
+                  try signal paid; step release";
+    let trip = start(&cluster, script).await;
+    await_wait(&cluster, trip, "paid").await;
+    cluster.run(&format!("task cancel {trip} --grace 10m"));
+    assert_eq!(answers(&cluster, trip).await, "book@1; refused; release@3");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn loop_with_short_waits_is_not_replayed_at_every_turn() {
     let cluster = one_slot().await;
     let task = start(&cluster, "turns 200; done").await;

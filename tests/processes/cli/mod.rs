@@ -8,6 +8,7 @@ mod input;
 mod locks;
 mod mcp;
 mod misread;
+mod pauses;
 mod plugins;
 mod recovery;
 mod sessions;
