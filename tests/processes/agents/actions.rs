@@ -103,6 +103,7 @@ async fn take_lock(cluster: &TestCluster, probe: &str, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn complete_flow_runs_inside_one_agent() {
     let mut cluster = TestCluster::launch(|dir| {
         let file = write_file(dir, "probe.wasm", ACTIONS_PROBE);
@@ -191,6 +192,7 @@ async fn tasks_are_submitted_awaited_and_cancelled_within_the_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn locks_end_with_their_handle_instance_or_node() {
     let mut cluster = two_probes().await;
     let mut tokens = vec![take_lock(&cluster, "p1", "app/x").await];
@@ -245,6 +247,7 @@ async fn messages_do_not_wait_and_are_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn leaders_are_notified_in_order_and_only_by_their_node() {
     let mut cluster = two_probes().await;
     ask(&cluster, "p1", "join team").await;

@@ -53,6 +53,7 @@ fn hang_up_on_requests() -> (String, Arc<AtomicUsize>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn post_to_a_server_that_hangs_up_is_sent_once() {
     let (host, requests) = hang_up_on_requests();
     let env = TestCluster::launch(|dir| {
@@ -128,6 +129,7 @@ async fn whole_responses_keep_their_headers_and_name_their_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn configured_proxy_carries_only_allowed_requests() {
     let [mut proxy, mut allowed, other] = [(); 3].map(|()| Mock::start());
     let env = TestCluster::launch(|dir| {

@@ -80,6 +80,7 @@ async fn restart_removes_scratch_files_and_a_backup_keeps_mounts() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn bad_mounts_are_refused_before_any_upload() {
     let dir = tempfile::tempdir().expect("a folder");
     for name in ["large", "linked", "good"] {

@@ -34,6 +34,7 @@ async fn begin(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn programs_stream_in_both_directions() {
     let mut mock = Mock::start();
     let env = TestCluster::launch(|dir| {

@@ -8,6 +8,7 @@ use reqwest::{Method, StatusCode};
 use crate::harness::{TIMEOUT, TestCluster, http, send_signal, until, until_async};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn returning_node_commits_no_write_of_a_revoked_token() {
     let mut cluster = TestCluster::of(3).await;
     until("the newest level", || {

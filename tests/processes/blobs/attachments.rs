@@ -105,6 +105,7 @@ fn serve(cluster: &TestCluster) -> tokio::task::AbortHandle {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn attachments_are_kept_repaired_and_backed_up() {
     let mut cluster = archiving_cluster().await;
     let handlers = serve(&cluster);
@@ -146,6 +147,7 @@ async fn attachments_are_kept_repaired_and_backed_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn attachments_are_erased_with_their_records() {
     let cluster = TestCluster::of(1).await;
     let handlers = serve(&cluster);

@@ -132,6 +132,7 @@ pub(super) async fn archiving_cluster() -> TestCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn removed_customer_is_in_no_file_and_no_new_backup() {
     let mut cluster = archiving_cluster().await;
     let handlers = Worker::new(cluster.at(0)).task("order", order).session("chat", chat);
@@ -190,6 +191,7 @@ async fn removed_customer_is_in_no_file_and_no_new_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn killed_compaction_loses_nothing_and_a_missed_node_is_named() {
     let mut cluster = TestCluster::of(3).await;
     let mut blobs = Vec::new();
@@ -237,6 +239,7 @@ async fn killed_compaction_loses_nothing_and_a_missed_node_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn removed_turn_accounts_for_only_one_of_two_uploads() {
     let cluster = TestCluster::of(1).await;
     let client = &cluster.client;
@@ -265,6 +268,7 @@ async fn removed_turn_accounts_for_only_one_of_two_uploads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn mounts_repeated_inputs_and_decisions_are_erased() {
     let cluster = TestCluster::of(1).await;
     let client = &cluster.client;

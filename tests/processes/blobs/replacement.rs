@@ -37,6 +37,7 @@ async fn cluster_that_grew_from_one_server_survives_its_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn replacing_every_server_loses_nothing() {
     replace_every_server(300, 6).await;
 }

@@ -55,6 +55,7 @@ fn contexts_are_added_selected_and_removed() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn tls_cluster_is_joined_limited_drained_and_survives_its_first_node() {
     let shell = Shell::open("access");
     let run = |script: &str| run(&shell, script);

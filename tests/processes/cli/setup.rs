@@ -146,6 +146,7 @@ async fn assert_every_setting_is_used(env: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn export_and_apply_reproduce_every_setting_on_an_empty_cluster() {
     let (source, target) = tokio::join!(signed_cluster(2), signed_cluster(1));
     let dir = source.path("work");

@@ -119,6 +119,7 @@ fn restore(env: &TestCluster, node: u64, file: &Path, rest: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn restore_in_place_never_reuses_tokens_or_revisions() {
     let mut env = TestCluster::sharded(3, 2).await;
     let client = env.connect();

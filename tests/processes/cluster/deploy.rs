@@ -147,6 +147,7 @@ fn wait_until_formed(lan: &Lan) {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn stateful_set_forms_a_cluster_and_survives_rescheduling_and_a_lost_volume() {
     let Some(lan) = Lan::new(4) else { return };
     for name in ["quorate", "quorate-api"].map(dns_names).concat() {

@@ -117,6 +117,7 @@ fn four_commands_form_a_cluster_that_outlives_its_first_node_and_its_addresses()
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn members_listed_by_address_are_found_again_by_config_seeds_and_mdns() {
     let Some(lan) = Lan::new(NODES + 1) else { return };
     let advertise = |host| vec!["--advertise".to_owned(), lan.address(host).to_string()];

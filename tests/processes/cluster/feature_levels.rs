@@ -20,6 +20,7 @@ async fn submit(client: &Client, count: usize, acked: &mut Vec<TaskId>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn feature_level_needs_all_members_and_excludes_older_binaries() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_cluster(dir.path(), 3, Vec::new());

@@ -201,6 +201,7 @@ fn invited_nodes_form_a_cluster_and_bad_tokens_change_nothing() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn worker_joins_without_the_secret_and_returns_after_its_removal() {
     let machine = Machine::new();
     let [a, w] = ["a", "w"].map(Flags::new);

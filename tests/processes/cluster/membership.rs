@@ -230,6 +230,7 @@ async fn member_is_replaced_beside_compactions_on_slow_disks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn node_rejoins_by_config_after_all_peers_were_replaced() {
     let mut env = start(1).await;
     env.kill_node(0).expect("a live node");
@@ -251,6 +252,7 @@ async fn node_rejoins_by_config_after_all_peers_were_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn cluster_recovers_from_one_survivor() {
     let mut env = start(2).await;
     let file = env.dir().join("node-1/node.toml").display().to_string();

@@ -52,6 +52,7 @@ pub(crate) async fn until_caught_up(client: &Client, cluster: &Path, blobs: &[Di
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn backup_with_two_of_five_servers_down_is_whole_or_says_what_it_lacks() {
     let mut env = TestCluster::of(5).await;
     // Below level 26, the checksum would count as a blob that a stopped server may have.

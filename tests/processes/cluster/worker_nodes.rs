@@ -142,6 +142,7 @@ async fn fleet_survives_the_loss_of_a_third(workers: usize, tasks: usize) -> usi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn eight_nodes_finish_every_task_once_although_workers_die() {
     fleet_survives_the_loss_of_a_third(5, 300).await;
 }
@@ -201,6 +202,7 @@ async fn worker_without_a_server_stops_its_task_when_the_lease_runs_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn late_result_of_a_cut_off_worker_is_fenced() {
     let cluster = server_and_slow_worker(3_000).await;
     let (server, worker) = (cluster.at(0), cluster.at(1));
@@ -271,6 +273,7 @@ async fn copy_of_a_running_worker_exits_and_leaves_the_original_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn dev_starts_workers_and_finds_them_again() {
     let dir = tempfile::tempdir().expect("a folder");
     let path = |name: &str| dir.path().join(name).display().to_string();

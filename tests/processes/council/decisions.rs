@@ -75,6 +75,7 @@ async fn seven_members_decide_although_one_is_byzantine_and_one_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn key_decides_one_proposal_at_every_node_and_after_a_restart() {
     /// More heights than lie between two checkpoints, so that keys must come from the archive.
     const HEIGHTS: u64 = 260;

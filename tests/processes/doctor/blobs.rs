@@ -17,6 +17,7 @@ impl Operator {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn blob_is_missing_while_its_holder_is_down_and_lost_once_the_operator_says_so() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_cluster(dir.path(), 3, Vec::new());

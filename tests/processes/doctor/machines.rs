@@ -50,6 +50,7 @@ fn fill(mount: &Mount, name: &str, free: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn disk_that_fills_up_is_reported_before_and_after_its_node_lags() {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(200)) else { return };
     let dir = tempfile::tempdir().expect("a folder");

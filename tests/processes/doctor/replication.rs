@@ -12,6 +12,7 @@ use crate::harness::{
 use crate::switched::SwitchedCluster;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn loss_of_the_leader_and_a_follower_fires_no_leader() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_cluster_with_workers(dir.path(), 3, &[worker(&[], Vec::new())]);
@@ -80,6 +81,7 @@ async fn healthy_cluster_has_no_findings_until_it_has_too_few_voters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn cut_link_is_named_by_a_third_node_and_by_its_ends() {
     let dir = tempfile::tempdir().expect("a folder");
     let workers = [worker(&[], Vec::new())];

@@ -279,6 +279,7 @@ async fn council_resumes_when_full_disks_are_freed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn full_disk_rejects_writes_until_freed() {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(100)) else { return };
     let mut cluster = cluster(&mount.point, 1, Path::new(QUORATE));
@@ -346,6 +347,7 @@ async fn cluster_on_own_disks(dir: &Path) -> Option<(Vec<Mount>, LocalCluster)> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn leader_with_full_disk_hands_over_and_says_so() {
     let dir = tempfile::tempdir().expect("a folder");
     let Some((mounts, mut cluster)) = cluster_on_own_disks(dir.path()).await else { return };

@@ -159,6 +159,7 @@ fn commands(nodes: &Nodes, log: std::path::PathBuf) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn gossip_keys_work_on_every_node_with_and_without_a_quorum() {
     let mut cluster = TestCluster::with_workers(3, &vec![worker(&[], Vec::new()); 2]).await;
     let admin = cluster.connect();

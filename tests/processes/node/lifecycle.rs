@@ -73,6 +73,7 @@ fn second_signal_skips_in_flight_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn voter_that_lost_its_directory_is_rejected() {
     let mut cluster = TestCluster::of(3).await;
     cluster.kill_node(1).expect("a live node");
@@ -101,6 +102,7 @@ async fn voter_that_lost_its_directory_is_rejected() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn dev_leaves_neither_processes_nor_directories_behind() {
     for signal in ["INT", "TERM"] {
         let dir = tempfile::tempdir().expect("a folder");

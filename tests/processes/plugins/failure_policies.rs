@@ -169,6 +169,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn twenty_swaps_lose_nothing_and_each_policy_takes_effect() {
     let env = start(3, &[]).await;
     let policies = [

@@ -94,6 +94,7 @@ async fn expect_tasks(env: &TestCluster, balancers: [&str; 4], failure: [&str; 4
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn scoped_policies_serve_only_their_own_work() {
     let mut env = TestCluster::sharded(3, 2).await;
     let workers = ["default", "shop"].map(|namespace| {

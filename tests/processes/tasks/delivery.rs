@@ -163,6 +163,7 @@ impl Unrenewed {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn planned_transfers_and_shutdown_do_not_extend_leases() {
     let env = TestCluster::sharded(3, 1).await;
     let ttl = Duration::from_secs(6);
@@ -403,6 +404,7 @@ async fn work(client: Client, name: String, acknowledged: Acknowledged) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn four_thousand_tasks_complete_exactly_once_despite_worker_kills() {
     complete_despite_worker_kills(4_000).await;
 }

@@ -93,6 +93,7 @@ async fn commands_work_at_a_worker_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn schedules_fire_once_across_a_leader_kill() {
     let mut cluster = start().await;
     let client = cluster.connect();

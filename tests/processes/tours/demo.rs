@@ -129,6 +129,7 @@ fn requeued_and_lost_nothing(options: &[&str]) -> u64 {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn dropped_completion_is_detected() {
     let output =
         demo(env!("CARGO_BIN_EXE_quorate-faulty"), &["--fault", "drop-completion=40"], &[]);

@@ -139,6 +139,7 @@ impl Drop for Ends<'_> {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn rotation_under_load_survives_a_killed_node_in_each_phase() {
     let machine = Machine::new();
     let nodes = ["a", "b", "c", "v", "w"].map(Flags::new);
@@ -249,6 +250,7 @@ fn rotation_under_load_survives_a_killed_node_in_each_phase() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn mounted_secret_is_rotated_from_a_file_while_a_server_is_offline() {
     let machine = Machine::new();
     let [first, second] = [(); 2].map(|()| quorate_node::new_key());
@@ -413,6 +415,7 @@ fn keyring_survives_a_restore_when_the_config_has_a_bare_name() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn returning_nodes_refuse_a_retired_token_once_they_reach_a_peer_without_a_quorum() {
     let machine = Machine::new();
     let [a, b, c, w] = ["a", "b", "c", "w"].map(Flags::new);
