@@ -27,7 +27,7 @@ async def awaiting(job: Job, message: str) -> str:
         await asyncio.Event().wait()
 
     try:
-        return await job.step("model", model, interruptible=True)
+        return str(await job.step("model", model, interruptible=True))
     except Cancelled as stop:
         return "".join(stop.events)
 
