@@ -45,7 +45,11 @@ impl Ledger {
         let mut found = Vec::new();
         for (kind, runs) in self.shard.tasks().runs().paused() {
             let others = system.agents_for(&kind.wanted).filter(|agent| {
+                // A handler without the option could make the run a dead letter.
+                let is_safe =
+                    !kind.pauses || agent.profile.pauses(kind.wanted.capabilities.names());
                 agent.profile.version != kind.version
+                    && is_safe
                     && agent.serves(&kind.queue)
                     && takes_work(agent)
             });

@@ -90,6 +90,10 @@ impl Ledger {
             return SessionStatus::Stopping;
         }
 
+        if journals.paused_within(turn, self.shard.tasks()).next().is_some() {
+            return SessionStatus::Paused;
+        }
+
         let mut awaited = journals.awaited(turn);
         match self.shard.task(turn).map(|task| &task.progress().stage) {
             Some(Phase::Queued) => SessionStatus::Queued,

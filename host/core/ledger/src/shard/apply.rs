@@ -104,7 +104,7 @@ impl Shard {
             }
             ShardOperation::Defer(deferral) => attempts::defer(cx, deferral),
             ShardOperation::Pause(pause) => attempts::pause(cx, journals, pause),
-            ShardOperation::Resume(runs) => Ok(attempts::resume(cx, journals, runs)),
+            ShardOperation::Resume(runs) => Ok(attempts::resume(cx, runs)),
 
             ShardOperation::AdoptAgents { from, agents } => {
                 Ok(attempts::adopt_agents(cx, epochs, journals, from, agents))

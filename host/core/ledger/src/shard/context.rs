@@ -184,6 +184,31 @@ impl Ctx<'_> {
         self.store.put(task);
     }
 
+    /// Gives a task all its attempts again. Its history stays, and so does a suspicion.
+    pub(super) fn start_over(&mut self, mut task: Task, stage: Phase, reason: &str) {
+        task.update_run(|run| {
+            run.outage = None;
+            run.is_permanent = false;
+        });
+
+        let progress = task.progress_mut();
+        progress.stage = stage;
+        progress.error = None;
+        progress.failures = 0;
+        progress.lost = 0;
+        progress.attestations.clear();
+        progress.blobs.clear();
+        progress.node_failures.clear();
+
+        let recovery = task.recovery_mut();
+        recovery.losses = 0;
+        recovery.retried = Some(self.at.now);
+        task.derive_wanted();
+
+        self.events.push(task.event(None, Some(reason.to_owned())));
+        self.store.replace(task);
+    }
+
     /// Changes the record of a task whose state stays the same.
     pub(super) fn amend(&mut self, id: TaskId, change: impl FnOnce(&mut Task)) {
         let Some(mut task) = self.task(id).map(|task| Task::clone(task)) else { return };

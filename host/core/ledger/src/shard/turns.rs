@@ -13,7 +13,7 @@ use super::context::Ctx;
 use super::journals::{CancelKind, Journals};
 use super::sessions::place_of;
 use super::task::{Phase, Task};
-use crate::limits::{check_settings, check_task_or_turn};
+use crate::limits::{SWEEP_MAX, check_settings, check_task_or_turn};
 use crate::outcome::{Outcome, StepResult};
 
 /// Acts on the turns whose change is reported in the events from `seen` on.
@@ -72,11 +72,13 @@ fn current(cx: &Ctx<'_>, id: &SessionId) -> Option<TaskId> {
     cx.store.sessions().get(id)?.current
 }
 
-/// Tries a paused turn again, because its session has got a message.
-fn resume_current(cx: &mut Ctx<'_>, journals: &mut Journals, id: &SessionId) {
-    let current = current(cx, id).and_then(|turn| cx.task(turn));
-    if let Some(paused) = current.filter(|task| task.is_paused()).map(|task| Task::clone(task)) {
-        journals.requeue_because(cx, paused, "its session got a message");
+/// Tries the paused runs of the current turn again, because its session has got a message.
+fn resume_current(cx: &mut Ctx<'_>, journals: &Journals, id: &SessionId) {
+    let Some(turn) = current(cx, id) else { return };
+
+    let paused = journals.paused_within(turn, cx.tasks()).take(SWEEP_MAX);
+    for task in paused.map(|task| Task::clone(task)).collect::<Vec<_>>() {
+        cx.start_over(task, Phase::Queued, "its session got a message");
     }
 }
 

@@ -171,7 +171,7 @@ impl TurnView {
     }
 }
 
-/// What a session's current turn is doing.
+/// The status of a session's current turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -241,7 +241,7 @@ pub struct SessionView {
     /// The turn at the head of the line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<TaskId>,
-    /// What that turn is doing. Absent only if a server of an older release has answered.
+    /// The status of that turn. Absent only if a server of an older release has answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<SessionStatus>,
     /// The events after this offset belong to turns that have not ended.

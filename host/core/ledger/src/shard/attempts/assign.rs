@@ -73,8 +73,9 @@ fn assign_one(
     let resumes = task.start_attempt(lease, decision);
     task.update_run(|run| {
         run.version = assignment.version;
-        // A run whose results are compared has no journal to keep.
-        run.pauses = assignment.pauses && !is_compared;
+        // A run whose results are compared has no journal to keep. Other runs keep the option,
+        // also if a rollout gives an attempt to a worker without it.
+        run.pauses |= assignment.pauses && !is_compared;
     });
 
     cx.events.push(task.event(task.lease(), resumes.then(|| "resumed".to_owned())));

@@ -10,7 +10,7 @@ use crate::limits::clip;
 use crate::outcome::{Outcome, StepResult};
 use crate::shard::context::Ctx;
 use crate::shard::journals::Journals;
-use crate::shard::task::Task;
+use crate::shard::task::{Phase, Task};
 
 /// A run that is being cancelled waits this long instead of pausing, since a worker with other code
 /// may yet compensate. The delay is part of the replicated state.
@@ -36,11 +36,9 @@ pub(in crate::shard) fn pause(cx: &mut Ctx<'_>, journals: &Journals, pause: Paus
     Ok(Outcome::Done)
 }
 
-pub(in crate::shard) fn resume(
-    cx: &mut Ctx<'_>,
-    journals: &mut Journals,
-    runs: Vec<Resumption>,
-) -> Outcome {
+/// Unlike an operator's retry, this leaves failed children alone. They may have been cancelled on
+/// purpose, or be allowed only one attempt.
+pub(in crate::shard) fn resume(cx: &mut Ctx<'_>, runs: Vec<Resumption>) -> Outcome {
     for Resumption { task: id, attempts, version } in runs {
         let Some(task) = cx.task(id) else { continue };
         if !task.is_paused() || task.progress().attempts != attempts {
@@ -49,7 +47,7 @@ pub(in crate::shard) fn resume(
 
         let mut task = Task::clone(task);
         task.note_resumption(version);
-        journals.requeue_because(cx, task, "a worker of another version is up");
+        cx.start_over(task, Phase::Queued, "a worker of another version is up");
     }
     Outcome::Done
 }

@@ -16,6 +16,8 @@ use crate::shard::context::Ctx;
 use crate::shard::task::{Phase, Task};
 
 const STOP_GRACE: Duration = Duration::from_millis(STOP_GRACE_MS);
+/// How long a turn that was stopped before its start waits for a worker.
+const START_WAIT_MAX: Duration = Duration::from_secs(600);
 const OUT_OF_TIME: &str = "cancelled at the end of its grace period";
 
 /// The rules of a cancel.
@@ -132,11 +134,14 @@ impl Journals {
         });
     }
 
-    /// Ends a task whose grace period is over, unless it is stopped and a step still runs.
+    /// Ends a task whose grace period is over, unless it is stopped and still needs time.
     pub(super) fn end_grace(&mut self, cx: &mut Ctx<'_>, id: TaskId) {
         let now = cx.at.now;
         let task = cx.tasks().unfinished(id).cloned();
-        if task.as_ref().is_some_and(|task| self.is_finishing_steps(task)) {
+        if task
+            .as_ref()
+            .is_some_and(|task| self.is_finishing_steps(task) || self.awaits_start(task, now))
+        {
             return self.restart_grace(now, id);
         }
 
@@ -148,6 +153,13 @@ impl Journals {
         }
         cx.end_if_open(id, Phase::Cancelled { at: now }, OUT_OF_TIME);
         self.on_finished(cx, id);
+    }
+
+    /// Whether a stopped turn has yet to get its chance to keep its message.
+    fn awaits_start(&self, task: &Task, now: Time) -> bool {
+        let stopped = self.entry(task.id, ENTRY_CANCEL).map(|entry| entry.content.created);
+        stopped.is_some_and(|at| now < at + START_WAIT_MAX)
+            && task.is_stopped_unstarted(now, STOP_GRACE)
     }
 
     fn is_finishing_steps(&self, task: &Task) -> bool {

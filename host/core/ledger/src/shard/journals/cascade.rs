@@ -1,5 +1,7 @@
 //! The effects of ending, cancelling and purging a task on the tasks around it.
 
+use std::sync::Arc;
+
 use quorate_types::{EventKind, TaskId};
 
 use super::cancel::CancelKind;
@@ -7,6 +9,7 @@ use super::records::Cascade;
 use super::table::Journals;
 use crate::limits::SWEEP_MAX;
 use crate::shard::context::Ctx;
+use crate::shard::task::Task;
 use crate::shard::tasks::Tasks;
 
 impl Journals {
@@ -64,6 +67,21 @@ impl Journals {
             tasks.unfinished(*child).is_some()
                 && self.parent(*child).is_some_and(|parent| !parent.detached)
         })
+    }
+
+    /// The paused runs among a task and its attached descendants.
+    pub(crate) fn paused_within<'a>(
+        &'a self,
+        id: TaskId,
+        tasks: &'a Tasks,
+    ) -> impl Iterator<Item = &'a Arc<Task>> {
+        let mut unvisited = Vec::from_iter((!tasks.runs().paused().is_empty()).then_some(id));
+        let family = std::iter::from_fn(move || {
+            let id = unvisited.pop()?;
+            unvisited.extend(self.attached_children(id, tasks));
+            Some(id)
+        });
+        family.filter_map(|id| tasks.unfinished(id)).filter(|task| task.is_paused())
     }
 
     fn run_cascade(&mut self, cx: &mut Ctx<'_>, id: TaskId) {

@@ -49,49 +49,24 @@ impl Journals {
         })
     }
 
-    /// Queues a task with all its attempts. Its history stays, and so does a suspicion.
-    pub(in crate::shard) fn requeue(&mut self, cx: &mut Ctx<'_>, task: Task) {
-        self.requeue_because(cx, task, "retried by its owner");
-    }
-
-    pub(in crate::shard) fn requeue_because(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        mut task: Task,
-        reason: &str,
-    ) {
+    /// Queues a task at its owner's request, and retries its failed children and dependencies.
+    pub(in crate::shard) fn requeue(&mut self, cx: &mut Ctx<'_>, mut task: Task) {
         let has_ended = task.finished().is_some();
         if has_ended && task.run().cancel.is_some() {
             self.forget_interruption(cx, task.id);
         }
         let must_wait = self.start_retry(task.id, &mut cx.store.journal_blobs());
 
-        task.update_run(|run| {
-            run.outage = None;
-            run.is_permanent = false;
-            // The code that a dead letter was tied to is what the retry should get away from.
-            if has_ended {
+        // The code that a dead letter was tied to is what the retry should get away from.
+        if has_ended {
+            task.update_run(|run| {
                 run.tie = None;
                 run.cancel = None;
-            }
-        });
+            });
+        }
 
-        let progress = task.progress_mut();
-        progress.stage = if must_wait { Phase::Suspended } else { Phase::Queued };
-        progress.error = None;
-        progress.failures = 0;
-        progress.lost = 0;
-        progress.attestations.clear();
-        progress.blobs.clear();
-        progress.node_failures.clear();
-
-        let recovery = task.recovery_mut();
-        recovery.losses = 0;
-        recovery.retried = Some(cx.at.now);
-        task.derive_wanted();
-
-        cx.events.push(task.event(None, Some(reason.to_owned())));
-        cx.store.replace(task);
+        let stage = if must_wait { Phase::Suspended } else { Phase::Queued };
+        cx.start_over(task, stage, "retried by its owner");
     }
 
     /// Prepares an operator's retry. Returns whether the task must stay suspended until its failed

@@ -25,7 +25,7 @@ pub(crate) struct RunState {
     /// The version of the latest attempt's worker.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
-    /// Whether the latest attempt's handler pauses on failure.
+    /// Whether the handler of any attempt was one that pauses on failure.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) pauses: bool,
     /// The version that the run stays with.
@@ -200,10 +200,20 @@ impl Task {
         self.update_run(|run| run.cancel.get_or_insert(new).is_stop |= is_stop);
     }
 
-    /// Whether the latest attempt began before a cancel, and may not have learnt of it.
+    /// Whether the latest attempt began before a cancel, and may not have learned of it.
     pub(crate) fn has_missed_cancel(&self) -> bool {
         let attempts = self.progress().attempts;
         self.run().cancel.is_some_and(|it| !it.has_interrupted && it.attempts == attempts)
+    }
+
+    /// Whether the task was stopped before its start, and has not had a worker for `grace` yet.
+    pub(crate) fn is_stopped_unstarted(&self, now: Time, grace: Duration) -> bool {
+        let progress = self.progress();
+        let is_unstarted = match progress.decisions.last() {
+            Some(first) => progress.attempts == 1 && now < first.at + grace,
+            None => true,
+        };
+        is_unstarted && self.run().cancel.is_some_and(|it| it.is_stop && it.attempts == 0)
     }
 
     /// Whether the latest attempt knew of a stop from its start, and never got to the interruption.

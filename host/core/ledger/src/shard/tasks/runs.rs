@@ -17,6 +17,8 @@ pub(crate) struct PausedKind {
     /// The version that failed.
     pub(crate) version: Option<String>,
     pub(crate) tried: Vec<Option<String>>,
+    /// Whether its handler pauses on failure.
+    pub(crate) pauses: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +40,7 @@ fn paused_key(task: &Task) -> Option<(PausedKind, (Time, TaskId))> {
         queue: task.spec.queue.clone(),
         version: run.version.clone(),
         tried: run.tried.clone(),
+        pauses: run.pauses,
     };
     Some((kind, (run.outage.map_or(task.created, |outage| outage.since), task.id)))
 }

@@ -4,11 +4,15 @@ use quorate_types::TaskState;
 use quorate_types::agent::Registration;
 use quorate_types::recovery::{Loss, NextAttempt, RecoveryPlan};
 use quorate_types::run::{PAUSE_AFTER_MS, Pause, RunView};
+use quorate_types::session::SessionStatus;
 
-use super::sessions::turn;
+use super::sessions::{session, turn};
 use super::*;
 use crate::tests::fixture::{assignment, worker};
 use crate::{Assignment, LostAttempt, Resumption, SystemCommand};
+
+/// A version whose handler does not pause on failure.
+const WITHOUT_OPTION: &str = "v0";
 
 impl Run {
     /// Leases a task to a handler that pauses on failure.
@@ -35,6 +39,9 @@ impl Run {
     fn deploy(&mut self, version: &str) {
         let mut registration = Registration::from(worker(version));
         registration.profile.version = Some(version.into());
+        if version != WITHOUT_OPTION {
+            registration.profile.pausing.insert("work".into());
+        }
         self.wait(Duration::from_secs(1)).apply(SystemCommand::Register(registration));
         self.wait(Duration::from_secs(1)).restart();
     }
@@ -205,4 +212,66 @@ fn parent_that_pauses_learns_whether_its_child_failed_permanently() {
 
     assert_eq!(run.entry(parent, "declined").value, Some(text("permanent")));
     assert_eq!(run.entry(parent, "cancelled").value, None);
+}
+
+#[test]
+fn worker_without_the_option_neither_resumes_a_run_nor_makes_it_a_dead_letter() {
+    let mut run = Run::new();
+    run.deploy(WITHOUT_OPTION);
+    let id = run.submit(task(&["work"]));
+    let lease = run.lease_at(id, "v1");
+    run.pause(lease);
+    assert_eq!(run.resume(), [""; 0]);
+
+    run.retry(id);
+    for _attempt in 0..5 {
+        let (_id, token) = run.lease(id);
+        run.apply(fail(id, token, true));
+        run.sweep_after(30_000);
+    }
+    assert_eq!(run.state(id), TaskState::Retrying);
+}
+
+#[test]
+fn only_an_operators_retry_runs_a_cancelled_child_again() {
+    let mut run = Run::new();
+    let id = run.submit(turn("a"));
+    let lease = run.lease_at(id, "v1");
+    run.write_newest(adds(lease, [child("pay")]));
+    let pay = run.child(id, "pay");
+    run.apply(ShardCommand::Cancel(pay));
+    run.pause(lease);
+
+    run.submit(turn("a"));
+    let lease = run.lease_at(id, "v1");
+    run.pause(lease);
+    let version = Some("v2".to_owned());
+    run.apply(ShardCommand::Resume(vec![Resumption { task: id, attempts: 2, version }]));
+    let lease = run.lease_at(id, "v2");
+    run.pause(lease);
+    assert_eq!(run.state(pay), TaskState::Cancelled);
+
+    run.retry(id);
+    assert_eq!(run.state(pay), TaskState::Queued);
+}
+
+#[test]
+fn paused_child_shows_in_its_session_and_resumes_with_a_message() {
+    let mut run = Run::new();
+    let id = run.submit(turn("a"));
+    let lease = run.lease_at(id, "v1");
+    run.write_newest(awaits(lease, [child("expert")]));
+    let expert = run.child(id, "expert");
+    let lease = run.lease_at(expert, "v1");
+    run.pause(lease);
+
+    let status = |run: &Run| run.ledger.listed_session(&session("a")).unwrap().status;
+    assert_eq!(status(&run), Some(SessionStatus::Paused));
+
+    run.submit(turn("a"));
+    assert_eq!(
+        (run.state(expert), status(&run)),
+        (TaskState::Queued, Some(SessionStatus::Waiting))
+    );
+    run.restart();
 }

@@ -102,6 +102,28 @@ fn turn_that_is_stopped_before_its_start_runs_with_the_stop_in_its_journal() {
 }
 
 #[test]
+fn turn_that_is_stopped_before_its_start_waits_ten_minutes_for_a_worker() {
+    let mut run = Run::new();
+    let late = run.submit(turn("a"));
+    assert!(run.stop(late));
+    for _period in 0..3 {
+        run.sweep_after(STOP_GRACE_MS);
+    }
+
+    run.sweep_after(STOP_GRACE_MS - 1_000);
+    run.lease_at(late, "v1");
+    run.sweep_after(1_000);
+    assert_eq!(run.state(late), TaskState::Leased);
+    run.sweep_after(STOP_GRACE_MS);
+    assert_eq!(run.cancel_outcome(late), Some(CancelOutcome::OutOfTime));
+
+    let unserved = run.submit(turn("a"));
+    assert!(run.stop(unserved));
+    run.sweep_after(600_000);
+    assert_eq!(run.cancel_outcome(unserved), Some(CancelOutcome::OutOfTime));
+}
+
+#[test]
 fn graceful_cancel_ends_a_delay_that_began_before_it_or_without_knowing_of_it() {
     let mut run = Run::new();
     let [before, unaware] = [(); 2].map(|()| run.begin());
