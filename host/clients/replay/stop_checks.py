@@ -65,7 +65,15 @@ def wrong_doubts(turn: Turn, first: int) -> Iterator[str]:
     asked = {event.name for event in earlier if event.kind in ("ask", "undo")}
     begun = {event.name for event in earlier if event.kind == "run"}
     seq = turn.journal[INTERRUPTED]["seq"]
-    recorded = {name for name, entry in turn.journal.items() if entry["seq"] < seq}
+    # A child that ended after the cancel is in doubt, even if its result came before the interruption.
+    open_children = {
+        name
+        for name, entry in turn.journal.items()
+        if entry["kind"] == "child"
+        and name in asked
+        and entry["seq"] > turn.journal["$cancel"]["seq"]
+    }
+    recorded = {name for name, entry in turn.journal.items() if entry["seq"] < seq} - open_children
 
     lists = {
         event.what: attempt
@@ -78,7 +86,7 @@ def wrong_doubts(turn: Turn, first: int) -> Iterator[str]:
 
     for joined, attempt in lists.items():
         doubted = joined.split(",") if joined else []
-        if missing := begun - recorded - set(doubted):
+        if missing := (begun | open_children) - recorded - set(doubted):
             yield f"missed a step in doubt: attempt {attempt} got {doubted}, without {missing}"
 
         is_certain = (

@@ -129,7 +129,7 @@ function unfinishedRow({ name, seq }, journal) {
   const row = { name, label, kind: "step", order: journal.get(CANCEL).created - 1 };
   if (name.startsWith(ABORTED))
     return { ...row, status: "aborted", summary: "its events are kept" };
-  if (journal.has(ABORTED + label)) return null;
+  if (journal.has(ABORTED + label) || journal.get(label)?.kind === "child") return null;
   return { ...row, status: "in-doubt", summary: "it may have had its effect" };
 }
 

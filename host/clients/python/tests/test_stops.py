@@ -218,6 +218,27 @@ class InterruptibleSteps(StopCase):
         caught = [True, ["model"], "paid"]
         self.assertEqual(self.ran, ["aborted", "paid", caught, "undo", caught, "undo"])
 
+    def test_child_that_still_pays_is_in_doubt(self):
+        caught = self.latch()
+
+        async def chat(job, message: str):
+            await job.spawn("quote", "billing", "quote")
+            try:
+                await job.spawn("pay", "billing", "pay")
+            except Cancelled as stop:
+                self.note(stop.in_doubt)
+                caught.set()
+                raise
+
+        def billing(job):
+            if job.text == "pay":
+                session.stop()
+                caught.wait(WAIT)
+
+        session = self.chat(chat, tasks={"billing": billing})
+        self.assertEqual(self.ended(session.send("refund")).state, "cancelled")
+        self.assertEqual(self.ran, [["pay"]])
+
     def test_plain_function_is_left_behind_with_the_events_of_its_last_try(self):
         finish = self.latch()
         finished = self.latch()

@@ -21,10 +21,12 @@ export class Doubt {
     if (operations.some(({ mayHaveRun, error }) => mayHaveRun && !error)) this.#isRetracing = false;
   }
 
-  /** The names of the steps in doubt among these operations. */
-  among(operations: Iterable<Operation>): string[] {
+  /** The names of the steps and children in doubt. `isLate` tells an end after the cancel. */
+  among(operations: Iterable<Operation>, isLate: (child: Operation) => boolean): string[] {
+    const isOpenChild = (it: Operation) =>
+      it.kind === "child" && it.state !== "new" && (it.state !== "settled" || isLate(it));
     const isInDoubt = ({ mayHaveRun, entry, error }: Operation) =>
       mayHaveRun && !entry && !(error && recordedFailures.has(error));
-    return [...operations].filter(isInDoubt).map(({ name }) => name);
+    return [...operations].filter((it) => isInDoubt(it) || isOpenChild(it)).map(({ name }) => name);
   }
 }

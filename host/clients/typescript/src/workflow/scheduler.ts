@@ -519,7 +519,9 @@ export class Scheduler {
     }
 
     this.#failures.keep();
-    const inDoubt = this.lease.hasLevel27 ? this.#doubt.among(this.#operations.values()) : [];
+    const inDoubt = this.lease.hasLevel27
+      ? this.#doubt.among(this.#operations.values(), (child) => cancellation.isLate(child))
+      : [];
     cancellation.interrupt(waits, inDoubt);
     for (const operation of this.#new) {
       if (operation.kind !== "child") continue;

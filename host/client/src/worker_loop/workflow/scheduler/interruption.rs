@@ -58,13 +58,20 @@ impl Scheduler {
         }
     }
 
-    /// The steps that may have had their effect, but whose outcome the journal will never have.
+    /// The steps that may have had their effect, but whose outcome the journal will never have, and
+    /// the children that had not ended at the cancel.
     fn steps_in_doubt(&self) -> Vec<String> {
         let is_recorded = |step: &Operation| {
             let is_settled = step.phase == Phase::Settled && step.outcome.record.is_none();
             is_settled || self.journal.entries().contains_key(&step.name)
         };
-        let steps = self.operations.iter().filter(|step| step.may_have_begun && !is_recorded(step));
-        steps.map(|step| step.name.clone()).collect()
+        let is_open_child = |child: &Operation| {
+            let has_ended = child.phase == Phase::Settled && !self.cancellation.is_late(child);
+            child.is_child() && child.phase != Phase::New && !has_ended
+        };
+
+        let is_in_doubt =
+            |it: &&Operation| (it.may_have_begun && !is_recorded(it)) || is_open_child(it);
+        self.operations.iter().filter(is_in_doubt).map(|it| it.name.clone()).collect()
     }
 }

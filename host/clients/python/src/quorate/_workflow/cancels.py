@@ -152,10 +152,17 @@ class Cancellation:
         # Without the notes, a replay could not give the same list.
         if self.place is None and self._journal.has_level_27:
             for operation in asked:
-                if operation.name not in entries and _is_in_doubt(operation):
+                is_unrecorded = operation.name not in entries and _is_in_doubt(operation)
+                if is_unrecorded or self._is_open_child(operation):
                     steps.add(operation.name)
                     self._journal.add(note(_DOUBT + operation.name, True))
         self._in_doubt = sorted(steps)
+
+    def _is_open_child(self, operation: Operation) -> bool:
+        """Whether this is a child that has been created, and had not ended at the cancel."""
+        if operation.kind != "child" or operation.state is State.NEW:
+            return False
+        return operation.state is not State.SETTLED or operation.entry.get("seq", 0) > self.seq
 
     def error(self, wait: Wait | None = None) -> Cancelled:
         error = Cancelled(f"the task was cancelled at {self.place!r}")
