@@ -334,7 +334,7 @@ def serve() -> None:
         worker.task("plain")(plain_async)
         worker.task("generator")(generator_async)
     else:
-        options = {"process": True} if SETTINGS["style"] == "process" else {}
+        options: dict[str, Any] = {"process": True} if SETTINGS["style"] == "process" else {}
         worker.task("plain", **options)(plain)
         worker.task("generator", **options)(generator)
     worker.run()
