@@ -163,7 +163,7 @@ PYTHON = {
     "skipped-signal": {'return ("signal",) if settings.is_strict else ()': "return ()"},
     "skipped-sleep": {'return "signal", "sleep"': 'return ("signal",)'},
     "counted-events": {"self._unused = event_notes.Unused(noted)": "pass"},
-    "hashed-events": {"taken = min(wanted, self._counts[place])": "taken = 0"},
+    "hashed-events": {"taken = events[: self._counts[place]]": "taken = events[:0]"},
 }
 
 TYPESCRIPT = {

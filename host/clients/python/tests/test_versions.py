@@ -157,7 +157,7 @@ class ChangedEvents(Case):
 
 
 class Alignment(unittest.TestCase):
-    """An event is a place and one letter."""
+    """An event is a place and one letter. The letter `|` is the start of a step."""
 
     def new_events(self, stored, emitted, *, version="v2", count=None):
         def parse(events):
@@ -170,7 +170,10 @@ class Alignment(unittest.TestCase):
         log.on_loaded(event_notes.encode(0, parse(stored), "v1"))
         for place, data in parse(emitted):
             log.move_to(place)
-            log.add(data, None)
+            if data == b"|":
+                log.begin_try("step")
+            else:
+                log.add(data, None)
         log.seal(has_failed=False)
 
         new = log.take_outside(log.count, 1 << 20)
@@ -188,6 +191,18 @@ class Alignment(unittest.TestCase):
             with self.subTest(stored=stored, emitted=emitted):
                 self.assertEqual(self.new_events(stored, emitted), new)
                 self.assertEqual(self.new_events(stored, emitted, version=None), new)
+
+    def test_new_event_before_a_step_does_not_replace_a_stored_one_after_it(self):
+        cases = [
+            ("0a", "0x 0| 0a", "0x"),
+            ("0a", "0x 0| 0a 0a", "0x 0a"),
+            ("0a 0t", "0u 0x 0| 0a", "0x"),
+            ("0a 0t", "0u 0| 0a", ""),
+            ("0a 3a", "0x 0| 3a 3a", "3a"),
+        ]
+        for stored, emitted, new in cases:
+            with self.subTest(stored=stored, emitted=emitted):
+                self.assertEqual(self.new_events(stored, emitted), new)
 
     def test_same_version_and_incomplete_notes_skip_by_count(self):
         self.assertEqual(self.new_events("0a", "0x 0a", version="v1"), "0a")

@@ -31,12 +31,19 @@ export class RepeatsByCount implements Repeats {
 
 /** The stored events of one place that the replay has not repeated. */
 class Unused {
-  size = 0;
   readonly #counts = new Map<string, number>();
+  #total = 0;
+  /** The events that count as stored ones with other content. */
+  readonly standIns: Emitted[] = [];
+
+  /** The number of stored events without a stand-in. It is negative if one is too many. */
+  get size(): number {
+    return this.#total - this.standIns.length;
+  }
 
   add(hash: string): void {
     this.#counts.set(hash, (this.#counts.get(hash) ?? 0) + 1);
-    this.size++;
+    this.#total++;
   }
 
   /** Returns whether an event had this hash. */
@@ -46,14 +53,15 @@ class Unused {
 
     if (count === 1) this.#counts.delete(hash);
     else this.#counts.set(hash, count - 1);
-    this.size--;
+    this.#total--;
     return true;
   }
 
-  /** Returns whether any event was left. */
-  takeAny(): boolean {
-    const [hash] = this.#counts.keys();
-    return hash !== undefined && this.take(hash);
+  /** Returns whether any event was left for this one to stand for. */
+  takeAny(standIn: Emitted): boolean {
+    if (this.size === 0) return false;
+    this.standIns.push(standIn);
+    return true;
   }
 }
 
@@ -78,6 +86,9 @@ export class RepeatsByPlace implements Repeats {
   offer(event: Emitted): Emitted[] {
     const unused = this.#unused.get(event.place);
     if (!unused?.take(hashOf(event))) this.#unmatched.push(event);
+    // A write or a step forced an early decision, and the stored event has come after all.
+    else if (unused.size < 0) return unused.standIns.splice(-1);
+
     return unused?.size ? [] : this.release();
   }
 
@@ -85,6 +96,6 @@ export class RepeatsByPlace implements Repeats {
     const unmatched = this.#unmatched;
     this.#unmatched = [];
     // An event that takes the position of an unused one counts as that with other content.
-    return unmatched.filter(({ place }) => !this.#unused.get(place)?.takeAny());
+    return unmatched.filter((event) => !this.#unused.get(event.place)?.takeAny(event));
   }
 }

@@ -146,6 +146,25 @@ for (const [title, { emits, kept, count }] of Object.entries(DEPLOYS)) {
   });
 }
 
+scenario("an event added before a save repeats none after it", async ({ client, serve }) => {
+  const chat = (before) =>
+    turns(async (job) => {
+      for (const event of before) job.emit(event);
+      job.state.set("asked", true);
+      await job.state.save();
+      job.emit("question");
+      await job.waitForSignal("go");
+    });
+  const old = serve({ chat: chat([]) }, { version: "v1" });
+  const id = await client.session("chat", "a").send();
+  await waiting(client, id, "go");
+  await old.stop();
+
+  serve({ chat: chat(["new"]) }, { version: "v2" });
+  await client.signal(id, "go");
+  assert.deepEqual(await shown(client, id), ["question", "new"]);
+});
+
 scenario("without versions, `checkReplay` counts events", async ({ client, serve, settings }) => {
   serve({ talk: talk([]) });
   const id = await client.submit("talk");

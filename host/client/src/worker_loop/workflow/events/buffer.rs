@@ -11,7 +11,7 @@ use quorate_types::task_event::{
     EVENT_BATCH_BYTES_MAX, EVENT_OVERHEAD_BYTES, EVENT_SEQ_MAX, EventDrop,
 };
 
-use super::recorded::{Fingerprint, Recorded};
+use super::recorded::{Claim, Fingerprint, Recorded};
 use crate::worker_loop::workflow::journal::Entries;
 
 /// The weight from which the events outside steps get a write of their own, and at which a
@@ -151,10 +151,14 @@ impl Buffer {
             return self.number(event);
         }
 
-        if self.recorded.claim(place, &event.data) {
-            self.outside_weight -= weight(&event.data);
-        } else {
-            self.undecided.push(event);
+        match self.recorded.claim(place, &event.data) {
+            Claim::NoMatch => self.undecided.push(event),
+            Claim::Stored => self.outside_weight -= weight(&event.data),
+            Claim::Displaces(data) => {
+                self.outside_weight -= weight(&event.data);
+                self.outside_weight += weight(&data);
+                self.number(Emitted { data, ..event });
+            }
         }
         if !self.recorded.has_unclaimed(place) {
             self.decide();
@@ -165,7 +169,7 @@ impl Buffer {
     /// the time. The rest are new.
     fn decide(&mut self) {
         for event in std::mem::take(&mut self.undecided) {
-            if self.recorded.claim_any(event.place) {
+            if self.recorded.claim_any(event.place, &event.data) {
                 self.outside_weight -= weight(&event.data);
             } else {
                 self.number(event);

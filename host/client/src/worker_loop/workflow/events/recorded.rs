@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use quorate_types::workflow::note;
 use quorate_types::{Digest, Payload};
 use serde::{Deserialize, Serialize};
@@ -35,14 +36,51 @@ struct Note {
     events: Vec<Fingerprint>,
 }
 
+/// The stored events of one place that the replay has not repeated.
+#[derive(Default)]
+struct Unclaimed {
+    by_hash: BTreeMap<String, usize>,
+    count: usize,
+    /// The events that count as some of them, although their content differs.
+    stand_ins: Vec<Bytes>,
+}
+
+impl Unclaimed {
+    fn add(&mut self, hash: String) {
+        *self.by_hash.entry(hash).or_default() += 1;
+        self.count += 1;
+    }
+
+    const fn has_room(&self) -> bool {
+        self.stand_ins.len() < self.count
+    }
+
+    fn claim(&mut self, hash: &str) -> Claim {
+        let Some(left @ 1..) = self.by_hash.get_mut(hash) else { return Claim::NoMatch };
+        *left -= 1;
+
+        let displaced = if self.has_room() { None } else { self.stand_ins.pop() };
+        self.count -= 1;
+        displaced.map_or(Claim::Stored, Claim::Displaces)
+    }
+}
+
+/// The result of looking for an event among the stored ones.
+pub(super) enum Claim {
+    NoMatch,
+    Stored,
+    /// The event is stored, so this earlier event, which was taken for it, is new after all.
+    Displaces(Bytes),
+}
+
 /// The way in which an attempt finds the events to leave out.
 enum Rule {
     /// The number of stored events, or their notes, are still missing.
     Unknown,
     /// The first events, of which this many are left.
     ByCount(u64),
-    /// For each place, the stored events that no event has claimed, counted by hash.
-    ByPlace(BTreeMap<u64, BTreeMap<String, usize>>),
+    /// By hash and then by count, at each place.
+    ByPlace(BTreeMap<u64, Unclaimed>),
     /// A checked replay leaves out all, and counts them by place.
     All(BTreeMap<u64, u64>),
 }
@@ -112,44 +150,46 @@ impl Recorded {
             return;
         }
 
-        let mut places: BTreeMap<u64, BTreeMap<String, usize>> = BTreeMap::new();
+        let mut places: BTreeMap<u64, Unclaimed> = BTreeMap::new();
         for Fingerprint(place, hash) in notes.values().flat_map(|note| &note.events) {
-            *places.entry(*place).or_default().entry(hash.clone()).or_default() += 1;
+            places.entry(*place).or_default().add(hash.clone());
         }
         self.rule = Rule::ByPlace(places);
     }
 
-    /// Returns whether this event is stored. No other event can then claim the stored one.
-    pub(super) fn claim(&mut self, place: u64, data: &[u8]) -> bool {
+    /// Finds out whether this event is stored. No other event can then claim the stored one.
+    pub(super) fn claim(&mut self, place: u64, data: &[u8]) -> Claim {
         match &mut self.rule {
             Rule::Unknown => unreachable!("events are held until the rule is known"),
-            Rule::ByCount(0) => false,
+            Rule::ByCount(0) => Claim::NoMatch,
             Rule::ByCount(left) => {
                 *left -= 1;
-                true
+                Claim::Stored
             }
-            Rule::ByPlace(places) => places.get_mut(&place).is_some_and(|hashes| {
+            Rule::ByPlace(places) => places.get_mut(&place).map_or(Claim::NoMatch, |unclaimed| {
                 let Fingerprint(_place, hash) = Fingerprint::new(place, data);
-                take_one(hashes, &hash)
+                unclaimed.claim(&hash)
             }),
             Rule::All(emitted) => {
                 *emitted.entry(place).or_default() += 1;
-                true
+                Claim::Stored
             }
         }
     }
 
     pub(super) fn has_unclaimed(&self, place: u64) -> bool {
         let Rule::ByPlace(places) = &self.rule else { return false };
-        places.get(&place).is_some_and(|hashes| !hashes.is_empty())
+        places.get(&place).is_some_and(Unclaimed::has_room)
     }
 
-    /// Like [`Self::claim`], whatever the stored event's content.
-    pub(super) fn claim_any(&mut self, place: u64) -> bool {
+    /// Takes this event for a stored one with another content. Returns whether any was left.
+    pub(super) fn claim_any(&mut self, place: u64, data: &Bytes) -> bool {
         let Rule::ByPlace(places) = &mut self.rule else { return false };
-        let Some(hashes) = places.get_mut(&place) else { return false };
-        let first = hashes.keys().next().cloned();
-        first.is_some_and(|hash| take_one(hashes, &hash))
+        let Some(unclaimed) = places.get_mut(&place).filter(|it| it.has_room()) else {
+            return false;
+        };
+        unclaimed.stand_ins.push(data.clone());
+        true
     }
 
     pub(super) const fn writes_notes(&self) -> bool {
@@ -215,12 +255,21 @@ fn covered(notes: &BTreeMap<u64, Note>) -> Option<u64> {
     })
 }
 
-/// Removes one from a multiset. Returns whether it had any.
-fn take_one(hashes: &mut BTreeMap<String, usize>, hash: &str) -> bool {
-    let Some(count) = hashes.get_mut(hash) else { return false };
-    *count -= 1;
-    if *count == 0 {
-        hashes.remove(hash);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_event_displaces_the_last_stand_in_only_if_no_other_is_left() {
+        let mut unclaimed = Unclaimed::default();
+        for hash in ["a", "b", "time"] {
+            unclaimed.add(hash.to_owned());
+        }
+        unclaimed.stand_ins = vec![Bytes::from("later time"), Bytes::from("new")];
+
+        assert!(matches!(unclaimed.claim("a"), Claim::Stored));
+        assert!(matches!(unclaimed.claim("b"), Claim::Displaces(data) if data == "new"));
+        assert!(matches!(unclaimed.claim("b"), Claim::NoMatch));
+        assert!(!unclaimed.has_room());
     }
-    true
 }

@@ -69,6 +69,8 @@ class Unused:
     def __init__(self, noted: Iterable[Noted]) -> None:
         self._digests: dict[int, Counter[str]] = defaultdict(Counter)
         self._counts: Counter[int] = Counter()
+        # The events of the latest place that were taken for stored ones with another content.
+        self._stand_ins: dict[int, list[bytes]] = {}
         for event in noted:
             self._digests[event.place][event.digest] += 1
             self._counts[event.place] += 1
@@ -78,21 +80,36 @@ class Unused:
 
     def take_equal(self, place: int, data: bytes) -> bool:
         """Returns whether an unused event has this content."""
-        if not self._counts[place]:
+        if not (self._counts[place] and self._take_digest(place, data)):
             return False
+
+        self._counts[place] -= 1
+        return True
+
+    def take_any(self, place: int, events: list[bytes]) -> int:
+        """Returns how many of the first `events` stand for unused ones with another content."""
+        taken = events[: self._counts[place]]
+        self._counts[place] -= len(taken)
+        self._stand_ins = {place: self._stand_ins.get(place, []) + taken}
+        return len(taken)
+
+    def displace(self, place: int, data: bytes) -> bytes | None:
+        """If another event stands for a stored one with this content, returns that other event.
+
+        It was new after all, and the stored event has only come later than it.
+        """
+        stand_ins = self._stand_ins.get(place)
+        if stand_ins and self._take_digest(place, data):
+            return stand_ins.pop()
+        return None
+
+    def _take_digest(self, place: int, data: bytes) -> bool:
         digest = digest_of(data)
         if not self._digests[place][digest]:
             return False
 
         self._digests[place][digest] -= 1
-        self._counts[place] -= 1
         return True
-
-    def take_any(self, place: int, wanted: int) -> int:
-        """Returns how many of `wanted` events stand for unused ones with another content."""
-        taken = min(wanted, self._counts[place])
-        self._counts[place] -= taken
-        return taken
 
 
 def mismatch(

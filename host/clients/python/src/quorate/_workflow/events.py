@@ -241,6 +241,11 @@ class EventLog:
 
         if unused.take_equal(event.place, event.data):
             self._skip(event)
+        elif (stand_in := unused.displace(event.place, event.data)) is not None:
+            self._backlog_bytes -= event.size
+            event.data = stand_in
+            self._backlog_bytes += event.size
+            self._assign_seq(event)
         else:
             self._unmatched.append(event)
         if self._unmatched and not unused.count(event.place):
@@ -252,7 +257,7 @@ class EventLog:
         events = self._unmatched
         self._unmatched = []
 
-        replaced = self._unused.take_any(events[0].place, len(events))
+        replaced = self._unused.take_any(events[0].place, [event.data for event in events])
         for event in events[:replaced]:
             self._skip(event)
         for event in events[replaced:]:
