@@ -57,10 +57,13 @@ def draining_worker_attracts_no_calls(t: Trial) -> None:
     first, held = t.call(), t.job()
     other = t.worker(concurrency=16)
     draining.signal(SIGTERM)
-    t.until(
-        "a poll for nothing",
-        lambda: any(one.json().get("max_calls") == 0 for one in t.proxy.requests("exchange")),
-    )
+
+    # A poll for nothing that has passed the proxy may not have reached its node yet.
+    def is_paused_beside_the_other() -> bool:
+        paused = {one["spec"]["name"]: one.get("paused", False) for one in t.agents()}
+        return paused == {draining.name: True, other.name: False}
+
+    t.until("the cluster to see the drain", is_paused_beside_the_other)
 
     # These calls stay open, so that the draining worker is the one with the least load.
     calls = [t.call() for _ in range(8)]
