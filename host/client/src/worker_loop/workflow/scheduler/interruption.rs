@@ -63,7 +63,8 @@ impl Scheduler {
     fn steps_in_doubt(&self) -> Vec<String> {
         let is_recorded = |step: &Operation| {
             let is_settled = step.phase == Phase::Settled && step.outcome.record.is_none();
-            is_settled || self.journal.entries().contains_key(&step.name)
+            // A step that lost a race is no longer running, but its result may be in a write.
+            is_settled || step.has_result || self.journal.entries().contains_key(&step.name)
         };
         let is_open_child = |child: &Operation| {
             let has_ended = child.phase == Phase::Settled && !self.cancellation.is_late(child);
