@@ -196,6 +196,8 @@ class Alignment(unittest.TestCase):
         cases = [
             ("0a", "0x 0| 0a", "0x"),
             ("0a", "0x 0| 0a 0a", "0x 0a"),
+            ("0a", "0x 0| 0y 0a", "0x 0y"),
+            ("0a 0b", "0x 0y 0| 0a 0b", "0x 0y"),
             ("0a 0t", "0u 0x 0| 0a", "0x"),
             ("0a 0t", "0u 0| 0a", ""),
             ("0a 3a", "0x 0| 3a 3a", "3a"),

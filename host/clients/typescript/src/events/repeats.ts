@@ -32,18 +32,18 @@ export class RepeatsByCount implements Repeats {
 /** The stored events of one place that the replay has not repeated. */
 class Unused {
   readonly #counts = new Map<string, number>();
-  #total = 0;
+  total = 0;
   /** The events that count as stored ones with other content. */
   readonly standIns: Emitted[] = [];
 
   /** The number of stored events without a stand-in. It is negative if one is too many. */
   get size(): number {
-    return this.#total - this.standIns.length;
+    return this.total - this.standIns.length;
   }
 
   add(hash: string): void {
     this.#counts.set(hash, (this.#counts.get(hash) ?? 0) + 1);
-    this.#total++;
+    this.total++;
   }
 
   /** Returns whether an event had this hash. */
@@ -53,7 +53,7 @@ class Unused {
 
     if (count === 1) this.#counts.delete(hash);
     else this.#counts.set(hash, count - 1);
-    this.#total--;
+    this.total--;
     return true;
   }
 
@@ -87,9 +87,9 @@ export class RepeatsByPlace implements Repeats {
     const unused = this.#unused.get(event.place);
     if (!unused?.take(hashOf(event))) this.#unmatched.push(event);
     // A write or a step forced an early decision, and the stored event has come after all.
-    else if (unused.size < 0) return unused.standIns.splice(-1);
+    else if (unused.size < 0) this.#unmatched.unshift(...unused.standIns.splice(-1));
 
-    return unused?.size ? [] : this.release();
+    return unused?.total ? [] : this.release();
   }
 
   release(): Emitted[] {

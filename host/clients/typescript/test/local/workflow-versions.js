@@ -152,7 +152,7 @@ scenario("an event added before a save repeats none after it", async ({ client, 
       for (const event of before) job.emit(event);
       job.state.set("asked", true);
       await job.state.save();
-      job.emit("question");
+      for (const event of ["question", "hint"]) job.emit(event);
       await job.waitForSignal("go");
     });
   const old = serve({ chat: chat([]) }, { version: "v1" });
@@ -160,9 +160,9 @@ scenario("an event added before a save repeats none after it", async ({ client, 
   await waiting(client, id, "go");
   await old.stop();
 
-  serve({ chat: chat(["new"]) }, { version: "v2" });
+  serve({ chat: chat(["new", "newer"]) }, { version: "v2" });
   await client.signal(id, "go");
-  assert.deepEqual(await shown(client, id), ["question", "new"]);
+  assert.deepEqual(await shown(client, id), ["question", "hint", "new", "newer"]);
 });
 
 scenario("without versions, `checkReplay` counts events", async ({ client, serve, settings }) => {

@@ -157,7 +157,7 @@ impl Buffer {
             Claim::Displaces(data) => {
                 self.outside_weight -= weight(&event.data);
                 self.outside_weight += weight(&data);
-                self.number(Emitted { data, ..event });
+                self.undecided.insert(0, Emitted { data, ..event });
             }
         }
         if !self.recorded.has_unclaimed(place) {

@@ -177,9 +177,10 @@ impl Recorded {
         }
     }
 
+    /// Whether a later event may still have the content of a stored one.
     pub(super) fn has_unclaimed(&self, place: u64) -> bool {
         let Rule::ByPlace(places) = &self.rule else { return false };
-        places.get(&place).is_some_and(Unclaimed::has_room)
+        places.get(&place).is_some_and(|unclaimed| unclaimed.count > 0)
     }
 
     /// Takes this event for a stored one with another content. Returns whether any was left.

@@ -75,8 +75,9 @@ class Unused:
             self._digests[event.place][event.digest] += 1
             self._counts[event.place] += 1
 
-    def count(self, place: int) -> int:
-        return self._counts[place]
+    def may_recur(self, place: int) -> bool:
+        """Whether a later event may still have the content of a stored one."""
+        return bool(self._counts[place] or self._stand_ins.get(place))
 
     def take_equal(self, place: int, data: bytes) -> bool:
         """Returns whether an unused event has this content."""

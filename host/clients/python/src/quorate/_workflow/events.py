@@ -245,10 +245,10 @@ class EventLog:
             self._backlog_bytes -= event.size
             event.data = stand_in
             self._backlog_bytes += event.size
-            self._assign_seq(event)
+            self._unmatched.insert(0, event)
         else:
             self._unmatched.append(event)
-        if self._unmatched and not unused.count(event.place):
+        if self._unmatched and not unused.may_recur(event.place):
             self._release_unmatched()
 
     def _release_unmatched(self) -> None:
