@@ -27,7 +27,7 @@ _NGINX_CONFIG = """
 daemon off;
 master_process off;
 pid nginx.pid;
-events {{}}
+events {{ worker_connections 8192; }}
 http {{
     access_log off;
     client_body_buffer_size 1m;
@@ -66,6 +66,7 @@ class Processes:
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-llm-")))
         self._stack = stack
         self._logs: dict[subprocess.Popen[bytes], Path] = {}
+        self._commands: dict[int, tuple[str, ...]] = {}
         # A program must neither read nor change the user's contexts, and must download nothing.
         self._env = {
             "PATH": os.environ["PATH"],
@@ -90,6 +91,7 @@ class Processes:
             )
 
         self._logs[process] = log
+        self._commands[process.pid] = command
         self._stack.callback(_kill, process)
         return output
 
@@ -99,6 +101,10 @@ class Processes:
         if done.returncode != 0:
             raise StartError(f"`{' '.join(command)}` failed:\n{done.stderr}")
         return json.loads(done.stdout)
+
+    def cpu_seconds(self) -> dict[tuple[str, ...], float]:
+        """The CPU time that each program and its descendants have used so far, by its command."""
+        return {command: _cpu_seconds(pid) for pid, command in self._commands.items()}
 
     def first_line(self, output: Path) -> Any:
         """Waits for the first line that a program prints, and returns it as JSON."""
@@ -124,12 +130,23 @@ def model_servers(processes: Processes, count: int, speed_up: float) -> list[str
     return urls
 
 
-def quorate(processes: Processes, upstreams: Sequence[str], policy: str | None) -> list[Entry]:
+def _program(binary: Path | None) -> str:
+    return str(binary.resolve()) if binary else os.environ["QUORATE"]
+
+
+def cluster(processes: Processes, binary: Path | None) -> tuple[list[str], str]:
+    """Starts three nodes, and returns their URLs and a token."""
+    command = [_program(binary), "dev", "--nodes", str(NODES), "--data", "data", "--output", "json"]
+    started = processes.first_line(processes.start(*command))
+    return started["urls"], started["token"]
+
+
+def quorate(
+    processes: Processes, upstreams: Sequence[str], policy: str | None, binary: Path | None = None
+) -> list[Entry]:
     """Starts three nodes and a proxy for each upstream. Proxy `i` connects to node `i % 3`."""
-    program = os.environ["QUORATE"]
-    command = [program, "dev", "--nodes", str(NODES), "--data", "data", "--output", "json"]
-    cluster = processes.first_line(processes.start(*command))
-    urls, token = cluster["urls"], cluster["token"]
+    program = _program(binary)
+    urls, token = cluster(processes, binary)
 
     for index, upstream in enumerate(upstreams):
         command = [program, "agent", "proxy", upstream, "--url", urls[index % NODES]]
@@ -189,6 +206,20 @@ def _get(url: str, token: str | None = None) -> bytes | None:
             return bytes(response.read())
     except OSError:
         return None
+
+
+def _cpu_seconds(pid: int) -> float:
+    """Includes the descendants that still run."""
+    process = Path(f"/proc/{pid}")
+    # The program's name may hold spaces. The user and system times are the 14th and 15th fields.
+    user, system = (process / "stat").read_text().rpartition(")")[2].split()[11:13]
+
+    children = []
+    for thread in process.glob("task/*/children"):
+        with suppress(FileNotFoundError):
+            children += thread.read_text().split()
+    own = (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+    return own + sum(_cpu_seconds(int(child)) for child in children)
 
 
 def _free_ports(count: int) -> list[int]:
