@@ -5,6 +5,7 @@ pub(super) mod attempts;
 pub(super) mod calls;
 pub(super) mod deployments;
 pub(super) mod exchange;
+pub(super) mod live_reports;
 pub(super) mod passthrough;
 mod poll;
 mod push;

@@ -11,7 +11,8 @@ use quorate_types::swarm::Recipients;
 use quorate_types::{Digest, NodeId};
 
 use super::agents::{
-    self, agent_search, attempts, calls, deployments, exchange, registration, secrets, swarms,
+    self, agent_search, attempts, calls, deployments, exchange, live_reports, registration,
+    secrets, swarms,
 };
 use super::cluster::{
     backup, compaction, council, doctor, events, membership, namespaces, node, rotation, tokens,
@@ -114,6 +115,9 @@ pub(crate) static ROUTES: &[Route] = &[
         "report a task's progress: {token, done_ppm, note}").effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/output", WORKER, Task, attempts::task_output(body),
         "stream the start of a task's result: {token, offset, chunk}").effect(Effect::Liveness),
+    route!(Post "/v1/tasks:report", WORKER, Body, live_reports::report_many(body),
+        "send the renewals, events, output and progress of several tasks: {reports}")
+        .effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/retry", OPERATOR, Task, select::retry(),
         "queue a dead-lettered, cancelled or retrying task again").params(&[FROM_STEP]),
     route!(Delete "/v1/tasks/{id}", OPERATOR, Task, select::remove(),

@@ -12,7 +12,7 @@ use crate::server::{Server, json as body_of, problem};
 use crate::toy::task;
 
 /// A server whose worker holds this many leases, with the tokens 1, 2, and so on.
-async fn with_leases(count: u64) -> Server {
+pub(crate) async fn with_leases(count: u64) -> Server {
     let server = Server::open().await;
     let worker = json!({ "name": "w", "capabilities": ["echo"], "slots": 100, "calls": true });
     body_of(server.post("/v1/agents", &worker).await, 201).await;

@@ -13,6 +13,7 @@ mod exchange;
 mod input;
 mod json_schema;
 mod keys;
+mod live_reports;
 mod mcp;
 mod middleware;
 mod native;

@@ -94,6 +94,9 @@ fn member_may_send(restriction: &Restriction, request: &Request) -> bool {
         .is_ok_and(|found| found.is_empty() || restriction.allows("team"))
 }
 
+/// The routes that refuse each item by itself.
+const BATCHES: [&str; 2] = ["/v1/tasks:journal", "/v1/tasks:report"];
+
 /// An admin uses every route at a restricted member. The requests that this takes must all be
 /// permitted exactly if a `worker` token with the member's namespaces may use the route.
 #[tokio::test]
@@ -118,7 +121,7 @@ async fn restricted_member_has_the_permissions_of_a_worker_token() {
             }
             let as_member = sent.iter().all(|request| member_may_send(&restriction, request));
             let response = server.send_as(&token, &line, &[], &body).await;
-            let as_token = if route.path == "/v1/tasks:journal" {
+            let as_token = if BATCHES.contains(&&*route.path) {
                 !response.text().await.expect("a body").contains("permission denied")
             } else {
                 response.status() != 403
@@ -188,7 +191,9 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
                 &["namespace=team"]
             }
             // Each task of the batch gets its own 403, which is checked below.
-            (_, "POST /v1/tasks:journal" | "POST /v1/tasks:wait") => &["namespace=team"],
+            (_, "POST /v1/tasks:journal" | "POST /v1/tasks:report" | "POST /v1/tasks:wait") => {
+                &["namespace=team"]
+            }
             ("namespace", _) => &["", "namespace=team"],
             _id => &["", "namespace=team", "namespace=other"],
         };
@@ -207,8 +212,9 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
     assert!(events.contains(r#""status":403"#) && !events.contains("team"), "{events}");
     assert!(seen(&server).contains("Task("));
 
-    let batch = routes.iter().find(|route| route.path == "/v1/tasks:journal").expect("a route");
-    for query in ["", "namespace=other"] {
+    let cases = BATCHES.into_iter().flat_map(|path| [(path, ""), (path, "namespace=other")]);
+    for (path, query) in cases {
+        let batch = routes.iter().find(|route| route.path == path).expect("a route");
         let (line, body) = batch.sample(query);
         let answer = body_of(server.send_as(&outsider, &line, &[], &body).await, 200).await;
         assert_eq!(answer["results"][0]["problem"]["status"], 403, "{answer}");

@@ -23,6 +23,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/tasks:cancelling", "", r#"{"ids": ["TASK"]}"#),
     ("POST /v1/tasks/{id}/progress", "", r#"{"token": 1, "done_ppm": 5}"#),
     ("POST /v1/tasks/{id}/output", "", r#"{"token": 1, "offset": 0, "chunk": "r"}"#),
+    ("POST /v1/tasks:report", "", r#"{"reports": [{"task": "TASK", "renew": {"token": 1}}]}"#),
     ("POST /v1/calls/{id}/output", "", r#"{"offset": 0, "chunk": "r"}"#),
     ("POST /v1/calls/{id}/response", "", r#"{"head": {"status": 200}, "end": true}"#),
     ("POST /v1/calls/{id}/defer", "", r#"{"delay_ms": 5}"#),
@@ -232,8 +233,8 @@ async fn every_route_honours_or_rejects_a_namespace() {
             "namespace" if route.path == "/v1/events" => {}
             // Each task of the batch gets its own answer.
             "namespace"
-                if ["/v1/tasks:journal", "/v1/tasks:wait", "/v1/tasks:cancelling"]
-                    .contains(&&*route.path) =>
+                if ["journal", "wait", "cancelling", "report"]
+                    .contains(&route.path.trim_start_matches("/v1/tasks:")) =>
             {
                 let answer = other.text().await.expect("a body");
                 assert!(answer.contains("not in namespace `other`, but in `team`"), "{answer}");

@@ -14,7 +14,7 @@ use quorate_types::service::op;
 use quorate_types::text::clipped;
 use quorate_types::worker::{Deferral, EXCHANGE_ITEMS_MAX, OutputPart, WorkerRequest};
 use quorate_types::workflow::WorkflowFields;
-use quorate_types::{Payload, Request, RequestError};
+use quorate_types::{Payload, Request, RequestError, TaskId};
 
 use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::{self, Resource};
@@ -27,18 +27,34 @@ async fn send(input: &Input, request: WorkerRequest) -> ApiResult<NoContent> {
 }
 
 pub(crate) async fn progress(input: &Input, body: ReportProgress) -> ApiResult<NoContent> {
+    report_progress(input, input.id()?, body).await
+}
+
+pub(super) async fn report_progress(
+    input: &Input,
+    task: TaskId,
+    body: ReportProgress,
+) -> ApiResult<NoContent> {
     let ReportProgress { token, done_ppm, note } = body;
     if done_ppm > ALL_PPM {
         let next = format!("give the completed share in parts per million, 0 to {ALL_PPM}");
         return Err(ApiError::invalid(format!("`done_ppm` is {done_ppm}"), next));
     }
     let progress = Progress { done_ppm, note: clipped(note, NOTE_BYTES_MAX) };
-    send(input, WorkerRequest::Progress(input.id()?, token, progress)).await
+    send(input, WorkerRequest::Progress(task, token, progress)).await
 }
 
 pub(crate) async fn task_output(input: &Input, body: TaskOutput) -> ApiResult<NoContent> {
+    write_task_output(input, input.id()?, body).await
+}
+
+pub(super) async fn write_task_output(
+    input: &Input,
+    task: TaskId,
+    body: TaskOutput,
+) -> ApiResult<NoContent> {
     let TaskOutput { token, offset, chunk } = body;
-    send(input, WorkerRequest::TaskOutput(input.id()?, token, part(offset, chunk)?)).await
+    send(input, WorkerRequest::TaskOutput(task, token, part(offset, chunk)?)).await
 }
 
 pub(crate) async fn call_output(input: &Input, body: CallOutput) -> ApiResult<NoContent> {

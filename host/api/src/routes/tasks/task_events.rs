@@ -37,10 +37,17 @@ pub(crate) async fn publish(
     input: &Input,
     body: PublishEvents,
 ) -> ApiResult<Json<EventsPublished>> {
+    publish_for(input, input.id()?, body).await.map(Json)
+}
+
+pub(crate) async fn publish_for(
+    input: &Input,
+    task: TaskId,
+    body: PublishEvents,
+) -> ApiResult<EventsPublished> {
     let PublishEvents { token, events, drops } = body;
     let events = EventInput::into_events(events)?;
-    let publication = Publication { task: input.id()?, token, events, drops };
-    input.request(op::publish_events(publication)).await.map(Json)
+    input.request(op::publish_events(Publication { task, token, events, drops })).await
 }
 
 pub(crate) async fn of_task(input: &Input) -> ApiResult<Events<TaskEvent>> {

@@ -48,6 +48,8 @@ pub(crate) struct FakeState {
     pub(crate) slow: bool,
     /// Whether read barriers block, like those of a node that is cut off.
     pub(crate) is_cut_off: bool,
+    /// The task whose renewals block, like those in a shard without a leader.
+    pub(crate) stuck_task: Option<TaskId>,
     /// The timeouts of the read barriers so far, milliseconds.
     pub(crate) barriers: Vec<u64>,
     /// Whether the replies to calls are held back.
@@ -79,6 +81,7 @@ impl Default for FakeState {
             not_ready: None,
             slow: true,
             is_cut_off: false,
+            stuck_task: None,
             barriers: Vec::new(),
             holds_replies: false,
             backup_fails: true,

@@ -78,6 +78,9 @@ impl FakeNode {
         if matches!(request, Request::ReadBarrier(_)) {
             self.until(|inside| !inside.is_cut_off).await;
         }
+        if let Request::Renew(task, _token) = &request {
+            self.until(|inside| inside.stuck_task != Some(*task)).await;
+        }
         let Request::Take { agent, incarnation, max, wait_ms, .. } = request else {
             let answer = self.inside().answer(request);
             self.notify();
