@@ -17,6 +17,7 @@ from ._errors import Cancelled, ConflictError, NotFoundError, QuorateError
 from ._execution import Executor, Outcome
 from ._failure import Failure
 from ._job import Job
+from ._live_reports import tick
 from ._output import REPLY_BYTES_MAX, Output, ProgressSender
 from ._reports import Reports
 from ._retry import persist, within_size_limit
@@ -25,7 +26,7 @@ from ._running_turns import RunningTurns
 from ._slots import NoSlot, Slots
 from ._stalls import Stalls
 from ._turn import SessionId, Turn
-from ._values import fairness_key_of, shaped, to_inline
+from ._values import fairness_key_of, to_inline
 from ._workflow.journal import Journal
 from ._workflow.link import Link
 from ._workflow.run import Run
@@ -93,10 +94,15 @@ class Attempts:
 
         async def send_progress(done_ppm: int, note: str) -> None:
             body = {"token": token, "done_ppm": done_ppm, "note": note}
-            await self._http.command("POST", f"{path}/progress", body, timeout=2)
+            await self.link.live.progress(id, body, timeout=2)
+
+        async def send_output(offset: int, chunk: bytes) -> None:
+            body = {"token": token, "offset": offset, "chunk": to_inline(chunk)}
+            send = partial(self.link.live.output, id, body, timeout=10)
+            await self.persist(f"send {path}/output", send)
 
         progress = ProgressSender(send_progress)
-        output = Output(lambda offset, chunk: post("output", offset=offset, chunk=to_inline(chunk)))
+        output = Output(send_output)
 
         async def flush_reports() -> None:
             with suppress(TimeoutError):
@@ -226,13 +232,16 @@ class Attempts:
                 await wait.pause(refusal)
 
     async def _renew(self, id: str, token: int, term: float, lost: Callable[[], None]) -> None:
-        path, parse = f"/v1/tasks/{id}/renew", partial(shaped, term_ms=int)
+        interval = min(term / 3, _RENEW_INTERVAL_MAX)
         renewed = time.monotonic()
+        # Most tasks end before their first renewal.
+        await asyncio.sleep(interval / 2)
+        await tick(interval / 2)
+
         while True:
-            await asyncio.sleep(min(term / 3, _RENEW_INTERVAL_MAX))
             started = time.monotonic()
             try:
-                await self._http.json("POST", path, parse, {"token": token}, timeout=term / 3)
+                await self.link.live.renew(id, token, timeout=term / 3)
                 renewed = started
             except (NotFoundError, ConflictError) as error:
                 if self._stalls.since(renewed):
@@ -243,6 +252,9 @@ class Attempts:
             except QuorateError as error:
                 if not self._stalls.since(started):
                     log.warning("cannot renew the lease of task %s: %s", id, error)
+
+            if time.monotonic() < started + interval:
+                await tick(interval)
 
     async def run_call(self, call: Json, expired: Callable[[], None]) -> None:
         """Calls `expired` if the deadline passes first."""

@@ -11,6 +11,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from . import _trace
 from ._errors import QuorateError, TimedOutError
+from ._feature import REFUSALS, Feature
 from ._transport import RetryErrors, Transport
 
 T = TypeVar("T")
@@ -23,8 +24,12 @@ BATCH_ITEMS_MAX = 512
 BATCH_BYTES = 768 << 10
 # The most seconds for which a slow request holds up the queue behind it.
 _QUEUE_WAIT = 0.05
+# Seconds for which the first item of a live route waits for those that the same tick has woken.
+_GATHER_WAIT = 0.001
 # One item may cause these, also at a proxy, so repeating the whole batch would not help.
 _ITEM_FAULTS = (400, 403, 413)
+# An older node, or a proxy that lists the routes, does not know the batch's route.
+_UNKNOWN_ROUTE = (403, 404, 405, 501)
 
 
 class Single(Protocol[T_co]):
@@ -44,6 +49,10 @@ class BatchRoute(Generic[T]):
     query: Json = field(default_factory=dict)
     # An item's field of this name moves to a second list of the request.
     side_list: str | None = None
+    # The list of outcomes, if it has another name.
+    answers: str | None = None
+    # Whether the items are periodic reports, which come in bursts and belong to no trace.
+    is_live: bool = False
 
 
 @dataclass(eq=False)
@@ -85,6 +94,7 @@ class Merger(Generic[T]):
         self._http, self._route = http, route
         # Futures belong to one event loop. A loop without a request in flight has no lane.
         self._lanes: dict[asyncio.AbstractEventLoop, _Lane[T]] = {}
+        self._batches = Feature()
 
     async def send(
         self,
@@ -94,10 +104,17 @@ class Merger(Generic[T]):
         retry_until: float = math.inf,
     ) -> T:
         """Sends `single` if no request is in flight, and otherwise queues `item()` for a batch."""
-        if _trace.is_sampled():  # a request has only one parent span
+        is_live = self._route.is_live
+        # A request has only one parent span.
+        is_traced = not is_live and _trace.is_sampled()
+        if is_traced or not self._batches.is_usable:
             return await single(timeout=timeout)
         loop = asyncio.get_running_loop()
-        if loop not in self._lanes:
+        if is_live and loop not in self._lanes:
+            gathering = object()
+            self._lanes[loop] = _Lane(gathering)
+            loop.call_later(_GATHER_WAIT, self._ended, loop, gathering)
+        elif loop not in self._lanes:
             self._lanes[loop] = _Lane(single)
             try:
                 return await single(timeout=timeout)
@@ -177,10 +194,13 @@ class Merger(Generic[T]):
             return start + items + b"]}"
 
         def parse(data: bytes) -> dict[_Waiter[T], T | QuorateError]:
-            outcomes = map(route.parse_outcome, json.loads(data)[route.name])
+            outcomes = map(route.parse_outcome, json.loads(data)[route.answers or route.name])
             return dict(zip(sent, outcomes, strict=True))
 
         now = asyncio.get_running_loop().time()
+        # A silent node must be left in time for the shortest lease. The other reports are repeated.
+        deadline = (min if route.is_live else max)((one.deadline for one in sent), default=now)
+        faults = REFUSALS if route.is_live else _ITEM_FAULTS
         outcomes: dict[_Waiter[T], T | QuorateError] = {}
         try:
             outcomes = await self._http.fetch(
@@ -189,14 +209,16 @@ class Merger(Generic[T]):
                 parse,
                 body,
                 query=route.query,
-                timeout=max((waiter.deadline - now for waiter in sent), default=0),
+                timeout=deadline - now,
                 retry_until=max((waiter.retry_until for waiter in sent), default=0),
                 to_leader=True,
-                final=_ITEM_FAULTS,
+                final=faults,
                 errors=batch.errors,
             )
         except QuorateError as error:
-            if error.transient and error.status not in _ITEM_FAULTS:  # the time is up
+            if route.is_live and error.status in _UNKNOWN_ROUTE:
+                self._batches.on_refused()
+            if error.transient and error.status not in faults:  # the time is up
                 for waiter in batch.waiting():
                     waiter.outcome.set_exception(copy.copy(error))
         finally:

@@ -1,13 +1,16 @@
 """Sends a running job's output and progress, which its handler supplies from another thread."""
 
 import asyncio
+import math
 import threading
+import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 
 from . import _loops
 from ._errors import PermanentError, QuorateError
+from ._live_reports import STREAM_IDLE, STREAM_PERIOD, tick
 
 # The API's limit on a blob, and on a streamed reply.
 _OUTPUT_BYTES_MAX = 64 << 20
@@ -31,6 +34,7 @@ class Output:
         self._caught_up: Future[None] | None = None
         self._sending = False
         self._sender: asyncio.Task[None] | None = None
+        self._sent_at = -math.inf
         # The number of bytes that the node has acknowledged.
         self.sent = 0
 
@@ -89,6 +93,9 @@ class Output:
 
     async def _send_all(self, send: Callable[[int, bytes], Awaitable[None]]) -> None:
         while True:
+            if self._should_pace():
+                await tick(STREAM_PERIOD)
+
             with self._lock:
                 self._release()
                 chunk = bytes(self._data[self.sent : self.sent + _CHUNK_BYTES_MAX])
@@ -100,6 +107,13 @@ class Output:
             except QuorateError:  # the rest goes with the result or the reply
                 return self.close()
             self.sent += len(chunk)
+            self._sent_at = time.monotonic()
+
+    def _should_pace(self) -> bool:
+        """Whether a task's small chunk can wait, to share a request with those of other tasks."""
+        is_streaming = time.monotonic() < self._sent_at + STREAM_IDLE
+        is_small = 0 < len(self._data) - self.sent < _CHUNK_BYTES_MAX
+        return is_streaming and is_small and not self._hold_back
 
 
 class ProgressSender:

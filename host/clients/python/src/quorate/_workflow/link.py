@@ -11,6 +11,7 @@ from .. import _loops
 from .._blobs import load_or_defer
 from .._client import AsyncClient
 from .._errors import ConflictError, NotFoundError
+from .._live_reports import LiveReports
 from .._retry import persist, within_size_limit
 from .._sessions import state_page
 from .._values import shaped
@@ -32,6 +33,7 @@ class Link:
         self.loop = loop
         self._client, self._http = client, client._http
         self.writes = WriteQueue(self._http, loop)
+        self.live = LiveReports(self._http)
         self.cache = JournalCache()
         self.cancels = CancelWatch(loop, client._cancelling)
         self._notes_refused_until = 0.0
@@ -67,10 +69,7 @@ class Link:
         return await persist("read a session's state", read)
 
     async def publish(self, task: str, body: Json) -> Json:
-        path = f"/v1/tasks/{task}/events"
-        parse = partial(shaped, next=int, stored_outside_steps=int)
-        wait = seconds_for_events([body])
-        post = partial(self._http.json, "POST", path, parse, body, timeout=10, wait=wait)
+        post = partial(self.live.publish, task, body, timeout=10, wait=seconds_for_events([body]))
         return await persist("publish events", lambda: within_size_limit(post()))
 
     async def store(self, data: bytes) -> Json:

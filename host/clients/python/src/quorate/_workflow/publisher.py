@@ -7,12 +7,13 @@ import time
 
 from .. import _loops
 from .._errors import QuorateError
+from .._live_reports import STREAM_IDLE, STREAM_PERIOD, tick
 from .events import StepTry
 from .journal import Journal
 
 log = logging.getLogger("quorate")
 
-# Seconds for which an event waits for others, or for a write that makes publishing it needless.
+# Seconds for which a first event waits for others, or for a write that makes publishing needless.
 _LINGER = 0.01
 # Seconds between requests without news, which reveal a new leader.
 _HEARTBEAT = 1.0
@@ -33,6 +34,7 @@ class Publisher:
         self._next = 1
         self._published_at = math.inf
         self._resend_at = math.inf
+        self._streamed_at = -math.inf
 
     def emit(self, data: bytes, step: StepTry | None) -> None:
         with self._journal.lock:
@@ -76,7 +78,10 @@ class Publisher:
         try:
             while True:
                 is_heartbeat = await self._wait_for_work()
-                await asyncio.sleep(_LINGER)
+                is_streaming = time.monotonic() < self._streamed_at + STREAM_IDLE
+                await (
+                    tick(STREAM_PERIOD) if is_streaming or is_heartbeat else asyncio.sleep(_LINGER)
+                )
                 await self._journal.number_events()
                 await self._publish(is_heartbeat)
         except QuorateError as error:
@@ -99,12 +104,16 @@ class Publisher:
         now = time.monotonic()
         with self._journal.lock:
             body, self._next = self._events.publication(self._next)
+            has_all = self._next > self._events.last_seq
             # A stream of events that need no publishing must not keep the heartbeat away.
             is_due = is_heartbeat or now >= self._published_at + _HEARTBEAT
             if not (body["events"] or body["drops"] or (is_due and self._events.has_live)):
                 return
 
         self._published_at = now
+        if body["events"]:
+            # The rest of a large backlog does not wait for a tick.
+            self._streamed_at = now if has_all else -math.inf
         lacking = await self._journal.publish(body)
         if lacking >= self._next:
             self._resend_at = math.inf

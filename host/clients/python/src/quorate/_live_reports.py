@@ -1,0 +1,74 @@
+"""Sends the renewals, events, output and progress of a worker's tasks in shared requests."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from ._errors import QuorateError, from_problem
+from ._merger import BatchRoute, Json, Merger
+from ._transport import Transport
+from ._values import shaped
+
+# Seconds between the requests of a stream. A reader does not notice this delay.
+STREAM_PERIOD = 0.05
+# Seconds of silence after which a stream's next part goes at once, like its first.
+STREAM_IDLE = 1.0
+
+_RENEWED = partial(shaped, term_ms=int)
+_PUBLISHED = partial(shaped, next=int, stored_outside_steps=int)
+
+
+async def tick(period: float) -> None:
+    """Sleeps for at most `period`. All callers with that period wake together."""
+    await asyncio.sleep(period - time.monotonic() % period)
+
+
+class LiveReports:
+    """A report that is alone takes its own route. So do all, if the node knows no batches."""
+
+    def __init__(self, http: Transport) -> None:
+        self._http = http
+        route = BatchRoute("/v1/tasks:report", "reports", _outcome, answers="results", is_live=True)
+        # A renewal must not wait for the upload of a large chunk.
+        self._renewals = Merger[Json](http, route)
+        self._streams = Merger[Json](http, route)
+
+    async def renew(self, task: str, token: int, timeout: float) -> None:
+        await self._send(self._renewals, task, "renew", {"token": token}, _RENEWED, timeout)
+
+    async def publish(self, task: str, body: Json, timeout: float, wait: int) -> Json:
+        """Events for which a node needs `wait` further seconds would hold up a batch."""
+        if wait:
+            path = f"/v1/tasks/{task}/events"
+            return await self._http.json("POST", path, _PUBLISHED, body, timeout=timeout, wait=wait)
+        return await self._send(self._streams, task, "events", body, _PUBLISHED, timeout)
+
+    async def output(self, task: str, body: Json, timeout: float) -> None:
+        await self._send(self._streams, task, "output", body, None, timeout)
+
+    async def progress(self, task: str, body: Json, timeout: float) -> None:
+        await self._send(self._streams, task, "progress", body, None, timeout)
+
+    async def _send(
+        self,
+        merger: Merger[Json],
+        task: str,
+        kind: str,
+        body: Json,
+        parse: Callable[[Any], Json] | None,
+        timeout: float,
+    ) -> Json:
+        async def single(**options: Any) -> Json:
+            path = f"/v1/tasks/{task}/{kind}"
+            if parse:
+                return await self._http.json("POST", path, parse, body, **options)
+            await self._http.command("POST", path, body, **options)
+            return {}
+
+        return await merger.send(single, lambda: {"task": task, kind: body}, timeout)
+
+
+def _outcome(result: Any) -> Json | QuorateError:
+    return from_problem(result["problem"]) if "problem" in result else dict(result["accepted"])
