@@ -9,6 +9,8 @@ export const BATCH_ITEMS_MAX = 1_024;
 export const BATCH_BYTES_MAX = 900 << 10;
 // The longest time for which a slow request holds back the queue.
 const QUEUE_WAIT_MS = 50;
+// Timers for the same moment can fire this far apart.
+const GATHER_MS = 2;
 
 export interface Item {
   /** The item's JSON in a batch. */
@@ -47,6 +49,8 @@ export class Merger<I extends Item, T> {
   constructor(
     private readonly timeoutMs: number,
     private readonly sendBatch: (items: I[], more: Partial<Request>) => Promise<Outcome<T>[]>,
+    /** With `gathers`, the first item of a burst waits for the others. */
+    private readonly options: { gathers?: boolean } = {},
   ) {}
 
   /** `sendSingle` runs in the caller's async context, and so keeps the caller's trace. */
@@ -54,16 +58,21 @@ export class Merger<I extends Item, T> {
     makeItem: () => I,
     sendSingle: (more: Partial<Request>) => Promise<T>,
     signal?: AbortSignal,
+    limitMs = this.timeoutMs,
   ): Promise<T> {
     signal?.throwIfAborted();
+    if (!this.#inFlight && this.options.gathers) setTimeout(this.#occupy(), GATHER_MS);
     if (!this.#inFlight) return sendSingle({ signal }).finally(this.#occupy());
 
-    const deadline = performance.now() + this.timeoutMs;
+    const deadline = performance.now() + limitMs;
     const turn = await this.#enqueue(makeItem(), deadline, signal);
     const timeoutMs = deadline - performance.now();
     if (turn && "value" in turn) return turn.value;
     if (turn && "release" in turn) return sendSingle({ signal, timeoutMs }).finally(turn.release);
-    if (turn && (!turn.error.transient || timeoutMs <= 0)) throw turn.error;
+
+    // A request with only a moment left would time out, and count against a healthy node.
+    const leastMs = this.options.gathers ? limitMs / 4 : 0;
+    if (turn && (!turn.error.transient || timeoutMs <= leastMs)) throw turn.error;
     if (timeoutMs <= 0) throw new TimedOutError("no node accepted the request in time", "timeout");
     const uncertain = turn?.error.kind === "busy" ? undefined : turn?.error;
     return sendSingle({ signal, timeoutMs, uncertain });
@@ -117,8 +126,10 @@ export class Merger<I extends Item, T> {
     const abandoned = new AbortController();
     let callers = entries.length;
     for (const entry of entries) entry.leave = () => --callers === 0 && abandoned.abort();
-    // The deadlines differ by no more than the wait in the queue.
-    const timeoutMs = Math.max(...entries.map(({ deadline }) => deadline)) - performance.now();
+    // Only gathered items have limits of their own. A silent node must be left in time for the
+    // shortest. The other deadlines differ by no more than the wait in the queue.
+    const choose = this.options.gathers ? Math.min : Math.max;
+    const timeoutMs = choose(...entries.map(({ deadline }) => deadline)) - performance.now();
     const items = entries.map(({ item }) => item);
     const more = { timeoutMs, signal: abandoned.signal, singleAttempt: true, untraced: true };
     const outcomes = await this.sendBatch(items, more).catch((error: unknown) =>

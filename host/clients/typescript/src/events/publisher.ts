@@ -2,6 +2,7 @@
 
 import type { Shape } from "../shape.js";
 import type { Link } from "../worker/link.js";
+import { STREAM_IDLE_MS, STREAM_PERIOD_MS, untilTick } from "../worker/live-reports.js";
 import { timeForEvents } from "../worker/protocol.js";
 import type { HeldLease } from "../workflow/journal.js";
 
@@ -60,6 +61,7 @@ export class Publisher {
   // A new event starts a batch only while `idle`. Otherwise a request is due or in flight.
   #state: "idle" | "busy" | "closed" = "idle";
   #timer?: NodeJS.Timeout;
+  #streamedAt = -Infinity;
 
   constructor(
     private readonly link: Link,
@@ -75,7 +77,7 @@ export class Publisher {
   add(event: Emitted): void {
     event.seq = ++this.#last;
     this.#unstored.set(event.seq, event);
-    if (this.#state === "idle") this.#schedule("busy", BATCH_MS);
+    if (this.#state === "idle") this.#schedule("busy", this.#batchMs());
   }
 
   /** Withdraws numbered events, which are given in order. */
@@ -90,7 +92,7 @@ export class Publisher {
     this.forget(events);
     const seq = ++this.#last;
     this.#drops.set(seq, { seq, ranges });
-    if (this.#state === "idle") this.#schedule("busy", BATCH_MS);
+    if (this.#state === "idle") this.#schedule("busy", this.#batchMs());
   }
 
   forget(events: readonly Emitted[]): void {
@@ -113,7 +115,13 @@ export class Publisher {
     const { task, token } = this.lease;
     const request = { shape: PUBLISHED, signal: this.signal, toLeader: true, untraced: true };
     const time = timeForEvents(batch.events?.length ?? 0, this.link.client.http.timeoutMs);
-    return this.link.ask(`/v1/tasks/${task}/events`, { token, ...batch }, { ...request, ...time });
+    return this.link.live.send(task, "events", { token, ...batch }, { ...request, ...time });
+  }
+
+  /** A stream's later events share their requests with those of the worker's other tasks. */
+  #batchMs(): number {
+    const isStreaming = performance.now() < this.#streamedAt + STREAM_IDLE_MS;
+    return isStreaming ? untilTick(STREAM_PERIOD_MS) : BATCH_MS;
   }
 
   #schedule(state: "idle" | "busy", ms: number): void {
@@ -129,6 +137,7 @@ export class Publisher {
     const { end, events, drops } = this.#batch();
     const hasAll = end > this.#last;
     this.#state = "busy";
+    if (events.length > 0) this.#streamedAt = performance.now();
 
     let lacked = end;
     try {
@@ -144,8 +153,8 @@ export class Publisher {
     const isLost = hasAll && lacked < end && !this.#unstored.get(lacked)?.isWriting;
     this.#next = isLost ? lacked : end;
     if (isLost) this.#schedule("busy", REPEAT_MS);
-    else if (end <= this.#last) this.#schedule("busy", BATCH_MS);
-    else this.#schedule("idle", PROBE_MS);
+    else if (end <= this.#last) this.#schedule("busy", hasAll ? this.#batchMs() : BATCH_MS);
+    else this.#schedule("idle", untilTick(PROBE_MS));
   }
 
   #batch(): { end: number; events: object[]; drops: Drop[] } {

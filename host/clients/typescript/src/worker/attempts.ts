@@ -13,6 +13,7 @@ import type { Drain } from "./drain.js";
 import { clip, type Failure, failureOf, MustPause, REASON_BYTES_MAX, summaryOf } from "./failure.js";
 import type { Handlers, Outcome } from "./handlers.js";
 import { type Link, throwSizeLimitAsFinal } from "./link.js";
+import { untilTick } from "./live-reports.js";
 import { checkSize, Output, REPLY_BYTES_MAX } from "./output.js";
 import { ProgressReporter } from "./progress.js";
 import { type Call, type Grant, LEVEL_PAUSES, RENEWED } from "./protocol.js";
@@ -168,8 +169,8 @@ export class Attempts {
   async #executeTask(grant: Grant, job: AbortController, ended: AbortSignal): Promise<Outcome> {
     const { signal } = job;
     const { task: id, token, attempt } = grant.lease;
-    const tell = (verb: string, body: object) =>
-      this.link.tell(`/v1/tasks/${id}/${verb}`, { token, ...body }, { ...BACKGROUND, signal });
+    const tell = (kind: "output" | "progress", body: object) =>
+      this.link.live.send(id, kind, { token, ...body }, { ...BACKGROUND, signal });
     const output = new Output("task", (offset, chunk) =>
       this.link.persist(`send the output of task ${id}`, ended, () =>
         tell("output", { offset, chunk: toInline(chunk) }),
@@ -207,12 +208,16 @@ export class Attempts {
   async #renew({ lease }: Grant, job: AbortController, ended: AbortSignal): Promise<void> {
     const { task, token, term_ms } = lease;
     const request = { timeoutMs: term_ms / 3, shape: RENEWED };
+    const intervalMs = Math.min(term_ms / 3, RENEW_MS);
+    // Most tasks end before their first renewal.
+    let pauseMs = intervalMs / 2 + untilTick(intervalMs / 2);
+
     for (let renewed = performance.now(); ;) {
-      await sleep(Math.min(term_ms / 3, RENEW_MS), ended);
+      await sleep(pauseMs, ended);
       if (job.signal.aborted) return;
       const sent = performance.now();
       try {
-        await this.link.ask(`/v1/tasks/${task}/renew`, { token }, request);
+        await this.link.live.send(task, "renew", { token }, request);
         renewed = performance.now();
       } catch (error) {
         if (ended.aborted) return;
@@ -221,9 +226,10 @@ export class Attempts {
           if (this.link.stalls.since(renewed)) this.link.warn(`task ${task} is lost: ${cause}`);
           return job.abort(error);
         }
-        if (this.link.stalls.since(sent)) continue;
-        this.link.warn(`cannot renew the lease of task ${task}: ${describe(error)}`);
+        const warning = `cannot renew the lease of task ${task}: ${describe(error)}`;
+        if (!this.link.stalls.since(sent)) this.link.warn(warning);
       }
+      pauseMs = performance.now() < sent + intervalMs ? untilTick(intervalMs) : 0;
     }
   }
 

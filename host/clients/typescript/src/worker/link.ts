@@ -9,6 +9,7 @@ import type { Stored } from "../values.js";
 import { JournalCache } from "../workflow/cache.js";
 import { BackPressure, throwIfNoSpace } from "./back-pressure.js";
 import { CancelPoller } from "./cancel-poller.js";
+import { LiveReports } from "./live-reports.js";
 import type { Agent } from "./protocol.js";
 import { Reports } from "./reports.js";
 import type { Stalls } from "./stalls.js";
@@ -27,6 +28,7 @@ export class Link {
   readonly journals = new JournalCache();
   readonly backPressure = new BackPressure();
   readonly reports: Reports;
+  readonly live: LiveReports;
   readonly cancels: CancelPoller;
   /** A cluster below feature level 26 refuses notes in journals. */
   readonly notes = new Feature();
@@ -38,6 +40,7 @@ export class Link {
     agent: () => Agent | undefined = () => undefined,
   ) {
     this.reports = new Reports(client.http, agent);
+    this.live = new LiveReports(client.http);
     this.cancels = new CancelPoller(client.http);
   }
 

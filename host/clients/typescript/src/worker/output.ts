@@ -1,4 +1,6 @@
 import { libraryError } from "../permanence.js";
+import { sleep } from "../time.js";
+import { STREAM_IDLE_MS, STREAM_PERIOD_MS, untilTick } from "./live-reports.js";
 
 /** The API's limit on a blob, and on all chunks of a call. */
 const OUTPUT_BYTES_MAX = 64 << 20;
@@ -29,6 +31,7 @@ export class Output {
   #sent = 0;
   #end = 0;
   #sending?: Promise<void>;
+  #sentAt = -Infinity;
 
   /** A task's output is a preview, so its result repeats the bytes that were sent. */
   constructor(
@@ -70,17 +73,26 @@ export class Output {
 
   #sendNext(): void {
     if (this.#sending || !this.send || this.#sent === this.#end) return;
-    const end = Math.min(this.#end, this.#sent + CHUNK_BYTES_MAX);
-    const chunk = this.#buffer.subarray(this.#sent - this.#start, end - this.#start);
-    this.isStreamed = true;
-    this.#sending = this.send(this.#sent, chunk)
-      .then(
-        () => void (this.#sent = end),
-        () => this.close(),
-      )
+    this.#sending = this.#sendChunk()
+      .catch(() => this.close())
       .then(() => {
         this.#sending = undefined;
         this.#sendNext();
       });
+  }
+
+  async #sendChunk(): Promise<void> {
+    // A task's small chunk can wait, to share a request with those of other tasks.
+    const isStreaming = this.kind === "task" && performance.now() < this.#sentAt + STREAM_IDLE_MS;
+    const isSmall = this.#end - this.#sent < CHUNK_BYTES_MAX;
+    if (isStreaming && isSmall) await sleep(untilTick(STREAM_PERIOD_MS));
+    if (!this.send) return;
+
+    const end = Math.min(this.#end, this.#sent + CHUNK_BYTES_MAX);
+    const chunk = this.#buffer.subarray(this.#sent - this.#start, end - this.#start);
+    this.isStreamed = true;
+    await this.send(this.#sent, chunk);
+    this.#sent = end;
+    this.#sentAt = performance.now();
   }
 }
