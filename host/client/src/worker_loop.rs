@@ -7,6 +7,7 @@ mod feed;
 mod functions;
 mod grant;
 mod job;
+mod live_reports;
 pub(crate) mod metrics;
 mod open_poll;
 mod outcome;

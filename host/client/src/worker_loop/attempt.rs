@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::attestation::AttemptFailure;
-use quorate_types::http::{EventInput, Registered, Renew, Renewed, ResultEffects, TraceParent};
+use quorate_types::http::{EventInput, Registered, ResultEffects, TraceParent};
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::problem::ProblemKind;
 use quorate_types::progress::Progress;
@@ -34,7 +34,6 @@ use super::turns::{Claim, Turns, superseded};
 use super::workflow::{Attempt, Link, Live, Mode, OpenRun, Run, TurnState};
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::http::retry::HttpRequest;
 use crate::http::trace::no_parent;
 
 /// The time between heartbeats, and at most between renewals, which also reveal a cancellation.
@@ -121,10 +120,9 @@ impl Attempts {
         };
 
         let feed = OpenFeed(Arc::default());
-        let write = |offset: u64, chunk: Bytes| client.write_output(task, token, offset, chunk);
-        let report = |progress: Progress| async move {
-            client.report_progress(task, token, &progress).await
-        };
+        let reports = &self.link.live;
+        let write = |offset: u64, chunk: Bytes| reports.output(&grant.lease, offset, chunk);
+        let report = |progress: Progress| reports.progress(&grant.lease, progress);
         let run = self.open_run(leased, claim.as_ref());
         let live = Live { leased, feed: &feed.0 };
         let outcome = tokio::select! {
@@ -136,8 +134,8 @@ impl Attempts {
             },
             () = superseded(claim) => return Ok(()),
             never = run.0.follow_drain(grant) => match never {},
-            never = run.0.events.publish(client, task, token) => match never {},
-            never = feed.0.send_output(write) => match never {},
+            never = run.0.events.publish(reports, task, token) => match never {},
+            never = feed.0.send_output(Some(reports.ticks), write) => match never {},
             never = feed.0.send_progress(report) => match never {},
         };
         let run = run.end();
@@ -222,22 +220,35 @@ impl Attempts {
     /// Renews a lease until it ends, and returns the error that said so.
     async fn renew(&self, lease: &LeaseView) -> ClientError {
         let third = Duration::from_millis(lease.term_ms) / 3;
-        let request = HttpRequest::post(&["v1", "tasks", &lease.task.to_string(), "renew"]);
-        let request = match request.timeout(third).json(&Renew { token: lease.token }) {
-            Ok(request) => request,
-            Err(error) => return error,
+        let interval = third.min(BEAT);
+        let live = &self.link.live;
+
+        // Most tasks end before their first renewal.
+        let first_pause = async {
+            sleep(interval / 2).await;
+            live.ticks.next(interval / 2).await;
         };
-        let mut last = Instant::now();
+        self.unless_woken(first_pause).await;
+
         loop {
-            // A renewal that took long is followed by the next at once.
-            let pause = third.min(BEAT).saturating_sub(last.elapsed());
-            timeout(pause, self.renew_now.notified()).await.ok();
-            last = Instant::now();
-            match self.client.send::<Renewed>(request.clone()).await {
-                Ok(_renewed) => {}
+            let started = Instant::now();
+            match live.renew(lease, third).await {
+                Ok(()) => {}
                 Err(error) if has_ended(&error) => return error,
                 Err(error) => tracing::warn!(task = %lease.task, %error, "cannot renew the lease"),
             }
+
+            // A renewal that took long is followed by the next at once.
+            if started.elapsed() < interval {
+                self.unless_woken(live.ticks.next(interval)).await;
+            }
+        }
+    }
+
+    async fn unless_woken(&self, pause: impl Future<Output = ()>) {
+        tokio::select! {
+            () = pause => {}
+            () = self.renew_now.notified() => {}
         }
     }
 
@@ -265,8 +276,9 @@ impl Attempts {
         let is_streamed = call.reply && call.swarm.is_none();
         let feed = OpenFeed(Arc::new(if is_streamed { Feed::paced() } else { Feed::default() }));
         let write = |offset: u64, chunk: Bytes| client.write_call_output(id, offset, chunk);
-        let stream =
-            async { if is_streamed { feed.0.send_output(write).await } else { pending().await } };
+        let stream = async {
+            if is_streamed { feed.0.send_output(None, write).await } else { pending().await }
+        };
         let outcome = tokio::select! {
             biased;
             outcome = self.run_call(slot, call, &feed.0, is_streamed) => outcome,

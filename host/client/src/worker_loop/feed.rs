@@ -10,9 +10,10 @@ use bytes::Bytes;
 use quorate_types::limits::OUTPUT_BYTES_MAX;
 use quorate_types::progress::Progress;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::failure::JobError;
+use super::live_reports::Ticks;
 use super::persist::{is_transient, persist};
 use crate::error::ClientError;
 
@@ -171,12 +172,29 @@ impl Feed {
         })
     }
 
-    /// Sends the output with its offset, one chunk at a time, until the node refuses one.
-    pub(super) async fn send_output<F>(&self, send: impl Fn(u64, Bytes) -> F) -> Infallible
+    /// Sends the output with its offset, one chunk at a time, until the node refuses one. With
+    /// `ticks`, a stream's small chunks wait to share a request with those of other tasks.
+    pub(super) async fn send_output<F>(
+        &self,
+        ticks: Option<Ticks>,
+        send: impl Fn(u64, Bytes) -> F,
+    ) -> Infallible
     where
         F: Future<Output = Result<(), ClientError>>,
     {
+        let mut sent_at = None;
         loop {
+            let unsent = self
+                .until(|state| {
+                    state.output.len().checked_sub(state.sent).filter(|count| *count > 0)
+                })
+                .await;
+            if let Some(ticks) = ticks
+                && unsent < CHUNK_BYTES_MAX
+            {
+                ticks.pace(sent_at).await;
+            }
+
             let (offset, chunk) = self.until(|state| state.next_chunk()).await;
             let sent = persist("send output", || send(offset as u64, chunk.clone())).await;
             if let Err(error) = sent {
@@ -185,6 +203,7 @@ impl Feed {
                 return pending().await;
             }
             self.change(|state| state.sent = offset + chunk.len());
+            sent_at = Some(Instant::now());
         }
     }
 
@@ -232,7 +251,7 @@ mod tests {
     async fn writes_during_a_send_are_merged() {
         let (feed, accepted) = (&Feed::default(), &Semaphore::new(0));
         let (sent, mut chunks) = mpsc::unbounded_channel();
-        let mut sender = pin!(feed.send_output(|offset, chunk| {
+        let mut sender = pin!(feed.send_output(None, |offset, chunk| {
             sent.send((offset, chunk)).expect("open");
             async move {
                 accepted.acquire().await.expect("open").forget();
@@ -262,7 +281,7 @@ mod tests {
         let refuse = |_offset, _chunk| async {
             Err(ClientError::from(Problem::from(RequestError::NotFound("route".to_owned()))))
         };
-        assert!(feed.send_output(refuse).now_or_never().is_none());
+        assert!(feed.send_output(None, refuse).now_or_never().is_none());
         write.await.expect("written");
         let (output, sent) = feed.end();
         assert_eq!((output.len(), sent), (UNSENT_BYTES_MAX + 1, 0));

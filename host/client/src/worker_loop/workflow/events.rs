@@ -21,10 +21,9 @@ use self::buffer::{Buffer, TryId};
 pub(super) use self::recorded::Recorded;
 use super::journal::{Addition, Entries};
 use super::link::failure;
-use crate::client::Client;
 use crate::error::ClientError;
-use crate::http::retry::HttpRequest;
 use crate::worker_loop::failure::JobError;
+use crate::worker_loop::live_reports::{LiveReports, Ticks};
 use crate::worker_loop::persist::persist_upload;
 
 /// An event that a write takes within this time is never published.
@@ -211,11 +210,11 @@ impl Events {
     /// task may just have suspended. If the cluster takes no events, it refuses their write too.
     pub(in crate::worker_loop) async fn publish(
         &self,
-        client: &Client,
+        live: &LiveReports,
         task: TaskId,
         token: Token,
     ) -> Infallible {
-        let Err(error) = self.publish_until_refused(client, task, token).await;
+        let Err(error) = self.publish_until_refused(live, task, token).await;
         tracing::debug!(%task, %error, "readers get further events once they are stored");
         self.change(|state| state.refusal = Some(failure("cannot publish events", &error)));
         pending().await
@@ -223,22 +222,26 @@ impl Events {
 
     async fn publish_until_refused(
         &self,
-        client: &Client,
+        live: &LiveReports,
         task: TaskId,
         token: Token,
     ) -> Result<Infallible, ClientError> {
         let mut cursor = 1;
         let mut gap_since: Option<Instant> = None;
+        let mut streamed_at = None;
         loop {
             let pause = if gap_since.is_some() { REPEAT_AFTER } else { PROBE_INTERVAL };
-            self.until_due(cursor, pause).await;
+            self.until_due(cursor, pause, live.ticks, streamed_at).await;
 
             let mut body = PublishEvents { token, events: Vec::new(), drops: Vec::new() };
             let is_all = self.state().buffer.fill(&mut body, &mut cursor);
-            let request = HttpRequest::post(&["v1", "tasks", &task.to_string(), "events"]);
-            let request = request.json(&body)?;
+            if !body.events.is_empty() {
+                // The rest of a large backlog does not wait for a tick.
+                streamed_at = is_all.then(Instant::now);
+            }
+
             let EventsPublished { next, stored_outside_steps } =
-                persist_upload("publish events", || client.send(request.clone())).await?;
+                persist_upload("publish events", || live.publish(task, &body)).await?;
             self.change(|state| state.buffer.on_stored_outside_steps(stored_outside_steps));
 
             // Until all is sent, the drop that closes a gap may still lie ahead.
@@ -253,14 +256,21 @@ impl Events {
     }
 
     /// Waits for an item from `cursor` on, or for `pause` while earlier ones are not stored.
-    async fn until_due(&self, cursor: u32, pause: Duration) {
+    async fn until_due(
+        &self,
+        cursor: u32,
+        pause: Duration,
+        ticks: Ticks,
+        streamed_at: Option<Instant>,
+    ) {
         let has_work_from = |seq| {
             move |state: &State| state.buffer.needs_count() || state.buffer.has_items_from(seq)
         };
         loop {
             self.until(has_work_from(1)).await;
             timeout(pause, self.until(has_work_from(cursor))).await.ok();
-            if !self.state().buffer.needs_count() {
+            let needs_count = self.state().buffer.needs_count();
+            if !needs_count && !ticks.pace(streamed_at).await {
                 sleep(PUBLISH_DELAY).await;
             }
             if has_work_from(1)(&self.state()) {

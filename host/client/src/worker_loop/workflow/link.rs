@@ -21,6 +21,7 @@ use crate::error::ClientError;
 use crate::worker_loop::drain::Drain;
 use crate::worker_loop::failure::JobError;
 use crate::worker_loop::grant::Leased;
+use crate::worker_loop::live_reports::LiveReports;
 use crate::worker_loop::persist::{OnOutage, lacks_space, load, persist, persist_while_space};
 use crate::worker_loop::reports::Reports;
 
@@ -35,6 +36,7 @@ const WITHOUT_WAITING: Duration = Duration::from_secs(10);
 pub(in crate::worker_loop) struct Link {
     pub(super) client: Client,
     pub(in crate::worker_loop) reports: Reports,
+    pub(in crate::worker_loop) live: LiveReports,
     pub(in crate::worker_loop) drain: Arc<Drain>,
     pub(super) cancel_watch: CancelWatch,
     memory: Mutex<Memory>,
@@ -51,6 +53,7 @@ impl Link {
     pub(in crate::worker_loop) fn new(client: Client) -> Self {
         Self {
             reports: Reports::new(client.clone()),
+            live: LiveReports::new(client.clone()),
             client,
             drain: Arc::default(),
             cancel_watch: CancelWatch::default(),
