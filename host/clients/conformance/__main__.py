@@ -28,6 +28,7 @@ from .cases import (
     push,
     reading,
     retry_later,
+    sharing,
     signals,
     workflows,
 )
@@ -40,6 +41,7 @@ MODULES = (
     blocking,
     credentials,
     signals,
+    sharing,
     retry_later,
     endings,
     output,

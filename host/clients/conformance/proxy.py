@@ -25,6 +25,7 @@ KINDS = {
     "deregister": r"DELETE /v1/agents/\w+",
     "exchange": r"POST /v1/agents/\w+/exchange",
     "renew": r"POST /v1/tasks/\w+/renew",
+    "reports": r"POST /v1/tasks:report",
     "read-journal": r"GET /v1/tasks/\w+/journal",
     "write-journal": r"POST /v1/tasks/\w+/journal",
     "complete": r"POST /v1/tasks/\w+/complete",
@@ -234,5 +235,8 @@ def _read_request(client: socket.socket, node: int) -> tuple[str, Request]:
     method, target, _ = head.split(" ", 2)
     route = f"{method} {target.partition('?')[0]}"
     kind = next((kind for kind, pattern in KINDS.items() if re.fullmatch(pattern, route)), "other")
-    asks_for_push = bool(PUSH_HEADER.search(head))
-    return head, Request(kind, target, bytes(data[len(head) :]), node, asks_for_push)
+    body = bytes(data[len(head) :])
+    # The clients send renewals in batches of their own.
+    if kind == "reports" and "renew" in json.loads(body)["reports"][0]:
+        kind = "renew"
+    return head, Request(kind, target, body, node, bool(PUSH_HEADER.search(head)))

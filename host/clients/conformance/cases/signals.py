@@ -103,7 +103,7 @@ def later_signal_hands_tasks_over(t: Trial) -> None:
     worker = t.worker()
     jobs = start_endless(t)
     worker.signal(SIGINT)
-    t.await_requests("renew", 4 * len(jobs))
+    t.await_requests("renew", 4)
     worker.signal(SIGTERM)
     assert_handed_over(t, worker, jobs)
 
