@@ -111,9 +111,9 @@ class Merger(Generic[T]):
             return await single(timeout=timeout)
         loop = asyncio.get_running_loop()
         if is_live and loop not in self._lanes:
-            gathering = object()
-            self._lanes[loop] = _Lane(gathering)
-            loop.call_later(_GATHER_WAIT, self._ended, loop, gathering)
+            placeholder = object()
+            self._lanes[loop] = _Lane(placeholder)
+            loop.call_later(_GATHER_WAIT, self._ended, loop, placeholder)
         elif loop not in self._lanes:
             self._lanes[loop] = _Lane(single)
             try:

@@ -51,7 +51,7 @@ impl Unclaimed {
         self.count += 1;
     }
 
-    const fn has_room(&self) -> bool {
+    const fn lacks_stand_in(&self) -> bool {
         self.stand_ins.len() < self.count
     }
 
@@ -59,7 +59,7 @@ impl Unclaimed {
         let Some(left @ 1..) = self.by_hash.get_mut(hash) else { return Claim::NoMatch };
         *left -= 1;
 
-        let displaced = if self.has_room() { None } else { self.stand_ins.pop() };
+        let displaced = if self.lacks_stand_in() { None } else { self.stand_ins.pop() };
         self.count -= 1;
         displaced.map_or(Claim::Stored, Claim::Displaces)
     }
@@ -186,7 +186,7 @@ impl Recorded {
     /// Takes this event for a stored one with another content. Returns whether any was left.
     pub(super) fn claim_any(&mut self, place: u64, data: &Bytes) -> bool {
         let Rule::ByPlace(places) = &mut self.rule else { return false };
-        let Some(unclaimed) = places.get_mut(&place).filter(|it| it.has_room()) else {
+        let Some(unclaimed) = places.get_mut(&place).filter(|it| it.lacks_stand_in()) else {
             return false;
         };
         unclaimed.stand_ins.push(data.clone());
@@ -271,6 +271,6 @@ mod tests {
         assert!(matches!(unclaimed.claim("a"), Claim::Stored));
         assert!(matches!(unclaimed.claim("b"), Claim::Displaces(data) if data == "new"));
         assert!(matches!(unclaimed.claim("b"), Claim::NoMatch));
-        assert!(!unclaimed.has_room());
+        assert!(!unclaimed.lacks_stand_in());
     }
 }
