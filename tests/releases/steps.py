@@ -185,8 +185,18 @@ def node_tests(setup: Setup, file: Path) -> Outcomes:
     return outcomes
 
 
+def count_batches_as_renewals(proxy: Path) -> None:
+    """A release's cases let time pass by counting renewals, which today's clients send in batches."""
+    single = r"POST /v1/tasks/\w+/renew"
+    source = proxy.read_text()
+    assert single in source, f"{proxy} has no pattern for renewals"
+    proxy.write_text(source.replace(f'"{single}"', f'"{single}|POST /v1/tasks:report"'))
+
+
 def conformance_cases(setup: Setup, release: str, workers: dict[str, Command]) -> Outcomes:
     clients = checkout(setup, release) / "host/clients"
+    count_batches_as_renewals(clients / "conformance/proxy.py")
+
     command: Command = [sys.executable, "-m", "conformance", setup.quorate, "-k", setup.pattern]
     for language, worker in workers.items():
         command += [f"--{language}", shlex.join(map(str, worker))]
