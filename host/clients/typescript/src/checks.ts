@@ -78,3 +78,10 @@ export function noOtherOptions(method: string, others: object): void {
   const [name] = Object.keys(others);
   if (name) throw new QuorateError(`\`${method}\` has no option \`${name}\``, "invalid");
 }
+
+/** Without this check, a message with no session's name would become a plain task. */
+export function checkSession(capability: unknown, session: unknown): void {
+  for (const [argument, value] of Object.entries({ capability, session })) {
+    if (typeof value !== "string" || !value) throw invalid(argument, "a name", value);
+  }
+}

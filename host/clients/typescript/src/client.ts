@@ -18,9 +18,9 @@ import { addSchedule, SCHEDULE } from "./schedules.js";
 import { Session, SESSION } from "./session/session.js";
 import type { Shape } from "./shape.js";
 import { TASK } from "./shared-waits.js";
-import { checkSubmitOptions, submissionFields } from "./submit.js";
+import { checkSubmitOptions } from "./submit.js";
 import { submitMany } from "./submit-many.js";
-import { Submitter } from "./submitter.js";
+import { submissionFields, Submitter } from "./submitter.js";
 import * as swarms from "./swarms.js";
 import * as search from "./task-search.js";
 import { endOfRetries } from "./time.js";
@@ -30,7 +30,7 @@ import type { Broadcast, Change, Entry, Inline, Listing, Stored, Task } from "./
 import type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
 import { taskFailed, Waiter } from "./waiting.js";
 import { warnOnce } from "./warnings.js";
-import * as workflows from "./workflow/requests.js";
+import * as workflows from "./workflow-requests.js";
 
 // The time for which one node may transfer a blob.
 const BLOB_WAIT_MS = 60_000;

@@ -4,8 +4,6 @@
  * The copies may be of different releases, so the names here and the values behind them are stable.
  */
 
-import { AsyncLocalStorage } from "node:async_hooks";
-
 /** Pins a class's name, and makes `instanceof` accept the instances of its other copies. */
 export function identify(Class: { prototype: object }, name: string): void {
   const brand = Symbol.for(`quorate.class.${name}`);
@@ -18,10 +16,4 @@ export function identify(Class: { prototype: object }, name: string): void {
   Object.defineProperty(Class, "name", { value: name });
   Object.defineProperty(Class, Symbol.hasInstance, { value: hasInstance });
   Object.defineProperty(Class.prototype, brand, { value: true });
-}
-
-/** An asynchronous context that one copy's worker shares with another copy's client. */
-export function sharedContext<T>(name: string): AsyncLocalStorage<T> {
-  const contexts = globalThis as unknown as Record<symbol, AsyncLocalStorage<T> | undefined>;
-  return (contexts[Symbol.for(`quorate.context.${name}`)] ??= new AsyncLocalStorage<T>());
 }

@@ -3,7 +3,7 @@
  * `finally` block would, and the next attempt would wait for its own lock.
  */
 
-import { sharedContext } from "./copies.js";
+import { sharedContext } from "./async-context.js";
 
 const releases = sharedContext<readonly (() => Promise<void>)[]>("releases");
 

@@ -3,7 +3,6 @@
 import { invalid, isPlainObject } from "./checks.js";
 import { QuorateError } from "./errors.js";
 import type { CallOptions, SubmitOptions, WorkerOptions } from "./options.js";
-import type { Query } from "./transport.js";
 
 // The API's limits.
 const LABELS_MAX = 32;
@@ -53,7 +52,7 @@ export function workFields(settings: Pick<SubmitOptions, "routingKey" | "cost">)
 }
 
 /** The query parameters that route a call. */
-export function callQuery(settings: CallOptions): Query {
+export function callQuery(settings: CallOptions): { key?: string; cost?: number; label: string[] } {
   const { routing_key: routingKey, cost } = workFields(settings);
   const key = settings.key ?? routingKey;
   if (routingKey !== undefined && key !== routingKey) {

@@ -3,7 +3,6 @@
 import { duration, ignored, instant, noOtherOptions } from "./checks.js";
 import type { SubmitOptions } from "./options.js";
 import { workFields } from "./routing.js";
-import { uniqueKey } from "./unique.js";
 
 // The API's default for the longest wait between attempts, which would cut a longer `backoffMs`.
 const BACKOFF_MAX_DEFAULT_MS = 30_000;
@@ -39,19 +38,6 @@ export function checkSubmitOptions(method: string, settings: SubmitOptions): voi
 function optionalDuration(name: string, value: unknown): number | undefined {
   const isNull = typeof value === "number" && !Number.isFinite(value);
   return isNull ? ignored(name, value) : duration(name, value);
-}
-
-/** The fields of a task that is submitted by itself, except for its input. */
-export function submissionFields(
-  capability: string | readonly string[],
-  contentType: string,
-  settings: SubmitOptions,
-): object {
-  return {
-    content_type: contentType,
-    idempotency_key: settings.key ?? uniqueKey(),
-    ...taskFields(capability, settings),
-  };
 }
 
 /** The fields of a task, except for its input and its idempotency key. */

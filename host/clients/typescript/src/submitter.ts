@@ -5,10 +5,13 @@ import { randomUUID } from "node:crypto";
 import { Feature } from "./feature.js";
 import { stringify } from "./json.js";
 import { type Item, Merger, type Outcome } from "./merger.js";
+import type { SubmitOptions } from "./options.js";
 import { fromProblem, hasKind, type Problem } from "./problems.js";
 import type { Shape } from "./shape.js";
+import { taskFields } from "./submit.js";
 import { traceInBatch } from "./trace.js";
 import type { Request, Transport } from "./transport.js";
+import { uniqueKey } from "./unique.js";
 import type { Task } from "./values.js";
 import { warnOnce } from "./warnings.js";
 
@@ -29,6 +32,19 @@ type Limits = Pick<Request, "signal" | "retryUntil">;
 
 interface Submission extends Item {
   trace: string;
+}
+
+/** The fields of a task that is submitted by itself, except for its input. */
+export function submissionFields(
+  capability: string | readonly string[],
+  contentType: string,
+  settings: SubmitOptions,
+): object {
+  return {
+    content_type: contentType,
+    idempotency_key: settings.key ?? uniqueKey(),
+    ...taskFields(capability, settings),
+  };
 }
 
 export class Submitter {

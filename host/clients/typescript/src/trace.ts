@@ -5,7 +5,7 @@ import { createRequire } from "node:module";
 
 import type * as OpenTelemetry from "@opentelemetry/api";
 
-import { sharedContext } from "./copies.js";
+import { sharedContext } from "./async-context.js";
 import type { Job } from "./job.js";
 import { describe } from "./problems.js";
 

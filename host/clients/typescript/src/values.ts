@@ -4,10 +4,13 @@ import { types } from "node:util";
 
 import { identify } from "./copies.js";
 import { parse, stringify } from "./json.js";
+import { libraryError } from "./permanence.js";
 import type { Warn } from "./warnings.js";
 
 /** A larger payload is stored as a blob. */
 export const INLINE_BYTES_MAX = 64 << 10;
+/** The API's limit on a blob, and on all chunks of a call. */
+export const OUTPUT_BYTES_MAX = 64 << 20;
 
 /** An input, a result or a value. */
 export class Payload {
@@ -47,6 +50,12 @@ export function encode(value: unknown, onLoss?: Warn): { data: Uint8Array; conte
     return { data: Buffer.from(value), contentType: "text/plain; charset=utf-8" };
   }
   return { data: Buffer.from(stringify(value, onLoss)), contentType: "application/json" };
+}
+
+/** Throws if a handler's output is too large, which another attempt would not change. */
+export function checkSize(bytes: number, limit = OUTPUT_BYTES_MAX): void {
+  if (bytes <= limit) return;
+  throw libraryError(`the output has ${bytes} bytes; the limit is ${limit >> 20} MiB`);
 }
 
 export function toInline(data: Uint8Array): Inline {

@@ -1,8 +1,8 @@
 /** Numbers an attempt's events, and shows them to readers until they are stored. */
 
+import { STREAM_IDLE_MS, STREAM_PERIOD_MS, untilTick } from "../pacing.js";
 import type { Shape } from "../shape.js";
 import type { Link } from "../worker/link.js";
-import { STREAM_IDLE_MS, STREAM_PERIOD_MS, untilTick } from "../worker/live-reports.js";
 import { timeForEvents } from "../worker/protocol.js";
 import type { HeldLease } from "../workflow/journal.js";
 

@@ -1,6 +1,6 @@
 /** Refuses a turn's wait for a later turn of its own session, which could never start. */
 
-import { sharedContext } from "../copies.js";
+import { sharedContext } from "../async-context.js";
 import { libraryError } from "../permanence.js";
 import type { Transport } from "../transport.js";
 import type { Task } from "../values.js";

@@ -1,19 +1,11 @@
 /** The parts of the requests about sessions that clients and workers share. */
 
-import { invalid } from "../checks.js";
 import { type Query, segment, type Transport } from "../transport.js";
 import type { Stored } from "../values.js";
 
 interface StatePage {
   values: Record<string, Stored>;
   cursor?: string;
-}
-
-/** Without this check, a message with no session's name would become a plain task. */
-export function checkSession(capability: unknown, session: unknown): void {
-  for (const [argument, value] of Object.entries({ capability, session })) {
-    if (typeof value !== "string" || !value) throw invalid(argument, "a name", value);
-  }
 }
 
 export function sessionPath(capability: string, name: string): string {

@@ -1,6 +1,6 @@
 /** A client's handle of a session. */
 
-import { duration, invalid, noOtherOptions } from "../checks.js";
+import { checkSession, duration, invalid, noOtherOptions } from "../checks.js";
 import type { Client } from "../client.js";
 import { readEvents, type TaskEvent } from "../events/reader.js";
 import { parse } from "../json.js";
@@ -11,7 +11,7 @@ import type { Shape } from "../shape.js";
 import { checkSubmitOptions } from "../submit.js";
 import type { Query, Request } from "../transport.js";
 import { encode } from "../values.js";
-import { checkSession, readState, sessionPath } from "./requests.js";
+import { readState, sessionPath } from "./requests.js";
 
 // The time that a node may give a turn to begin the wait for a signal.
 const SIGNAL_WAIT_MS = 2_000;

@@ -2,19 +2,21 @@
 
 import { ConflictError, QuorateError, TimedOutError } from "../errors.js";
 import { fairnessKeyIn } from "../labels.js";
+import { untilTick } from "../pacing.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import { asTurn, sessionOf } from "../session/deadlock.js";
 import { turnOf } from "../session/state.js";
+import { clip, REASON_BYTES_MAX, summaryOf } from "../summary.js";
 import { sleep, waitAtMost } from "../time.js";
 import { ofTask, ofUnrecordedCall } from "../trace.js";
-import { toInline } from "../values.js";
+import { checkSize, toInline } from "../values.js";
+import { MustPause } from "../workflow/deferrals.js";
 import { Suspended } from "../workflow/scope.js";
 import type { Drain } from "./drain.js";
-import { clip, type Failure, failureOf, MustPause, REASON_BYTES_MAX, summaryOf } from "./failure.js";
+import { type Failure, failureOf } from "./failure.js";
 import type { Handlers, Outcome } from "./handlers.js";
 import { type Link, throwSizeLimitAsFinal } from "./link.js";
-import { untilTick } from "./live-reports.js";
-import { checkSize, Output, REPLY_BYTES_MAX } from "./output.js";
+import { Output, REPLY_BYTES_MAX } from "./output.js";
 import { ProgressReporter } from "./progress.js";
 import { type Call, type Grant, LEVEL_PAUSES, RENEWED } from "./protocol.js";
 import type { Effects, Report } from "./reports.js";

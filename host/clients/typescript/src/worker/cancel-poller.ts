@@ -1,7 +1,6 @@
 /** Learns which tasks are being cancelled, with one request for all that need to know at once. */
 
-import { AsyncResource } from "node:async_hooks";
-
+import { bindContexts } from "../async-context.js";
 import { sleep } from "../time.js";
 import type { Transport } from "../transport.js";
 
@@ -26,7 +25,7 @@ export class CancelPoller {
   /** Calls `onCancelling` after each poll that names the task, until the result is called. */
   watch(task: string, onCancelling: () => void): () => void {
     // The loop runs in the asynchronous context of whichever job has started it.
-    const watch = { task, onCancelling: AsyncResource.bind(onCancelling) };
+    const watch = { task, onCancelling: bindContexts(onCancelling) };
     this.#watches.add(watch);
     if (!this.#isPolling) void this.#pollWhileWatched();
     return () => void this.#watches.delete(watch);

@@ -1,6 +1,5 @@
 /** Decides when a draining worker hands a workflow over. */
 
-import { RetryLater } from "../job.js";
 import type { Shape } from "../shape.js";
 import type { Transport } from "../transport.js";
 import type { Agent, Grant } from "./protocol.js";
@@ -22,13 +21,6 @@ interface Peer {
 interface Lookup {
   peers: Promise<Peer[]>;
   expires: number;
-}
-
-/** Gives a task back without a delay, which counts against none of its limits. */
-export class HandedOver extends RetryLater {
-  constructor() {
-    super(0, "the worker is draining");
-  }
 }
 
 export class Drain {

@@ -1,25 +1,16 @@
 /** Describes what a handler has thrown. */
 
-import { inspect, types } from "node:util";
-
 import { PermanentError } from "../errors.js";
 import { RetryLater } from "../job.js";
 import { endsRun } from "../permanence.js";
-import { describe } from "../problems.js";
+import { clip, isError, REASON_BYTES_MAX, summaryOf } from "../summary.js";
 import { StepFailedError } from "../workflow/api.js";
-import { HandedOver } from "./drain.js";
+import { HandedOver } from "../workflow/deferrals.js";
+import { recordedFailures } from "../workflow/operation.js";
 
-/** The API's limit on the reason of a failure. */
-export const REASON_BYTES_MAX = 4_096;
 const CAUSES_MAX = 3;
 // In a bundle, this library's frames cannot be told from the handler's, so all are kept.
 const LIBRARY = /^file:\/\/(.*\/)worker\/failure\.js$/.exec(import.meta.url)?.[1];
-
-/** The failures of steps that the journal has, so that every further attempt would get them. */
-export const recordedFailures = new WeakSet<Error>();
-
-/** Pauses a run even without `onFailure`. A cluster that cannot pause it defers it instead. */
-export class MustPause extends RetryLater {}
 
 export interface Failure {
   /** The text that a call's caller gets. */
@@ -78,43 +69,11 @@ function withAdvice(summary: string, step: string): string {
   );
 }
 
-/** `Type: message`, on one line. */
-export function summaryOf(thrown: unknown): string {
-  return clip(summarize(thrown), REASON_BYTES_MAX);
-}
-
 /** Whether this is a `PermanentError` that the program has made, and not this library. */
 function isDeliberate(thrown: unknown): boolean {
   if (!(thrown instanceof PermanentError)) return false;
   const innermost = /^ {4}at .*/m.exec(String(thrown.stack))?.[0];
   return !(LIBRARY && innermost?.includes(LIBRARY));
-}
-
-/** Cuts text between characters, and replaces unpaired surrogates, which the API would reject. */
-export function clip(text: string, bytesMax: number): string {
-  const start = Buffer.from(text.slice(0, bytesMax)).subarray(0, bytesMax);
-  return new TextDecoder("utf-8", { ignoreBOM: true }).decode(start, { stream: true });
-}
-
-function isError(value: unknown): value is Error {
-  return types.isNativeError(value) || value instanceof Error;
-}
-
-function summarize(thrown: unknown): string {
-  let text;
-  try {
-    if (isError(thrown)) {
-      // A subclass inherits the name `Error` unless it sets its own.
-      const type = (thrown.name === "Error" && thrown.constructor.name) || thrown.name;
-      text = thrown.message ? `${type}: ${thrown.message}` : String(type);
-    } else {
-      text = `${typeof thrown}: ${typeof thrown === "string" ? thrown : inspect(thrown)}`;
-    }
-  } catch {
-    text = `${typeof thrown}: ${describe(thrown)}`;
-  }
-  const lines = text.slice(0, REASON_BYTES_MAX).split(/[\r\n]+/);
-  return lines.map((line) => line.trim()).join(" ");
 }
 
 function traceOf(thrown: unknown, causes: number): string[] {
@@ -124,7 +83,7 @@ function traceOf(thrown: unknown, causes: number): string[] {
   const frames = String(thrown.stack).split("\n").filter(isHandlers);
   const cause: unknown = thrown instanceof AggregateError ? thrown.errors[0] : thrown.cause;
   if (cause === undefined || causes === 0) return frames;
-  return [...frames, `Caused by ${clip(summarize(cause), 512)}`, ...traceOf(cause, causes - 1)];
+  return [...frames, `Caused by ${summaryOf(cause, 512)}`, ...traceOf(cause, causes - 1)];
 }
 
 /** Drops the last lines that do not fit. A long summary leaves half of the space to the trace. */

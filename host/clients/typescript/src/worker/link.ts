@@ -1,13 +1,13 @@
 import type { Client } from "../client.js";
 import { QuorateError } from "../errors.js";
 import { Feature } from "../feature.js";
-import { RetryLater } from "../job.js";
 import { describe, isOutage } from "../problems.js";
 import { sleep } from "../time.js";
 import type { Request } from "../transport.js";
 import type { Stored } from "../values.js";
+import { BackPressure, throwIfNoSpace } from "../workflow/back-pressure.js";
 import { JournalCache } from "../workflow/cache.js";
-import { BackPressure, throwIfNoSpace } from "./back-pressure.js";
+import { BlobUnavailable } from "../workflow/deferrals.js";
 import { CancelPoller } from "./cancel-poller.js";
 import { LiveReports } from "./live-reports.js";
 import type { Agent } from "./protocol.js";
@@ -19,9 +19,6 @@ const RETRY_PAUSE_MS = 250;
 const OUTAGE_TRIES = 2;
 // The delay of such a task: about the time that a server takes to restart.
 const OUTAGE_DELAY_MS = 5_000;
-
-/** No reachable server has a blob that the task needs. */
-export class BlobUnavailable extends RetryLater {}
 
 /** A worker's requests to the cluster, and its warnings about them. */
 export class Link {

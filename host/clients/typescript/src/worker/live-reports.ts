@@ -8,11 +8,6 @@ import { fromProblem, type Problem } from "../problems.js";
 import type { Shape } from "../shape.js";
 import type { Request, Transport } from "../transport.js";
 
-/** The time between the requests of a stream. A reader does not notice this delay. */
-export const STREAM_PERIOD_MS = 50;
-/** The silence after which a stream's next part goes at once, like its first. */
-export const STREAM_IDLE_MS = 1_000;
-
 const RESULTS: Shape = { results: [{}] };
 // An older node, or a proxy that lists the routes, does not know the batch's route.
 const UNKNOWN_ROUTE = [403, 404, 405, 501];
@@ -21,11 +16,6 @@ type Kind = "renew" | "events" | "output" | "progress";
 
 interface Results {
   results: { accepted?: object; problem?: Problem }[];
-}
-
-/** At most `periodMs`. All callers with that period get a wait that ends at the same moment. */
-export function untilTick(periodMs: number): number {
-  return Math.ceil(periodMs - (performance.now() % periodMs));
 }
 
 /** A report that is alone takes its own route. So do all, if the node knows no batches. */

@@ -1,21 +1,13 @@
-import { libraryError } from "../permanence.js";
+import { STREAM_IDLE_MS, STREAM_PERIOD_MS, untilTick } from "../pacing.js";
 import { sleep } from "../time.js";
-import { STREAM_IDLE_MS, STREAM_PERIOD_MS, untilTick } from "./live-reports.js";
+import { checkSize, OUTPUT_BYTES_MAX } from "../values.js";
 
-/** The API's limit on a blob, and on all chunks of a call. */
-const OUTPUT_BYTES_MAX = 64 << 20;
 /** The API's limit on a call's reply. It also bounds what a call's generator may run ahead. */
 export const REPLY_BYTES_MAX = 1 << 20;
 // In base64, this still fits into 1 MiB, which is nginx's default limit on a request.
 const CHUNK_BYTES_MAX = 512 << 10;
 
 type Send = (offset: number, chunk: Uint8Array) => Promise<void>;
-
-/** Throws if a handler's output is too large, which another attempt would not change. */
-export function checkSize(bytes: number, limit = OUTPUT_BYTES_MAX): void {
-  if (bytes <= limit) return;
-  throw libraryError(`the output has ${bytes} bytes; the limit is ${limit >> 20} MiB`);
-}
 
 /**
  * The bytes that a generator has produced. They are sent in the background, one chunk at a time, so

@@ -1,5 +1,5 @@
 import { checkProgress } from "../job.js";
-import { clip } from "./failure.js";
+import { clip } from "../summary.js";
 import { isFinal } from "./link.js";
 
 const INTERVAL_MS = 200;

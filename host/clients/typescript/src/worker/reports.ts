@@ -8,7 +8,7 @@ import { hasShape, type Shape } from "../shape.js";
 import { traceInBatch } from "../trace.js";
 import type { Request, Transport } from "../transport.js";
 import type { Stored } from "../values.js";
-import { JOURNAL_PAGE, type JournalPage } from "../workflow/requests.js";
+import { JOURNAL_PAGE, type JournalPage } from "../workflow-requests.js";
 import { type Agent, timeForEvents } from "./protocol.js";
 
 const RECEIPTS: Shape = { results: [{ accepted: "boolean" }] };

@@ -1,11 +1,11 @@
 /** Attributes uncaught exceptions and unhandled rejections to the handler that caused them. */
 
-import { AsyncLocalStorage } from "node:async_hooks";
+import { localContext } from "../async-context.js";
 
 /** Returns false to leave the error to Node.js. */
 type Owner = (error: unknown) => boolean;
 
-const owners = new AsyncLocalStorage<Owner>();
+const owners = localContext<Owner>();
 
 /** Runs `body`, and passes to `owner` what any callback or promise that it starts leaves uncaught. */
 export function owningStrays<T>(owner: Owner, body: () => T): T {

@@ -7,8 +7,8 @@ import { stringify } from "../json.js";
 import { endsRun, withOrigin } from "../permanence.js";
 import { classOf } from "../problems.js";
 import type { JournalEntry } from "../records.js";
+import { clip } from "../summary.js";
 import { fromInline } from "../values.js";
-import { clip } from "../worker/failure.js";
 import { CancelledError, ChildFailedError } from "./api.js";
 
 type ErrorClass = new (message: string, kind: never) => Error;

@@ -1,7 +1,8 @@
 /** Holds new work back, warns, or stops the attempt, if a handler has left its journal's path. */
 
 import type { JournalEntry } from "../records.js";
-import { MustPause, summaryOf } from "../worker/failure.js";
+import { summaryOf } from "../summary.js";
+import { MustPause } from "./deferrals.js";
 import { History } from "./history.js";
 import { CANCEL, type HeldLease, type Journal } from "./journal.js";
 import type { NativeEvents } from "./native-events.js";

@@ -1,7 +1,6 @@
 /** Tracks the steps that may have had their effect although they have no result. */
 
-import { recordedFailures } from "../worker/failure.js";
-import type { Operation } from "./operation.js";
+import { type Operation, recordedFailures } from "./operation.js";
 
 export class Doubt {
   // Until the handler gets a result of this attempt, an earlier one may have got just as far.

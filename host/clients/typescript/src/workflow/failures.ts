@@ -1,9 +1,8 @@
 /** Records the failures that a handler has dealt with. The next attempt repeats any other. */
 
 import { endsRun } from "../permanence.js";
-import { recordedFailures } from "../worker/failure.js";
 import type { Journal } from "./journal.js";
-import type { Operation } from "./operation.js";
+import { type Operation, recordedFailures } from "./operation.js";
 
 export class Failures {
   // The failures that the handler has got, and may yet throw.

@@ -11,13 +11,14 @@ import type { EntryKind, JournalEntry } from "../records.js";
 import type { Turn } from "../session/state.js";
 import { sleep, waitAtMost } from "../time.js";
 import type { Stored } from "../values.js";
-import { NoSpace, throwIfNoSpace } from "../worker/back-pressure.js";
 import { type Link, throwSizeLimitAsFinal } from "../worker/link.js";
 import { RENEWED } from "../worker/protocol.js";
 import type { Written } from "../worker/reports.js";
+import { readJournal } from "../workflow-requests.js";
+import { throwIfNoSpace } from "./back-pressure.js";
 import type { Cached } from "./cache.js";
+import { NoSpace } from "./deferrals.js";
 import { FAILED, isIndispensable, SAVE } from "./notes.js";
-import { readJournal } from "./requests.js";
 
 // The API's limit on a write.
 const BATCH_ENTRIES_MAX = 1_024;

@@ -4,7 +4,6 @@ import type { StepEvents } from "../events/emitter.js";
 import { makeFinal } from "../permanence.js";
 import type { EntryKind, JournalEntry } from "../records.js";
 import { hasText } from "../values.js";
-import { recordedFailures } from "../worker/failure.js";
 import { ChildFailedError, StepFailedError } from "./api.js";
 import { factsOf, restoreCause } from "./cause.js";
 import type { Addition } from "./journal.js";
@@ -17,6 +16,9 @@ import type { OutcomePromise } from "./outcome-promise.js";
 export type Position = readonly [number, number, number];
 /** The position of an outcome that depends on no entry. */
 export const AT_ONCE: Position = [0, 0, 0];
+
+/** The failures of steps that the journal has, so that every further attempt would get them. */
+export const recordedFailures = new WeakSet<Error>();
 
 export function compare(one: Position, other: Position): number {
   return one[0] - other[0] || one[1] - other[1] || one[2] - other[2];

@@ -2,14 +2,13 @@
 
 import { setMaxListeners } from "node:events";
 
-import { duration, invalid, noOtherOptions } from "../checks.js";
+import { checkSession, duration, invalid, noOtherOptions } from "../checks.js";
 import type { Emitter, StepEvents } from "../events/emitter.js";
 import { heldAcrossWaits } from "../held.js";
 import { stringify } from "../json.js";
 import type { SendOptions, SpawnOptions, StepOptions } from "../options.js";
 import { libraryError } from "../permanence.js";
 import type { JournalEntry } from "../records.js";
-import { checkSession } from "../session/requests.js";
 import type { TurnState } from "../session/state.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
 import { encode, Payload } from "../values.js";

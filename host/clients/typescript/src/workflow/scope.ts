@@ -10,9 +10,9 @@ import { inputError, libraryError, makeFinal, originOf } from "../permanence.js"
 import { checkSchema, type Schema, validated } from "../schema.js";
 import type { EmittingJob } from "../session/api.js";
 import { type Loaded, TurnState } from "../session/state.js";
-import { NoSpace } from "../worker/back-pressure.js";
-import { BlobUnavailable, type Link } from "../worker/link.js";
+import type { Link } from "../worker/link.js";
 import type { Effects } from "../worker/reports.js";
+import { BlobUnavailable, NoSpace } from "./deferrals.js";
 import { RETRY } from "./history.js";
 import type { HeldLease } from "./journal.js";
 import { Run } from "./run.js";

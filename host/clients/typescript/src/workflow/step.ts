@@ -1,7 +1,6 @@
 /** Checks a step's arguments, and converts its result to and from JSON. */
 
-import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
-
+import { bindContexts, localContext } from "../async-context.js";
 import { duration, invalid, noOtherOptions } from "../checks.js";
 import type { StepEvents } from "../events/emitter.js";
 import { parse, stringify } from "../json.js";
@@ -9,7 +8,7 @@ import type { StepOptions } from "../options.js";
 import { libraryError } from "../permanence.js";
 import { describe } from "../problems.js";
 import { checkSchema, type Schema, validated } from "../schema.js";
-import { checkSize } from "../worker/output.js";
+import { checkSize } from "../values.js";
 import type { StepPlan } from "./operation.js";
 
 const BACKOFF_DEFAULT_MS = 1_000;
@@ -17,7 +16,7 @@ const BACKOFF_DEFAULT_MS = 1_000;
 const UNDEFINED = Buffer.from("null\n");
 
 /** The step whose function is running, and the workflow that it belongs to. */
-export const currentStep = new AsyncLocalStorage<{
+export const currentStep = localContext<{
   run: object;
   name: string;
   events: StepEvents;
@@ -45,7 +44,7 @@ export function stepPlan(
   };
   return {
     body: body as StepPlan["body"],
-    inTry: AsyncResource.bind((events: StepEvents, action: () => unknown) =>
+    inTry: bindContexts((events: StepEvents, action: () => unknown) =>
       currentStep.run({ ...step, events }, action),
     ),
     isInterruptible: interruptible,

@@ -1,8 +1,8 @@
 /** Decides how long a worker's tasks wait for space in a full queue, outbox, cap or disk. */
 
-import { RetryLater } from "../job.js";
 import { hasKind } from "../problems.js";
 import { sleep } from "../time.js";
+import { NoSpace } from "./deferrals.js";
 
 // A refusal that ends within this time is cheaper to wait out than a replay.
 const WAIT_IN_SLOT_MS = 1_000;
@@ -11,10 +11,7 @@ const DELAY_MS_MAX = 5_000;
 // A limit that has refused no task for this long is taken to have space again.
 const FORGET_MS = 2 * DELAY_MS_MAX;
 
-/** A node has refused a write with 429 or 507. The `reason` is the node's. */
-export class NoSpace extends RetryLater {}
-
-/** Turns such a refusal into `NoSpace`, which `Link.persist` does not retry. */
+/** Converts a refusal for lack of space into `NoSpace`, which `persist` does not retry. */
 export function throwIfNoSpace(error: unknown): never {
   const isFull = hasKind(error, "busy") || hasKind(error, "full");
   throw isFull ? new NoSpace(0, error.message) : error;

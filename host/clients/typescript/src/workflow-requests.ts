@@ -1,15 +1,15 @@
 /** A client's requests about workflows. */
 
-import { invalid, isPlainObject, noOtherOptions } from "../checks.js";
-import type { Client } from "../client.js";
-import type { GraphTask } from "../options.js";
-import type { JournalEntry, TaskTree } from "../records.js";
-import type { Shape } from "../shape.js";
-import { checkSubmitOptions, taskFields } from "../submit.js";
-import { segment, type Transport } from "../transport.js";
-import { uniqueKey } from "../unique.js";
-import { encode } from "../values.js";
-import { emitWarning } from "../warnings.js";
+import { invalid, isPlainObject, noOtherOptions } from "./checks.js";
+import type { Client } from "./client.js";
+import type { GraphTask } from "./options.js";
+import type { JournalEntry, TaskTree } from "./records.js";
+import type { Shape } from "./shape.js";
+import { checkSubmitOptions, taskFields } from "./submit.js";
+import { segment, type Transport } from "./transport.js";
+import { uniqueKey } from "./unique.js";
+import { encode } from "./values.js";
+import { emitWarning } from "./warnings.js";
 
 export interface JournalPage {
   entries: JournalEntry[];
