@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from .. import _handover, _loops
@@ -79,6 +80,13 @@ class _Write:
             self.size += event.size + note_bytes
 
 
+@dataclass(eq=False, slots=True)
+class _Request:
+    send: Callable[[], Awaitable[Any]]
+    on_done: Callable[[Any], None]
+    task: asyncio.Task[None] | None = None
+
+
 def is_early_signal(entry: Json) -> bool:
     """A wait creates its entry first, and the signal settles it later."""
     return entry["kind"] == "signal" and "value" in entry and entry["settled"] == entry["created"]
@@ -142,7 +150,7 @@ class Journal:
         self._tick: Callable[[], None] | None = None
         self._is_watching_cancel = False
         self._cancel_read: Future[None] | None = None
-        self._requests: dict[Future[Any], asyncio.Task[None] | None] = {}
+        self._requests: dict[_Request, None] = {}
 
         if entries is not None:
             self._merge(entries)
@@ -251,30 +259,41 @@ class Journal:
     ) -> Future[T | None]:
         """Runs a request on the link's loop. Its result is `None` if the journal stops first."""
         done: Future[T | None] = _loops.promise()
+        self.submit(request, done.set_result, is_awaited=is_awaited)
+        return done
 
-        async def run() -> None:
-            try:
-                value = await request()
-            except Exception as error:  # noqa: BLE001 - `check` raises it
-                return self._stop(error)
-            with self.lock:
-                if done in self._requests:
-                    del self._requests[done]
-                    done.set_result(value)
-
-        def begin() -> None:
-            with self.lock:
-                if done in self._requests:
-                    self._requests[done] = asyncio.create_task(run())
-
+    def submit(
+        self,
+        send: Callable[[], Awaitable[T]],
+        on_done: Callable[[T | None], None],
+        *,
+        is_awaited: bool,
+    ) -> None:
+        """Like `start`, but passes the result to `on_done`, under the lock."""
         with self.lock:
             if self.stopped.done():
-                done.set_result(None)
-            else:
-                self._requests[done] = None
-                post = _handover.post if is_awaited else _loops.post
-                post(self._link().loop, begin)
-        return done
+                return on_done(None)
+
+            request = _Request(send, on_done)
+            self._requests[request] = None
+            post = _handover.post if is_awaited else _loops.post
+            post(self._link().loop, partial(self._begin, request))
+
+    def _begin(self, request: _Request) -> None:
+        with self.lock:
+            if request in self._requests:
+                request.task = asyncio.create_task(self._run(request))
+
+    async def _run(self, request: _Request) -> None:
+        try:
+            value = await request.send()
+        except Exception as error:  # noqa: BLE001 - `check` raises it
+            return self._stop(error)
+
+        with self.lock:
+            if request in self._requests:
+                del self._requests[request]
+                request.on_done(value)
 
     async def request(self, request: Callable[[], Awaitable[T]]) -> T | None:
         """Like `start`, for the handler, which waits for the result."""
@@ -666,9 +685,9 @@ class Journal:
             self._end_ticks()
             self.watch_cancel(False)
             self.stopped.set_result(None)
-            for done, task in self._requests.items():
-                done.set_result(None)
-                if task:
+            for request in self._requests:
+                request.on_done(None)
+                if task := request.task:
                     _loops.post(task.get_loop(), task.cancel)
             self._requests.clear()
             self._report_waiting_result()

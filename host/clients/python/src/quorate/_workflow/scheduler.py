@@ -19,7 +19,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 from concurrent.futures import Future
 
-from .. import _loops
+from .. import _handover, _loops
 from .._blobs import BlobUnavailable
 from .._errors import ChildFailed, PermanentError
 from .._retry_later import HandedOver, RetryLater
@@ -98,6 +98,8 @@ class Scheduler:
         self._started: list[Operation] = []
 
         self._loop: asyncio.AbstractEventLoop | None = None
+        # The loop to which another thread has posted a poke that has not arrived yet.
+        self._posted_to: asyncio.AbstractEventLoop | None = None
         self._is_poked = False
         self._is_advancing = False
         self._is_loaded = False
@@ -294,8 +296,13 @@ class Scheduler:
         self._is_poked = True
         if loop is dual.running_loop():
             quiet.when_quiet(self._journal, self._on_quiet)
-        else:
-            _loops.post(loop, lambda: quiet.when_quiet(self._journal, self._on_quiet))
+        elif loop is not self._posted_to:
+            self._posted_to = loop
+            _handover.post(loop, self._on_posted_poke)
+
+    def _on_posted_poke(self) -> None:
+        self._posted_to = None
+        quiet.when_quiet(self._journal, self._on_quiet)
 
     def _on_quiet(self) -> None:
         with self._journal.lock:

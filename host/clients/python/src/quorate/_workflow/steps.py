@@ -80,6 +80,8 @@ class _Running:
     this_try: StepTry | None = None
     is_noted: bool = False
     is_recording: bool = False
+    # Whether the write of its result ends the step, so that its task need not wait for that.
+    ends_with_write: bool = False
     given_up_at: float = math.inf
 
 
@@ -228,10 +230,14 @@ class Steps:
                 else:
                     self._settle_unrecorded(operation, error)
         finally:
-            with self._journal.lock:
-                if self._running.get(operation) is step:
-                    self._remove(operation)
-                self._listener.on_steps_changed()
+            if not step.ends_with_write:
+                with self._journal.lock:
+                    self._end(operation, step)
+
+    def _end(self, operation: Operation, step: _Running) -> None:
+        if self._running.get(operation) is step:
+            self._remove(operation)
+        self._listener.on_steps_changed()
 
     async def _try_until_done(self, operation: Operation, step: _Running) -> None:
         plan = operation.plan
@@ -333,6 +339,12 @@ class Steps:
                 operation.name, "step", fields, data, step.began_after, events=this_try.events
             )
             self._journal.add(result, precedes_steps=False)
+
+            if dual.running_loop():
+                step.ends_with_write = True
+                return self._journal.submit(
+                    self._journal.flush, lambda _: self._end(operation, step), is_awaited=True
+                )
         await self._journal.request(self._journal.flush)
 
     def _fail(self, operation: Operation, step: _Running, error: Exception) -> None:
