@@ -1,7 +1,5 @@
 /** Waits and time limits. */
 
-import { setTimeout as delay } from "node:timers/promises";
-
 import { TimedOutError } from "./errors.js";
 
 /** A longer timer would fire at once. */
@@ -10,8 +8,20 @@ export const TIMER_MS_MAX = 2 ** 31 - 1;
 const REQUESTS_MS_MIN = 2_000;
 
 /** Waits, or throws the signal's reason. */
-export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
-  await delay(ms, undefined, { signal }).catch(() => signal?.throwIfAborted());
+export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+
+    const onAbort = () => {
+      clearTimeout(timer);
+      reject(signal?.reason);
+    };
+    const timer = setTimeout(() => {
+      signal?.removeEventListener("abort", onAbort);
+      resolve();
+    }, ms);
+    signal?.addEventListener("abort", onAbort, { once: true });
+  });
 }
 
 /** Waits for a promise, but returns `undefined` after `ms`. */

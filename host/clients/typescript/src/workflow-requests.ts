@@ -10,11 +10,7 @@ import { segment, type Transport } from "./transport.js";
 import { uniqueKey } from "./unique.js";
 import { encode } from "./values.js";
 import { emitWarning } from "./warnings.js";
-
-export interface JournalPage {
-  entries: JournalEntry[];
-  more: boolean;
-}
+import type { JournalPage } from "./workflow/host.js";
 
 export const JOURNAL_PAGE: Shape = {
   entries: [{ name: "string", kind: "string", seq: "number" }],

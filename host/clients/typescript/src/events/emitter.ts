@@ -3,8 +3,8 @@
 import { stringifyForTask } from "../json.js";
 import { libraryError } from "../permanence.js";
 import type { JournalEntry } from "../records.js";
-import type { Link } from "../worker/link.js";
-import type { HeldLease } from "../workflow/journal.js";
+import type { Engine } from "../workflow/engine.js";
+import type { HeldLease } from "../workflow/host.js";
 import { encodeNotes, notedEvents } from "./notes.js";
 import { type Emitted, OVERHEAD_BYTES, Publisher, REQUEST_BYTES_MAX, sizeOf } from "./publisher.js";
 import { type Repeats, RepeatsByCount, RepeatsByPlace } from "./repeats.js";
@@ -48,12 +48,12 @@ export class Emitter {
   #isClosed = false;
 
   constructor(
-    link: Link,
+    engine: Engine,
     private readonly lease: HeldLease,
     signal: AbortSignal,
     private readonly journal: JournalAccess,
   ) {
-    this.#publisher = new Publisher(link, lease, signal);
+    this.#publisher = new Publisher(engine, lease, signal);
     if (lease.attempt === 1) this.#repeats = new RepeatsByCount(0);
   }
 

@@ -1,10 +1,8 @@
 /** Numbers an attempt's events, and shows them to readers until they are stored. */
 
 import { STREAM_IDLE_MS, STREAM_PERIOD_MS, untilTick } from "../pacing.js";
-import type { Shape } from "../shape.js";
-import type { Link } from "../worker/link.js";
-import { timeForEvents } from "../worker/protocol.js";
-import type { HeldLease } from "../workflow/journal.js";
+import type { Engine } from "../workflow/engine.js";
+import type { Drop, EventBatch, HeldLease, Published } from "../workflow/host.js";
 
 // An event that is stored within this time, as before a wait or a return, is never published.
 const BATCH_MS = 8;
@@ -16,13 +14,6 @@ const PROBE_MS = 1_500;
 export const REQUEST_BYTES_MAX = 256 << 10;
 /** The size that the API adds to each event. */
 export const OVERHEAD_BYTES = 16;
-
-const PUBLISHED: Shape = { next: "number", stored_outside_steps: "number" };
-
-interface Published {
-  next: number;
-  stored_outside_steps: number;
-}
 
 export interface Emitted {
   /** 0 until the event is numbered. */
@@ -36,11 +27,6 @@ export interface Emitted {
   endsGroup?: boolean;
   /** Whether a write is about to store the event. */
   isWriting?: boolean;
-}
-
-interface Drop {
-  seq: number;
-  ranges: [number, number][];
 }
 
 export function encodeEvent({ seq, json, isInStep }: Emitted): object {
@@ -64,7 +50,7 @@ export class Publisher {
   #streamedAt = -Infinity;
 
   constructor(
-    private readonly link: Link,
+    private readonly engine: Engine,
     private readonly lease: HeldLease,
     private readonly signal: AbortSignal,
   ) {}
@@ -107,15 +93,12 @@ export class Publisher {
   /** Asks how many events the task has stored from outside its steps. */
   async storedOutsideSteps(): Promise<number> {
     const action = `count the events of task ${this.lease.task}`;
-    const published = await this.link.persist(action, this.signal, () => this.#post({}));
+    const published = await this.engine.persist(action, this.signal, () => this.#post({}));
     return published.stored_outside_steps;
   }
 
-  #post(batch: { events?: object[]; drops?: Drop[] }): Promise<Published> {
-    const { task, token } = this.lease;
-    const request = { shape: PUBLISHED, signal: this.signal, toLeader: true, untraced: true };
-    const time = timeForEvents(batch.events?.length ?? 0, this.link.client.http.timeoutMs);
-    return this.link.live.send(task, "events", { token, ...batch }, { ...request, ...time });
+  #post(batch: EventBatch): Promise<Published> {
+    return this.engine.host.publishEvents(this.lease, batch, this.signal);
   }
 
   /** A stream's later events share their requests with those of the worker's other tasks. */

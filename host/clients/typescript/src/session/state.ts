@@ -5,10 +5,8 @@ import { parse, stringifyForTask } from "../json.js";
 import { libraryError } from "../permanence.js";
 import { type Schema, validated } from "../schema.js";
 import { fromInline, INLINE_BYTES_MAX, type Stored, toInline } from "../values.js";
-import type { Link } from "../worker/link.js";
-import type { Grant } from "../worker/protocol.js";
-import type { HeldLease } from "../workflow/journal.js";
-import { readState, sessionPath } from "./requests.js";
+import type { Engine } from "../workflow/engine.js";
+import type { HeldLease, Turn } from "../workflow/host.js";
 
 // The API's limits on a key, and on a whole state.
 const KEY_BYTES_MAX = 256;
@@ -19,18 +17,6 @@ const INLINE_TOTAL_BYTES_MAX = 512 << 10;
 const BLOB_BYTES_MIN = 64;
 // The blobs that one turn uploads at a time.
 const UPLOADS_MAX = 8;
-
-export interface Turn {
-  capability: string;
-  session: string;
-  /** The whole state, if the lease came with it. */
-  state?: Record<string, Stored>;
-}
-
-export function turnOf({ spec, state }: Pick<Grant, "spec" | "state">): Turn | undefined {
-  const { capabilities: [capability = ""] = [], session } = spec;
-  return session === undefined ? undefined : { capability, session, state };
-}
 
 /** The values that a turn has set. `undefined` deletes its key. */
 export type Changes = Map<string, Uint8Array | undefined>;
@@ -47,9 +33,9 @@ export class TurnState {
   #unsaved: Changes = new Map();
 
   constructor(
-    private readonly link: Link,
+    private readonly engine: Engine,
     private readonly lease: HeldLease,
-    private readonly turn: Turn,
+    turn: Turn,
     private readonly signal: AbortSignal,
   ) {
     if (turn.state) this.#all = Promise.resolve(new Map(Object.entries(turn.state)));
@@ -134,11 +120,11 @@ export class TurnState {
     }
 
     const action = `store the state of task ${this.lease.task}`;
+    const options = { asBlob: true, isReplayable };
     const left = large.entries();
     const uploadTheRest = async () => {
       for (const [key, data] of left) {
-        const store = (more?: object) => this.link.storeBlob(data, more);
-        encoded.set(key, await this.link.upload(action, this.signal, store, isReplayable));
+        encoded.set(key, await this.engine.upload(action, this.signal, data, options));
       }
     };
     await Promise.all(Array.from({ length: Math.min(large.size, UPLOADS_MAX) }, uploadTheRest));
@@ -148,23 +134,16 @@ export class TurnState {
   async #fetch(key: string): Promise<Uint8Array | undefined> {
     const stored = (await (this.#all ?? this.#read(key))).get(key);
     if (!stored || !("blob" in stored)) return stored && fromInline(stored);
-    return this.#persist("fetch", () => this.link.loadOrDefer(stored));
+    return this.#persist("fetch", () => this.engine.host.loadValue(stored));
   }
 
   #read(key?: string): Promise<Map<string, Stored>> {
-    const { http } = this.link.client;
-    const { task, token, isCheck } = this.lease;
-
-    // A checked replay has no lease, but its turn is the session's current one.
-    const path = isCheck
-      ? sessionPath(this.turn.capability, this.turn.session)
-      : `/v1/tasks/${task}`;
-    const query = isCheck ? http.scope({ key }) : { token, key };
-    return this.#persist("read", () => readState(http, path, query, this.signal));
+    return this.#persist("read", () => this.engine.host.readState(this.lease, key, this.signal));
   }
 
   #persist<T>(verb: string, request: () => Promise<T>): Promise<T> {
-    return this.link.persist(`${verb} the state of task ${this.lease.task}`, this.signal, request);
+    const action = `${verb} the state of task ${this.lease.task}`;
+    return this.engine.persist(action, this.signal, request);
   }
 }
 

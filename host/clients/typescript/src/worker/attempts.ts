@@ -3,23 +3,24 @@
 import { ConflictError, QuorateError, TimedOutError } from "../errors.js";
 import { fairnessKeyIn } from "../labels.js";
 import { untilTick } from "../pacing.js";
+import { throwSizeLimitAsFinal } from "../persist.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import { asTurn, sessionOf } from "../session/deadlock.js";
-import { turnOf } from "../session/state.js";
 import { clip, REASON_BYTES_MAX, summaryOf } from "../summary.js";
 import { sleep, waitAtMost } from "../time.js";
 import { ofTask, ofUnrecordedCall } from "../trace.js";
 import { checkSize, toInline } from "../values.js";
 import { MustPause } from "../workflow/deferrals.js";
+import type { Effects } from "../workflow/host.js";
 import { Suspended } from "../workflow/scope.js";
 import type { Drain } from "./drain.js";
 import { type Failure, failureOf } from "./failure.js";
 import type { Handlers, Outcome } from "./handlers.js";
-import { type Link, throwSizeLimitAsFinal } from "./link.js";
+import type { Link } from "./link.js";
 import { Output, REPLY_BYTES_MAX } from "./output.js";
 import { ProgressReporter } from "./progress.js";
-import { type Call, type Grant, LEVEL_PAUSES, RENEWED } from "./protocol.js";
-import type { Effects, Report } from "./reports.js";
+import { type Call, type Grant, LEVEL_PAUSES, RENEWED, turnOf } from "./protocol.js";
+import type { Report } from "./reports.js";
 import { Slots } from "./slots.js";
 
 // The longest time between renewals, which also reveal a cancellation.
@@ -70,8 +71,8 @@ export class Attempts {
       try {
         const execute = () => this.#executeTask(grant, job, ended.signal);
         const outcome = await this.#inSession(grant, job, execute);
-        const store = (more?: object) => this.link.store(outcome.data, more);
-        const result = await this.link.upload("store a result", signal, store, outcome.isReplayable);
+        const { data, isReplayable } = outcome;
+        const result = await this.link.engine.upload("store a result", signal, data, { isReplayable });
         body = { token, result };
         effects = outcome.effects;
       } catch (thrown) {

@@ -10,14 +10,13 @@ import { inHandlerSpan } from "../trace.js";
 import { checkSize, encode, type Payload } from "../values.js";
 import { warnOnce } from "../warnings.js";
 import { CancelledError } from "../workflow/api.js";
-import type { HeldLease } from "../workflow/journal.js";
+import type { Effects, HeldLease } from "../workflow/host.js";
 import { Scope, Stopped, Suspended } from "../workflow/scope.js";
 import { failureOf } from "./failure.js";
 import { drain, isStreamed } from "./generator.js";
 import type { Link } from "./link.js";
 import type { Output } from "./output.js";
 import type { Input } from "./protocol.js";
-import type { Effects } from "./reports.js";
 import { owningStrays } from "./strays.js";
 
 // A cancelled handler that runs for longer is reported as stuck.
@@ -78,7 +77,7 @@ export class Handlers {
     // The ledger refuses to defer a task whose results are compared among nodes.
     const mayDefer = lease && !work.liars_max;
     const load = () =>
-      mayDefer ? this.link.loadOrDefer(work.input) : this.link.client.load(work.input);
+      mayDefer ? this.link.engine.host.loadValue(work.input) : this.link.client.load(work.input);
     const input = await this.link.persist("fetch an input", facts.signal, load);
     try {
       return await this.#contain(facts, !lease?.isCheck, async (signal, strays) => {
@@ -88,7 +87,7 @@ export class Handlers {
           capability,
           contentType: work.content_type,
         });
-        const scope = new Scope(this.link, held, signal);
+        const scope = new Scope(this.link.engine, held, signal);
         strays.stopsAttempt = (error) => scope.stopForStray(error);
         const toOutcome = async (): Promise<Outcome> => {
           const value = await handler(scope.extend(job as RunningJob));

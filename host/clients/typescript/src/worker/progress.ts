@@ -1,6 +1,6 @@
 import { checkProgress } from "../job.js";
+import { isFinal } from "../persist.js";
 import { clip } from "../summary.js";
-import { isFinal } from "./link.js";
 
 const INTERVAL_MS = 200;
 const NOTE_BYTES_MAX = 256;

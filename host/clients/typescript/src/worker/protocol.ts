@@ -3,6 +3,7 @@
 import type { JournalEntry } from "../records.js";
 import type { Shape } from "../shape.js";
 import type { Stored } from "../values.js";
+import type { Turn } from "../workflow/host.js";
 
 // The rate at which even a busy node takes events.
 const EVENTS_PER_SECOND = 2_000;
@@ -65,6 +66,11 @@ export const WORK: Shape = {
   calls: [{ id: "string", deadline_ms: "number", input: {} }],
   cancelled: ["string"],
 };
+
+export function turnOf({ spec, state }: Pick<Grant, "spec" | "state">): Turn | undefined {
+  const { capabilities: [capability = ""] = [], session } = spec;
+  return session === undefined ? undefined : { capability, session, state };
+}
 
 /** The time limits of a request with this many events. */
 export function timeForEvents(

@@ -5,7 +5,6 @@ import { compareEvents } from "../events/comparison.js";
 import { checkProgress } from "../job.js";
 import { fairnessKeyIn } from "../labels.js";
 import { hasKind } from "../problems.js";
-import { turnOf } from "../session/state.js";
 import { waitAtMost } from "../time.js";
 import { ofTask } from "../trace.js";
 import type { Task } from "../values.js";
@@ -14,7 +13,7 @@ import { Replayed } from "../workflow/divergence.js";
 import { Handlers, type Registered } from "./handlers.js";
 import { Link } from "./link.js";
 import { Output } from "./output.js";
-import type { Grant } from "./protocol.js";
+import { type Grant, turnOf } from "./protocol.js";
 import { Stalls } from "./stalls.js";
 
 // The runs that are replayed at a time.

@@ -8,22 +8,14 @@ import { hasShape, type Shape } from "../shape.js";
 import { traceInBatch } from "../trace.js";
 import type { Request, Transport } from "../transport.js";
 import type { Stored } from "../values.js";
-import { JOURNAL_PAGE, type JournalPage } from "../workflow-requests.js";
+import { JOURNAL_PAGE } from "../workflow-requests.js";
+import type { Effects, Written } from "../workflow/host.js";
 import { type Agent, timeForEvents } from "./protocol.js";
 
 const RECEIPTS: Shape = { results: [{ accepted: "boolean" }] };
 
 /** The body of `complete` or of `fail`. */
 export type Report = { token: number } & ({ result: Stored } | { reason: string; retry: boolean });
-
-/** The changes that commit with a result. */
-export interface Effects {
-  state?: Record<string, Stored | null>;
-  events?: object[];
-}
-
-/** The response to a journal write. */
-export type Written = JournalPage & { suspended: boolean };
 
 interface ReportItem extends Item {
   /** The item's JSON in the list `effects`. */

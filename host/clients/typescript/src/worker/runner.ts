@@ -92,6 +92,10 @@ export class Runner {
     return this.#jobs.size > 0;
   }
 
+  get #hasWaitingResult(): boolean {
+    return this.#link.engine.backPressure.hasWaitingResult;
+  }
+
   stop(): void {
     this.#aborting = this.#stopping.signal.aborted;
     this.#drain.begin();
@@ -131,13 +135,13 @@ export class Runner {
 
     const mayGetWork = () => this.#isPolling && performance.now() < pollDeadline;
     while (!this.#aborting && this.#drain.leftMs > 0 && (this.busy || mayGetWork())) await sleep(20);
-    if (!this.#aborting && this.#link.backPressure.hasWaitingResult) await this.#awaitResults();
+    if (!this.#aborting && this.#hasWaitingResult) await this.#awaitResults();
   }
 
   /** Outlasts the drain timeout, because a step whose result is dropped would run again. */
   async #awaitResults(): Promise<void> {
     this.#link.warn("not exiting until the cluster has space for the result of a step");
-    while (!this.#aborting && this.#link.backPressure.hasWaitingResult) await sleep(20);
+    while (!this.#aborting && this.#hasWaitingResult) await sleep(20);
 
     const deadline = performance.now() + HANDOVER_MS;
     while (!this.#aborting && this.busy && performance.now() < deadline) await sleep(20);

@@ -4,7 +4,8 @@ import type { JournalEntry } from "../records.js";
 import { summaryOf } from "../summary.js";
 import { MustPause } from "./deferrals.js";
 import { History } from "./history.js";
-import { CANCEL, type HeldLease, type Journal } from "./journal.js";
+import type { HeldLease } from "./host.js";
+import { CANCEL, type Journal } from "./journal.js";
 import type { NativeEvents } from "./native-events.js";
 
 // The time that a branch which is busy outside a step gets to ask for a recorded entry, before that

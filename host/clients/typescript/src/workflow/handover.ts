@@ -1,7 +1,7 @@
 /** Holds a workflow's new steps back once its draining worker should hand it over. */
 
 import type { JournalEntry } from "../records.js";
-import type { HeldLease } from "./journal.js";
+import type { HeldLease } from "./host.js";
 
 export class Handover {
   #isDue = false;

@@ -6,18 +6,16 @@ import { PermanentError, QuorateError } from "../errors.js";
 import type { Emitter, StepEvents } from "../events/emitter.js";
 import { type Emitted, encodeEvent, REQUEST_BYTES_MAX, sizeOf } from "../events/publisher.js";
 import { libraryError } from "../permanence.js";
+import { throwSizeLimitAsFinal } from "../persist.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import type { EntryKind, JournalEntry } from "../records.js";
-import type { Turn } from "../session/state.js";
 import { sleep, waitAtMost } from "../time.js";
 import type { Stored } from "../values.js";
-import { type Link, throwSizeLimitAsFinal } from "../worker/link.js";
-import { RENEWED } from "../worker/protocol.js";
-import type { Written } from "../worker/reports.js";
-import { readJournal } from "../workflow-requests.js";
 import { throwIfNoSpace } from "./back-pressure.js";
 import type { Cached } from "./cache.js";
 import { NoSpace } from "./deferrals.js";
+import type { Engine } from "./engine.js";
+import type { HeldLease, Suspension, Written } from "./host.js";
 import { FAILED, isIndispensable, SAVE } from "./notes.js";
 
 // The API's limit on a write.
@@ -34,36 +32,6 @@ const FAILURE_NOTE_MS = 2_000;
 export const CANCEL = "$cancel";
 export const INTERRUPTED = "$interrupted";
 const REWOUND = "$rewound";
-
-export interface HeldLease {
-  task: string;
-  token: number;
-  attempt: number;
-  trace: string;
-  /** Cancels the job, because the lease has ended. */
-  lose(reason: unknown): void;
-  /** Sends the pending progress and output, which readers see during a suspension. */
-  flush?(): Promise<unknown>;
-  /** Whether another worker should run the next step. Returns `undefined` before a drain. */
-  handsOver?(longestStepMs: number): Promise<boolean> | undefined;
-  turn?: Turn;
-  /** The whole journal, if it came with the lease. */
-  journal?: readonly JournalEntry[];
-  /** Whether this worker has started the same attempt before. */
-  isRepeat?: boolean;
-  runTimeoutMs?: number;
-  isStrict?: boolean;
-  stepRetries?: number;
-  /** Whether the cluster supports pauses, versions, saves and Stop. */
-  hasLevel27?: boolean;
-  /** Whether the handler has `onFailure: "pause"`, and the cluster supports that. */
-  pauses?: boolean;
-  version?: string;
-  /** Whether the attempt ends where it would write or wait. */
-  isCheck?: boolean;
-  /** Gets the place of each event that such an attempt emits. */
-  onCheckedEvent?(place: number): void;
-}
 
 /** A new entry, or the mark that the handler has dealt with a child's failure. */
 export interface Addition {
@@ -106,11 +74,6 @@ export function isEarlySignal({ kind, value, created, settled }: JournalEntry): 
   return kind === "signal" && value !== undefined && settled === created;
 }
 
-export interface Suspension {
-  on: string[];
-  need: number;
-}
-
 /** Sends one request at a time. After a request has failed for good, so does every later one. */
 export class Journal {
   /** Whether the lease has ended in a suspension. */
@@ -121,7 +84,6 @@ export class Journal {
   /** The highest `seq` read. The copy has no gap below it. */
   seq = 0;
   readonly entries = new Map<string, JournalEntry>();
-  readonly #path: string;
   // Unbounded like the handler's own loops, until the node refuses a journal that is too long.
   readonly #queue: Addition[] = [];
   // Positions among all additions: the last committed one, and the last that precedes new steps.
@@ -135,14 +97,12 @@ export class Journal {
   #failure?: { error: unknown };
 
   constructor(
-    private readonly link: Link,
+    private readonly engine: Engine,
     private readonly lease: HeldLease,
     private readonly signal: AbortSignal,
     private readonly emitter: Emitter,
     private readonly listener: Listener,
-  ) {
-    this.#path = `/v1/tasks/${lease.task}`;
-  }
+  ) {}
 
   /** The stored entry of this name, which must be of this kind. */
   entry(name: string, kind: string): JournalEntry | undefined {
@@ -186,15 +146,14 @@ export class Journal {
 
   /** Tries to write a `$failed/` note alone, because a failed attempt's events are not stored. */
   async reportFailure({ name, fields }: Addition): Promise<void> {
-    const { task, token } = this.lease;
-    const body = { token, after: this.seq, entries: [{ name, ...fields }], events: undefined };
-    const written = this.link.reports.write(task, body, this.signal).catch(() => undefined);
-    await waitAtMost(FAILURE_NOTE_MS, written);
+    const write = { after: this.seq, entries: [{ name, ...fields }] };
+    const written = this.engine.host.writeJournal(this.lease, write, this.signal);
+    await waitAtMost(FAILURE_NOTE_MS, written.catch(() => undefined));
   }
 
   /** Calls `onCancelling` while the task is being cancelled, until the result is called. */
   watchForCancel(onCancelling: () => void): () => void {
-    return this.link.cancels.watch(this.lease.task, onCancelling);
+    return this.engine.host.watchForCancel(this.lease, onCancelling);
   }
 
   /** Commits everything that was passed to `add`. */
@@ -234,7 +193,7 @@ export class Journal {
   /** Fetches values, which may be blobs. Throws `BlobUnavailable` during an outage. */
   async values(payloads: readonly Stored[]): Promise<Uint8Array[]> {
     const fetch = (payload: Stored) =>
-      this.#persist("fetch a value", () => this.link.loadOrDefer(payload));
+      this.#persist("fetch a value", () => this.engine.host.loadValue(payload));
     const values: Uint8Array[] = [];
     while (values.length < payloads.length) {
       const next = payloads.slice(values.length, values.length + FETCHES_MAX);
@@ -260,8 +219,8 @@ export class Journal {
     const wrapped = mayPass ? new Error(message, options) : libraryError(message, options);
     this.#failure = { error: isPermanent ? error : wrapped };
     if (hasEnded(error) && !this.signal.aborted) {
-      // A name of another kind is a conflict too. A renewal tells that from a stale token.
-      await this.#renew().catch(
+      // A name of another kind is a conflict too. The lease's check tells that from a stale token.
+      await this.#checkLease().catch(
         (refusal: unknown) => hasEnded(refusal) && this.lease.lose(refusal),
       );
     }
@@ -270,13 +229,12 @@ export class Journal {
     throw this.#failure.error;
   }
 
-  #renew(): Promise<unknown> {
-    const body = { token: this.lease.token };
-    return this.link.ask(`${this.#path}/renew`, body, { shape: RENEWED, signal: this.signal });
+  #checkLease(): Promise<void> {
+    return this.engine.host.checkLease(this.lease, this.signal);
   }
 
   #persist<T>(action: string, request: () => Promise<T>): Promise<T> {
-    return this.link.persist(`${action} of task ${this.lease.task}`, this.signal, request);
+    return this.engine.persist(`${action} of task ${this.lease.task}`, this.signal, request);
   }
 
   #merge(entries: readonly JournalEntry[]): void {
@@ -290,11 +248,10 @@ export class Journal {
 
   /** Reads all pages, so that the handler never sees a part of the changes. */
   async #changes(after: number): Promise<JournalEntry[]> {
-    const { http } = this.link.client;
+    const { host } = this.engine;
     const entries: JournalEntry[] = [];
     for (let more = true; more;) {
-      const read = () =>
-        readJournal(http, this.lease.task, entries.at(-1)?.seq ?? after, this.signal);
+      const read = () => host.readJournal(this.lease, entries.at(-1)?.seq ?? after, this.signal);
       const page = await this.#persist("read the journal", read);
       entries.push(...page.entries);
       more = page.more;
@@ -303,14 +260,14 @@ export class Journal {
     // Reads are not fenced. Without its lease, the handler could take a branch that the next
     // attempt does not take.
     if (entries.length > 0 && !this.lease.isCheck) {
-      await this.#persist("renew the lease", () => this.#renew());
+      await this.#persist("renew the lease", () => this.#checkLease());
     }
     return entries;
   }
 
   /** Reads the entries that neither the lease nor this worker's cache has. */
   async #load(): Promise<void> {
-    const cached = this.link.journals.take(this.lease.task);
+    const cached = this.engine.journals.take(this.lease.task);
     const known = this.lease.journal ?? (cached && (await this.#refresh(cached)));
     this.#merge(known ?? (await this.#changes(0)));
   }
@@ -332,7 +289,7 @@ export class Journal {
 
   /** May commit nothing if the cluster has no space, so each caller checks what is left. */
   async #write(suspension?: Suspension): Promise<void> {
-    const { backPressure } = this.link;
+    const { backPressure } = this.engine;
     const noteRefusal = (error: unknown): never => {
       if (error instanceof NoSpace) this.#refusedAt = performance.now();
       throw error;
@@ -359,13 +316,13 @@ export class Journal {
 
     // A step may be waiting for the effect of a refused addition, and it holds the slot anyway.
     if (this.listener.hasExecutingStep() || (!maySkipTasks && !mayDiscardAll)) {
-      this.link.warn(`cannot write the journal of task ${this.lease.task} yet: ${deferral.reason}`);
+      this.engine.warn(`cannot write the journal of task ${this.lease.task} yet: ${deferral.reason}`);
       return sleep(deferral.delayMs, this.signal);
     }
 
     if (!maySkipTasks) this.#committed += queue.splice(0).length;
     this.#skipsTasks = true;
-    this.link.journals.put(this.lease.task, [...this.entries.values()]);
+    this.engine.journals.put(this.lease.task, [...this.entries.values()]);
     this.listener.onNoSpace(deferral);
   }
 
@@ -395,7 +352,7 @@ export class Journal {
     this.#queue.splice(0, taken);
     this.#committed += taken;
     this.isSuspended = page?.suspended ?? false;
-    if (this.isSuspended) this.link.journals.put(this.lease.task, [...this.entries.values()]);
+    if (this.isSuspended) this.engine.journals.put(this.lease.task, [...this.entries.values()]);
     else if (page) this.#merge(page.entries.concat(rest));
   }
 
@@ -413,13 +370,13 @@ export class Journal {
 
   /** A cluster below feature level 26 refuses notes, so it gets the write without them. */
   async #post(write: Batch & { suspend?: Suspension }, isRequired: boolean): Promise<Written> {
-    const { link } = this;
+    const { host, notes } = this.engine;
     // Older nodes reject this field even if it is empty.
     const events = write.events.length > 0 ? write.events.map(encodeEvent) : undefined;
     const post = (entries: object[]) => {
-      const body = { ...write, entries, events, token: this.lease.token };
+      const body = { ...write, entries, events };
       return this.#persist("write the journal", () => {
-        const written = link.reports.write(this.lease.task, body, this.signal).catch(throwIfNoSpace);
+        const written = host.writeJournal(this.lease, body, this.signal).catch(throwIfNoSpace);
         // Neither a step's events nor a save can be split to fit a proxy's limit.
         return events || write.entries.some(isSave) ? written.catch(throwSizeLimitAsFinal) : written;
       });
@@ -427,7 +384,7 @@ export class Journal {
     const mustHaveNotes = write.entries.some(({ name }) => isIndispensable(String(name)));
     if (mustHaveNotes || !write.entries.some(needsNotes)) return post(write.entries);
 
-    if (link.notes.isUsable || isRequired) {
+    if (notes.isUsable || isRequired) {
       try {
         return await post(write.entries);
       } catch (error) {
@@ -449,7 +406,7 @@ export class Journal {
     const written = await post(
       own.map((entry) => ({ ...entry, began_after: undefined, cause: undefined })),
     );
-    link.notes.onRefused();
+    notes.onRefused();
     return written;
   }
 
@@ -500,7 +457,8 @@ export class Journal {
   }
 
   #store(data: Uint8Array): Promise<Stored> {
-    const store = () => this.link.store(data, { throwsBusy: true }).catch(throwIfNoSpace);
+    const store = () =>
+      this.engine.host.storeValue(data, { throwsBusy: true }).catch(throwIfNoSpace);
     return this.#persist("store a value", store);
   }
 

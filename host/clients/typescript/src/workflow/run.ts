@@ -12,9 +12,10 @@ import type { JournalEntry } from "../records.js";
 import type { TurnState } from "../session/state.js";
 import { checkSubmitOptions, taskFields } from "../submit.js";
 import { encode, Payload } from "../values.js";
-import type { Link } from "../worker/link.js";
 import { CancelledError, type Child, ChildResult, Winner } from "./api.js";
-import { type Addition, type HeldLease, Journal } from "./journal.js";
+import type { Engine } from "./engine.js";
+import type { HeldLease } from "./host.js";
+import { type Addition, Journal } from "./journal.js";
 import { Operation, type Wait } from "./operation.js";
 import { OutcomePromise } from "./outcome-promise.js";
 import { type Ends, Scheduler } from "./scheduler.js";
@@ -40,7 +41,7 @@ export class Run {
   readonly #setAside = new WeakMap<object, () => void>();
 
   constructor(
-    link: Link,
+    engine: Engine,
     private readonly lease: HeldLease,
     signal: AbortSignal,
     emitter: Emitter,
@@ -49,7 +50,7 @@ export class Run {
   ) {
     const lost = new AbortController();
     setMaxListeners(0, lost.signal);
-    this.#journal = new Journal(link, lease, lost.signal, emitter, {
+    this.#journal = new Journal(engine, lease, lost.signal, emitter, {
       onChanged: (entries) => this.#scheduler.onChanged(entries),
       onFailed: (error) => this.#scheduler.rejectAll(error),
       hasExecutingStep: () => this.#scheduler.hasExecutingStep,

@@ -10,11 +10,10 @@ import { inputError, libraryError, makeFinal, originOf } from "../permanence.js"
 import { checkSchema, type Schema, validated } from "../schema.js";
 import type { EmittingJob } from "../session/api.js";
 import { type Loaded, TurnState } from "../session/state.js";
-import type { Link } from "../worker/link.js";
-import type { Effects } from "../worker/reports.js";
 import { BlobUnavailable, NoSpace } from "./deferrals.js";
+import type { Engine } from "./engine.js";
 import { RETRY } from "./history.js";
-import type { HeldLease } from "./journal.js";
+import type { Effects, HeldLease } from "./host.js";
 import { Run } from "./run.js";
 import { StateReads } from "./state-reads.js";
 import { currentStep } from "./step.js";
@@ -48,14 +47,14 @@ export class Scope {
 
   /** A call has no `lease`. */
   constructor(
-    private readonly link: Link,
+    private readonly engine: Engine,
     private readonly lease: HeldLease | undefined,
     private readonly signal: AbortSignal,
   ) {
     if (!lease?.turn) return;
     // Each concurrent read listens to the signal.
     setMaxListeners(0, signal);
-    this.#state = new TurnState(link, lease, lease.turn, signal);
+    this.#state = new TurnState(engine, lease, lease.turn, signal);
   }
 
   /** Adds the methods for workflows, events and sessions to a job. */
@@ -122,7 +121,7 @@ export class Scope {
   }
 
   #events(): Emitter {
-    return (this.#emitter ??= new Emitter(this.link, this.#held(), this.signal, {
+    return (this.#emitter ??= new Emitter(this.engine, this.#held(), this.signal, {
       onBacklog: () => {
         // The journal keeps its failure for the next write, or for `effects`.
         const stored = this.#started().storeBacklog();
@@ -234,10 +233,10 @@ export class Scope {
 
   #started(): Run {
     if (this.#run) return this.#run;
-    this.#run = new Run(this.link, this.#held(), this.signal, this.#events(), this.#reads, {
+    this.#run = new Run(this.engine, this.#held(), this.signal, this.#events(), this.#reads, {
       onSuspended: () => this.#onEnded?.(new Suspended()),
       onStopped: (error) => this.#onEnded?.(new Stopped(error)),
-      warn: (message) => this.link.warn(message),
+      warn: (message) => this.engine.warn(message),
     });
     // A callback that outlives the handler must start nothing.
     if (this.#hasEnded) {

@@ -5,8 +5,6 @@
  * does nothing while one is pending.
  */
 
-import { setImmediate } from "node:timers/promises";
-
 export class StateReads {
   #pending = 0;
   #latest?: Promise<unknown>;
@@ -19,7 +17,8 @@ export class StateReads {
 
   inOrder<T>(read: Promise<T>): Promise<T> {
     this.#pending++;
-    this.#latest = Promise.allSettled([this.#latest, read]).then(() => setImmediate());
+    const untilQuiet = () => new Promise((resolve) => setImmediate(resolve));
+    this.#latest = Promise.allSettled([this.#latest, read]).then(untilQuiet);
     return this.#latest.then(() => {
       this.#pending--;
       this.onDelivered();

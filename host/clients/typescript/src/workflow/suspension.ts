@@ -1,6 +1,6 @@
 /** What a task waits for when it suspends, and whether staying alive is cheaper. */
 
-import type { Suspension } from "./journal.js";
+import type { Suspension } from "./host.js";
 import type { Operation, Wait } from "./operation.js";
 
 // The API's limit on the names of a suspension, and their share of a write.
