@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, Protocol, TypeVar
 
 from .. import _handover, _loops
 from .._effects import Effects
@@ -92,6 +92,21 @@ def is_early_signal(entry: Json) -> bool:
     return entry["kind"] == "signal" and "value" in entry and entry["settled"] == entry["created"]
 
 
+class Observer(Protocol):
+    """The scheduler, as its journal sees it. Each method is called under the journal's lock."""
+
+    def on_merged(self, entries: list[Json]) -> None:
+        """Gets the entries that have just changed."""
+
+    def on_deferred(self) -> None: ...
+
+    def on_stopped(self) -> None: ...
+
+    def is_between_steps(self) -> bool: ...
+
+    def has_executing_step(self) -> bool: ...
+
+
 class Journal:
     """`lock` guards the state, also that of the waits. `flush` and `read` run on the link's loop.
 
@@ -121,21 +136,17 @@ class Journal:
         self.events = EventLog()
         self.is_loaded = False
         self.has_level_27 = False
-        # Gets the entries that have just changed, under the lock.
-        self.on_merged: Callable[[list[Json]], None] = lambda _: None
+        self._observer: Observer | None = None
         self.deferral: RetryLater | None = None
-        self.on_deferred: Callable[[], None] = lambda: None
-        # Whether no step is running. A handler that is no workflow would lose its work, so never is.
-        self.is_between_steps: Callable[[], bool] = lambda: False
-        self.has_executing_step: Callable[[], bool] = lambda: False
         self.on_result_waiting: Callable[[bool], None] = lambda _: None
         self._is_result_waiting = False
         # Whether a request has found no space since the last commit.
         self._lacks_space = False
         self._deferrals = deferrals
         self._skips_writes = False
-        # Resolves once `check` raises.
-        self.stopped: Future[None] = _loops.promise()
+        # Whether `check` raises.
+        self.is_stopped = False
+        self._stopped: Future[None] | None = None
         self._error: Exception | None = None
         self.entries: dict[str, Json] = {}
         self.seq = 0
@@ -155,6 +166,22 @@ class Journal:
         if entries is not None:
             self._merge(entries)
 
+    def observe(self, observer: Observer) -> None:
+        """Needs the lock."""
+        if self.is_stopped:
+            observer.on_stopped()
+        else:
+            self._observer = observer
+
+    def stopped(self) -> Future[None]:
+        """Resolves once `check` raises."""
+        with self.lock:
+            if not self._stopped:
+                self._stopped = _loops.promise()
+                if self.is_stopped:
+                    self._stopped.set_result(None)
+            return self._stopped
+
     def check(self) -> None:
         if error := self._error:
             message = f"cannot use the journal: {error}"
@@ -164,7 +191,7 @@ class Journal:
                 fault.code = error.code
                 raise fault from error
             raise PermanentError(message) from error
-        if self.stopped.done():
+        if self.is_stopped:
             raise AttemptEnded
 
     def release(self) -> None:
@@ -226,7 +253,7 @@ class Journal:
                 if not callback():
                     self._end_ticks()
 
-        if not (self._tick or self.stopped.done()):
+        if not (self._tick or self.is_stopped):
             self._tick = tick
             self._link().add_tick(tick)
 
@@ -237,7 +264,7 @@ class Journal:
 
     def watch_cancel(self, is_wanted: bool) -> None:
         """While this is wanted, a graceful cancel is merged within a moment. Needs the lock."""
-        if is_wanted == self._is_watching_cancel or (is_wanted and self.stopped.done()):
+        if is_wanted == self._is_watching_cancel or (is_wanted and self.is_stopped):
             return
 
         self._is_watching_cancel = is_wanted
@@ -271,7 +298,7 @@ class Journal:
     ) -> None:
         """Like `start`, but passes the result to `on_done`, under the lock."""
         with self.lock:
-            if self.stopped.done():
+            if self.is_stopped:
                 return on_done(None)
 
             request = _Request(send, on_done)
@@ -424,7 +451,7 @@ class Journal:
         wanted = self._added
         emitted = self.events.count
         async with self._turn:
-            while not self.stopped.done():
+            while not self.is_stopped:
                 write = _Write({"entries": [], "handled": [], "after": self.seq})
                 has_all_events = await self._fill(write, wanted, emitted)
                 self._note_events(write)
@@ -558,7 +585,7 @@ class Journal:
 
     def _report_waiting_result(self) -> None:
         is_unwritten = self._committed < self._last_outcome
-        is_waiting = self._lacks_space and is_unwritten and not self.stopped.done()
+        is_waiting = self._lacks_space and is_unwritten and not self.is_stopped
         if is_waiting or self._is_result_waiting:
             self._is_result_waiting = is_waiting
             self.on_result_waiting(is_waiting)
@@ -568,7 +595,9 @@ class Journal:
         with self.lock:
             unwritten = [*entries, *(addition.fields for addition in self._buffer)]
             has_outcome = any("took_ms" in fields for fields in unwritten)
-            self._skips_writes = self.is_between_steps() and not has_outcome
+            # A handler that is no workflow has no observer, and would lose its work.
+            is_between_steps = bool(self._observer and self._observer.is_between_steps())
+            self._skips_writes = is_between_steps and not has_outcome
             if not (self._skips_writes or any(map(_creates_task, entries))):
                 return False
 
@@ -576,11 +605,12 @@ class Journal:
 
     def _try_defer(self, deferral: RetryLater) -> bool:
         with self.lock:
-            if self.has_executing_step():
+            if self._observer and self._observer.has_executing_step():
                 return False
 
             self.deferral = self.deferral or deferral
-            self.on_deferred()
+            if self._observer:
+                self._observer.on_deferred()
             return True
 
     async def _encode(self, addition: Addition) -> Json:
@@ -675,16 +705,25 @@ class Journal:
             if not self.is_loaded:
                 self.events.on_loaded(entries)
             self.is_loaded = True
-            self.on_merged(entries)
+            if self._observer:
+                self._observer.on_merged(entries)
 
     def _stop(self, error: Exception | None) -> None:
         with self.lock:
-            if self.stopped.done():
+            if self.is_stopped:
                 return
             self._error = error
             self._end_ticks()
             self.watch_cancel(False)
-            self.stopped.set_result(None)
+            self.is_stopped = True
+            if self._stopped:
+                self._stopped.set_result(None)
+
+            # Without this reference cycle, the attempt is freed without the garbage collector.
+            if observer := self._observer:
+                self._observer = None
+                observer.on_stopped()
+
             for request in self._requests:
                 request.on_done(None)
                 if task := request.task:

@@ -132,7 +132,7 @@ class Run:
             with self._lock:
                 if not (self._scheduler and self._scheduler.has_ended):
                     self.event_places.append(self._journal.events.place)
-        elif not self._journal.stopped.done():
+        elif not self._journal.is_stopped:
             self._publisher.emit(data, self.calling_step())
 
     async def save(self, changes: Changes) -> None:
@@ -357,7 +357,7 @@ class Run:
     async def _until(self, condition: Callable[[], bool]) -> None:
         while True:
             with self._lock:
-                if self._journal.stopped.done() or condition():
+                if self._journal.is_stopped or condition():
                     return
                 changed = self._started().changed()
             await dual.result(changed)

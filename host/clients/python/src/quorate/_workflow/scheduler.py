@@ -63,11 +63,11 @@ class Scheduler:
         self._settings = settings
         self._gate = gate
         self.history = History()
-        self.steps = Steps(journal, publisher, self, gate)
+        self.steps = Steps(journal, publisher, gate)
         self.cancellation = Cancellation(journal)
         self.failures = Failures(journal, pauses=settings.pauses)
         self.native = NativeEvents()
-        self._suspension = Suspension(journal, self, settings.run_timeout)
+        self._suspension = Suspension(journal, settings.run_timeout)
 
         self.has_branches = False
         # The order of threads cannot be repeated, so they are not checked.
@@ -112,11 +112,7 @@ class Scheduler:
         self._changed: Future[None] | None = None
         if journal.is_loaded:  # by the lease, or by a write of events
             self.cancellation.refresh()
-        journal.on_merged = self._on_merged
-        journal.on_deferred = self._on_deferred
-        journal.has_executing_step = lambda: self.steps.are_executing
-        journal.is_between_steps = lambda: not self.steps.are_running
-        journal.stopped.add_done_callback(lambda _: self._on_stopped())
+        journal.observe(self)
 
     # The handler's side.
 
@@ -238,7 +234,7 @@ class Scheduler:
 
     def stop(self, error: Exception) -> None:
         """Unwinds the handler as a suspension does, so that it cannot take this for a failure."""
-        if not (self.ending or self._journal.stopped.done()):
+        if not (self.ending or self._journal.is_stopped):
             self.ending = error
             self._journal.events.seal(has_failed=True)
             self._close()
@@ -247,7 +243,7 @@ class Scheduler:
         self._notify()
         self.poke()
 
-    def _on_merged(self, entries: list[Json]) -> None:
+    def on_merged(self, entries: list[Json]) -> None:
         self.cancellation.refresh()
         for entry in entries:
             name = entry["name"]
@@ -263,11 +259,17 @@ class Scheduler:
         if entries:
             self.poke()
 
-    def _on_deferred(self) -> None:
+    def on_deferred(self) -> None:
         self._deferral = self._journal.deferral
         self.poke()
 
-    def _on_stopped(self) -> None:
+    def is_between_steps(self) -> bool:
+        return not self.steps.are_running
+
+    def has_executing_step(self) -> bool:
+        return self.steps.are_executing
+
+    def on_stopped(self) -> None:
         self._close()
         self.steps.cancel_all()
 
@@ -343,7 +345,7 @@ class Scheduler:
         elif self._may_begin():
             self._begin()
         if not (self.has_ended or self._settings.is_check):
-            self._suspension.watch()
+            self._suspension.watch(self)
 
     def _pause_for(self, request: Future[object]) -> None:
         def resume(_: object) -> None:
@@ -664,14 +666,14 @@ class Scheduler:
         if (self._new and self._journal.holds_up_steps) or any(map(self._is_urgent, staged)):
             return self._pause_for(self._journal.start(self._journal.flush))
         for operation in self._new:
-            self.steps.start(operation)
+            self.steps.start(operation, self)
         self._new.clear()
 
     def _is_urgent(self, operation: Operation) -> bool:
         """Whether an entry must not wait for the write that suspends the task."""
         # A session refuses a signal until the entry exists.
         if operation.kind == "signal" and self._settings.turn:
-            return not self._suspension.writes_soon
+            return not self._suspension.writes_soon(self)
         return operation.is_send
 
     def stage(self, operation: Operation) -> None:

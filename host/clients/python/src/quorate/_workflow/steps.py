@@ -12,6 +12,7 @@ from concurrent import futures
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Protocol
 
 from .. import _loops
@@ -66,6 +67,8 @@ class Listener(Protocol):
 
 @dataclass(eq=False)
 class _Running:
+    # Only a running step refers to the scheduler, so that no reference cycle outlasts an attempt.
+    listener: Listener
     # The journal's `seq` at the start.
     began_after: int
     is_interruptible: bool
@@ -88,12 +91,9 @@ class _Running:
 class Steps:
     """The running steps. All methods but `execute` need the journal's lock."""
 
-    def __init__(
-        self, journal: Journal, publisher: Publisher, listener: Listener, gate: Gate
-    ) -> None:
+    def __init__(self, journal: Journal, publisher: Publisher, gate: Gate) -> None:
         self._publisher = publisher
         self._journal = journal
-        self._listener = listener
         self._gate = gate
         self._running: dict[Operation, _Running] = {}
         self._interruptible_count = 0
@@ -114,18 +114,18 @@ class Steps:
     def are_recording(self) -> bool:
         return any(step.is_recording for step in self._running.values())
 
-    def start(self, operation: Operation) -> None:
+    def start(self, operation: Operation, listener: Listener) -> None:
         assert operation.plan
         if not self._running:
-            self._journal.each_second(self._tick)
+            self._journal.each_second(partial(self._tick, listener))
         operation.state = State.RUNNING
         operation.has_begun = True
         is_interruptible = (
             operation.plan.is_interruptible
             and self._journal.has_level_27
-            and not self._listener.has_interrupted
+            and not listener.has_interrupted
         )
-        step = self._running[operation] = _Running(self._journal.seq, is_interruptible)
+        step = self._running[operation] = _Running(listener, self._journal.seq, is_interruptible)
         if is_interruptible:
             self._interruptible_count += 1
             self._journal.watch_cancel(True)
@@ -164,7 +164,7 @@ class Steps:
             if this_try := step.this_try:
                 self._journal.events.open_tries.discard(this_try)
                 events = this_try.events
-            self._listener.on_aborted(operation, events)
+            step.listener.on_aborted(operation, events)
 
     def _remove(self, operation: Operation) -> None:
         if self._running.pop(operation).is_interruptible:
@@ -197,7 +197,7 @@ class Steps:
         for step in self._running.values():
             _cancel(step)
 
-    def _tick(self) -> bool:
+    def _tick(self, listener: Listener) -> bool:
         now = time.monotonic()
         has_notes = False
         for operation, step in self._running.items():
@@ -211,7 +211,7 @@ class Steps:
 
         if has_notes:
             self._journal.start(self._journal.flush)
-        self._listener.on_steps_changed()
+        listener.on_steps_changed()
         return bool(self._running)
 
     async def execute(self, operation: Operation) -> None:
@@ -226,9 +226,9 @@ class Steps:
                 if step.is_aborted:
                     return
                 if step.is_cancelled and operation.state is State.RUNNING:
-                    self._listener.renew(operation)
+                    step.listener.renew(operation)
                 else:
-                    self._settle_unrecorded(operation, error)
+                    self._settle_unrecorded(operation, step, error)
         finally:
             if not step.ends_with_write:
                 with self._journal.lock:
@@ -237,7 +237,7 @@ class Steps:
     def _end(self, operation: Operation, step: _Running) -> None:
         if self._running.get(operation) is step:
             self._remove(operation)
-        self._listener.on_steps_changed()
+        step.listener.on_steps_changed()
 
     async def _try_until_done(self, operation: Operation, step: _Running) -> None:
         plan = operation.plan
@@ -271,7 +271,7 @@ class Steps:
             is_leaving = backs_off or self._gate.is_closed()
             if is_leaving and await self._hand_over(operation, step, pause):
                 return None
-            await dual.pause(pause, self._journal.stopped)
+            await dual.pause(pause, self._journal.stopped())
 
     @contextmanager
     def _one_try(self, name: str, step: _Running) -> Iterator[StepTry]:
@@ -309,7 +309,7 @@ class Steps:
             if not self._journal.entry(timer.name, "sleep"):
                 return False
             self._remove(operation)
-            self._listener.back_off(operation, timer.name)
+            step.listener.back_off(operation, timer.name)
             return True
 
     def _note_failure(self, operation: Operation) -> None:
@@ -358,18 +358,21 @@ class Steps:
             if operation.state is State.RUNNING:
                 fields["cause"] = causes.describe(error, self._journal.seq)
                 operation.failure = Addition(operation.name, "step", fields, None, step.began_after)
-                self._settle_unrecorded(operation, StepFailed._of(operation.name, message, error))
+                failed = StepFailed._of(operation.name, message, error)
+                self._settle_unrecorded(operation, step, failed)
 
-    def _settle_unrecorded(self, operation: Operation, error: BaseException) -> None:
+    def _settle_unrecorded(
+        self, operation: Operation, step: _Running, error: BaseException
+    ) -> None:
         if operation.state is State.RUNNING:
             operation.error = error
             operation.position = self._journal.seq, 1, next(_failures)
-            self._listener.settle(operation)
+            step.listener.settle(operation)
 
     def _stop(self, step: _Running, error: Exception) -> None:
         with self._journal.lock:
             if not step.is_aborted:
-                self._listener.stop(error)
+                step.listener.stop(error)
 
 
 def _took_ms(step: _Running) -> int:

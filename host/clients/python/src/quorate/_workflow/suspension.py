@@ -53,42 +53,37 @@ class Handler(Protocol):
 
 
 class Suspension:
-    def __init__(self, journal: Journal, handler: Handler, run_timeout: float | None) -> None:
+    """Keeps no reference to the handler, which would form a cycle."""
+
+    def __init__(self, journal: Journal, run_timeout: float | None) -> None:
         self._journal = journal
-        self._handler = handler
         age_max = _STAY_AGE_MAX if run_timeout is None else min(_STAY_AGE_MAX, run_timeout / 2)
         self._stay_deadline = time.monotonic() + age_max
         self._is_watching = False
         # Whether a write that may suspend the task is in flight.
         self.is_in_flight = False
 
-    def watch(self) -> None:
+    def watch(self, handler: Handler) -> None:
         """Call this under the lock, whenever the handler has become quiet."""
-        if not self._is_watching and self._has_parked():
+        if not self._is_watching and _has_parked(handler):
             self._is_watching = True
-            self._journal.start(self._watch)
+            self._journal.start(partial(self._watch, handler))
 
-    @property
-    def writes_soon(self) -> bool:
+    def writes_soon(self, handler: Handler) -> bool:
         """Whether a wait that begins now is written within the shortest linger."""
-        return not (self._is_watching or self._handler.has_branches)
+        return not (self._is_watching or handler.has_branches)
 
-    def _has_parked(self) -> bool:
-        waits = self._handler.waits
-        return any(_awaited_name(operation) for wait in waits for operation in wait.pending)
-
-    async def _watch(self) -> None:
+    async def _watch(self, handler: Handler) -> None:
         """Runs on the link's loop for as long as any branch waits for the journal to change."""
-        handler = self._handler
         polled = time.monotonic()
         while True:
             with self._journal.lock:
-                if not self._has_parked():
+                if not _has_parked(handler):
                     self._is_watching = False
                     return
                 active_at = handler.active_at
                 is_blocked = handler.is_blocked()
-                pause = self._pause_while_staying() if is_blocked else None
+                pause = self._pause_while_staying(handler) if is_blocked else None
 
             if pause is not None:
                 await self._journal.flush()
@@ -103,36 +98,31 @@ class Suspension:
             if is_blocked:
                 await self._journal.flush_reports()
             with self._journal.lock:
-                may_suspend = is_blocked and self._is_idle_since(active_at)
+                may_suspend = is_blocked and _is_idle_since(handler, active_at)
                 if may_suspend:
                     handler.keep_failures()
-            await self._journal.flush(partial(self._suspend, active_at) if may_suspend else None)
+            suspend = partial(self._suspend, handler, active_at)
+            await self._journal.flush(suspend if may_suspend else None)
 
             with self._journal.lock:
                 if self.is_in_flight:
                     self.is_in_flight = False
                     handler.poke()
                 now = time.monotonic()
-                is_due = any(polled - _TIMER_DELAY < due <= now for due in self._dues())
+                is_due = any(polled - _TIMER_DELAY < due <= now for due in _dues(handler))
             if is_due or now - polled > _POLL:
                 await self._journal.read(again=True)
                 polled = time.monotonic()
 
-    def _dues(self) -> list[float]:
-        return [one.due for wait in self._handler.waits for one in wait.pending if one.due]
-
-    def _is_idle_since(self, active_at: float) -> bool:
-        return self._handler.active_at == active_at and self._handler.is_blocked()
-
-    def _pause_while_staying(self) -> float | None:
+    def _pause_while_staying(self, handler: Handler) -> float | None:
         """The seconds until the next read, if the wait is likely to end before a replay would."""
         now = time.monotonic()
         entries = len(self._journal.entries)
         if entries < _STAY_ENTRIES_MIN or now >= self._stay_deadline:
             return None
 
-        waited = now - self._handler.active_at
-        soon = [due - now for due in self._dues() if -_TIMER_DELAY < due - now <= _SHORT_TIMER]
+        waited = now - handler.active_at
+        soon = [due - now for due in _dues(handler) if -_TIMER_DELAY < due - now <= _SHORT_TIMER]
         if soon and now + min(soon) < self._stay_deadline:
             return min(max(min(soon), -min(soon) / 2, 0.001), _LINGER)
 
@@ -141,15 +131,27 @@ class Suspension:
             return min(max(waited / 2, _LINGER_ALONE), _LINGER)
         return None
 
-    def _suspend(self, active_at: float) -> Json | None:
+    def _suspend(self, handler: Handler, active_at: float) -> Json | None:
         """Returns the wait to suspend on, unless a branch has gone on or still can."""
         with self._journal.lock:
-            if not self._is_idle_since(active_at):
+            if not _is_idle_since(handler, active_at):
                 return None
             self.is_in_flight = True
-            started = (one for one in self._handler.unawaited() if one.state is State.BACKING_OFF)
+            started = (one for one in handler.unawaited() if one.state is State.BACKING_OFF)
             next_tries = [Wait([step], pending={step: None}) for step in started]
-            return _union([*self._handler.waits, *next_tries])
+            return _union([*handler.waits, *next_tries])
+
+
+def _has_parked(handler: Handler) -> bool:
+    return any(_awaited_name(operation) for wait in handler.waits for operation in wait.pending)
+
+
+def _dues(handler: Handler) -> list[float]:
+    return [one.due for wait in handler.waits for one in wait.pending if one.due]
+
+
+def _is_idle_since(handler: Handler, active_at: float) -> bool:
+    return handler.active_at == active_at and handler.is_blocked()
 
 
 def _awaited_name(operation: Operation) -> str | None:
