@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -13,12 +12,12 @@ from . import _trace
 from ._blobs import load_or_defer
 from ._client import AsyncClient
 from ._drain import Drain
-from ._errors import Cancelled, ConflictError, NotFoundError, QuorateError
+from ._errors import Cancelled, ConflictError, QuorateError
 from ._execution import Executor, Outcome
 from ._failure import Failure
 from ._job import Job
-from ._live_reports import tick
 from ._output import REPLY_BYTES_MAX, Output, ProgressSender
+from ._renewals import Renewals
 from ._reports import Reports
 from ._retry import persist, within_size_limit
 from ._retry_later import RetryLater
@@ -38,8 +37,6 @@ Json = dict[str, Any]
 
 log = logging.getLogger("quorate")
 
-# The most seconds between renewals, which also reveal a cancellation.
-_RENEW_INTERVAL_MAX = 1.0
 # Seconds for which a failure's report or a suspension waits for the output that preceded it.
 _FLUSH_WAIT = 2.0
 # Seconds for which a run is deferred in place of a pause, below feature level 27.
@@ -76,6 +73,10 @@ class Attempts:
     def link(self) -> Link:
         """The first use has to be on the runner's loop."""
         return Link(self._client, asyncio.get_running_loop())
+
+    @cached_property
+    def _renewals(self) -> Renewals:
+        return Renewals(self.link.live, self._stalls)
 
     async def _post(self, path: str, body: Json, **query: Any) -> None:
         send = partial(self._http.command, "POST", path, body, query=query, timeout=10)
@@ -119,7 +120,7 @@ class Attempts:
         )
         gate = self._drain.add_task(self._capability_of(spec) or "", spec)
         run = Run(journal, settings, gate)
-        renewing = asyncio.create_task(self._renew(id, token, term, lost))
+        renewal = self._renewals.start(id, token, term, lost)
         try:
             with self._stalls.watching(id, term), closing(progress), closing(output), closing(run):
                 async with self._turns.hold(SessionId.of(spec), token, lost):
@@ -161,7 +162,7 @@ class Attempts:
             log.warning("the outcome of task %s was not recorded: %s", id, error)
             return False
         finally:
-            renewing.cancel()
+            self._renewals.stop(renewal)
             self._drain.remove_task(gate)
 
     def _count_deferral(self, id: str, count: int) -> None:
@@ -230,31 +231,6 @@ class Attempts:
                 if deferral := wait.deferral(refusal):
                     raise deferral from None
                 await wait.pause(refusal)
-
-    async def _renew(self, id: str, token: int, term: float, lost: Callable[[], None]) -> None:
-        interval = min(term / 3, _RENEW_INTERVAL_MAX)
-        renewed = time.monotonic()
-        # Most tasks end before their first renewal.
-        await asyncio.sleep(interval / 2)
-        await tick(interval / 2)
-
-        while True:
-            started = time.monotonic()
-            try:
-                await self.link.live.renew(id, token, timeout=term / 3)
-                renewed = started
-            except (NotFoundError, ConflictError) as error:
-                if self._stalls.since(renewed):
-                    log.warning("the lease of task %s ended while the worker was blocked", id)
-                else:
-                    log.info("the lease of task %s has ended: %s", id, error)
-                return lost()
-            except QuorateError as error:
-                if not self._stalls.since(started):
-                    log.warning("cannot renew the lease of task %s: %s", id, error)
-
-            if time.monotonic() < started + interval:
-                await tick(interval)
 
     async def run_call(self, call: Json, expired: Callable[[], None]) -> None:
         """Calls `expired` if the deadline passes first."""

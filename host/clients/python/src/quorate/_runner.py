@@ -276,8 +276,7 @@ class Runner:
             del self._unreported[next(iter(self._unreported))]
 
         run = partial(self._attempts.run_task, grant, reports, is_repeat=is_repeat)
-        job = self._start(run, self._leases, lease)
-        job.add_done_callback(partial(self._remember, lease))
+        self._start(run, self._leases, lease, self._remember)
 
     def _remember(self, lease: tuple[str, int], job: asyncio.Task[object]) -> None:
         if job.cancelled() or job.result():
@@ -289,12 +288,17 @@ class Runner:
         run: Callable[[Callable[[], None]], Coroutine[Any, Any, object]],
         index: dict[K, asyncio.Task[object]],
         key: K,
-    ) -> asyncio.Task[object]:
+        on_done: Callable[[K, asyncio.Task[object]], None] | None = None,
+    ) -> None:
+        def end(job: asyncio.Task[object]) -> None:
+            self._jobs.discard(job)
+            _forget(index, key, job)
+            if on_done:
+                on_done(key, job)
+
         job = index[key] = asyncio.create_task(run(partial(_cancel, index, key)))
         self._jobs.add(job)
-        job.add_done_callback(self._jobs.discard)
-        job.add_done_callback(partial(_forget, index, key))
-        return job
+        job.add_done_callback(end)
 
 
 async def _first_of(*futures: asyncio.Future[Any], timeout: float) -> None:

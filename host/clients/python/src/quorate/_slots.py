@@ -51,6 +51,11 @@ class Slots:
             self._claims -= 1
 
     async def _acquire(self, patient: bool) -> None:
+        if not self._semaphore.locked():
+            # A free slot needs no timer.
+            await self._semaphore.acquire()
+            return
+
         while True:
             try:
                 async with asyncio.timeout(None if patient else _SLOT_WAIT):

@@ -1,0 +1,94 @@
+"""Renews the leases of a worker's tasks."""
+
+import asyncio
+import contextvars
+import logging
+import math
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ._errors import ConflictError, NotFoundError, QuorateError
+from ._live_reports import LiveReports, tick
+from ._stalls import Stalls
+
+log = logging.getLogger("quorate")
+
+# The most seconds between renewals, which also reveal a cancellation.
+_INTERVAL_MAX = 1.0
+
+
+@dataclass(eq=False, slots=True)
+class Renewal:
+    """One lease. Times are by `time.monotonic`, and `term` is in seconds."""
+
+    id: str
+    token: int
+    term: float
+    lost: Callable[[], None]
+    granted_at: float
+    first_due: float
+    task: asyncio.Task[None] | None = None
+
+
+class Renewals:
+    """Most tasks end before their first renewal, so until then they only share a timer."""
+
+    def __init__(self, live: LiveReports, stalls: Stalls) -> None:
+        self._live = live
+        self._stalls = stalls
+        # By the time of the first renewal. Each key has a timer, which removes it.
+        self._new: dict[float, set[Renewal]] = {}
+
+    def start(self, id: str, token: int, term: float, lost: Callable[[], None]) -> Renewal:
+        """Renews a lease until `stop`. Calls `lost` if the cluster refuses that."""
+        now = time.monotonic()
+        period = _interval(term) / 2
+        first_due = (math.floor(now / period) + 2) * period
+        if first_due not in self._new:
+            self._new[first_due] = set()
+            asyncio.get_running_loop().call_later(
+                first_due - now, self._on_due, first_due, context=contextvars.Context()
+            )
+
+        renewal = Renewal(id, token, term, lost, now, first_due)
+        self._new[first_due].add(renewal)
+        return renewal
+
+    def stop(self, renewal: Renewal) -> None:
+        if renewal.task:
+            renewal.task.cancel()
+            renewal.task = None
+        elif waiting := self._new.get(renewal.first_due):
+            waiting.discard(renewal)
+
+    def _on_due(self, first_due: float) -> None:
+        for renewal in self._new.pop(first_due):
+            renewal.task = asyncio.create_task(self._renew(renewal))
+
+    async def _renew(self, renewal: Renewal) -> None:
+        id = renewal.id
+        interval = _interval(renewal.term)
+        renewed = renewal.granted_at
+
+        while True:
+            started = time.monotonic()
+            try:
+                await self._live.renew(id, renewal.token, timeout=renewal.term / 3)
+                renewed = started
+            except (NotFoundError, ConflictError) as error:
+                if self._stalls.since(renewed):
+                    log.warning("the lease of task %s ended while the worker was blocked", id)
+                else:
+                    log.info("the lease of task %s has ended: %s", id, error)
+                return renewal.lost()
+            except QuorateError as error:
+                if not self._stalls.since(started):
+                    log.warning("cannot renew the lease of task %s: %s", id, error)
+
+            if time.monotonic() < started + interval:
+                await tick(interval)
+
+
+def _interval(term: float) -> float:
+    return min(term / 3, _INTERVAL_MAX)
