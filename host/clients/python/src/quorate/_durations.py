@@ -82,6 +82,8 @@ def _with_units(text: str) -> float:
 
 def seconds(option: str, value: object) -> float:
     """Converts a time limit, which may be infinite or have passed already."""
+    if type(value) is int:
+        return float(value)
     if isinstance(value, timedelta):
         return value.total_seconds()
 

@@ -70,12 +70,24 @@ def result_decoder(function: object) -> Decoder | None:
     getting a list for a tuple, and their annotations need not be right.
     """
     try:
+        if _is_plainly_json(function):
+            return None
         annotation, local_types = return_type(function)
         built = _build(annotation, local_types)
     except Exception:  # noqa: BLE001 - evaluating an annotation can raise anything
         return None
 
     return built.decode if isinstance(built, _Built) and built.beyond_json else None
+
+
+def _is_plainly_json(function: object) -> bool:
+    """Recognizes the most common steps without evaluating their annotations."""
+    if not isinstance(function, types.FunctionType) or hasattr(function, "__wrapped__"):
+        return False
+    try:
+        return function.__annotations__.get("return") in (None, str, int, float, bool, list, dict)
+    except NameError:  # from Python 3.14 on, a parameter's annotation is evaluated here too
+        return False
 
 
 class _Built(typing.NamedTuple):

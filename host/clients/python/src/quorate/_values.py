@@ -1,9 +1,9 @@
 """The values that requests take and return."""
 
 import base64
+import functools
 import json
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Self, TypeVar
@@ -52,11 +52,20 @@ def encode_part(value: object) -> bytes:
 
 def to_json(value: object, **style: Any) -> str:
     """Raises `ValueError` or `TypeError` with the place of a value that JSON cannot hold."""
-    # Most values need no conversion, and `json.dumps` alone is much faster.
-    with suppress(ValueError, TypeError):
-        return json.dumps(value, allow_nan=False, **style)
+    # Most values need no conversion, and the encoder alone is much faster.
+    encoder = _encoder(**style)
+    try:
+        return encoder.encode(value)
+    except (ValueError, TypeError):
+        pass
 
-    return json.dumps(json_form(value), allow_nan=False, **style)
+    return encoder.encode(json_form(value))
+
+
+@functools.cache
+def _encoder(**style: Any) -> json.JSONEncoder:
+    """With any option, `json.dumps` would build an encoder for each value."""
+    return json.JSONEncoder(allow_nan=False, **style)
 
 
 def compact_json(value: object) -> bytes:
@@ -72,9 +81,12 @@ def clip(text: str, size: int) -> str:
 
 def shaped(record: Any, /, **types: type) -> dict[str, Any]:
     """Checks that a response has these fields, since a proxy may answer with any JSON."""
-    if isinstance(record, dict) and all(isinstance(record[name], types[name]) for name in types):
-        return record
-    raise TypeError("a field has the wrong type")
+    if not isinstance(record, dict):
+        raise TypeError("a record is not an object")
+    for name, expected in types.items():
+        if not isinstance(record[name], expected):
+            raise TypeError("a field has the wrong type")
+    return record
 
 
 def to_inline(data: bytes) -> dict[str, Any]:

@@ -1,8 +1,7 @@
 """Turns the arguments of a workflow method into an operation, or into a permanent error."""
 
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -30,7 +29,7 @@ def step(
     returns: object,
     is_interruptible: bool,
 ) -> Operation:
-    with _permanent("step", name):
+    with _Permanent("step", name):
         if not callable(function):
             raise invalid("function", "a function, followed by its arguments", function)
         if not isinstance(retries, int) or retries < 0:
@@ -57,7 +56,7 @@ def child(
     detached: bool,
     options: Mapping[str, Any],
 ) -> Operation:
-    with _permanent("child", name):
+    with _Permanent("child", name):
         data, content_type = encode(input)
         task = {"content_type": content_type} | task_fields(capability, options)
     fields = {"child": task, "detached": bool(detached)}
@@ -68,7 +67,7 @@ def send(
     name: str, capability: str, session: str, message: object, options: Mapping[str, Any]
 ) -> Operation:
     """The journal has a sent message as a step."""
-    with _permanent("message", name):
+    with _Permanent("message", name):
         if not (isinstance(session, str) and session):
             raise invalid("session", "a session's name", session)
         data, content_type = encode(message)
@@ -77,20 +76,20 @@ def send(
 
 
 def signal(name: str, timeout: Duration | None) -> Operation:
-    with _permanent("signal", name):
+    with _Permanent("signal", name):
         fields = without_none(signal=True, timeout_ms=milliseconds("timeout", timeout))
     return Operation(name, "signal", Addition(name, "signal", fields))
 
 
 def sleep(name: str, duration: Duration) -> Operation:
-    with _permanent("sleep", name):
+    with _Permanent("sleep", name):
         if (sleep_ms := milliseconds("duration", duration)) is None:
             raise invalid("duration", DURATION, duration)
     return Operation(name, "sleep", Addition(name, "sleep", {"sleep_ms": sleep_ms}))
 
 
 def patch(name: str) -> Operation:
-    with _permanent("patch", name):
+    with _Permanent("patch", name):
         return Operation(name, "patch")
 
 
@@ -116,14 +115,29 @@ def _decode_if_possible(name: str, decoder: Callable[[Any], Any] | None, parsed:
         return parsed
 
 
-@contextmanager
-def _permanent(kind: str, name: str) -> Iterator[None]:
+class _Permanent:
     """Checks a name, and makes bad arguments permanent: the next attempt would repeat them."""
-    try:
-        if not (isinstance(name, str) and 0 < len(name.encode()) <= _NAME_BYTES_MAX):
-            raise invalid("name", f"a string of 1 to {_NAME_BYTES_MAX} bytes", name)
-        if name.startswith("$"):
-            raise invalid("name", "a string that does not start with `$`", name)
-        yield
-    except (QuorateError, TypeError, ValueError) as error:
-        raise PermanentError(f"the {kind} {name!r:.80} is invalid: {error}") from None
+
+    def __init__(self, kind: str, name: str) -> None:
+        self._kind = kind
+        self._name = name
+
+    def __enter__(self) -> None:
+        try:
+            _check_name(self._name)
+        except (QuorateError, ValueError) as error:
+            raise self._invalid(error) from None
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, (QuorateError, TypeError, ValueError)):
+            raise self._invalid(error) from None
+
+    def _invalid(self, error: Exception) -> PermanentError:
+        return PermanentError(f"the {self._kind} {self._name!r:.80} is invalid: {error}")
+
+
+def _check_name(name: str) -> None:
+    if not (isinstance(name, str) and 0 < len(name.encode()) <= _NAME_BYTES_MAX):
+        raise invalid("name", f"a string of 1 to {_NAME_BYTES_MAX} bytes", name)
+    if name.startswith("$"):
+        raise invalid("name", "a string that does not start with `$`", name)

@@ -7,7 +7,7 @@ awaits nothing else therefore ends within its first `send`.
 import asyncio
 import inspect
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent import futures
 from typing import Any, TypeVar
 
@@ -16,17 +16,14 @@ from .. import _handover
 T = TypeVar("T")
 
 
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
+# Unlike `get_running_loop`, this returns `None` on a thread without a loop.
+running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop
 
 
 def branch() -> object:
     """Identifies the caller among the concurrent parts of a handler."""
-    if running_loop():
-        return asyncio.current_task()
+    if loop := running_loop():
+        return asyncio.current_task(loop)
     # A pool's thread runs unrelated work items. The frame that runs an item stands for it.
     frame = inspect.currentframe()
     while frame and frame.f_globals.get("__name__") != futures.ThreadPoolExecutor.__module__:

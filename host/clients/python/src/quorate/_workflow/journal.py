@@ -43,7 +43,7 @@ class AttemptEnded(asyncio.CancelledError):
     """Unwinds a handler whose task has suspended, is being deferred, or has lost its lease."""
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Addition:
     """A part of a write. `kind` is an entry's kind, or `handled`.
 
@@ -64,7 +64,7 @@ class Addition:
     events: list[Emitted] = field(default_factory=list)
 
 
-@dataclass
+@dataclass(slots=True)
 class _Write:
     body: Json
     # The number of additions that it takes from the buffer.

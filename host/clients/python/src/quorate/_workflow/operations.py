@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from .. import _loops
@@ -34,7 +35,7 @@ class State(enum.Enum):
     SETTLED = enum.auto()
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class StepPlan:
     """Durations are in seconds."""
 
@@ -47,7 +48,7 @@ class StepPlan:
     is_interruptible: bool = False
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Operation:
     """`kind` is that of an entry, `patch`, or `read` for a read or a save of the session's state.
 
@@ -66,9 +67,10 @@ class Operation:
     is_eager: bool = False
     # Whether a graceful cancel had interrupted the handler when it was asked for.
     is_compensation: bool = False
-    branch: object = field(default_factory=dual.branch)
-    loop: asyncio.AbstractEventLoop | None = field(default_factory=dual.running_loop)
-    context: contextvars.Context = field(default_factory=contextvars.copy_context)
+    # The branch that has claimed it, with that branch's loop and, for a step, its context.
+    branch: object = None
+    loop: asyncio.AbstractEventLoop | None = None
+    context: contextvars.Context | None = None
     waits: dict["Wait", None] = field(default_factory=dict)
     # The note that something outside the journal began it, which is written with its entry.
     mark: Addition | None = None
@@ -123,7 +125,7 @@ class Operation:
         self.error = StepFailed._recorded(self.name, entry["error"], causes.restore(facts))
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Wait:
     """One branch's wait for all of its operations, or for the first of them."""
 
@@ -146,12 +148,15 @@ class Wait:
     def wake(self) -> None:
         woken = self.woken
         self.woken = None
-
-        def resolve() -> None:
-            if woken and not woken.done():
-                woken.set_result(None)
+        if woken is None:
+            return
 
         if self.loop and self.loop is not dual.running_loop():
-            _loops.post(self.loop, resolve)
+            _loops.post(self.loop, partial(_resolve, woken))
         else:
-            resolve()
+            _resolve(woken)
+
+
+def _resolve(woken: asyncio.Future[None] | Future[None]) -> None:
+    if not woken.done():
+        woken.set_result(None)

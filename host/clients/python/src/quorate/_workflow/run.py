@@ -204,11 +204,17 @@ class Run:
         """Asks for an entry, which begins when the handler next waits."""
         with self._lock:
             operation.is_eager = True
-            self._claim(self._enter(), operation)
+            branch = dual.branch()
+            loop = dual.running_loop()
+            self._claim(self._enter(branch, loop), operation, branch, loop)
 
     async def one(self, operation: Operation) -> Any:
         wait = await self._wait(Wait([operation]))
-        return _results(wait)[0]
+        if failure := failure_of(operation):
+            raise failure
+
+        assert wait.values is not None
+        return value_of(operation, wait.values[0])
 
     async def all(self, awaited: Iterable[object], return_exceptions: bool) -> list[Any]:
         operations = self._operations_of(awaited)
@@ -368,7 +374,7 @@ class Run:
         )
         return self._scheduler
 
-    def _enter(self) -> Scheduler:
+    def _enter(self, branch: object, loop: asyncio.AbstractEventLoop | None) -> Scheduler:
         """Checks that the calling branch may use a workflow method."""
         scheduler = self._started()
         self._journal.check()
@@ -380,9 +386,8 @@ class Run:
                 " call it in the handler"
             )
 
-        branch = dual.branch()
         scheduler.has_branches |= branch is not self._root
-        if dual.running_loop():
+        if loop:
             quiet.owner.set(self._journal)
             scheduler.cancellation.check_branch(branch)
         elif branch is self._root:
@@ -393,7 +398,13 @@ class Run:
             scheduler.failures.keep_those_of(branch)
         return scheduler
 
-    def _claim(self, scheduler: Scheduler, operation: Operation) -> None:
+    def _claim(
+        self,
+        scheduler: Scheduler,
+        operation: Operation,
+        branch: object,
+        loop: asyncio.AbstractEventLoop | None,
+    ) -> None:
         if operation.is_claimed:
             return
         if operation.kind != "patch" and (check := guard.current.get()):
@@ -410,9 +421,10 @@ class Run:
             self._names.add(operation.name)
 
         operation.is_claimed = True
-        operation.branch = dual.branch()
-        operation.loop = dual.running_loop()
-        operation.context = contextvars.copy_context()
+        operation.branch = branch
+        operation.loop = loop
+        if operation.plan:
+            operation.context = contextvars.copy_context()
         scheduler.add(operation)
 
     def _operations_of(self, awaited: Iterable[object]) -> list[Operation]:
@@ -433,9 +445,9 @@ class Run:
 
     async def _wait(self, wait: Wait) -> Wait:
         with self._lock:
-            scheduler = self._enter()
+            scheduler = self._enter(wait.branch, wait.loop)
             for operation in wait.operations:
-                self._claim(scheduler, operation)
+                self._claim(scheduler, operation, wait.branch, wait.loop)
             scheduler.add_wait(wait)
         return await self._delivery(scheduler, wait)
 
@@ -443,9 +455,10 @@ class Run:
         try:
             while not await self._park(scheduler, wait):
                 pass
-        finally:
+        except BaseException:
             with self._lock:
                 scheduler.abandon(wait)
+            raise
 
         if isinstance(wait.error, AttemptEnded):
             self._journal.check()
@@ -473,7 +486,8 @@ class Run:
                 with self._lock:
                     if not _is_shielded(scheduler, wait):
                         raise
-        return False
+        with self._lock:
+            return wait.is_over and not wait.to_run
 
 
 def _is_shielded(scheduler: Scheduler, wait: Wait) -> bool:

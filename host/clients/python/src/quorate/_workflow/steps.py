@@ -7,9 +7,8 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from concurrent import futures
-from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -65,7 +64,7 @@ class Listener(Protocol):
     def on_steps_changed(self) -> None: ...
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class _Running:
     # Only a running step refers to the scheduler, so that no reference cycle outlasts an attempt.
     listener: Listener
@@ -101,6 +100,8 @@ class Steps:
 
     @property
     def are_running(self) -> bool:
+        if not self._running:
+            return False
         now = time.monotonic()
         return any(now < step.given_up_at for step in self._running.values())
 
@@ -115,7 +116,7 @@ class Steps:
         return any(step.is_recording for step in self._running.values())
 
     def start(self, operation: Operation, listener: Listener) -> None:
-        assert operation.plan
+        assert operation.plan and operation.context is not None
         if not self._running:
             self._journal.each_second(partial(self._tick, listener))
         operation.state = State.RUNNING
@@ -245,8 +246,7 @@ class Steps:
         while True:
             self._journal.check()
             try:
-                with self._one_try(operation.name, step) as this_try:
-                    value = await _call(plan, step)
+                value, this_try = await self._try_once(operation.name, plan, step)
             except RetryLater as deferral:
                 return self._stop(step, deferral)
             except Exception as error:  # noqa: BLE001 - the handler gets it as the cause
@@ -273,9 +273,8 @@ class Steps:
                 return None
             await dual.pause(pause, self._journal.stopped())
 
-    @contextmanager
-    def _one_try(self, name: str, step: _Running) -> Iterator[StepTry]:
-        """Collects the events of one call of a step's function, and drops them if it raises."""
+    async def _try_once(self, name: str, plan: StepPlan, step: _Running) -> tuple[object, StepTry]:
+        """Calls a step's function and collects its events, which are dropped if it raises."""
         with self._journal.lock:
             if step.is_cancelled:
                 raise asyncio.CancelledError
@@ -285,8 +284,9 @@ class Steps:
         started = time.monotonic()
         has_failed = True
         try:
-            yield this_try
+            value = await _call(plan, step)
             has_failed = False
+            return value, this_try
         finally:
             with self._journal.lock:
                 self._publisher.end_try(this_try, has_failed=has_failed)
