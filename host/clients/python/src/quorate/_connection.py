@@ -8,12 +8,11 @@ from typing import Any, Self, TypeVar
 from . import _config
 from ._durations import Duration, seconds_or, warn_of_type
 from ._transport import Transport, segment
-from ._values import from_inline, from_json, shaped, to_inline, without_none
+from ._values import INLINE_BYTES_MAX, from_inline, from_json, shaped, to_inline, without_none
 
 T = TypeVar("T")
 
 _TIMEOUT_DEFAULT = 30
-_INLINE_BYTES_MAX = 64 * 1024
 # Seconds for which one node may transfer a blob.
 _BLOB_WAIT = 60.0
 # A transfer that stands still for this long, plus a second for each MiB of an upload, has stalled.
@@ -101,7 +100,7 @@ class Connection:
         return own | spec
 
     async def _store(self, data: bytes, **options: Any) -> dict[str, Any]:
-        if len(data) <= _INLINE_BYTES_MAX:
+        if len(data) <= INLINE_BYTES_MAX:
             return to_inline(data)
 
         # During an outage, a request with a large value fails as soon as one with a small value.

@@ -14,6 +14,8 @@ from ._json_form import Opaque, json_form
 T = TypeVar("T")
 
 LABEL_FAIRNESS_KEY = "quorate.fairness-key"
+# A larger value travels as a blob.
+INLINE_BYTES_MAX = 64 << 10
 
 
 @dataclass(frozen=True)

@@ -46,8 +46,8 @@ class Cancellation:
         self._aborted: dict[str, bytes] = {}
         self._in_doubt: list[str] = []
         # The tasks that existed at the interruption, and those of them that it did not reach.
-        self._survivors: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
-        self._missed: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
+        self._survivors: weakref.WeakSet[asyncio.Task[Any]] | None = None
+        self._missed: weakref.WeakSet[asyncio.Task[Any]] | None = None
 
     def refresh(self) -> None:
         """Call this after each change of the journal."""
@@ -80,7 +80,7 @@ class Cancellation:
     @property
     def is_pending(self) -> bool:
         """Whether the handler may begin nothing until it has been interrupted."""
-        return self.is_requested and not (self.has_interrupted or self._is_single)
+        return self._request is not None and not (self.has_interrupted or self._is_single)
 
     @property
     def seq(self) -> int:
@@ -138,6 +138,8 @@ class Cancellation:
                 Addition(INTERRUPTED, "step", {}, f"{json.dumps(self.place)}\n".encode())
             )
 
+        self._survivors = weakref.WeakSet()
+        self._missed = weakref.WeakSet()
         reached = {wait.branch for wait in waits}
         for loop in {wait.loop for wait in waits if wait.loop}:
             for task in asyncio.all_tasks(loop):
@@ -174,13 +176,13 @@ class Cancellation:
 
     def check_branch(self, branch: object) -> None:
         """Interrupts a task that was busy with something else, such as a semaphore, at the time."""
-        if isinstance(branch, asyncio.Task) and branch in self._missed:
+        if self._missed and isinstance(branch, asyncio.Task) and branch in self._missed:
             self._missed.discard(branch)
             if not _is_handling_cancel():
                 raise self.error()
 
     def was_interrupted(self, branch: object) -> bool:
-        return isinstance(branch, asyncio.Task) and branch in self._survivors
+        return isinstance(branch, asyncio.Task) and branch in (self._survivors or ())
 
 
 def _is_in_doubt(operation: Operation) -> bool:

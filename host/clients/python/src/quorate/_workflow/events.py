@@ -191,7 +191,8 @@ class EventLog:
     def decide(self) -> None:
         """Stops waiting for further events of the current place."""
         self._decided_count = self.count
-        self._number()
+        if self._unnumbered or self._unmatched:
+            self._number()
 
     @property
     def needs_stored_count(self) -> bool:

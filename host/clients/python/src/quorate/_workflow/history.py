@@ -1,7 +1,6 @@
 """Compares what a handler asks for with what earlier attempts recorded."""
 
 import json
-from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any
@@ -48,33 +47,53 @@ class History:
     """`checked_waits` are the kinds of entries, beside steps and children, that no replay may skip."""
 
     def __init__(self, entries: Iterable[Json] = (), checked_waits: Collection[str] = ()) -> None:
-        recorded = {entry["name"]: entry for entry in entries}
-        own = [entry for entry in recorded.values() if _is_from_handler(entry)]
-
-        self._notes = {name: entry for name, entry in recorded.items() if name.startswith("$")}
+        self._notes: dict[str, Json] = {}
         # The steps and children that this attempt has not asked for.
-        self._unasked = {one["name"]: None for one in own if one["kind"] in ("step", "child")}
+        self._unasked: dict[str, None] = {}
         # Those, and the signals and sleeps.
-        self._ahead = {one["name"]: None for one in own}
+        self._ahead: dict[str, None] = {}
         # The checked waits that this attempt has not asked for, and their kinds.
-        self._waits = {one["name"]: one["kind"] for one in own if one["kind"] in checked_waits}
+        self._waits: dict[str, str] = {}
         # The seconds of the longest recorded step.
-        self.longest_step = max((_seconds(one) for one in own if one["kind"] == "step"), default=0)
-        self._patches: Counter[str] = Counter()
+        self.longest_step = 0.0
+        self._patches: dict[str, int] = {}
         self._tries: dict[str, int] = {}
         self._marks: dict[str, _Mark] = {}
-        for name, entry in self._notes.items():
-            number, _, step = name.removeprefix(RETRY).partition("/")
-            if name.startswith(RETRY) and number.isdecimal():
-                self._tries[step] = max(self._tries.get(step, 0), int(number) + 1)
-            elif name.startswith(_TIMER) and name.removeprefix(_TIMER) in recorded:
-                facts = causes.parse(from_inline(entry["value"]))
-                mark = _Mark(facts.get("waited_ms", 0) / 1000, facts.get("abandoned", []))
-                self._marks[name.removeprefix(_TIMER)] = mark
+
+        recorded = {entry["name"]: entry for entry in entries}
+        for name, entry in recorded.items():
+            if name.startswith("$"):
+                self._add_note(entry, recorded)
+            elif not (entry["kind"] == "dependency" or is_early_signal(entry)):
+                self._add_own(entry, checked_waits)
+
         self._mark_count = len(self._marks)
         if self._mark_count >= _MARKS_MAX:
             # Any later wait may have followed a native timer, without a mark to say so.
             self._waits.clear()
+
+    def _add_own(self, entry: Json, checked_waits: Collection[str]) -> None:
+        name = entry["name"]
+        kind = entry["kind"]
+        self._ahead[name] = None
+        if kind in ("step", "child"):
+            self._unasked[name] = None
+        if kind in checked_waits:
+            self._waits[name] = kind
+        if kind == "step":
+            self.longest_step = max(self.longest_step, _seconds(entry))
+
+    def _add_note(self, entry: Json, recorded: Collection[str]) -> None:
+        name = entry["name"]
+        self._notes[name] = entry
+
+        number, _, step = name.removeprefix(RETRY).partition("/")
+        if name.startswith(RETRY) and number.isdecimal():
+            self._tries[step] = max(self._tries.get(step, 0), int(number) + 1)
+        elif name.startswith(_TIMER) and name.removeprefix(_TIMER) in recorded:
+            facts = causes.parse(from_inline(entry["value"]))
+            mark = _Mark(facts.get("waited_ms", 0) / 1000, facts.get("abandoned", []))
+            self._marks[name.removeprefix(_TIMER)] = mark
 
     def on_asked(self, name: str) -> None:
         self._unasked.pop(name, None)
@@ -103,8 +122,10 @@ class History:
 
     def patched(self, name: str) -> tuple[bool, Addition | None]:
         """Returns the answer to one call, and the note that has to record it."""
-        key = f"{_PATCH}{self._patches[name]}/{name}"
-        self._patches[name] += 1
+        number = self._patches.get(name, 0)
+        self._patches[name] = number + 1
+
+        key = f"{_PATCH}{number}/{name}"
         if key in self._notes or self._ahead:
             return key in self._notes, None
         return True, Addition(key, "step", {}, b"true", is_required=True)
@@ -117,7 +138,9 @@ class History:
     @property
     def timer_hold(self) -> float | None:
         """The seconds that a native timer may need to begin a marked entry again, if one is left."""
-        return max((1.25 * mark.waited + 1 for mark in self._marks.values()), default=None)
+        if not self._marks:
+            return None
+        return max(1.25 * mark.waited + 1 for mark in self._marks.values())
 
     def forget_marks(self) -> None:
         if self._marks:
@@ -173,8 +196,3 @@ class History:
 
 def _seconds(step: Json) -> float:
     return float(step.get("settled", step["created"]) - step["created"]) / 1e6
-
-
-def _is_from_handler(entry: Json) -> bool:
-    is_note = entry["name"].startswith("$")
-    return not (is_note or entry["kind"] == "dependency" or is_early_signal(entry))

@@ -15,7 +15,7 @@ from .. import _handover, _loops
 from .._effects import Effects
 from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
 from .._retry_later import RetryLater
-from .._values import from_inline
+from .._values import INLINE_BYTES_MAX, from_inline, to_inline
 from . import dual
 from .events import Emitted, EventLog
 from .link import Json, Link
@@ -478,23 +478,26 @@ class Journal:
         Returns false if one of those, or of the first `emitted` events, is left for another write.
         """
         while True:
-            if await self._count_stored_events():
+            if self.events.count and await self._count_stored_events():
                 self._merge(await self._load())
                 write.body["after"] = self.seq
             with self.lock:
                 is_due = self._committed < wanted and bool(self._buffer)
                 # Later events wait, or a steady flow of them could keep a large step out for ever.
                 until = self._buffer[0].events_before if is_due else emitted
-                outside = self.events.take_outside(until, REQUEST_BYTES - write.size)
-                write.add_events(outside, self.events.note_bytes)
-                if self.events.awaits_write(until):
-                    return False
+                if until:
+                    outside = self.events.take_outside(until, REQUEST_BYTES - write.size)
+                    write.add_events(outside, self.events.note_bytes)
+                    if self.events.awaits_write(until):
+                        return False
                 if not (is_due and self._has_space(write)):
                     return True
                 addition = self._buffer.popleft()
             await self._include(write, addition)
 
     def _note_events(self, write: _Write) -> None:
+        if not write.events:
+            return
         with self.lock:
             if len(self.entries) < _NOTED_ENTRIES_MAX:
                 write.body["entries"] += self.events.notes_for(write.events)
@@ -504,6 +507,9 @@ class Journal:
         # The cluster would cancel the compensation's children along with the earlier ones.
         if addition.name == _INTERRUPTED and write.body["after"] < self.seq:
             return False
+
+        if not (write.size or write.count):
+            return True
 
         size = write.size + sum(event.size for event in addition.events)
         count_max = _WRITE_ENTRIES_MAX - (_EVENT_NOTES_MAX if self.events.note_bytes else 0)
@@ -615,18 +621,24 @@ class Journal:
 
     async def _encode(self, addition: Addition) -> Json:
         entry = {"name": addition.name, **addition.fields}
-        if addition.data is not None:
+        if addition.data is None:
+            return entry
+
+        if len(addition.data) <= INLINE_BYTES_MAX:
+            payload = to_inline(addition.data)
+        else:
             try:
                 payload = await self._link().store(addition.data)
             except QuorateError as error:
                 error.args = (f"the {addition.kind} {addition.name!r}: {error}",)
                 raise
-            if addition.kind == "child":
-                entry["child"] = {"input": payload, **entry["child"]}
-            elif "send" in entry:
-                entry["send"] = {"input": payload, **entry["send"]}
-            else:
-                entry["value"] = payload
+
+        if addition.kind == "child":
+            entry["child"] = {"input": payload, **entry["child"]}
+        elif "send" in entry:
+            entry["send"] = {"input": payload, **entry["send"]}
+        else:
+            entry["value"] = payload
         return entry
 
     async def _write(self, body: Json, size: int) -> list[Json]:
@@ -700,7 +712,8 @@ class Journal:
 
     def _merge(self, entries: list[Json]) -> None:
         with self.lock:
-            self.entries.update((entry["name"], entry) for entry in entries)
+            for entry in entries:
+                self.entries[entry["name"]] = entry
             self.seq = max(self.seq, entries[-1]["seq"] if entries else 0)
             if not self.is_loaded:
                 self.events.on_loaded(entries)

@@ -106,6 +106,14 @@ class Operation:
     def has_failed(self) -> bool:
         return self.error is not None or "error" in self.entry
 
+    @property
+    def inline_value(self) -> bytes | None:
+        """The value of a successful outcome, if no request is needed to get it."""
+        payload = self.entry.get("value")
+        if payload is None or "blob" in payload or self.has_failed:
+            return None
+        return from_inline(payload)
+
     def start_timer(self, milliseconds: float | None) -> None:
         self.due = None if milliseconds is None else time.monotonic() + milliseconds / 1000
 

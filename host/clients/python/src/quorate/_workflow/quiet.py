@@ -22,10 +22,11 @@ _waiting: weakref.WeakKeyDictionary[
 def when_quiet(workflow: object, callback: Callable[[], None]) -> None:
     """Calls back once no branch of the workflow is ready to run on the running loop."""
     loop = asyncio.get_running_loop()
-    if loop not in _waiting:
-        _waiting[loop] = {}
+    waiting = _waiting.get(loop)
+    if waiting is None:
+        waiting = _waiting[loop] = {}
         loop.call_soon(_check, loop, context=contextvars.Context())
-    _waiting[loop][workflow] = 0, callback
+    waiting[workflow] = 0, callback
 
 
 def _check(loop: asyncio.AbstractEventLoop) -> None:

@@ -1,6 +1,5 @@
 """Names a turn's saves, so that a replay never replaces a later save with an earlier one."""
 
-from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -24,7 +23,7 @@ class Save:
 class Saves:
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._counts: Counter[int] = Counter()
+        self._counts: dict[int, int] = {}
         self._written: Changes = {}
         # The position of the latest save of an earlier attempt, once the journal is loaded.
         self._marker: tuple[int, int] | None = None
@@ -32,7 +31,7 @@ class Saves:
     def begin(self, changes: Changes) -> Save:
         """Needs the journal's lock."""
         place = self._journal.events.place
-        self._counts[place] += 1
+        self._counts[place] = self._counts.get(place, 0) + 1
         return Save((place, self._counts[place]), dict(changes))
 
     async def write(self, save: Save) -> PermanentError | None:

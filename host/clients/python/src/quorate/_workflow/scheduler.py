@@ -335,7 +335,8 @@ class Scheduler:
         if self.needs_journal and not self._journal.is_loaded:
             return self._pause_for(self._journal.start(self._journal.read))
 
-        self._resolve()
+        if self._unresolved or self._arrived or not self._is_loaded:
+            self._resolve()
         if self._deliver() or not self._waits:
             return
 
@@ -451,9 +452,15 @@ class Scheduler:
             wait.error = error
             return self._meet(wait, [])
 
-        settled = [one for one in wait.operations if one.state is State.SETTLED]
-        wait.pending = {one: None for one in wait.operations if one.state is not State.SETTLED}
-        self._new.update((one, None) for one in wait.pending if one.state is State.NEW)
+        settled = []
+        for operation in wait.operations:
+            if operation.state is State.SETTLED:
+                settled.append(operation)
+            else:
+                wait.pending[operation] = None
+            if operation.state is State.NEW:
+                self._new[operation] = None
+
         if not wait.needs_all and settled:
             self._meet(wait, [min(settled, key=lambda operation: operation.position)])
         elif not wait.pending:
@@ -500,6 +507,10 @@ class Scheduler:
         """Fetches blobs and state. Later outcomes must not overtake them meanwhile."""
         if wait.values is not None:
             return True
+        if len(met) == 1 and (value := met[0].inline_value) is not None:
+            wait.values = [value]
+            return True
+
         is_needed = wait.takes_failures or not any(one.has_failed for one in met)
         entries = [one.entry if is_needed and not one.has_failed else {} for one in met]
         payloads = [entry.get("value", {"text": ""}) for entry in entries]

@@ -143,7 +143,11 @@ class Suspension:
 
 
 def _has_parked(handler: Handler) -> bool:
-    return any(_awaited_name(operation) for wait in handler.waits for operation in wait.pending)
+    for wait in handler.waits:
+        for operation in wait.pending:
+            if _awaited_name(operation):
+                return True
+    return False
 
 
 def _dues(handler: Handler) -> list[float]:
