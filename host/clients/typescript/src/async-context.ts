@@ -23,5 +23,7 @@ export function sharedContext<T>(name: string): AsyncContext<T> {
 
 /** Returns a function that runs `body` with the values that all contexts have now. */
 export function bindContexts<A extends unknown[], R>(body: (...args: A) => R): (...args: A) => R {
-  return AsyncResource.bind(body);
+  // `AsyncResource.bind` also defines properties on each function, which costs several times more.
+  const resource = new AsyncResource("quorate");
+  return (...args) => resource.runInAsyncScope(body, undefined, ...args);
 }

@@ -21,6 +21,8 @@ const CIRCULAR: Loss = { what: "a circular reference", advice: "remove it" };
  * With `onLoss`, it refuses only what `JSON.stringify` cannot encode, and reports the first loss.
  */
 export function stringify(root: unknown, onLoss?: Warn): string {
+  if (typeof root === "string") return JSON.stringify(root);
+
   const places = new Map<unknown, { holder: unknown; key: string }>();
   const pathOf = (holder: unknown, key: string): string => {
     const place = places.get(holder);

@@ -2,6 +2,7 @@
 
 import { ConflictError, QuorateError, TimedOutError } from "../errors.js";
 import { fairnessKeyIn } from "../labels.js";
+import { LazyAbort } from "../lazy-abort.js";
 import { untilTick } from "../pacing.js";
 import { throwSizeLimitAsFinal } from "../persist.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
@@ -62,14 +63,14 @@ export class Attempts {
       this.link.warn(`task ${id} found no free slot, so the worker gives it up`);
       return defer(NO_SLOT);
     }
-    const ended = new AbortController();
-    this.#renew(grant, job, ended.signal).catch(() => undefined);
+    const ended = new LazyAbort();
+    const firstRenewal = this.#scheduleRenewals(grant, job, ended);
     try {
       let verb = "complete";
       let body: Report;
       let effects: Effects | undefined;
       try {
-        const execute = () => this.#executeTask(grant, job, ended.signal);
+        const execute = () => this.#executeTask(grant, job, ended);
         const outcome = await this.#inSession(grant, job, execute);
         const { data, isReplayable } = outcome;
         const result = await this.link.engine.upload("store a result", signal, data, { isReplayable });
@@ -105,6 +106,7 @@ export class Attempts {
       await this.link.persist(`${verb} task ${id}`, signal, report);
       return true;
     } finally {
+      clearTimeout(firstRenewal);
       ended.abort();
     }
   }
@@ -169,13 +171,13 @@ export class Attempts {
     }
   }
 
-  async #executeTask(grant: Grant, job: AbortController, ended: AbortSignal): Promise<Outcome> {
+  async #executeTask(grant: Grant, job: AbortController, ended: LazyAbort): Promise<Outcome> {
     const { signal } = job;
     const { task: id, token, attempt } = grant.lease;
     const tell = (kind: "output" | "progress", body: object) =>
       this.link.live.send(id, kind, { token, ...body }, { ...BACKGROUND, signal });
     const output = new Output("task", (offset, chunk) =>
-      this.link.persist(`send the output of task ${id}`, ended, () =>
+      this.link.persist(`send the output of task ${id}`, ended.signal, () =>
         tell("output", { offset, chunk: toInline(chunk) }),
       ),
     );
@@ -208,16 +210,25 @@ export class Attempts {
     }
   }
 
-  async #renew({ lease }: Grant, job: AbortController, ended: AbortSignal): Promise<void> {
+  /** Most tasks end before their first renewal, and so need only this timer. */
+  #scheduleRenewals({ lease }: Grant, job: AbortController, ended: LazyAbort): NodeJS.Timeout {
+    const started = performance.now();
+    const halfMs = renewalIntervalMs(lease) / 2;
+    const renew = () => void this.#renew(lease, started, job, ended.signal).catch(() => undefined);
+    return setTimeout(renew, halfMs + untilTick(halfMs));
+  }
+
+  async #renew(
+    lease: Grant["lease"],
+    started: number,
+    job: AbortController,
+    ended: AbortSignal,
+  ): Promise<void> {
     const { task, token, term_ms } = lease;
     const request = { timeoutMs: term_ms / 3, shape: RENEWED };
-    const intervalMs = Math.min(term_ms / 3, RENEW_MS);
-    // Most tasks end before their first renewal.
-    let pauseMs = intervalMs / 2 + untilTick(intervalMs / 2);
+    const intervalMs = renewalIntervalMs(lease);
 
-    for (let renewed = performance.now(); ;) {
-      await sleep(pauseMs, ended);
-      if (job.signal.aborted) return;
+    for (let renewed = started; !job.signal.aborted;) {
       const sent = performance.now();
       try {
         await this.link.live.send(task, "renew", { token }, request);
@@ -232,16 +243,16 @@ export class Attempts {
         const warning = `cannot renew the lease of task ${task}: ${describe(error)}`;
         if (!this.link.stalls.since(sent)) this.link.warn(warning);
       }
-      pauseMs = performance.now() < sent + intervalMs ? untilTick(intervalMs) : 0;
+      await sleep(performance.now() < sent + intervalMs ? untilTick(intervalMs) : 0, ended);
     }
   }
 
   async runCall(call: Call, job: AbortController): Promise<void> {
     const expire = () => job.abort(new TimedOutError("the call's deadline has passed", "timeout"));
     const timer = setTimeout(expire, call.deadline_ms).unref();
-    const ended = new AbortController();
+    const ended = new LazyAbort();
     try {
-      await this.#answer(call, job.signal, ended.signal);
+      await this.#answer(call, job.signal, ended);
     } catch (error) {
       // Nobody misses the reply to a cancelled call.
       if (!this.#replying.get(job.signal)) throw error;
@@ -257,7 +268,7 @@ export class Attempts {
     else job.abort(new Error("the caller no longer waits"));
   }
 
-  async #answer(call: Call, signal: AbortSignal, ended: AbortSignal): Promise<void> {
+  async #answer(call: Call, signal: AbortSignal, ended: LazyAbort): Promise<void> {
     const { id, attempt, swarm } = call;
     const path = `/v1/calls/${id}`;
     // A call that the node does not take back waits for a slot until its deadline.
@@ -266,7 +277,7 @@ export class Attempts {
       await this.callSlots.acquire(signal);
     }
     const send = (offset: number, chunk: Uint8Array) =>
-      this.link.persist(`send the output of call ${id}`, ended, () => {
+      this.link.persist(`send the output of call ${id}`, ended.signal, () => {
         const body = { offset, chunk: toInline(chunk) };
         return this.link.tell(`${path}/output`, body, { ...BACKGROUND, signal });
       });
@@ -317,6 +328,10 @@ export class Attempts {
   #log(id: string, { details }: Failure): void {
     this.link.warn(`job ${id} failed: ${details}`);
   }
+}
+
+function renewalIntervalMs({ term_ms }: Grant["lease"]): number {
+  return Math.min(term_ms / 3, RENEW_MS);
 }
 
 function hasLevel27({ feature_level = 0 }: Grant): boolean {

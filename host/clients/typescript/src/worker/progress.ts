@@ -1,4 +1,5 @@
 import { checkProgress } from "../job.js";
+import type { LazyAbort } from "../lazy-abort.js";
 import { isFinal } from "../persist.js";
 import { clip } from "../summary.js";
 
@@ -19,7 +20,7 @@ export class ProgressReporter {
 
   constructor(
     private readonly send: (report: Report) => Promise<void>,
-    private readonly ended: AbortSignal,
+    private readonly ended: LazyAbort,
   ) {}
 
   report(done: number, note = ""): void {
@@ -39,7 +40,7 @@ export class ProgressReporter {
     clearTimeout(this.#pause);
     this.#pause = undefined;
     const value = this.#latest;
-    if (!value || this.#request || this.#isRefused || this.ended.aborted) return;
+    if (!value || this.#request || this.#isRefused || this.ended.isAborted) return;
 
     this.#latest = undefined;
     const note = clip(value.note, NOTE_BYTES_MAX);

@@ -1,7 +1,6 @@
 /** Sends the outcomes and journal writes of a worker's tasks, and merges concurrent ones. */
 
 import { Feature } from "../feature.js";
-import { stringify } from "../json.js";
 import { type Item, Merger, type Outcome } from "../merger.js";
 import { fromProblem, hasKind, type Problem } from "../problems.js";
 import { hasShape, type Shape } from "../shape.js";
@@ -60,7 +59,7 @@ export class Reports {
         ? report
         : { token: report.token, error: report.reason, retry: report.retry };
     const makeItem = (): ReportItem => {
-      const json = stringify({ task, ...fields });
+      const json = JSON.stringify({ task, ...fields });
       if (!effects) return { json };
       const encoded = JSON.stringify({ task, token: report.token, ...effects });
       return { json, effects: encoded, extraBytes: Buffer.byteLength(encoded) };
@@ -74,7 +73,8 @@ export class Reports {
     const request = { method: "POST", path: `/v1/tasks/${task}/journal`, shape: JOURNAL_PAGE };
     const sendSingle = (more: Partial<Request>) =>
       this.http.json<Written>({ ...request, ...this.#settings(more, events) }, body);
-    const makeItem = () => ({ json: stringify({ task, ...body }), write: { events } });
+    // The engine has already checked and encoded the application's values.
+    const makeItem = () => ({ json: JSON.stringify({ task, ...body }), write: { events } });
     return (await this.#merger.send(makeItem, sendSingle, signal)) as Written;
   }
 

@@ -9,11 +9,11 @@ import type { StepPlan } from "./operation.js";
 export async function runTry(
   { body, inTry, timeoutMs, isInterruptible }: StepPlan,
   events: StepEvents,
-  interrupted: AbortSignal,
+  interrupted: AbortSignal | undefined,
 ): Promise<unknown> {
   // Only a function that can be aborted gets a signal, since another may have an optional parameter.
   if (timeoutMs === undefined && !isInterruptible) return inTry(events, body);
-  interrupted.throwIfAborted();
+  interrupted?.throwIfAborted();
 
   const limit = new AbortController();
   const aborted = new Promise((_, reject) => {
@@ -24,17 +24,17 @@ export async function runTry(
     events.isOver = true;
     inTry(events, () => limit.abort(reason));
   };
-  const onInterrupted = () => abort(interrupted.reason);
+  const onInterrupted = () => abort(interrupted?.reason);
   const onTimeout = () =>
     abort(new TimedOutError(`the step took longer than ${timeoutMs} ms`, "timeout"));
 
   const hasTimer = timeoutMs !== undefined;
   const timer = hasTimer ? setTimeout(onTimeout, Math.min(timeoutMs, TIMER_MS_MAX)) : undefined;
-  interrupted.addEventListener("abort", onInterrupted);
+  interrupted?.addEventListener("abort", onInterrupted);
   try {
     return await Promise.race([aborted, inTry(events, () => body(limit.signal))]);
   } finally {
     clearTimeout(timer);
-    interrupted.removeEventListener("abort", onInterrupted);
+    interrupted?.removeEventListener("abort", onInterrupted);
   }
 }

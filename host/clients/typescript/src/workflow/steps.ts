@@ -5,6 +5,7 @@ import { once } from "node:events";
 import { PermanentError } from "../errors.js";
 import type { Emitter, StepEvents } from "../events/emitter.js";
 import { RetryLater } from "../job.js";
+import { LazyAbort } from "../lazy-abort.js";
 import { summaryOf } from "../summary.js";
 import { sleep, TIMER_MS_MAX } from "../time.js";
 import { StepFailedError } from "./api.js";
@@ -40,8 +41,8 @@ interface Running {
   /** The journal's `seq` at the start. */
   beganAfter: number;
   isRecording: boolean;
-  /** Aborts at a graceful cancel, if the step is interruptible. */
-  interruption: AbortController;
+  /** Aborts at a graceful cancel. Only an interruptible step has one. */
+  interruption?: AbortController;
   stopWatching?: () => void;
   /** The events of the current try. */
   events?: StepEvents;
@@ -51,7 +52,7 @@ interface Running {
 export class Steps {
   readonly #running = new Map<Operation, Running>();
   // Aborts once no further try may start.
-  readonly #draining = new AbortController();
+  readonly #draining = new LazyAbort();
 
   constructor(
     private readonly journal: Journal,
@@ -84,7 +85,7 @@ export class Steps {
       started: performance.now(),
       beganAfter: this.journal.seq,
       isRecording: false,
-      interruption: new AbortController(),
+      interruption: operation.plan?.isInterruptible ? new AbortController() : undefined,
       stopWatching: this.#watchForCancel(operation),
     };
     const notice = setTimeout(() => this.#notice(operation, step), NOTICE_MS).unref();
@@ -108,8 +109,8 @@ export class Steps {
   }
 
   abortInterruptible(reason: unknown): void {
-    for (const [{ plan }, { isRecording, interruption }] of this.#running) {
-      if (plan?.isInterruptible && !isRecording) interruption.abort(reason);
+    for (const { isRecording, interruption } of this.#running.values()) {
+      if (!isRecording) interruption?.abort(reason);
     }
   }
 
@@ -156,7 +157,7 @@ export class Steps {
 
   async #tryUntilDone(operation: Operation, step: Running): Promise<void> {
     const plan = operation.plan as StepPlan;
-    const interrupted = step.interruption.signal;
+    const interrupted = step.interruption?.signal;
     for (;;) {
       const events = (step.events = this.emitter.beginTry());
       const started = performance.now();
@@ -164,7 +165,7 @@ export class Steps {
       try {
         value = await runTry(plan, events, interrupted);
       } catch (error) {
-        if (interrupted.aborted) return this.#recordAbort(operation, step, events);
+        if (interrupted?.aborted) return this.#recordAbort(operation, step, events);
 
         this.emitter.drop(events);
         if (error instanceof RetryLater) return this.listener.stop(error);
@@ -195,15 +196,15 @@ export class Steps {
   }
 
   /** Ends early if the step is interrupted, and throws if no further try may start. */
-  async #pauseInSlot(ms: number, interrupted: AbortSignal): Promise<void> {
-    if (interrupted.aborted) return;
+  async #pauseInSlot(ms: number, interrupted: AbortSignal | undefined): Promise<void> {
+    if (interrupted?.aborted) return;
+
+    const pause = sleep(Math.min(ms, TIMER_MS_MAX), this.#draining.signal);
+    if (!interrupted) return pause;
 
     const ended = new AbortController();
     try {
-      await Promise.race([
-        sleep(Math.min(ms, TIMER_MS_MAX), this.#draining.signal),
-        once(interrupted, "abort", { signal: ended.signal }),
-      ]);
+      await Promise.race([pause, once(interrupted, "abort", { signal: ended.signal })]);
     } finally {
       ended.abort();
     }
