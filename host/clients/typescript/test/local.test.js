@@ -2,6 +2,7 @@
 import "./local/values.js";
 import "./local/released-programs.js";
 import "./local/tasks.js";
+import "./local/merger.js";
 import "./local/merging.js";
 import "./local/waiting.js";
 import "./local/key-writes.js";
