@@ -22,13 +22,13 @@ export interface Item {
 /** An item's result or error, or `undefined` if the response has neither. */
 export type Outcome<T> = { value: T } | { error: QuorateError } | undefined;
 
-/** The outcome of a batch, or the turn to send a single request and then call `release`. */
-type Turn<T> = Outcome<T> | { release(): void };
+/** The outcome of a batch, or the permission to send a single request and then call `release`. */
+type Decision<T> = Outcome<T> | { release(): void };
 
 interface Entry<I, T> {
   item: I;
   deadline: number;
-  settle(turn: Turn<T>): void;
+  settle(decision: Decision<T>): void;
   /** Called if the caller aborts after its batch was sent. */
   leave?(): void;
 }
@@ -65,16 +65,18 @@ export class Merger<I extends Item, T> {
     if (!this.#inFlight) return sendSingle({ signal }).finally(this.#occupy());
 
     const deadline = performance.now() + limitMs;
-    const turn = await this.#enqueue(makeItem(), deadline, signal);
+    const decision = await this.#enqueue(makeItem(), deadline, signal);
     const timeoutMs = deadline - performance.now();
-    if (turn && "value" in turn) return turn.value;
-    if (turn && "release" in turn) return sendSingle({ signal, timeoutMs }).finally(turn.release);
+    if (decision && "value" in decision) return decision.value;
+    if (decision && "release" in decision) {
+      return sendSingle({ signal, timeoutMs }).finally(decision.release);
+    }
 
     // A request with only a moment left would time out, and count against a healthy node.
     const leastMs = this.options.gathers ? limitMs / 4 : 0;
-    if (turn && (!turn.error.transient || timeoutMs <= leastMs)) throw turn.error;
+    if (decision && (!decision.error.transient || timeoutMs <= leastMs)) throw decision.error;
     if (timeoutMs <= 0) throw new TimedOutError("no node accepted the request in time", "timeout");
-    const uncertain = turn?.error.kind === "busy" ? undefined : turn?.error;
+    const uncertain = decision?.error.kind === "busy" ? undefined : decision?.error;
     return sendSingle({ signal, timeoutMs, uncertain });
   }
 
@@ -88,7 +90,7 @@ export class Merger<I extends Item, T> {
     };
   }
 
-  #enqueue(item: I, deadline: number, signal?: AbortSignal): Promise<Turn<T>> {
+  #enqueue(item: I, deadline: number, signal?: AbortSignal): Promise<Decision<T>> {
     const bytes = Buffer.byteLength(item.json) + (item.extraBytes ?? 0) + 1;
     if (this.#queuedBytes + bytes > BATCH_BYTES_MAX) this.#flush();
     return new Promise((resolve, reject) => {
@@ -98,9 +100,9 @@ export class Merger<I extends Item, T> {
         entry.leave?.();
         reject(signal?.reason);
       };
-      const settle = (turn: Turn<T>) => {
+      const settle = (decision: Decision<T>) => {
         signal?.removeEventListener("abort", abort);
-        resolve(turn);
+        resolve(decision);
       };
       const entry: Entry<I, T> = { item, deadline, settle };
       signal?.addEventListener("abort", abort, { once: true });

@@ -66,7 +66,7 @@ export class SharedWaits {
     return outcome?.task;
   }
 
-  /** The waits of one turn of the event loop share a request. */
+  /** The waits of one iteration of the event loop share a request. */
   #dispatchSoon(): void {
     if (this.#dispatch) return;
     this.#dispatch = setImmediate(() => {

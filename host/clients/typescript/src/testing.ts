@@ -100,8 +100,8 @@ export class LocalCluster {
   }
 
   /**
-   * Lets `ms` pass at once for workflows' sleeps, signal timeouts and retries. Each timer fires in
-   * its turn, once no task is running or could start, and this resolves once that is so again.
+   * Lets `ms` pass at once for workflows' sleeps, signal timeouts and retries. The timers fire in
+   * order, each once no task is running or could start, and this resolves once that is so again.
    */
   async skipTime(ms: number | string, options: { namespace?: string } = {}): Promise<void> {
     const { namespace, ...others } = options;

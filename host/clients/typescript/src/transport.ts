@@ -227,7 +227,7 @@ export class Transport {
     } while (cursor);
   }
 
-  /** Tries the nodes in turn until `read` accepts a successful response, or the timeout passes. */
+  /** Tries the nodes in order until `read` accepts a successful response, or the timeout passes. */
   async #send<T>(
     request: Request,
     read: (trip: RoundTrip, response: http.IncomingMessage) => Promise<T>,

@@ -12,8 +12,8 @@ import type { Output } from "./output.js";
 // the first parts, and of those that follow a blocking step, before it asks for the next part.
 const AWAITED_PARTS = 4;
 const DELIVERY_WAIT_MS = 200;
-// The time for which a generator may run before the event loop gets a turn.
-const TURN_MS = 10;
+// The time for which a generator may run before it yields to the event loop.
+const SLICE_MS = 10;
 
 type Parts = Generator<unknown, unknown> | AsyncIterable<unknown>;
 
@@ -34,19 +34,19 @@ export async function drain(parts: Parts, output: Output, signal: AbortSignal): 
   };
   signal.addEventListener("abort", close);
   try {
-    for (let awaited = AWAITED_PARTS, turn = performance.now(); ;) {
+    for (let awaited = AWAITED_PARTS, yieldedAt = performance.now(); ;) {
       signal.throwIfAborted();
       const started = performance.now();
       const pending = iterator.next();
-      if (performance.now() - started >= TURN_MS) awaited = AWAITED_PARTS;
+      if (performance.now() - started >= SLICE_MS) awaited = AWAITED_PARTS;
       const { value, done } = await pending;
       signal.throwIfAborted();
       await output.write(encodePart(value));
       if (done) return;
       if (awaited-- > 0) await waitAtMost(DELIVERY_WAIT_MS, output.flush());
-      if (performance.now() - turn < TURN_MS) continue;
+      if (performance.now() - yieldedAt < SLICE_MS) continue;
       await setImmediate();
-      turn = performance.now();
+      yieldedAt = performance.now();
     }
   } catch (error) {
     close();

@@ -15,7 +15,7 @@ const TIMER_DELAY_MS = 250;
 // For any other wait, it stays for as long as a replay would take, unless that is negligible.
 const REPLAY_MS_PER_ENTRY = 0.1;
 const REPLAY_MS_MIN = 10;
-// An attempt stays only until it is this old, so that other tasks get the slot in turn.
+// An attempt stays only until it is this old, so that other tasks also get the slot.
 const STAY_AGE_MS_MAX = 10_000;
 const PAUSE_MS_MAX = 100;
 
