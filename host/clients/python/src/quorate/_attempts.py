@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any, TypeVar
@@ -25,7 +25,7 @@ from ._running_turns import RunningTurns
 from ._slots import NoSlot, Slots
 from ._stalls import Stalls
 from ._turn import SessionId, Turn
-from ._values import fairness_key_of, to_inline
+from ._values import INLINE_BYTES_MAX, fairness_key_of, from_inline, to_inline
 from ._workflow.journal import Journal
 from ._workflow.link import Link
 from ._workflow.run import Run
@@ -112,20 +112,23 @@ class Attempts:
                     await output.flush()
 
         link = self.link
-        settings = self._settings_of(grant, is_repeat)
+        capability = self._capability_of(spec)
+        settings = self._settings_of(grant, capability, is_repeat)
         if settings.entries is not None:
             link.cache.take(id)
         journal = Journal(
             id, token, lambda: link, lost, flush_reports, settings.entries, settings.deferrals
         )
-        gate = self._drain.add_task(self._capability_of(spec) or "", spec)
+        gate = self._drain.add_task(capability or "", spec)
         run = Run(journal, settings, gate)
         renewal = self._renewals.start(id, token, term, lost)
         try:
             with self._stalls.watching(id, term), closing(progress), closing(output), closing(run):
-                async with self._turns.hold(SessionId.of(spec), token, lost):
+                turn = settings.turn
+                async with self._turns.hold(turn.session, token, lost) if turn else nullcontext():
                     outcome = await self._execute(
                         spec,
+                        capability,
                         self.task_slots,
                         output,
                         id=id,
@@ -180,8 +183,11 @@ class Attempts:
             return await self._upload("store a value", id, run, partial(self._client._upload, data))
 
         try:
-            store = partial(self._client._store, result)
-            payload = await self._upload("store a result", id, run, store)
+            if len(result) <= INLINE_BYTES_MAX:
+                payload = to_inline(result)
+            else:
+                store = partial(self._client._store, result)
+                payload = await self._upload("store a result", id, run, store)
             fields = await effects.encode(put_blob) if effects else None
             send = partial(reports.complete, id, token, payload, fields)
             await self.persist(f"send /v1/tasks/{id}/complete", lambda: within_size_limit(send()))
@@ -195,12 +201,12 @@ class Attempts:
             return replace(Failure.of(error), retry=not is_final)
         return None
 
-    def _settings_of(self, grant: Json, is_repeat: bool) -> Settings:
+    def _settings_of(self, grant: Json, capability: str | None, is_repeat: bool) -> Settings:
         spec = grant["spec"]
         run_ms = spec.get("timeouts", {}).get("run_ms")
         session = SessionId.of(spec)
         return replace(
-            self._settings.get(self._capability_of(spec) or "", Settings()),
+            Settings() if capability is None else self._settings[capability],
             is_replay=grant["lease"]["attempt"] > 1,
             run_timeout=None if run_ms is None else run_ms / 1000,
             turn=Turn(grant["lease"]["task"], session, grant.get("state")) if session else None,
@@ -214,7 +220,10 @@ class Attempts:
     def _capability_of(self, work: Json) -> str | None:
         # Any agent may get a task that names no capability.
         wanted = work.get("capabilities") or self._executors
-        return next((name for name in wanted if name in self._executors), None)
+        for name in wanted:
+            if name in self._executors:
+                return str(name)
+        return None
 
     async def _upload(self, action: str, id: str, run: Run, put: Callable[..., Awaitable[T]]) -> T:
         """Raises `RetryLater` if there is no space for a value that a replay would produce again."""
@@ -258,6 +267,7 @@ class Attempts:
             execute = partial(
                 self._execute,
                 call,
+                self._capability_of(call),
                 self.call_slots,
                 output,
                 id=id,
@@ -305,11 +315,19 @@ class Attempts:
             await self._reply(path, rest, None)  # the node is too old to stream
 
     async def _execute(
-        self, work: Json, slots: Slots, output: Output, patient: bool = False, **facts: Any
+        self,
+        work: Json,
+        capability: str | None,
+        slots: Slots,
+        output: Output,
+        patient: bool = False,
+        **facts: Any,
     ) -> Outcome:
-        if (capability := self._capability_of(work)) is None:
+        if capability is None:
             return Failure.of(LookupError(f"this worker has no handler for {work['capabilities']}"))
-        async with slots.hold(patient=patient):
+
+        await slots.acquire(patient=patient)
+        try:
             try:
                 data = await self._fetch_input(work, may_defer="token" in facts)
                 job = Job(data, capability=capability, content_type=work["content_type"], **facts)
@@ -323,6 +341,9 @@ class Attempts:
                     job._run.close()
 
             outcome = await slots.outcome(job.id, execution, abandon)
+        finally:
+            slots.release()
+
         if isinstance(outcome, Failure):
             with suppress(TimeoutError):
                 async with asyncio.timeout(_FLUSH_WAIT):
@@ -330,6 +351,9 @@ class Attempts:
         return outcome
 
     async def _fetch_input(self, work: Json, *, may_defer: bool) -> bytes:
+        if "blob" not in work["input"]:
+            return from_inline(work["input"])
+
         load = partial(self._client._load, work["input"])
         # The ledger refuses to defer a task whose results are compared among nodes.
         if may_defer and not work.get("liars_max"):

@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import cached_property
 
 from . import _loops
 from ._errors import PermanentError, QuorateError
@@ -125,8 +126,11 @@ class ProgressSender:
         self._lock = threading.Lock()
         self._latest = 0, ""
         self._sending = self._closed = False
-        self._hurry = asyncio.Event()
         self._sender: asyncio.Task[None] | None = None
+
+    @cached_property
+    def _hurry(self) -> asyncio.Event:
+        return asyncio.Event()
 
     def report(self, done_ppm: int, note: str) -> None:
         with self._lock:

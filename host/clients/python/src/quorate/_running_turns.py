@@ -26,11 +26,11 @@ class RunningTurns:
 
     @asynccontextmanager
     async def hold(
-        self, session: SessionId | None, token: int, cancel: Callable[[], None]
+        self, session: SessionId, token: int, cancel: Callable[[], None]
     ) -> AsyncIterator[None]:
-        other = self._latest.get(session) if session else None
+        other = self._latest.get(session)
         # A node that lags may deliver an old lease, which must not cancel its successor.
-        if not session or (other and other.token > token):
+        if other and other.token > token:
             yield
             return
 

@@ -2,8 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 
 from . import _handover
 from ._execution import Execution, Outcome
@@ -37,18 +36,18 @@ class Slots:
         """The number of jobs to ask for, or `None` while the node's own count is right."""
         return max(self._count - self._claims, 0) if self.stuck else None
 
-    @asynccontextmanager
-    async def hold(self, *, patient: bool) -> AsyncIterator[None]:
+    async def acquire(self, *, patient: bool) -> None:
         """Unless it is `patient`, raises `NoSlot` if it waits because of a stuck handler."""
         self._claims += 1
         try:
             await self._acquire(patient)
-            try:
-                yield
-            finally:
-                self._semaphore.release()
-        finally:
+        except BaseException:
             self._claims -= 1
+            raise
+
+    def release(self) -> None:
+        self._semaphore.release()
+        self._claims -= 1
 
     async def _acquire(self, patient: bool) -> None:
         if not self._semaphore.locked():

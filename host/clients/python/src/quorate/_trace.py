@@ -3,7 +3,7 @@
 import hashlib
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 
 try:
@@ -58,12 +58,15 @@ def use_traceparent(traceparent: str | None) -> Iterator[None]:
         _current.reset(token)
 
 
+def handler_span(name: str, traceparent: str | None, is_task: bool) -> AbstractContextManager[None]:
+    if _HAS_OPENTELEMETRY:
+        return _recorded_span(name, traceparent, is_task)
+    return use_traceparent(traceparent)
+
+
 @contextmanager
-def handler_span(name: str, traceparent: str | None, is_task: bool) -> Iterator[None]:
+def _recorded_span(name: str, traceparent: str | None, is_task: bool) -> Iterator[None]:
     with use_traceparent(traceparent):
-        if not _HAS_OPENTELEMETRY:
-            yield
-            return
         parent = TraceContextTextMapPropagator().extract({"traceparent": traceparent or ""})
         kind = trace.SpanKind.CONSUMER if is_task else trace.SpanKind.SERVER
         tracer = trace.get_tracer("quorate")

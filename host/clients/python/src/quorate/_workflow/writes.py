@@ -27,14 +27,14 @@ _HOLD_BACK = 0.1
 _EVENTS_PER_SECOND = 2000
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class _Write:
     body: Json
     size: int
     answer: asyncio.Future[Json]
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class _Result:
     agent: Json
     item: Json
