@@ -12,7 +12,7 @@ from test_sessions import Case, cluster, transcript
 from waiting import WAIT, until
 
 from quorate import PermanentError, Progress, StepFailed, _sse
-from quorate._workflow.link import Link
+from quorate._http_link import HttpLink
 
 
 def setUpModule():
@@ -188,7 +188,7 @@ class Events(Case):
                 self.assertEqual(transcript(self.client.events(id)), [])
 
     def test_events_that_the_leader_has_lost_are_published_again(self):
-        publish = Link.publish
+        publish = HttpLink.publish
 
         async def lose_the_first(link, task, body):
             if len(self.ran) == 0:
@@ -199,7 +199,7 @@ class Events(Case):
             job.emit("token")
             self.go.wait()
 
-        self.enterContext(mock.patch.object(Link, "publish", lose_the_first))
+        self.enterContext(mock.patch.object(HttpLink, "publish", lose_the_first))
         id = self.start(chat)
         seen = until(lambda: transcript(self.client.events(id, follow=False)))
         self.assertEqual(seen, ["token"])

@@ -15,7 +15,7 @@ from deploying import FEW_ATTEMPTS, Case, cluster
 from waiting import WAIT, until
 
 from quorate import Cancelled, CancelPhase, NotFoundError, PermanentError, StepFailed, Worker
-from quorate._workflow.cancel_watch import CancelWatch
+from quorate._cancel_watch import CancelWatch
 from quorate._workflow.cancels import Cancellation
 from quorate._workflow.journal import Journal
 

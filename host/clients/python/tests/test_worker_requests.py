@@ -12,9 +12,9 @@ from waiting import WAIT
 
 from quorate import ConflictError, _push
 from quorate._attempts import Attempts
+from quorate._journal_writes import WriteQueue
 from quorate._push import PushPeriod, Receiver
 from quorate._reports import Reports
-from quorate._workflow.writes import WriteQueue
 
 WRITTEN = {"entries": [], "more": False, "suspended": False}
 
@@ -69,7 +69,7 @@ class Pushes(Case):
 class SharedExchanges(Case):
     async def asyncSetUp(self):
         await super().asyncSetUp()
-        self.enterContext(mock.patch("quorate._workflow.writes._HOLD_BACK", WAIT))
+        self.enterContext(mock.patch("quorate._journal_writes._HOLD_BACK", WAIT))
         self.writes = WriteQueue(self.client._http, asyncio.get_running_loop())
         self.reports = Reports(self.client._http, {"id": 7, "incarnation": 2}, self.writes)
 

@@ -8,6 +8,7 @@ from test_workflows import WAIT, Case, cluster
 from waiting import until
 
 from quorate import Cancelled, ChildFailed
+from quorate._workflow.engine import Engine
 from quorate._workflow.journal import Addition, Journal
 
 
@@ -19,8 +20,8 @@ class Writes(unittest.IsolatedAsyncioTestCase):
     async def test_child_from_before_a_cancel_does_not_share_a_write_with_the_compensation(self):
         link = mock.AsyncMock()
         link.write.return_value = {"suspended": False, "entries": [], "more": False}
-        link.store.return_value = {"text": ""}
-        journal = Journal("t1", 1, lambda: link, lambda: None)
+        engine = Engine(link, asyncio.get_running_loop())
+        journal = Journal("t1", 1, lambda: engine, lambda: None)
 
         journal.add(Addition("ship", "child", {"child": {}}, b""))
         journal._merge([{"name": "$cancel", "kind": "cancel", "seq": 1}])

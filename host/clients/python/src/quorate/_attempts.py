@@ -15,6 +15,7 @@ from ._drain import Drain
 from ._errors import Cancelled, ConflictError, QuorateError
 from ._execution import Executor, Outcome
 from ._failure import Failure
+from ._http_link import HttpLink, needing_space
 from ._job import Job
 from ._output import REPLY_BYTES_MAX, Output, ProgressSender
 from ._renewals import Renewals
@@ -26,11 +27,12 @@ from ._slots import NoSlot, Slots
 from ._stalls import Stalls
 from ._turn import SessionId, Turn
 from ._values import INLINE_BYTES_MAX, fairness_key_of, from_inline, to_inline
+from ._workflow.engine import Engine
 from ._workflow.journal import Journal
-from ._workflow.link import Link
+from ._workflow.link import NoSpace
 from ._workflow.run import Run
 from ._workflow.settings import Settings
-from ._workflow.space import NoSpace, SpaceWait, needing_space
+from ._workflow.space import SpaceWait
 
 T = TypeVar("T")
 Json = dict[str, Any]
@@ -70,13 +72,21 @@ class Attempts:
         return await persist(action, request, self._stalls.since)
 
     @cached_property
-    def link(self) -> Link:
+    def link(self) -> HttpLink:
         """The first use has to be on the runner's loop."""
-        return Link(self._client, asyncio.get_running_loop())
+        return HttpLink(self._client, asyncio.get_running_loop())
+
+    @cached_property
+    def _engine(self) -> Engine:
+        return Engine(self.link, asyncio.get_running_loop())
 
     @cached_property
     def _renewals(self) -> Renewals:
         return Renewals(self.link.live, self._stalls)
+
+    async def aclose(self) -> None:
+        self._engine.close()
+        await self.link.aclose()
 
     async def _post(self, path: str, body: Json, **query: Any) -> None:
         send = partial(self._http.command, "POST", path, body, query=query, timeout=10)
@@ -111,13 +121,13 @@ class Attempts:
                     await progress.flush()
                     await output.flush()
 
-        link = self.link
+        engine = self._engine
         capability = self._capability_of(spec)
         settings = self._settings_of(grant, capability, is_repeat)
         if settings.entries is not None:
-            link.cache.take(id)
+            engine.cache.take(id)
         journal = Journal(
-            id, token, lambda: link, lost, flush_reports, settings.entries, settings.deferrals
+            id, token, lambda: engine, lost, flush_reports, settings.entries, settings.deferrals
         )
         gate = self._drain.add_task(capability or "", spec)
         run = Run(journal, settings, gate)
@@ -139,6 +149,7 @@ class Attempts:
                         _fairness_key=fairness_key_of(spec),
                         _report=progress.report,
                         _run=run,
+                        _polls_as_cancelling=self.link.cancels.is_cancelling,
                     )
             if not isinstance(outcome, Failure):
                 result = outcome or output.since(0)

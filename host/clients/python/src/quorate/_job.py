@@ -58,6 +58,10 @@ class Job(Payload):
     _report: Callable[[int, str], None] | None = field(default=None, repr=False, compare=False)
     _run: "Run | None" = field(default=None, repr=False, compare=False)
     _fairness_key: str | None = field(default=None, repr=False)
+    # Takes a task's id, and answers the handler's child process from the worker's poll.
+    _polls_as_cancelling: Callable[[str], bool] | None = field(
+        default=None, repr=False, compare=False
+    )
 
     @property
     def fairness_key(self) -> str | None:

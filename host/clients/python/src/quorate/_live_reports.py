@@ -1,7 +1,5 @@
 """Sends the renewals, events, output and progress of a worker's tasks in shared requests."""
 
-import asyncio
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -11,18 +9,8 @@ from ._merger import BatchRoute, Json, Merger
 from ._transport import Transport
 from ._values import shaped
 
-# Seconds between the requests of a stream. A reader does not notice this delay.
-STREAM_PERIOD = 0.05
-# Seconds of silence after which a stream's next part goes at once, like its first.
-STREAM_IDLE = 1.0
-
 _RENEWED = partial(shaped, term_ms=int)
 _PUBLISHED = partial(shaped, next=int, stored_outside_steps=int)
-
-
-async def tick(period: float) -> None:
-    """Sleeps for at most `period`. All callers with that period wake together."""
-    await asyncio.sleep(period - time.monotonic() % period)
 
 
 class LiveReports:

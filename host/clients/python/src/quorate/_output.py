@@ -11,7 +11,7 @@ from functools import cached_property
 
 from . import _loops
 from ._errors import PermanentError, QuorateError
-from ._live_reports import STREAM_IDLE, STREAM_PERIOD, tick
+from ._pacing import STREAM_IDLE, STREAM_PERIOD, tick
 
 # The API's limit on a blob, and on a streamed reply.
 _OUTPUT_BYTES_MAX = 64 << 20

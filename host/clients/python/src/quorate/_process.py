@@ -13,14 +13,15 @@ from functools import cache
 from multiprocessing.connection import Connection, wait
 
 from . import _background, _loops, _trace
+from ._cancel_watch import CancelWatch
 from ._client import AsyncClient
 from ._execution import Outcome, Write, run_blocking
 from ._failure import Failure
 from ._fork_server import ForkServer, flush_streams, kill_group
+from ._http_link import HttpLink
 from ._job import Handler, Job
-from ._workflow.cancel_watch import CancelWatch
+from ._workflow.engine import Engine
 from ._workflow.journal import Journal
-from ._workflow.link import Link
 from ._workflow.run import Run
 
 # Seconds between a child's questions whether its task is being cancelled. They cause no request.
@@ -82,8 +83,8 @@ class InChild:
                     job._run.gate.on_result_waiting(is_waiting)
                 case "gate", _ if job._run:
                     channel.send(job._run.gate.is_closed())
-                case "cancelling", _ if job._run:
-                    channel.send(job._run.polls_as_cancelling())
+                case "cancelling", _ if job._polls_as_cancelling:
+                    channel.send(job._polls_as_cancelling(job.id))
                 case "effects", effects if job._run:
                     job._run.effects = effects
                 case "replayable", _ if job._run:
@@ -159,13 +160,14 @@ def run_child(
             send("progress", (done_ppm, note))
 
     @cache
-    def link() -> Link:
+    def engine() -> Engine:
         # The child uses its journal directly. Only a workflow pays for the connection.
         # The job shows that the cluster has accepted the worker since the fork.
         client._http.on_accepted()
-        own = Link(client, _background.loop())
-        own.cancels = CancelWatch(own.loop, cancelling, _CANCEL_INTERVAL)
-        return own
+        loop = _background.loop()
+        link = HttpLink(client, loop)
+        link.cancels = CancelWatch(loop, cancelling, _CANCEL_INTERVAL)
+        return Engine(link, loop)
 
     async def cancelling(tasks: list[str]) -> list[str]:
         """The worker polls for all of its children together."""
@@ -188,7 +190,7 @@ def run_child(
             journal = Journal(
                 facts["id"],
                 facts["token"],
-                link,
+                engine,
                 release,
                 flush_reports,
                 settings.entries,

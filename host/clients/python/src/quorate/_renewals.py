@@ -9,7 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ._errors import ConflictError, NotFoundError, QuorateError
-from ._live_reports import LiveReports, tick
+from ._live_reports import LiveReports
+from ._pacing import tick
 from ._stalls import Stalls
 
 log = logging.getLogger("quorate")

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import aclosing, closing, suppress
+from contextlib import AsyncExitStack, aclosing, closing, suppress
 from dataclasses import dataclass, replace
 
 from . import _trace
@@ -10,12 +10,13 @@ from ._client import AsyncClient
 from ._errors import NotFoundError
 from ._execution import InProcess
 from ._failure import Failure
+from ._http_link import HttpLink
 from ._job import Handler, Job
 from ._turn import SessionId, Turn
 from ._values import Task, fairness_key_of
 from ._workflow import event_notes
+from ._workflow.engine import Engine
 from ._workflow.journal import Journal
-from ._workflow.link import Link
 from ._workflow.run import Run
 from ._workflow.scheduler import Replayed
 from ._workflow.settings import LEVEL_PAUSES, Settings
@@ -42,7 +43,11 @@ async def check(
     settings: Mapping[str, Settings],
     timeout: float,
 ) -> list[ReplayProblem]:
-    async with client, aclosing(Link(client, asyncio.get_running_loop())) as link:
+    loop = asyncio.get_running_loop()
+    async with client, AsyncExitStack() as stack:
+        link = await stack.enter_async_context(aclosing(HttpLink(client, loop)))
+        engine = stack.enter_context(closing(Engine(link, loop)))
+
         runs: dict[str, tuple[Task, str]] = {}
         for state in ("queued", "retrying"):
             for capability in handlers:
@@ -57,7 +62,7 @@ async def check(
             async with turns:
                 reason = await _replay(
                     client,
-                    link,
+                    engine,
                     task,
                     capability,
                     handlers[capability],
@@ -72,7 +77,7 @@ async def check(
 
 async def _replay(
     client: AsyncClient,
-    link: Link,
+    engine: Engine,
     task: Task,
     capability: str,
     handler: Handler,
@@ -90,7 +95,7 @@ async def _replay(
         turn = Turn(task.id, session, state)
 
     # No lease has the token 0, so the cluster would refuse any write.
-    journal = Journal(task.id, 0, lambda: link, lambda: None)
+    journal = Journal(task.id, 0, lambda: engine, lambda: None)
     # Nothing is written, so the cluster's own level does not matter.
     settings = replace(settings, feature_level=LEVEL_PAUSES)
     run = Run(journal, replace(settings, is_replay=True, is_check=True, turn=turn))

@@ -3,9 +3,9 @@
 from typing import Any
 
 from ._errors import QuorateError, from_problem
+from ._journal_writes import WriteQueue
 from ._merger import BatchRoute, Json, Merger
 from ._transport import Transport
-from ._workflow.writes import WriteQueue
 
 # Seconds until a report fails, and the worker logs that and repeats it.
 _TIMEOUT = 10.0

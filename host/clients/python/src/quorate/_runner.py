@@ -131,7 +131,7 @@ class Runner:
             await asyncio.wait([*chores, *self._jobs], timeout=_BEAT)
             for job in self._jobs:  # handlers that ignore the cancellation
                 job.cancel()
-            await self._attempts.link.aclose()
+            await self._attempts.aclose()
             async with self._client:
                 await self._deregister()
 

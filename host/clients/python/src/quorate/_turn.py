@@ -1,4 +1,4 @@
-"""Identifies the turn that a handler runs."""
+"""Identifies the task or turn that a handler runs."""
 
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -27,5 +27,7 @@ class Turn:
     state: dict[str, Any] | None
 
 
+# Whether the caller is part of a task's handler.
+in_task: ContextVar[bool] = ContextVar("quorate_in_task", default=False)
 # The turn whose handler the caller is part of.
 current_turn: ContextVar[Turn | None] = ContextVar("quorate_turn", default=None)

@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 from .._errors import PermanentError
 from .._values import to_inline
 from . import event_notes
-from .link import Json
-from .writes import REQUEST_BYTES
+from .link import REQUEST_BYTES, Json
 
 # The API's limits. Each event of a step counts with the overhead.
 _EVENT_BYTES_MAX = 64 << 10

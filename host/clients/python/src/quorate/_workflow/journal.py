@@ -17,10 +17,10 @@ from .._errors import ConflictError, NotFoundError, PermanentError, QuorateError
 from .._retry_later import RetryLater
 from .._values import INLINE_BYTES_MAX, from_inline, to_inline
 from . import dual
+from .engine import Engine
 from .events import Emitted, EventLog
-from .link import Json, Link
-from .space import NoSpace, SpaceWait
-from .writes import REQUEST_BYTES
+from .link import REQUEST_BYTES, Json, NoSpace
+from .space import SpaceWait
 
 T = TypeVar("T")
 
@@ -108,12 +108,12 @@ class Observer(Protocol):
 
 
 class Journal:
-    """`lock` guards the state, also that of the waits. `flush` and `read` run on the link's loop.
+    """`lock` guards the state, also that of the waits. `flush` and `read` run on the engine's loop.
 
     `release` tells the worker that the lease has ended. The worker then cancels the handler, and
     calls `close`. A refused request fails the rest of the attempt, because later entries may depend
     on those that were refused. `flush_reports` sends the progress and output that are pending.
-    `entries` replace the first read.
+    `entries` replace the first read. `engine` is first called when the attempt needs it.
 
     A lasting lack of space sets `deferral`. From then on, children and messages are left to the
     next attempt, which keeps their order, and only the outcomes of steps have to be written. That
@@ -124,14 +124,17 @@ class Journal:
         self,
         task: str,
         token: int,
-        link: Callable[[], Link],
+        engine: Callable[[], Engine],
         release: Callable[[], None],
         flush_reports: Callable[[], Awaitable[None]] | None = None,
         entries: list[Json] | None = None,
         deferrals: int = 0,
     ) -> None:
         self.lock = threading.RLock()
-        self.task, self._token, self._link, self._release = task, token, link, release
+        self.task = task
+        self._token = token
+        self._engine = engine
+        self._release = release
         self._flush_reports = flush_reports
         self.events = EventLog()
         self.is_loaded = False
@@ -195,7 +198,7 @@ class Journal:
             raise AttemptEnded
 
     def release(self) -> None:
-        _loops.post(self._link().loop, self._release)
+        _loops.post(self._engine().loop, self._release)
 
     def close(self) -> None:
         self._stop(None)
@@ -255,12 +258,12 @@ class Journal:
 
         if not (self._tick or self.is_stopped):
             self._tick = tick
-            self._link().add_tick(tick)
+            self._engine().add_tick(tick)
 
     def _end_ticks(self) -> None:
         if tick := self._tick:
             self._tick = None
-            self._link().remove_tick(tick)
+            self._engine().remove_tick(tick)
 
     def watch_cancel(self, is_wanted: bool) -> None:
         """While this is wanted, a graceful cancel is merged within a moment. Needs the lock."""
@@ -269,12 +272,9 @@ class Journal:
 
         self._is_watching_cancel = is_wanted
         if is_wanted:
-            self._link().cancels.add(self.task, self._read_cancel)
+            self._engine().link.watch_cancel(self.task, self._read_cancel)
         else:
-            self._link().cancels.remove(self._read_cancel)
-
-    def polls_as_cancelling(self) -> bool:
-        return self._link().cancels.is_cancelling(self.task)
+            self._engine().link.unwatch_cancel(self._read_cancel)
 
     def _read_cancel(self) -> None:
         with self.lock:
@@ -284,7 +284,7 @@ class Journal:
     def start(
         self, request: Callable[[], Awaitable[T]], *, is_awaited: bool = False
     ) -> Future[T | None]:
-        """Runs a request on the link's loop. Its result is `None` if the journal stops first."""
+        """Runs a request on the engine's loop. Its result is `None` if the journal stops first."""
         done: Future[T | None] = _loops.promise()
         self.submit(request, done.set_result, is_awaited=is_awaited)
         return done
@@ -304,7 +304,7 @@ class Journal:
             request = _Request(send, on_done)
             self._requests[request] = None
             post = _handover.post if is_awaited else _loops.post
-            post(self._link().loop, partial(self._begin, request))
+            post(self._engine().loop, partial(self._begin, request))
 
     def _begin(self, request: _Request) -> None:
         with self.lock:
@@ -336,14 +336,14 @@ class Journal:
 
     async def values(self, payloads: list[Json]) -> list[bytes]:
         """Returns the bytes of payloads, and fetches those in blobs. May raise `BlobUnavailable`."""
-        blobs = {payload["blob"]: payload for payload in payloads if "blob" in payload}
+        blobs = list({payload["blob"]: None for payload in payloads if "blob" in payload})
         fetched: dict[str, bytes] = {}
 
         async def fetch() -> None:
             try:
                 while blobs:
-                    digest, payload = blobs.popitem()
-                    fetched[digest] = await self._link().load(payload)
+                    digest = blobs.pop()
+                    fetched[digest] = await self._engine().link.get_blob(digest)
             finally:
                 blobs.clear()
 
@@ -355,12 +355,12 @@ class Journal:
             await self._flush_reports()
 
     async def read_state(self, **query: str | None) -> Json:
-        read = self._link().read_state(self.task, {"token": self._token, **query})
+        read = self._engine().link.read_state(self.task, {"token": self._token, **query})
         return await self._under_lease(read)
 
     async def publish(self, body: Json) -> int:
         """Returns the first `seq` of an event that the leader lacks."""
-        published = await self._link().publish(self.task, {"token": self._token, **body})
+        published = await self._engine().link.publish(self.task, {"token": self._token, **body})
         with self.lock:
             self.events.on_stored_count(published["stored_outside_steps"])
         return int(published["next"])
@@ -391,7 +391,7 @@ class Journal:
 
     async def _load(self) -> list[Json]:
         """Reads the whole journal, or only the changes since this worker last had the task."""
-        if not (cached := self._link().cache.take(self.task)):
+        if not (cached := self._engine().cache.take(self.task)):
             return await self._changes(0)
 
         start = cached.anchor["seq"]
@@ -445,7 +445,7 @@ class Journal:
         with suppress(QuorateError, NoSpace, TimeoutError):
             async with asyncio.timeout(_REMARK_WAIT):
                 body["entries"] = [await self._encode(note)]
-                await self._link().write(body, len(json.dumps(body)))
+                await self._engine().link.write(body, len(json.dumps(body)))
 
     async def _flush(self, suspend: Callable[[], Json | None] | None) -> None:
         wanted = self._added
@@ -560,7 +560,7 @@ class Journal:
         wait = SpaceWait(self.task, self._deferrals)
         while True:
             try:
-                return await Effects(changes, []).encode_state(self._link().put_blob)
+                return await Effects(changes, []).encode_state(self._engine().link.put_blob)
             except NoSpace as refusal:
                 deferral = wait.deferral(refusal)
                 if deferral and self._leave_to_next_attempt([], deferral):
@@ -628,10 +628,11 @@ class Journal:
             payload = to_inline(addition.data)
         else:
             try:
-                payload = await self._link().store(addition.data)
+                digest = await self._engine().link.put_blob(addition.data)
             except QuorateError as error:
                 error.args = (f"the {addition.kind} {addition.name!r}: {error}",)
                 raise
+            payload = {"blob": digest, "size": len(addition.data)}
 
         if addition.kind == "child":
             entry["child"] = {"input": payload, **entry["child"]}
@@ -647,7 +648,7 @@ class Journal:
         written = await self._under_lease(self._send(body, size))
 
         if written["suspended"]:
-            self._link().cache.put(self.task, self.entries)
+            self._engine().cache.put(self.task, self.entries)
             await self._end_lease()
         entries: list[Json] = written["entries"]
         if written["more"]:
@@ -656,7 +657,8 @@ class Journal:
 
     async def _send(self, body: Json, size: int) -> Json:
         """A cluster below feature level 26 refuses notes, so it gets the write without them."""
-        link = self._link()
+        engine = self._engine()
+        link = engine.link
         if self.has_level_27:
             return await link.write(body, size)
 
@@ -665,7 +667,7 @@ class Journal:
         }
         is_required = self._has_required_note
         self._has_required_note = False
-        if link.takes_notes or is_required:
+        if engine.takes_notes or is_required:
             try:
                 return await link.write(body, size)
             except QuorateError as error:
@@ -676,8 +678,8 @@ class Journal:
                     raise QuorateError(detail, "unsupported", 501) from None
 
         written = await link.write(plain, size)
-        if link.takes_notes:
-            link.on_notes_refused()
+        if engine.takes_notes:
+            engine.on_notes_refused()
         return written
 
     async def _under_lease(self, request: Awaitable[T]) -> T:
@@ -685,7 +687,7 @@ class Journal:
             return await request
         except (ConflictError, NotFoundError):
             # A name of another kind is a conflict too.
-            if await self._link().holds_lease(self.task, self._token):
+            if await self._engine().link.holds_lease(self.task, self._token):
                 raise
             await self._end_lease()
 
@@ -699,14 +701,20 @@ class Journal:
         """Reads all pages, so that the handler never sees a part of the changes."""
         entries: list[Json] = []
         while True:
-            page = await self._link().read(self.task, entries[-1]["seq"] if entries else after)
+            page = await self._engine().link.read(
+                self.task, entries[-1]["seq"] if entries else after
+            )
             entries += page["entries"]
             if not page["more"]:
                 break
 
         # Reads are not fenced. Without its lease, the handler could take a branch that the next
         # attempt does not take. A checked replay has no lease, and its token is 0.
-        if entries and self._token and not await self._link().holds_lease(self.task, self._token):
+        if (
+            entries
+            and self._token
+            and not await self._engine().link.holds_lease(self.task, self._token)
+        ):
             await self._end_lease()
         return entries
 

@@ -7,7 +7,7 @@ import time
 
 from .. import _loops
 from .._errors import QuorateError
-from .._live_reports import STREAM_IDLE, STREAM_PERIOD, tick
+from .._pacing import STREAM_IDLE, STREAM_PERIOD, tick
 from .events import StepTry
 from .journal import Journal
 

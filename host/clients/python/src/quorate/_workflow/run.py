@@ -9,16 +9,16 @@ from functools import partial
 from typing import Any, NoReturn
 
 from .. import _loops
-from .._blobs import BlobUnavailable, in_task
 from .._effects import Effects
 from .._errors import Cancelled, ChildFailed, PermanentError, QuorateError, StepFailed
 from .._failure import is_about_input
-from .._turn import current_turn
+from .._turn import current_turn, in_task
 from . import dual, guard, quiet, steps
 from .events import StepTry
 from .gate import Gate, OpenGate
 from .history import failure_note
 from .journal import AttemptEnded, Journal, is_early_signal
+from .link import BlobUnavailable
 from .operations import Operation, State, Wait
 from .publisher import Publisher
 from .results import Handle, Winner, failure_of, value_of
@@ -79,10 +79,6 @@ class Run:
     def is_stopping(self) -> bool:
         """Whether the attempt knows that its turn was stopped."""
         return bool(self._scheduler and self._scheduler.cancellation.is_stop)
-
-    def polls_as_cancelling(self) -> bool:
-        """Answers the handler's child process from the worker's poll."""
-        return self._journal.polls_as_cancelling()
 
     async def was_awaited(self, signal: str) -> bool:
         """Whether the journal has a wait for this signal. That does not count as asking for it."""

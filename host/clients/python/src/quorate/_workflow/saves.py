@@ -35,7 +35,7 @@ class Saves:
         return Save((place, self._counts[place]), dict(changes))
 
     async def write(self, save: Save) -> PermanentError | None:
-        """Runs on the link's loop, for one save at a time. Returns the cluster's refusal."""
+        """Runs on the engine's loop, for one save at a time. Returns the cluster's refusal."""
         if self._marker is None:
             with self._journal.lock:
                 self._marker = _highest_position(self._journal.entries)

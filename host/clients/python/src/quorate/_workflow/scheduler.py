@@ -20,7 +20,6 @@ from collections.abc import Awaitable, Callable, Collection
 from concurrent.futures import Future
 
 from .. import _handover, _loops
-from .._blobs import BlobUnavailable
 from .._errors import ChildFailed, PermanentError
 from .._retry_later import HandedOver, RetryLater
 from .._values import from_inline
@@ -31,7 +30,7 @@ from .failures import Failures
 from .gate import Gate
 from .history import RETRY, Diverged, History
 from .journal import AttemptEnded, Journal
-from .link import Json
+from .link import BlobUnavailable, Json
 from .operations import AT_ONCE, Operation, Position, State, Wait
 from .publisher import Publisher
 from .settings import Settings

@@ -4,13 +4,9 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Awaitable
-from typing import TypeVar
 
-from .._errors import QuorateError
 from .._retry_later import RetryLater
-
-T = TypeVar("T")
+from .link import NoSpace
 
 log = logging.getLogger("quorate")
 
@@ -22,19 +18,6 @@ _PAUSE_MAX = 4.0
 # The seconds of a deferral, which double with each one in a row.
 _DELAY_MIN = 0.5
 _DELAY_MAX = 8.0
-
-
-class NoSpace(Exception):
-    """A node has answered 429 or 507, and has applied nothing."""
-
-
-async def needing_space(request: Awaitable[T]) -> T:
-    try:
-        return await request
-    except QuorateError as error:
-        if error.kind in ("busy", "full"):
-            raise NoSpace(str(error)) from None
-        raise
 
 
 class SpaceWait:

@@ -8,9 +8,8 @@ from functools import partial
 from typing import Protocol
 
 from .journal import Journal
-from .link import Json
+from .link import REQUEST_BYTES, Json
 from .operations import Operation, State, Wait
-from .writes import REQUEST_BYTES
 
 # Seconds without activity before a suspension. Code outside steps is invisible from here, so a
 # handler with several branches gets longer to reach its next step.
@@ -74,7 +73,7 @@ class Suspension:
         return not (self._is_watching or handler.has_branches)
 
     async def _watch(self, handler: Handler) -> None:
-        """Runs on the link's loop for as long as any branch waits for the journal to change."""
+        """Runs on the engine's loop for as long as any branch waits for the journal to change."""
         polled = time.monotonic()
         while True:
             with self._journal.lock:

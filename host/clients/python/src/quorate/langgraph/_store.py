@@ -23,9 +23,10 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from .._blobs import fetch_or_defer, in_task
+from .._blobs import fetch_or_defer
 from .._client import AsyncClient
 from .._errors import ConflictError, QuorateError
+from .._turn import in_task
 from .._values import Entry, to_inline
 
 _PARTITION = "langgraph:"

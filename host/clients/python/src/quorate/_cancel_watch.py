@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
-from .. import _loops
+from . import _loops
 
 log = logging.getLogger("quorate")
 

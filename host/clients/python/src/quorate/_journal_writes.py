@@ -8,17 +8,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from .._errors import QuorateError, from_problem
-from .._feature import REFUSALS, Feature
-from .._retry import within_size_limit
-from .._transport import Transport
-from .._values import shaped
-from .._workflows import journal_page
+from ._errors import QuorateError, from_problem
+from ._feature import REFUSALS, Feature
+from ._retry import within_size_limit
+from ._transport import Transport
+from ._values import shaped
+from ._workflow.link import REQUEST_BYTES, Json
+from ._workflows import journal_page
 
-Json = dict[str, Any]
-
-# With one more entry, a request stays below the 1 MiB to which proxies commonly limit a body.
-REQUEST_BYTES = 768 << 10
 # A quarter of the API's limit, because the answer to each write may hold a page of entries.
 _WRITES_MAX = 256
 # Seconds for which a request holds back the next, whose writes may be for a healthier shard.
