@@ -18,7 +18,7 @@ from ._failure import Failure
 from ._http_link import HttpLink, needing_space
 from ._job import Job
 from ._output import REPLY_BYTES_MAX, Output, ProgressSender
-from ._renewals import Renewals
+from ._renewals import Renewal, Renewals
 from ._reports import Reports
 from ._retry import persist, within_size_limit
 from ._retry_later import RetryLater
@@ -101,7 +101,7 @@ class Attempts:
         path = f"/v1/tasks/{id}"
 
         async def post(verb: str, **body: Any) -> None:
-            await self._post(f"{path}/{verb}", {"token": token, **body})
+            await renewal.report(self._post(f"{path}/{verb}", {"token": token, **body}))
 
         async def send_progress(done_ppm: int, note: str) -> None:
             body = {"token": token, "done_ppm": done_ppm, "note": note}
@@ -131,7 +131,7 @@ class Attempts:
         )
         gate = self._drain.add_task(capability or "", spec)
         run = Run(journal, settings, gate)
-        renewal = self._renewals.start(id, token, term, lost)
+        renewal = self._renewals.start(id, token, term, gate, lost)
         try:
             with self._stalls.watching(id, term), closing(progress), closing(output), closing(run):
                 turn = settings.turn
@@ -153,7 +153,7 @@ class Attempts:
                     )
             if not isinstance(outcome, Failure):
                 result = outcome or output.since(0)
-                outcome = await self._complete(reports, id, token, result, run)
+                outcome = await self._complete(reports, renewal, result, run)
                 if outcome is None:
                     return True
             if _pauses(outcome, settings):
@@ -166,7 +166,7 @@ class Attempts:
             if not (outcome.deferral and await _defer(post, *outcome.deferral)):
                 _log_failure(id, outcome)
                 fail = partial(reports.fail, id, token, outcome.reason, outcome.retry)
-                await self.persist(f"send {path}/fail", fail)
+                await renewal.report(self.persist(f"send {path}/fail", fail))
             return True
         except NoSlot as cause:
             log.warning("handing back task %s: %s", id, cause)
@@ -185,9 +185,10 @@ class Attempts:
             del self._deferrals[next(iter(self._deferrals))]
 
     async def _complete(
-        self, reports: Reports, id: str, token: int, result: bytes, run: Run
+        self, reports: Reports, renewal: Renewal, result: bytes, run: Run
     ) -> Failure | None:
         """Returns the failure to report instead, if the cluster refuses the completion."""
+        id = renewal.id
         effects = run.effects
 
         async def put_blob(data: bytes) -> str:
@@ -200,8 +201,9 @@ class Attempts:
                 store = partial(self._client._store, result)
                 payload = await self._upload("store a result", id, run, store)
             fields = await effects.encode(put_blob) if effects else None
-            send = partial(reports.complete, id, token, payload, fields)
-            await self.persist(f"send /v1/tasks/{id}/complete", lambda: within_size_limit(send()))
+            send = partial(reports.complete, id, renewal.token, payload, fields)
+            action = f"send /v1/tasks/{id}/complete"
+            await renewal.report(self.persist(action, lambda: within_size_limit(send())))
         except RetryLater as deferral:
             return Failure.of(deferral)
         except QuorateError as error:

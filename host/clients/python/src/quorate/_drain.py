@@ -98,12 +98,16 @@ class TaskGate:
     has_steps: bool = False
     has_successor: bool = False
     result_waits_until: float = 0
+    is_suspending: bool = False
 
     def on_step(self, seconds: float) -> None:
         self.drain.on_step(self.capability, seconds)
 
     def on_result_waiting(self, is_waiting: bool) -> None:
         self.result_waits_until = time.monotonic() + _SILENCE_MAX if is_waiting else 0
+
+    def on_suspending(self, is_suspending: bool) -> None:
+        self.is_suspending = is_suspending
 
     def is_closed(self) -> bool:
         # The ledger refuses to defer a task whose results are compared among nodes.

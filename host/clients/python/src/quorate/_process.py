@@ -81,6 +81,8 @@ class InChild:
                     job._run.gate.on_step(seconds)
                 case "waiting", is_waiting if job._run:
                     job._run.gate.on_result_waiting(is_waiting)
+                case "suspending", is_suspending if job._run:
+                    job._run.gate.on_suspending(is_suspending)
                 case "gate", _ if job._run:
                     channel.send(job._run.gate.is_closed())
                 case "cancelling", _ if job._polls_as_cancelling:
@@ -139,6 +141,9 @@ class _Parent:
 
     def on_result_waiting(self, is_waiting: bool) -> None:
         self.send("waiting", is_waiting)
+
+    def on_suspending(self, is_suspending: bool) -> None:
+        self.send("suspending", is_suspending)
 
     def is_closed(self) -> bool:
         return bool(self.ask("gate"))

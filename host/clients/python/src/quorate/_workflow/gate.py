@@ -12,6 +12,9 @@ class Gate(Protocol):
     def on_result_waiting(self, is_waiting: bool) -> None:
         """Reports each refusal while a step's result waits for space, and the end of the wait."""
 
+    def on_suspending(self, is_suspending: bool) -> None:
+        """Reports that a write may end the lease, and later that it has not done so."""
+
     def is_closed(self) -> bool:
         """Whether the next step has to be left to another worker."""
 
@@ -23,6 +26,9 @@ class OpenGate:
         pass
 
     def on_result_waiting(self, is_waiting: bool) -> None:
+        pass
+
+    def on_suspending(self, is_suspending: bool) -> None:
         pass
 
     def is_closed(self) -> bool:

@@ -19,6 +19,7 @@ from .._values import INLINE_BYTES_MAX, from_inline, to_inline
 from . import dual
 from .engine import Engine
 from .events import Emitted, EventLog
+from .gate import Gate, OpenGate
 from .link import REQUEST_BYTES, Json, NoSpace
 from .space import SpaceWait
 
@@ -141,7 +142,7 @@ class Journal:
         self.has_level_27 = False
         self._observer: Observer | None = None
         self.deferral: RetryLater | None = None
-        self.on_result_waiting: Callable[[bool], None] = lambda _: None
+        self.gate: Gate = OpenGate()
         self._is_result_waiting = False
         # Whether a request has found no space since the last commit.
         self._lacks_space = False
@@ -594,7 +595,7 @@ class Journal:
         is_waiting = self._lacks_space and is_unwritten and not self.is_stopped
         if is_waiting or self._is_result_waiting:
             self._is_result_waiting = is_waiting
-            self.on_result_waiting(is_waiting)
+            self.gate.on_result_waiting(is_waiting)
 
     def _leave_to_next_attempt(self, entries: list[Json], deferral: RetryLater) -> bool:
         """Returns false if all of a refused write may be needed by a step."""
@@ -645,11 +646,23 @@ class Journal:
     async def _write(self, body: Json, size: int) -> list[Json]:
         """Returns the entries that have changed."""
         body |= {"task": self.task, "token": self._token}
-        written = await self._under_lease(self._send(body, size))
+        may_suspend = "suspend" in body
+        if may_suspend:
+            self.gate.on_suspending(True)
+
+        try:
+            written = await self._under_lease(self._send(body, size))
+        except Exception:
+            if may_suspend:
+                self.gate.on_suspending(False)
+            raise
 
         if written["suspended"]:
             self._engine().cache.put(self.task, self.entries)
             await self._end_lease()
+        if may_suspend:
+            self.gate.on_suspending(False)
+
         entries: list[Json] = written["entries"]
         if written["more"]:
             entries += await self._changes(entries[-1]["seq"] if entries else self.seq)

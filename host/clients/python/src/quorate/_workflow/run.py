@@ -36,7 +36,7 @@ class Run:
         self._lock = journal.lock
         self.settings = settings
         self.gate = gate or OpenGate()
-        journal.on_result_waiting = self.gate.on_result_waiting
+        journal.gate = self.gate
         # Created by the first workflow method, so that other tasks pay nothing for it.
         self._scheduler: Scheduler | None = None
         # The branch in which the handler started.
