@@ -75,15 +75,20 @@ class Publisher:
                     return
 
     async def _run(self) -> None:
+        expects_more = False
         try:
             while True:
-                is_heartbeat = await self._wait_for_work()
+                # The next tick finds the next token, which then need not wake this loop.
+                is_heartbeat = not expects_more and await self._wait_for_work()
                 is_streaming = time.monotonic() < self._streamed_at + STREAM_IDLE
                 await (
                     tick(STREAM_PERIOD) if is_streaming or is_heartbeat else asyncio.sleep(_LINGER)
                 )
                 await self._journal.number_events()
+
+                streamed_at = self._streamed_at
                 await self._publish(is_heartbeat)
+                expects_more = self._streamed_at > streamed_at
         except QuorateError as error:
             # The lease has ended, or the write that stores the events will be refused too.
             log.debug("cannot publish the events of task %s: %s", self._journal.task, error)
