@@ -39,7 +39,7 @@ class HandoverTest(unittest.TestCase):
         self.assertEqual(arrived, list(range(99)))
         return spy.call_count
 
-    def test_callbacks_of_one_turn_share_a_wake_up(self):
+    def test_callbacks_of_one_iteration_share_a_wake_up(self):
         self.assertEqual(self.count_wake_ups(debug=False), 1)
 
     def test_loop_in_debug_mode_gets_only_thread_safe_calls(self):

@@ -1,4 +1,4 @@
-"""Passes work between the worker's two event loops, with one wake-up for each turn of a loop.
+"""Passes work between the worker's two event loops, with one wake-up per iteration of a loop.
 
 Each wake-up is a system call that gives the GIL to the other thread. One for every step would
 switch threads constantly, and keep concurrent steps from sharing requests.

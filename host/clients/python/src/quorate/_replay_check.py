@@ -56,10 +56,10 @@ async def check(
                     if task.attempts and task.workflow and task.workflow.entries:
                         runs[task.id] = task, next(name for name in wanted if name in handlers)
 
-        turns = asyncio.Semaphore(_RUNS_MAX)
+        slots = asyncio.Semaphore(_RUNS_MAX)
 
         async def check_one(task: Task, capability: str) -> ReplayProblem | None:
-            async with turns:
+            async with slots:
                 reason = await _replay(
                     client,
                     engine,

@@ -160,7 +160,7 @@ class Journal:
         # The count up to the latest outcome of a step.
         self._last_outcome = 0
         # One request at a time, so that the copy never has a gap below `seq`.
-        self._turn = asyncio.Lock()
+        self._request_lock = asyncio.Lock()
         self._has_required_note = False
         self._tick: Callable[[], None] | None = None
         self._is_watching_cancel = False
@@ -331,7 +331,7 @@ class Journal:
 
     async def commit(self) -> None:
         """For a handler that has ended. Also waits for the answer to a suspension in flight."""
-        if self.holds_up_steps or self._turn.locked():
+        if self.holds_up_steps or self._request_lock.locked():
             await self.request(self.flush)
         self.check()
 
@@ -384,7 +384,7 @@ class Journal:
             return self.events.needs_journal
 
     async def read(self, *, again: bool = False) -> None:
-        async with self._turn:
+        async with self._request_lock:
             if not self.is_loaded:
                 self._merge(await self._load())
             elif again:
@@ -428,7 +428,7 @@ class Journal:
 
         try:
             state = await self._encode_state_when_space(changes)
-            async with self._turn:
+            async with self._request_lock:
                 body = {"entries": [{"name": name, "state": state}], "after": self.seq}
                 if state is not None:
                     changed = await self._write_when_space(_Write(body, size=len(json.dumps(body))))
@@ -451,7 +451,7 @@ class Journal:
     async def _flush(self, suspend: Callable[[], Json | None] | None) -> None:
         wanted = self._added
         emitted = self.events.count
-        async with self._turn:
+        async with self._request_lock:
             while not self.is_stopped:
                 write = _Write({"entries": [], "handled": [], "after": self.seq})
                 has_all_events = await self._fill(write, wanted, emitted)
@@ -705,7 +705,7 @@ class Journal:
             await self._end_lease()
 
     async def _end_lease(self) -> NoReturn:
-        """Keeps the turn until `close` cancels it, so nothing resumes before the cancellation."""
+        """Keeps the request lock until `close` cancels it, so nothing resumes before that."""
         self._release()
         while True:
             await asyncio.Event().wait()

@@ -6,14 +6,14 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-# A result takes up to three turns of the loop to pass each `gather` or task group. After this many
-# turns, a handler counts as quiet even if it is spinning, or if the loop hides its ready queue.
-_TURNS_MAX = 48
+# A result takes up to three iterations of the loop to pass each `gather` or task group. After this
+# many, a handler counts as quiet even if it is spinning, or if the loop hides its ready queue.
+_ITERATIONS_MAX = 48
 
 # The workflow that the current task is a branch of. A step's function belongs to none.
 owner: contextvars.ContextVar[object] = contextvars.ContextVar("quorate_workflow", default=None)
 
-# For each loop, the workflows that wait to be quiet, with their turns so far and their callbacks.
+# For each loop, the workflows that wait to be quiet, with their iterations and callbacks.
 _waiting: weakref.WeakKeyDictionary[
     asyncio.AbstractEventLoop, dict[object, tuple[int, Callable[[], None]]]
 ] = weakref.WeakKeyDictionary()
@@ -32,9 +32,9 @@ def when_quiet(workflow: object, callback: Callable[[], None]) -> None:
 def _check(loop: asyncio.AbstractEventLoop) -> None:
     waiting = _waiting[loop]
     busy = _ready_workflows(loop)
-    for workflow, (turns, callback) in list(waiting.items()):
-        if turns < _TURNS_MAX and (busy is None or workflow in busy):
-            waiting[workflow] = turns + 1, callback
+    for workflow, (iterations, callback) in list(waiting.items()):
+        if iterations < _ITERATIONS_MAX and (busy is None or workflow in busy):
+            waiting[workflow] = iterations + 1, callback
         else:
             del waiting[workflow]
             _call(loop, callback)
@@ -53,7 +53,7 @@ def _call(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None
 
 
 def _ready_workflows(loop: Any) -> set[object] | None:
-    """asyncio has no public way to tell. Without this one, only the count of turns is left."""
+    """asyncio has no public way to tell. Without this one, only the count of iterations is left."""
     try:
         return {handle._context.get(owner) for handle in tuple(loop._ready)}
     except AttributeError:

@@ -28,7 +28,7 @@ _TIMER_DELAY = 0.25
 # For any other wait, it stays for as long as a replay would take, unless that is negligible.
 _REPLAY_PER_ENTRY = 0.0001
 _REPLAY_MIN = 0.01
-# An attempt stays only until it is this old, so that other tasks get the slot in turn.
+# An attempt stays only until it is this old, so that other tasks get the slot too.
 _STAY_AGE_MAX = 10.0
 
 
