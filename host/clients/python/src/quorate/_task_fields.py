@@ -53,6 +53,9 @@ def task_fields(
     capability: str | Sequence[str], options: Mapping[str, Any], allowed: type = SubmitOptions
 ) -> dict[str, Any]:
     """Returns the fields other than the input and the idempotency key."""
+    if not options:
+        return {"capabilities": names("capability", capability), "retry": {}, "timeouts": {}}
+
     if unknown := sorted(options.keys() - allowed.__annotations__.keys()):
         raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
 

@@ -38,6 +38,9 @@ _NOTED_ENTRIES_MAX = 40_000
 _REMARK_WAIT = 2.0
 # The blobs that one join fetches at a time.
 _FETCHES_MAX = 8
+# The fields of a step's result, and the most bytes of its JSON apart from the name and the value.
+_RESULT_FIELDS = {"name", "took_ms", "value"}
+_RESULT_FRAME_BYTES = 64
 
 
 class AttemptEnded(asyncio.CancelledError):
@@ -529,7 +532,7 @@ class Journal:
             self._note_start(addition, entry, write.body)
             self._has_required_note |= addition.is_required
             write.body["entries"].append(entry)
-            write.size += len(json.dumps(entry))
+            write.size += _size_of(entry)
             write.add_events(addition.events)
 
     def _note_start(self, addition: Addition, entry: Json, body: Json) -> None:
@@ -651,7 +654,8 @@ class Journal:
             self.gate.on_suspending(True)
 
         try:
-            written = await self._under_lease(self._send(body, size))
+            send = self._engine().link.write if self.has_level_27 else self._send_to_older_cluster
+            written = await self._under_lease(send(body, size))
         except Exception:
             if may_suspend:
                 self.gate.on_suspending(False)
@@ -668,13 +672,10 @@ class Journal:
             entries += await self._changes(entries[-1]["seq"] if entries else self.seq)
         return entries
 
-    async def _send(self, body: Json, size: int) -> Json:
+    async def _send_to_older_cluster(self, body: Json, size: int) -> Json:
         """A cluster below feature level 26 refuses notes, so it gets the write without them."""
         engine = self._engine()
         link = engine.link
-        if self.has_level_27:
-            return await link.write(body, size)
-
         plain = body | {
             "entries": [_plain(one) for one in body["entries"] if not _is_note(one["name"])]
         }
@@ -764,6 +765,13 @@ class Journal:
                     _loops.post(task.get_loop(), task.cancel)
             self._requests.clear()
             self._report_waiting_result()
+
+
+def _size_of(entry: Json) -> int:
+    """The most common entry, a step's inline result, is measured without being encoded twice."""
+    if entry.keys() == _RESULT_FIELDS and "base64" in entry["value"]:
+        return _RESULT_FRAME_BYTES + len(json.dumps(entry["name"])) + len(entry["value"]["base64"])
+    return len(json.dumps(entry))
 
 
 def _creates_task(fields: Json) -> bool:
