@@ -6,8 +6,9 @@ import time
 from collections.abc import Callable
 
 from .. import _loops
+from .._errors import QuorateError
 from .cache import JournalCache
-from .link import Link
+from .link import Json, Link
 
 # Seconds for which no notes are sent to a cluster that has refused them.
 _WITHOUT_NOTES = 60.0
@@ -25,13 +26,29 @@ class Engine:
         self._ticks: set[Callable[[], None]] = set()
         _loops.post(loop, self._tick)
 
-    @property
-    def takes_notes(self) -> bool:
-        """False for a cluster below feature level 26."""
-        return time.monotonic() >= self._notes_refused_until
+    async def write(self, body: Json, size: int, *, needs_notes: bool) -> Json:
+        """Like `Link.write`. A cluster below feature level 26 gets the write without its notes."""
+        plain = body | {
+            "entries": [_plain(one) for one in body["entries"] if not _is_note(one["name"])]
+        }
+        if self._takes_notes or needs_notes:
+            try:
+                return await self.link.write(body, size)
+            except QuorateError as error:
+                if plain == body or not (error.kind == "invalid" or error.code == "needs-upgrade"):
+                    raise
+                if needs_notes:
+                    detail = f"`job.patched` needs feature level 26: {error}"
+                    raise QuorateError(detail, "unsupported", 501) from None
 
-    def on_notes_refused(self) -> None:
-        self._notes_refused_until = time.monotonic() + _WITHOUT_NOTES
+        written = await self.link.write(plain, size)
+        if self._takes_notes:
+            self._notes_refused_until = time.monotonic() + _WITHOUT_NOTES
+        return written
+
+    @property
+    def _takes_notes(self) -> bool:
+        return time.monotonic() >= self._notes_refused_until
 
     def add_tick(self, callback: Callable[[], None]) -> None:
         """Calls back on the loop once a second. Any thread may call this, without waking the loop."""
@@ -48,3 +65,11 @@ class Engine:
         self._timer = self.loop.call_later(1, self._tick, context=contextvars.Context())
         for callback in self._ticks.copy():
             callback()
+
+
+def _is_note(name: str) -> bool:
+    return name.startswith("$") and name != "$interrupted"
+
+
+def _plain(entry: Json) -> Json:
+    return {name: value for name, value in entry.items() if name not in ("began_after", "cause")}

@@ -654,8 +654,7 @@ class Journal:
             self.gate.on_suspending(True)
 
         try:
-            send = self._engine().link.write if self.has_level_27 else self._send_to_older_cluster
-            written = await self._under_lease(send(body, size))
+            written = await self._under_lease(self._send(body, size))
         except Exception:
             if may_suspend:
                 self.gate.on_suspending(False)
@@ -672,29 +671,13 @@ class Journal:
             entries += await self._changes(entries[-1]["seq"] if entries else self.seq)
         return entries
 
-    async def _send_to_older_cluster(self, body: Json, size: int) -> Json:
-        """A cluster below feature level 26 refuses notes, so it gets the write without them."""
-        engine = self._engine()
-        link = engine.link
-        plain = body | {
-            "entries": [_plain(one) for one in body["entries"] if not _is_note(one["name"])]
-        }
-        is_required = self._has_required_note
-        self._has_required_note = False
-        if engine.takes_notes or is_required:
-            try:
-                return await link.write(body, size)
-            except QuorateError as error:
-                if plain == body or not (error.kind == "invalid" or error.code == "needs-upgrade"):
-                    raise
-                if is_required:
-                    detail = f"`job.patched` needs feature level 26: {error}"
-                    raise QuorateError(detail, "unsupported", 501) from None
+    def _send(self, body: Json, size: int) -> Awaitable[Json]:
+        if self.has_level_27:
+            return self._engine().link.write(body, size)
 
-        written = await link.write(plain, size)
-        if engine.takes_notes:
-            engine.on_notes_refused()
-        return written
+        needs_notes = self._has_required_note
+        self._has_required_note = False
+        return self._engine().write(body, size, needs_notes=needs_notes)
 
     async def _under_lease(self, request: Awaitable[T]) -> T:
         try:
@@ -778,14 +761,6 @@ def _creates_task(fields: Json) -> bool:
     return "child" in fields or "send" in fields
 
 
-def _is_note(name: str) -> bool:
-    return name.startswith("$") and name != _INTERRUPTED
-
-
 def _is_running_note(name: str) -> bool:
     """Each attempt writes this note again."""
     return name.startswith("$running/")
-
-
-def _plain(entry: Json) -> Json:
-    return {name: value for name, value in entry.items() if name not in ("began_after", "cause")}
