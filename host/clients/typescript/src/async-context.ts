@@ -1,4 +1,4 @@
-/** Values that follow asynchronous calls. A runtime without `node:async_hooks` replaces this module. */
+/** Values that follow asynchronous calls. Only this module uses `node:async_hooks`. */
 
 import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 

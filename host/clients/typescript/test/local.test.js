@@ -15,6 +15,7 @@ import "./local/current-node.js";
 import "./local/routing.js";
 import "./local/coordination.js";
 import "./local/handlers.js";
+import "./local/call-output.js";
 import "./local/engine.js";
 import "./local/workflows.js";
 import "./local/workflow-failures.js";

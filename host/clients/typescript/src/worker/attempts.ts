@@ -279,7 +279,7 @@ export class Attempts {
     const send = (offset: number, chunk: Uint8Array) =>
       this.link.persist(`send the output of call ${id}`, ended.signal, () => {
         const body = { offset, chunk: toInline(chunk) };
-        return this.link.tell(`${path}/output`, body, { ...BACKGROUND, signal });
+        return this.link.live.sendCallOutput(id, body, { ...BACKGROUND, signal });
       });
     const output = new Output("call", call.reply && !swarm ? send : undefined);
     const reply = (body: object, offset?: number) => {

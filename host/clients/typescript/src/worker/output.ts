@@ -1,5 +1,4 @@
 import { STREAM_IDLE_MS, STREAM_PERIOD_MS, untilTick } from "../pacing.js";
-import { sleep } from "../time.js";
 import { checkSize, OUTPUT_BYTES_MAX } from "../values.js";
 
 /** The API's limit on a call's reply. It also bounds what a call's generator may run ahead. */
@@ -24,6 +23,7 @@ export class Output {
   #end = 0;
   #sending?: Promise<void>;
   #sentAt = -Infinity;
+  #endPause?: () => void;
 
   /** A task's output is a preview, so its result repeats the bytes that were sent. */
   constructor(
@@ -49,7 +49,11 @@ export class Output {
 
   /** Waits until at most `unsentMax` bytes are unsent, or nothing more can be sent. */
   async flush(unsentMax = 0): Promise<void> {
-    while (this.#sending && this.#end - this.#sent > unsentMax) await this.#sending;
+    while (this.#sending && this.#end - this.#sent > unsentMax) {
+      // The handler is waiting, so a pause would delay its end and not only a chunk.
+      this.#endPause?.();
+      await this.#sending;
+    }
   }
 
   /** The bytes that the result or reply must carry, and their offset in the whole output. */
@@ -74,10 +78,10 @@ export class Output {
   }
 
   async #sendChunk(): Promise<void> {
-    // A task's small chunk can wait, to share a request with those of other tasks.
-    const isStreaming = this.kind === "task" && performance.now() < this.#sentAt + STREAM_IDLE_MS;
+    // A small chunk can wait, to share a request with those of other jobs.
+    const isStreaming = performance.now() < this.#sentAt + STREAM_IDLE_MS;
     const isSmall = this.#end - this.#sent < CHUNK_BYTES_MAX;
-    if (isStreaming && isSmall) await sleep(untilTick(STREAM_PERIOD_MS));
+    if (isStreaming && isSmall) await this.#pauseUntilTick();
     if (!this.send) return;
 
     const end = Math.min(this.#end, this.#sent + CHUNK_BYTES_MAX);
@@ -86,5 +90,15 @@ export class Output {
     await this.send(this.#sent, chunk);
     this.#sent = end;
     this.#sentAt = performance.now();
+  }
+
+  #pauseUntilTick(): Promise<void> {
+    return new Promise((resolve) => {
+      const timer = setTimeout(resolve, untilTick(STREAM_PERIOD_MS));
+      this.#endPause = () => {
+        clearTimeout(timer);
+        resolve();
+      };
+    });
   }
 }
