@@ -24,7 +24,7 @@ mod server;
 
 pub use base::{
     address, cbor, error, feature_level, generation, id, limits, parse, rng, span, suggest, text,
-    time, tolerant,
+    time, tolerant, window,
 };
 pub use model::*;
 pub use protocol::*;

@@ -7,6 +7,7 @@ use quorate_types::passthrough::WINDOW_BYTES;
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::span::ActiveSpan;
 use quorate_types::view::{CallEvent, CallSpec};
+use quorate_types::window::ReadCount;
 
 use super::CallItem;
 use super::submitter::{Submitter, stopping};
@@ -23,9 +24,7 @@ pub(super) struct CallStream<RT: AsyncRuntime> {
     span: Option<ActiveSpan>,
     /// Whether the last event was read, so that nothing is left to cancel.
     has_ended: bool,
-    read_bytes: u64,
-    /// The part of `read_bytes` that the kernel has been told of.
-    reported_bytes: u64,
+    read: ReadCount<WINDOW_BYTES>,
 }
 
 impl<RT: AsyncRuntime> CallStream<RT> {
@@ -52,24 +51,13 @@ impl<RT: AsyncRuntime> CallStream<RT> {
             queue.push_always(Err(error));
             queue.close();
         }
-        Self {
-            submitter,
-            id,
-            queue,
-            unread,
-            span,
-            has_ended: false,
-            read_bytes: 0,
-            reported_bytes: 0,
-        }
+        Self { submitter, id, queue, unread, span, has_ended: false, read: ReadCount::default() }
     }
 
-    /// Lets the agent of a paced reply send more, after each quarter of its window.
+    /// Lets the agent of a paced reply send more.
     fn acknowledge(&mut self, chunk: &[u8]) {
-        self.read_bytes += u64::try_from(chunk.len()).unwrap_or_default();
-        if self.read_bytes - self.reported_bytes >= WINDOW_BYTES / 4 {
-            self.reported_bytes = self.read_bytes;
-            self.submitter.inputs.push_always(Input::CallRead(self.id, self.read_bytes));
+        if let Some(total) = self.read.add(u64::try_from(chunk.len()).unwrap_or_default()) {
+            self.submitter.inputs.push_always(Input::CallRead(self.id, total));
         }
     }
 }
