@@ -128,6 +128,9 @@ impl Canonical for Agent {
             profile.pausing.write(out);
             registered.write(out);
         }
+        if profile.streamed_bodies {
+            "streamed bodies".write(out);
+        }
     }
 }
 

@@ -191,4 +191,7 @@ pub const FEATURE_LEVEL_BACK_PRESSURE: u32 = 27;
 /// The level that adds paused runs, versions of workers, saves, stops, and outcomes of cancels.
 pub const FEATURE_LEVEL_PAUSES: u32 = 27;
 
+/// The level that adds subscriptions, the frames of a proxy, and streamed bodies of requests.
+pub const FEATURE_LEVEL_STREAMS: u32 = 27;
+
 pub use super::error::legacy::NEEDS_UPGRADE;

@@ -180,7 +180,9 @@ pub struct Registration {
 impl Registration {
     /// The feature level from which every member can decode the registration.
     pub fn level(&self) -> u32 {
-        if self.profile.describes_runs() {
+        if self.profile.streamed_bodies {
+            crate::feature_level::FEATURE_LEVEL_STREAMS
+        } else if self.profile.describes_runs() {
             FEATURE_LEVEL_PAUSES
         } else if !self.profile.is_default() {
             FEATURE_LEVEL_ROUTING

@@ -44,6 +44,10 @@ pub struct RequestHead {
     pub query: Option<String>,
     /// The headers, without the caller's token and cookies.
     pub headers: Headers,
+    /// The length of a body that the agent must read from `GET /v1/calls/{id}/body`. The call's
+    /// input is then empty. Only an agent that registers with `streamed_bodies` gets one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub streamed_bytes: Option<u64>,
 }
 
 impl RequestHead {
@@ -54,7 +58,7 @@ impl RequestHead {
         query: Option<String>,
         headers: Headers,
     ) -> Self {
-        Self { method, path, query, headers }
+        Self { method, path, query, headers, streamed_bytes: None }
     }
 
     /// The size of the texts, bytes.
@@ -72,6 +76,13 @@ pub struct Passthrough {
     /// The digest and the length of a body that is too large for a frame. The call's own body then
     /// has only its start, for the policy.
     pub blob: Option<(Digest, u64)>,
+}
+
+impl Passthrough {
+    /// The length of a body that is too large for a frame: a blob, or a streamed one.
+    pub fn large_body_bytes(&self) -> Option<u64> {
+        self.blob.map(|(_digest, size)| size).or(self.head.streamed_bytes)
+    }
 }
 
 /// The head of a response.

@@ -59,12 +59,17 @@ pub struct AgentProfile {
     /// The capabilities whose runs pause on failure. Requires feature level 27.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub pausing: BTreeSet<String>,
+    /// Whether the agent reads a large request's body from `GET /v1/calls/{id}/body`, so that it
+    /// needs no blob. Requires feature level 27.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub streamed_bodies: bool,
 }
 
 impl AgentProfile {
     /// Creates a profile from its fields.
     pub const fn new(labels: Labels, weight: Option<u32>, passthrough: bool) -> Self {
-        Self { labels, weight, passthrough, version: None, pausing: BTreeSet::new() }
+        let pausing = BTreeSet::new();
+        Self { labels, weight, passthrough, version: None, pausing, streamed_bodies: false }
     }
 
     /// Whether the profile has a version, or a capability that pauses.

@@ -339,6 +339,11 @@ impl CallSpec {
         Requirements { passthrough, ..Requirements::new(&self.namespace, &self.capabilities) }
     }
 
+    /// Whether the body stays on the caller's node, from which the agent reads it.
+    pub fn has_streamed_body(&self) -> bool {
+        self.http.as_ref().is_some_and(|http| http.head.streamed_bytes.is_some())
+    }
+
     /// The input that the agent gets.
     pub fn input(&self) -> Payload {
         match self.http.as_ref().and_then(|http| http.blob) {
