@@ -5,7 +5,7 @@
 //! `poll_timeout` returns. Then drain `poll_effect`.
 //!
 //! * A node without capacity answers `Busy` before the work starts. The router picks again, and if
-//!   all agents are busy, the call waits for at least `BUSY_WAIT`, and then for its turn (`backlog`).
+//!   all agents are busy, the call waits in its pool's queue (`backlog`).
 //! * A node answers `TooLate` if its agent would not finish in time. If all do, the call is refused.
 //! * A timeout counts against an agent only if the agent had nearly all of the call's time.
 //! * After any other failure the work may have run. The failure policy may retry an idempotent call
@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_policy::failure::guard::Next;
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::cbor::DecodeError;
@@ -43,17 +44,20 @@ mod delivery;
 mod reply;
 mod retries;
 mod routing;
+mod waiting;
 
-use backlog::Backlog;
+use backlog::{Backlog, Pass};
 pub use delivery::Delivery;
 use reply::ReplyProgress;
-pub use routing::HTTP_WAIT_MAX;
 use routing::{RoutingInputs, key_of};
+pub use waiting::HTTP_WAIT_MAX;
 
 /// Limit of in-flight calls per node: 10 MiB of 1 KiB bodies. Further callers are told to retry.
 const CALLS_MAX: usize = 10_000;
-/// Delay before rerouting when every agent is busy or none is available.
+/// The shortest delay before a waiting call is tried again, unless a slot has been freed.
 const BUSY_WAIT: Duration = Duration::from_millis(5);
+/// A part of a streamed body is small enough not to delay the other responses between two nodes.
+const BODY_PART_BYTES: usize = 256 << 10;
 /// The delay that a caller is told when a pool's queue is too long for the call's deadline.
 const OVERLOAD_RETRY_MS: u64 = 250;
 
@@ -169,12 +173,8 @@ struct Call {
     wanted: Arc<Requirements>,
     /// The registry's membership revision at which no agent was eligible.
     no_agents_at: Option<u64>,
-    /// The time since which no agent has been eligible.
-    no_agents_since: Option<Time>,
-    /// The times in a row that the policy has declined every agent.
-    declines: u32,
-    /// Whether the call waits for its policy's component.
-    awaits_policy: bool,
+    /// Whether the policy has declined every agent since the last attempt.
+    was_declined: bool,
     deadline: Time,
     attempts: u32,
     /// Attempts that failed, not counting refusals.
@@ -186,8 +186,8 @@ struct Call {
     avoid: Option<AgentId>,
     /// Agents that were busy in this round.
     refused_by: BTreeSet<AgentId>,
-    /// Whether one of those agents may still have time for the call.
-    is_worth_waiting: bool,
+    /// Agents that would not have finished the call in time. They are not asked again.
+    too_late_for: BTreeSet<AgentId>,
     reply: ReplyProgress,
     started_at: Time,
     /// The version that made the latest decision.
@@ -199,7 +199,7 @@ pub struct Calls {
     /// Boxed, because removing the oldest call moves the others in its tree node.
     calls: BTreeMap<CallId, Box<Call>>,
     deadlines: Deadlines<CallId>,
-    /// The time at which each waiting call is rerouted.
+    /// The end of each delay that the failure policy has asked for.
     waiting: Deadlines<CallId>,
     backlog: Backlog,
     /// The requirements of the latest call, which the next one usually shares.
@@ -319,6 +319,28 @@ impl Calls {
         started.map(|(id, call)| (*id, call.current.is_none().then_some(&*call.wanted)))
     }
 
+    /// A part of a call's streamed body, for the node that has its current attempt.
+    ///
+    /// # Errors
+    /// `Conflict` if that attempt has ended, or its response has begun.
+    pub fn body_part(
+        &self,
+        reader: NodeId,
+        (id, attempt): (CallId, u32),
+        offset: u64,
+    ) -> Result<Bytes, RequestError> {
+        let call = self.calls.get(&id).filter(|call| {
+            call.attempts == attempt && call.is_at(reader) && !call.reply.has_begun()
+        });
+        let Some(Call { spec, .. }) = call.map(Box::as_ref) else {
+            let reason = "the request has ended, or its response has begun".to_owned();
+            return Err(RequestError::Conflict(reason));
+        };
+
+        let start = usize::try_from(offset).unwrap_or(usize::MAX).min(spec.body.len());
+        Ok(spec.body.slice(start..spec.body.len().min(start + BODY_PART_BYTES)))
+    }
+
     /// Returns the next effect. Call until it returns `None`.
     pub fn poll_effect(&mut self) -> Option<CallEffect> {
         self.effects.pop_front()
@@ -348,11 +370,14 @@ impl Calls {
             self.latest = Arc::new(spec.requirements());
         }
         let (wanted, deadline) = (Arc::clone(&self.latest), now + timeout);
-        if self.backlog.is_overloaded(now, &wanted, timeout) {
+        if self.backlog.get(&wanted).is_some_and(|queue| queue.is_overloaded(now, timeout)) {
             let busy = pool_busy(&wanted, OVERLOAD_RETRY_MS);
             self.effects.push_back(CallEffect::Reply { call: id, event: Err(busy) });
             return;
         }
+
+        // The calls that came earlier get the first choice.
+        self.serve_queue(now, &wanted, Pass::First, cx);
 
         let inputs = RoutingInputs::take_from(&mut spec);
         let call = Call {
@@ -361,9 +386,7 @@ impl Calls {
             spec,
             wanted,
             no_agents_at: None,
-            no_agents_since: None,
-            declines: 0,
-            awaits_policy: false,
+            was_declined: false,
             deadline,
             attempts: 0,
             failures: 0,
@@ -371,14 +394,14 @@ impl Calls {
             after_wait: None,
             avoid: None,
             refused_by: BTreeSet::new(),
-            is_worth_waiting: false,
+            too_late_for: BTreeSet::new(),
             reply: ReplyProgress::default(),
             started_at: now,
             decided_by: None,
         };
         self.deadlines.set(id, deadline);
         self.calls.insert(id, Box::new(call));
-        self.route(now, id, cx);
+        self.route(now, id, cx).ok();
     }
 
     /// Cancels a call whose caller has gone away.
@@ -399,8 +422,8 @@ impl Calls {
         while let Some(id) = self.waiting.pop_expired(now) {
             self.resume(now, id, cx);
         }
-        for id in self.backlog.take_due(now) {
-            self.route(now, id, cx);
+        for (pool, pass) in self.backlog.take_due(now) {
+            self.serve_queue(now, &pool, pass, cx);
         }
         switched
     }
@@ -424,8 +447,8 @@ impl Calls {
         if let Some(recorder) = self.recorder.get_mut(attempt.scope) {
             recorder.ended(attempt.recorded, latency_us, outcome);
         }
-        if ran {
-            self.backlog.on_attempt_ended(&call.wanted);
+        if outcome != Outcome::Refused {
+            self.backlog.on_slot_freed(&call.wanted, attempt.target.agent, ran);
         }
         let Some(decided) = attempt.decided else { return Some((attempt.target, attempt.epoch)) };
         // If the pool has been closed, no policy is left to observe the outcome.

@@ -3,6 +3,7 @@
 //! An HTTP response with a 5xx status is a failed attempt like any other. But if the failure policy
 //! does not retry, the caller gets that response instead of an error of ours.
 
+use bytes::Bytes;
 use quorate_policy::Outcome;
 use quorate_policy::failure::Cause;
 use quorate_policy::failure::guard::Next;
@@ -95,11 +96,8 @@ impl Calls {
             Delivery::Busy | Delivery::Unknown | Delivery::TooLate if call.reply.has_begun() => {
                 self.lost(now, id, "the agent stopped during its reply".to_owned(), cx);
             }
-            Delivery::Busy | Delivery::Unknown => {
-                call.is_worth_waiting = true;
-                self.refused(now, id, cx);
-            }
-            Delivery::TooLate => self.refused(now, id, cx),
+            Delivery::Busy | Delivery::Unknown => self.refused(now, id, true, cx),
+            Delivery::TooLate => self.refused(now, id, false, cx),
             Delivery::Delayed => call.current.iter_mut().for_each(|at| at.target.is_delayed = true),
             Delivery::Failed(reason) => {
                 if let Some((target, _epoch)) = self.close(now, id, Outcome::Error) {
@@ -140,6 +138,8 @@ impl Calls {
             call.reply.is_server_error = true;
         }
 
+        // No further attempt needs the body, which may be large.
+        call.spec.body = Bytes::new();
         call.reply.has_head = true;
         call.reply.is_paced = true;
         let event =

@@ -7,6 +7,7 @@ use quorate_policy::failure::Cause;
 use quorate_policy::failure::guard::{CALL_ATTEMPTS_MAX, Next};
 use quorate_types::{CallId, NodeId, RequestError, Time};
 
+use super::routing::REFUSALS_MAX;
 use super::{BUSY_WAIT, Call, CallCtx, Calls, OVERLOAD_RETRY_MS, Target, pool_busy};
 use crate::failure::{FailedAttempt, Member, Planned, Subject};
 
@@ -95,10 +96,8 @@ impl Calls {
     /// Continues a call whose delay is over.
     pub(super) fn resume(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) {
         let Some(call) = self.calls.get_mut(&id) else { return };
-        call.is_worth_waiting = false;
-        let was_refused = !std::mem::take(&mut call.refused_by).is_empty();
-        if was_refused && call.current.is_none() {
-            return self.backlog.push(now, &call.wanted, id, call.started_at);
+        if self.backlog.get(&call.wanted).is_some_and(|queue| queue.contains(id)) {
+            return self.backlog.wake(&call.wanted);
         }
         if let Some(next) = call.after_wait.take()
             && let Some(target) = self.abandon(now, id, Outcome::Timeout)
@@ -106,7 +105,7 @@ impl Calls {
             let reason = format!("node {} stopped responding during the call", target.node);
             self.follow(now, id, (target, next), RequestError::Unavailable(reason), cx);
         } else {
-            self.route(now, id, cx);
+            self.route(now, id, cx).ok();
         }
     }
 
@@ -123,10 +122,13 @@ impl Calls {
         let is_flowing = self.calls.get(&id).is_some_and(|it| it.reply.first_byte_at.is_some());
         let outcome = if is_flowing { Outcome::Unused } else { Outcome::Timeout };
         let target = self.abandon(now, id, outcome);
-        let Some(call) = self.calls.get_mut(&id) else { return };
+        let Some(call) = self.calls.get(&id) else { return };
 
-        let mut reason = call.timeout_reason();
-        if let Some(target) = target {
+        let mut reason = match call.attempts {
+            0 => self.wait_reason(&call.wanted),
+            count => format!("no reply after {count} attempt(s) on agents with {}", call.wanted),
+        };
+        if let Some((target, call)) = target.zip(self.calls.get_mut(&id)) {
             if target.is_delayed || is_flowing {
                 cx.failures.in_scope(target.failure_scope).unused(now, target.agent, target.probe);
             } else {
@@ -153,22 +155,36 @@ impl Calls {
     }
 
     /// Tries the other agents after a refusal. The policy is asked once all of them have refused.
-    pub(super) fn refused(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) {
+    /// `was_busy` is false if the agent would not have finished the call in time.
+    pub(super) fn refused(&mut self, now: Time, id: CallId, was_busy: bool, cx: &mut CallCtx<'_>) {
         let Some((target, _epoch)) = self.close(now, id, Outcome::Refused) else { return };
         cx.failures.in_scope(target.failure_scope).unused(now, target.agent, target.probe);
-        self.calls.entry(id).and_modify(|call| _ = call.refused_by.insert(target.agent));
-        if self.route(now, id, cx) {
+
+        let Some(call) = self.calls.get_mut(&id) else { return };
+        if was_busy {
+            call.refused_by.insert(target.agent);
+            self.backlog.on_busy(now, &call.wanted, target.agent);
+        } else {
+            call.too_late_for.insert(target.agent);
+            // A younger call may have the slot that this one was sent for.
+            self.backlog.on_slot_freed(&call.wanted, target.agent, false);
+        }
+        if self.route(now, id, cx).is_ok() {
             return;
         }
+
         let Some(call) = self.calls.get_mut(&id) else { return };
-        if !call.is_worth_waiting {
+        let queue = self.backlog.get(&call.wanted);
+        let is_worth_waiting = queue.is_some_and(|it| it.has_busy_agent(&call.too_late_for));
+        if !is_worth_waiting || call.too_late_for.len() >= REFUSALS_MAX {
             let busy = pool_busy(&call.wanted, OVERLOAD_RETRY_MS);
             self.abandon(now, id, Outcome::Timeout);
             return self.finish(now, id, Err(busy), cx);
         }
         match call.plan((now, id), Target { probe: false, ..target }, Cause::Refused, cx).next {
+            Next::Retry { after_ms: 0, .. } => {}
             Next::Retry { after_ms, .. } => {
-                self.waiting.set(id, now + BUSY_WAIT.max(Duration::from_millis(after_ms.into())));
+                self.waiting.set(id, now + Duration::from_millis(after_ms.into()));
             }
             // Less time is left than a retry needs, so the call is about to time out.
             Next::GiveUp if call.deadline <= now + BUSY_WAIT => {}
@@ -193,7 +209,7 @@ impl Calls {
         self.retried += 1;
         self.calls.entry(id).and_modify(|call| call.avoid = elsewhere.then_some(target.agent));
         if after_ms == 0 {
-            self.route(now, id, cx);
+            self.route(now, id, cx).ok();
         } else {
             self.waiting.set(id, now + Duration::from_millis(after_ms.into()));
         }

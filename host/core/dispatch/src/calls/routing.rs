@@ -1,16 +1,17 @@
 //! Selects the pool for a call, and an agent from that pool.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use quorate_policy::{Outcome, Slot, Snapshot};
+use quorate_types::passthrough::Passthrough;
 use quorate_types::replay::WorkKind;
-use quorate_types::routing::hash_key;
+use quorate_types::routing::{PREFIX_BYTES_MAX, hash_key};
 use quorate_types::view::CallSpec;
-use quorate_types::{
-    AgentId, CallId, NodeId, PolicyEpoch, RequestError, Requirements, Time, TraceId,
-};
+use quorate_types::{AgentId, CallId, NodeId, PolicyEpoch, Time, TraceId};
 
-use super::{Attempt, BUSY_WAIT, Call, CallCtx, CallEffect, Calls, Target, negligible_wait};
+use super::backlog::{Obstacle, PoolQueue};
+use super::{Attempt, Call, CallCtx, CallEffect, Calls, Target, negligible_wait};
 use crate::endpoints::Candidate;
 use crate::failure::{FailureControl, Member};
 use crate::policy_loader::{GuardedPolicy, PolicyRef};
@@ -23,14 +24,7 @@ use crate::work::WorkItem;
 /// Picks leased from a policy at a time. Small, because each load sample voids them.
 const PICKS_LEASED: u32 = 8;
 /// Agents that a call tries in one round. In a larger pool, so many refusals mean that it is busy.
-const REFUSALS_MAX: usize = 128;
-/// The wait of a declined call doubles from `BUSY_WAIT` this often, to 320 ms.
-const DECLINE_DOUBLINGS_MAX: u32 = 6;
-/// An HTTP request has minutes for its response, but its client expects to hear early that it has
-/// not started. It waits this long while there is no agent, which covers a restart.
-const HTTP_NO_AGENT_MAX: Duration = Duration::from_secs(3);
-/// The longest wait of an HTTP request for an agent that takes it.
-pub const HTTP_WAIT_MAX: Duration = Duration::from_secs(60);
+pub(super) const REFUSALS_MAX: usize = 128;
 /// The priority that policies see for a call: the default of tasks.
 const PRIORITY: u8 = 5;
 
@@ -58,46 +52,71 @@ enum Selection {
     Agent(Candidate, Option<Choice>),
     /// The version with this epoch wants none of the agents.
     Declined(PolicyEpoch),
-    AllRefused,
+    /// The policy insists on agents that are full.
+    ChoicesFull,
 }
 
 impl Calls {
-    /// Sends the next attempt and returns true, or else lets the call wait for an agent.
-    pub(super) fn route(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) -> bool {
-        let Some(call) = self.calls.get_mut(&id) else { return false };
+    /// Sends the next attempt, or else leaves the call in its pool's queue.
+    pub(super) fn route(
+        &mut self,
+        now: Time,
+        id: CallId,
+        cx: &mut CallCtx<'_>,
+    ) -> Result<(), Obstacle> {
+        let sent = self.send_attempt(now, id, cx);
+        if let Err(obstacle) = sent
+            && let Some(call) = self.calls.get_mut(&id)
+        {
+            // From here on, the queue knows which agents are full.
+            call.refused_by.clear();
+            self.backlog.push(now, &call.wanted, (id, call.started_at), obstacle);
+        }
+        sent
+    }
+
+    fn send_attempt(
+        &mut self,
+        now: Time,
+        id: CallId,
+        cx: &mut CallCtx<'_>,
+    ) -> Result<(), Obstacle> {
+        let Some(call) = self.calls.get_mut(&id) else { return Ok(()) };
         if self.pools.is_loading(now, &call.wanted, cx.source) {
-            call.awaits_policy = true;
-            return self.wait(now, id, BUSY_WAIT, cx);
+            return Err(Obstacle::PolicyLoading);
         }
 
-        call.awaits_policy = false;
         let (source, seed) = (cx.source, self.seed);
         let instance =
             |policy: &PolicyRef, saved: Option<&Snapshot>| source.open(policy, seed, saved);
         let found =
             pool_for(now, (&mut self.pools, &mut self.states), self.node, call, cx, instance);
-        let Some((pool_id, scope, pool)) = found else {
-            call.no_agents_since.get_or_insert(now);
-            return self.wait(now, id, BUSY_WAIT, cx);
-        };
+        let (pool_id, scope, pool) = found.ok_or(Obstacle::NoAgents)?;
 
-        call.no_agents_since = None;
-        let (candidate, choice) = match call.choose(now, pool, cx.failures.of(&call.wanted)) {
+        let mut full =
+            self.backlog.get(&call.wanted).map(PoolQueue::full_agents).unwrap_or_default();
+        full.extend(&call.refused_by);
+        let are_all_full = full.len() >= pool.table().members().len()
+            && pool.table().rows().all(|(one, _open)| full.contains(&one.agent));
+        if are_all_full || call.refused_by.len() + call.too_late_for.len() >= REFUSALS_MAX {
+            return Err(Obstacle::AllFull);
+        }
+
+        full.extend(&call.too_late_for);
+        let (candidate, choice) = match call.choose(now, pool, cx.failures.of(&call.wanted), &full)
+        {
             Selection::Agent(candidate, choice) => (candidate, choice),
-            Selection::Declined(epoch) if call.refused_by.is_empty() => {
-                let delay = BUSY_WAIT * 2_u32.pow(call.declines.min(DECLINE_DOUBLINGS_MAX));
-                if let Some(stats) =
-                    self.version_stats.get_mut(scope).filter(|_| call.declines == 0)
+            Selection::Declined(epoch) if full.is_empty() => {
+                if !call.was_declined
+                    && let Some(stats) = self.version_stats.get_mut(scope)
                 {
                     stats.record_answer(epoch, false, false);
                 }
-                call.declines += 1;
+                call.was_declined = true;
                 call.decided_by = Some((scope, epoch));
-                return self.wait(now, id, delay, cx);
+                return Err(Obstacle::Declined);
             }
-            Selection::Declined(_) | Selection::AllRefused => {
-                return self.wait(now, id, BUSY_WAIT, cx);
-            }
+            Selection::Declined(_) | Selection::ChoicesFull => return Err(Obstacle::ChoicesFull),
         };
 
         let recorded = choice.as_ref().and_then(|choice| {
@@ -105,7 +124,7 @@ impl Calls {
             self.recorder.get_mut(scope)?.decided(&call.wanted, pool, choice, &call.work(now, &[]))
         });
         call.attempts += 1;
-        call.declines = 0;
+        call.was_declined = false;
         call.decided_by = choice.as_ref().map(|choice| (scope, choice.epoch));
         let epoch = choice.as_ref().map_or(pool.active().epoch, |choice| choice.epoch);
         let Candidate { agent, incarnation, node, .. } = candidate;
@@ -129,9 +148,12 @@ impl Calls {
         let decided = choice.as_ref().map(|choice| choice.decided);
         call.current = Some(Attempt { target, pool: pool_id, scope, decided, epoch, recorded });
 
+        self.backlog.on_sent(&call.wanted, id, agent);
+
         let mut spec = Box::new(call.spec.clone());
-        if spec.http.as_ref().is_some_and(|http| http.blob.is_some()) {
-            spec.body.clear();
+        if spec.http.as_deref().and_then(Passthrough::large_body_bytes).is_some() {
+            // Clearing a clone would keep the whole body in memory.
+            spec.body = Bytes::new();
         }
         self.effects.push_back(CallEffect::Dispatch {
             call: id,
@@ -142,25 +164,7 @@ impl Calls {
             timeout: call.deadline.since(now),
             spec,
         });
-        true
-    }
-
-    /// Routes the call again after `delay`, or ends an HTTP request that has waited too long.
-    /// Returns false, because no attempt was sent.
-    fn wait(&mut self, now: Time, id: CallId, delay: Duration, cx: &mut CallCtx<'_>) -> bool {
-        let is_overdue = |call: &Call| {
-            call.spec.http.is_some()
-                && (call.started_at + HTTP_WAIT_MAX <= now
-                    || call.no_agents_since.is_some_and(|since| since + HTTP_NO_AGENT_MAX <= now))
-        };
-        if let Some(call) = self.calls.get(&id).filter(|call| is_overdue(call)) {
-            let error = RequestError::Unavailable(call.wait_reason());
-            self.abandon(now, id, Outcome::Timeout);
-            self.finish(now, id, Err(error), cx);
-        } else {
-            self.waiting.set(id, now + delay);
-        }
-        false
+        Ok(())
     }
 }
 
@@ -259,41 +263,46 @@ impl Call {
     fn work<'a>(&'a self, now: Time, skip: &'a [Slot]) -> WorkItem<'a> {
         let http = self.spec.http.as_deref();
         let inline = u64::try_from(self.spec.body.len()).unwrap_or(u64::MAX);
+        let large = http.and_then(Passthrough::large_body_bytes);
+        let shown = if large.is_some() { PREFIX_BYTES_MAX } else { usize::MAX };
         WorkItem {
             kind: WorkKind::Call,
             key: self.inputs.key,
             rollout_key: Some(self.key),
             cost: self.inputs.cost,
-            size: http.and_then(|http| http.blob).map_or(inline, |(_digest, size)| size),
+            size: large.unwrap_or(inline),
             priority: PRIORITY,
             attempt: self.attempts + 1,
             labels: &self.inputs.labels,
             fairness_key: None,
             headers: http.map_or(&[], |http| &http.head.headers),
-            input: &self.spec.body,
+            input: &self.spec.body[..shown.min(self.spec.body.len())],
             skip,
             now,
         }
     }
 
-    /// Chooses the agent for the next attempt.
-    fn choose(&self, now: Time, pool: &mut Pool, failures: &FailureControl) -> Selection {
-        if self.refused_by.len() >= REFUSALS_MAX {
-            return Selection::AllRefused;
-        }
+    /// Chooses the agent for the next attempt, among those that are not `full`.
+    fn choose(
+        &self,
+        now: Time,
+        pool: &mut Pool,
+        failures: &FailureControl,
+        full: &BTreeSet<AgentId>,
+    ) -> Selection {
         let avoid = self.avoid.filter(|_agent| pool.table().members().len() > 1);
         pool.pace(PICKS_LEASED);
 
         // A policy that can decline may have reasons, such as a zone, so the host never overrules it.
         if let Some(epoch) = pool.selective_epoch(&self.work(now, &[])) {
             let choice = self
-                .ask(now, pool, avoid)
-                .or_else(|| avoid.and_then(|_failed| self.ask(now, pool, None)));
+                .ask(now, pool, full, avoid)
+                .or_else(|| avoid.and_then(|_failed| self.ask(now, pool, full, None)));
             let chosen = |choice: Choice| Selection::Agent(choice.candidate.clone(), Some(choice));
             return choice.map_or(Selection::Declined(epoch), chosen);
         }
 
-        let is_allowed = |agent| Some(agent) != avoid && !self.refused_by.contains(&agent);
+        let is_allowed = |agent| Some(agent) != avoid && !full.contains(&agent);
         let probe = |agent| {
             let candidate = pool.table().at(pool.table().slot_of(agent)?)?;
             (is_allowed(agent) && failures.is_probing(now, agent)).then(|| candidate.clone())
@@ -307,56 +316,29 @@ impl Call {
             return Selection::Agent(probed, None);
         }
 
-        if let Some(choice) = self.ask(now, pool, avoid) {
+        if let Some(choice) = self.ask(now, pool, full, avoid) {
             return Selection::Agent(choice.candidate.clone(), Some(choice));
         }
         // The balancer insists on the agent that just failed.
         let other =
             pool.table().rows().find(|(one, _open)| avoid.is_some() && is_allowed(one.agent));
-        other.map_or(Selection::AllRefused, |(one, _open)| Selection::Agent(one.clone(), None))
+        other.map_or(Selection::ChoicesFull, |(one, _open)| Selection::Agent(one.clone(), None))
     }
 
-    /// Asks the balancer for an agent that has not refused the call, and is not `avoid`.
-    fn ask(&self, now: Time, pool: &mut Pool, avoid: Option<AgentId>) -> Option<Choice> {
+    /// Asks the balancer for an agent that is neither full nor `avoid`.
+    fn ask(
+        &self,
+        now: Time,
+        pool: &mut Pool,
+        full: &BTreeSet<AgentId>,
+        avoid: Option<AgentId>,
+    ) -> Option<Choice> {
         let table = pool.table();
-        let unwanted = self.refused_by.iter().chain(&avoid);
+        let unwanted = full.iter().chain(&avoid);
         let slots = unwanted.filter_map(|agent| table.slot_of(*agent));
         let skip: Vec<Slot> = slots.filter(|slot| table.at(*slot).is_some()).collect();
 
-        let is_allowed = |agent| Some(agent) != avoid && !self.refused_by.contains(&agent);
+        let is_allowed = |agent| Some(agent) != avoid && !full.contains(&agent);
         choose_among(pool, &self.work(now, &skip), is_allowed)
-    }
-
-    /// Explains why no attempt is running.
-    fn wait_reason(&self) -> String {
-        let wanted = &Requirements { passthrough: false, ..Requirements::clone(&self.wanted) };
-        if self.awaits_policy {
-            format!(
-                "this node has not loaded the policy for {wanted} yet; check `quorate policy ls`"
-            )
-        } else if self.declines > 0 && self.no_agents_since.is_none() {
-            format!("the policy declined every agent with {wanted}; check `quorate policy ls`")
-        } else if !self.wanted.passthrough {
-            format!(
-                "no reachable agent that takes calls has {wanted} (an external worker must register \
-                 with `calls`); check `quorate agent ls`"
-            )
-        } else if self.no_agents_since.is_some() {
-            format!(
-                "no agent with {wanted} takes HTTP requests now; check `quorate agent ls`, and that \
-                 the server behind each `quorate agent proxy` runs"
-            )
-        } else {
-            format!("every agent with {wanted} stayed busy, so the request has not started")
-        }
-    }
-
-    pub(super) fn timeout_reason(&self) -> String {
-        match self.attempts {
-            0 => self.wait_reason(),
-            attempts => {
-                format!("no reply after {attempts} attempt(s) on agents with {}", self.wanted)
-            }
-        }
     }
 }

@@ -3,6 +3,7 @@
 mod compat;
 mod retries;
 mod scale;
+mod waiting;
 
 use bytes::Bytes;
 use quorate_types::passthrough::{Passthrough, RequestHead, ResponseHead};

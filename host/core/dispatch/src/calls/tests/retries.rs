@@ -277,10 +277,11 @@ fn policy_is_asked_only_when_every_agent_is_busy() {
     assert!(matches!(router.ended[..], [Err(RequestError::Busy { .. })]));
 
     let mut patient = Router::new(1, "round-robin", handler());
-    patient.start(false);
+    let spec = CallSpec { deadline_ms: 60_000, ..spec(false) };
+    patient.step(|calls, now, cx| calls.start(now, CALL, spec, cx));
     for _round in 0..50 {
         patient.answer(Delivery::Busy);
-        patient.advance(5);
+        patient.advance(250);
     }
     patient.answer(Delivery::Done(0));
     assert_eq!(patient.ended, [Ok(51)], "refusals do not use up attempts");
@@ -299,12 +300,12 @@ fn hanging_agent_is_ejected_and_timeout_says_whether_a_retry_is_safe() {
     assert_eq!(router.failures.ejected().count(), 1);
 }
 
-/// Makes `count` calls that the only agent refuses, and lets their delay pass.
+/// Makes `count` calls, of which the only agent refuses the first, and lets their delay pass.
 fn overload(router: &mut Router, count: usize) {
-    for _call in 0..count {
-        router.start(false);
-        router.answer(Delivery::Busy);
-    }
+    router.start(false);
+    router.answer(Delivery::Busy);
+    (1..count).for_each(|_call| router.start(false));
+    assert!(router.sent.is_empty(), "the other calls wait without an attempt");
     router.advance(5);
 }
 
@@ -313,18 +314,23 @@ fn busy_pool_retries_its_oldest_calls_as_capacity_returns() {
     let mut router = Router::planning(1, &[Action::Requeue]);
     overload(&mut router, 100);
     let sent = |router: &Router| router.sent.iter().map(|sent| sent.0.0).collect::<Vec<_>>();
-    assert_eq!(sent(&router), [1, 2, 3, 4, 5, 6, 7, 8]);
+    assert_eq!(sent(&router), [1]);
+    router.advance(5);
+    router.advance(5);
+    assert_eq!(sent(&router), [1, 2, 3, 4, 5, 6, 7], "more leave while none is refused");
     router.answer(Delivery::Done(0));
-    router.step(|calls, now, cx| calls.cancel(now, CallId(9), cx.failures));
+    router.step(|calls, now, cx| calls.cancel(now, CallId(8), cx.failures));
     router.advance(0);
-    assert_eq!(sent(&router), [2, 3, 4, 5, 6, 7, 8, 10], "one leaves for each that ends");
+    assert_eq!(sent(&router), [2, 3, 4, 5, 6, 7, 9], "one leaves for each that ends");
 
     while !router.sent.is_empty() {
         router.answer(Delivery::Busy);
     }
-    assert_eq!(router.calls.poll_timeout(), Some(router.now + BUSY_WAIT));
-    router.advance(5);
-    assert_eq!(sent(&router), [2, 3, 4, 5, 6, 7, 8, 10], "refused calls keep their places");
+    router.advance(19);
+    assert!(router.sent.is_empty(), "the next probe comes later");
+    router.advance(1);
+    router.advance(10);
+    assert_eq!(sent(&router), [2, 3, 4], "refused calls keep their places");
 
     while !router.sent.is_empty() {
         router.answer(Delivery::Done(0));
@@ -341,8 +347,9 @@ fn new_call_is_refused_only_behind_a_standing_queue_that_outlasts_it() {
         let mut router = Router::planning(1, &[Action::Requeue]);
         overload(&mut router, 400);
         for _wait in 0..ms / 5 {
-            for nth in 0..router.sent.len() {
-                router.answer(if nth < rate { Delivery::Done(0) } else { Delivery::Busy });
+            // The refusals come at once, and so before the replies.
+            for left in (0..router.sent.len()).rev() {
+                router.answer(if left < rate { Delivery::Done(0) } else { Delivery::Busy });
             }
             router.advance(5);
         }
