@@ -129,6 +129,7 @@ const KERNEL_MODULES: &[&str] = &[
     "agents",
     "leader",
     "plugins",
+    "streams",
     "swarms",
     // The modules that see several subsystems.
     "metrics",

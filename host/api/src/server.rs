@@ -27,6 +27,7 @@ pub(crate) mod sequence;
 pub(crate) mod spans;
 pub(crate) mod sse;
 pub(crate) mod state;
+pub(crate) mod subscription;
 pub(crate) mod wire;
 
 pub(crate) use error::{ApiError, ApiResult};

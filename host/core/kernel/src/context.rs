@@ -18,7 +18,7 @@ use quorate_ledger::{
 use quorate_types::ErrorCode;
 use quorate_types::plugin::Trust;
 use quorate_types::restriction::{Restriction, Restrictions};
-use quorate_types::service::NodePhase;
+use quorate_types::service::{NodePhase, StreamId, Topic};
 use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{
     AgentId, GroupId, Incarnation, Index, Lane, NodeId, Reply, Request, RequestError, TaskId, Term,
@@ -167,6 +167,16 @@ impl<'a> Ctx<'a> {
         let listed = || view.member_list().restrictions().get(&node);
         let found = state.restrictions.get(&node).or_else(listed).map(Arc::as_ref);
         found.filter(|_restriction| !self.config.faults.injected().restriction_ignored)
+    }
+
+    pub(crate) fn group_of_topic(&self, topic: &Topic) -> Result<GroupId, RequestError> {
+        let layout = self.config.layout;
+        match topic.stream() {
+            StreamId::Session(session) => Ok(session.group(layout)),
+            StreamId::Task(task) => layout
+                .group_of_task(task)
+                .ok_or_else(|| RequestError::NotFound(format!("task {task}"))),
+        }
     }
 
     /// The connected peers that are not worker nodes.

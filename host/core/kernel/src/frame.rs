@@ -1,6 +1,7 @@
 //! Frames on the `Control` and `Call` lanes, encoded as the CBOR pair `(version, body)`.
 
 mod compact;
+pub(crate) mod stream;
 pub(crate) mod swarm;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::compact::FEATURE_LEVEL_COMPACT_CALLS;
+use self::stream::StreamFrame;
 use self::swarm::SwarmFrame;
 use crate::io::DiskHealth;
 
@@ -60,6 +62,9 @@ pub(crate) enum Operation {
     /// Answer once no submission can commit any more under an earlier reservation of its keys. Needs
     /// feature level 27.
     FlushSubmissions,
+    /// Return a part of the streamed body of a call, whose current attempt the sender has. Needs
+    /// feature level 27.
+    CallBody { call: CallId, attempt: u32, offset: u64 },
 }
 
 /// The reason why a hosted agent's attempt ended without an answer from the agent.
@@ -272,6 +277,9 @@ pub(crate) enum CallFrame {
     LastChunk(CallId, u32, u64, Bytes),
     /// The caller has read this many bytes of an HTTP response's body. Needs feature level 26.
     Read { call: CallId, attempt: u32, bytes: u64 },
+    /// The pages of subscriptions, and their readers' reports. Needs feature level 27.
+    #[serde(rename = "t")]
+    Streams(StreamFrame),
 }
 
 /// A frame between the node that an external worker polls and its home. Needs feature level 13.

@@ -16,6 +16,7 @@ use quorate_types::passthrough::RequestHead;
 use quorate_types::plugin::{PluginOrigin, Trust};
 use quorate_types::progress::AgentUpdate;
 use quorate_types::rotation::SecretReport;
+use quorate_types::service::{Page, Topic};
 use quorate_types::session::Effects;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
@@ -60,6 +61,10 @@ impl DiskHealth {
 /// Identifies a request received by this node's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ApiRequestId(pub u64);
+
+/// Identifies a subscription of this node's API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SubscriptionId(pub u64);
 
 /// Pairs an effect with the input that reports its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -284,6 +289,19 @@ pub enum Input {
     CancelCall(CallId),
     /// The client has read this many bytes of an HTTP response's body.
     CallRead(CallId, u64),
+    /// A subscription from this node's API.
+    Subscribe {
+        /// The id that its pages will carry.
+        id: SubscriptionId,
+        /// The topic, with the position to start from.
+        topic: Box<Topic>,
+        /// The time allowed to reach the leader.
+        timeout: Duration,
+    },
+    /// The reader of a subscription has gone.
+    Unsubscribe(SubscriptionId),
+    /// The reader has taken pages of this total size.
+    PagesRead(SubscriptionId, u64),
     /// A peer connected, disconnected, or sent a frame on the `Gossip`, `Call` or `Control` lane.
     Network(NetworkEvent),
     /// The peer's next connection passes through a relay, or no longer does.
@@ -366,6 +384,8 @@ pub enum Effect {
     Respond(ApiRequestId, Result<Reply, RequestError>),
     /// Send an event to a call's client. `Done` or an error is the last event.
     CallEvent(CallId, Result<CallEvent, RequestError>),
+    /// Send a page to a subscription's reader. No page follows an error.
+    Page(SubscriptionId, Result<Page, RequestError>),
     /// Send a frame, with no guarantee of delivery.
     Send(NodeId, Lane, Bytes),
     /// Send this peer's frames through a server, because the link to it is cut, or stop doing so.

@@ -36,6 +36,7 @@ use crate::metrics::KernelMetrics;
 use crate::plugins::Plugins;
 use crate::request::Requests;
 use crate::routing::Routing;
+use crate::streams::Streams;
 use crate::swarms::Swarms;
 
 /// The state machine of one node.
@@ -67,6 +68,7 @@ impl Kernel {
         let balancer = plugins.versions(PolicyKind::Balancer);
         let subsystems = Subsystems {
             requests: Requests::new(config.boot),
+            streams: Streams::new(config.boot),
             swarms: Swarms::new(config.boot),
             cluster: Cluster::new(&config, now, rng.next_u64()),
             routing: Routing::new(&config, balancer, rng.next_u64(), &policy_state),
@@ -110,6 +112,11 @@ impl Kernel {
             Input::Call { id, spec } => self.run(now, |s, cx| on_call(s, cx, id, *spec)),
             Input::CancelCall(id) => self.run(now, |s, cx| s.routing.cancel(cx, id)),
             Input::CallRead(id, bytes) => self.subsystems.routing.on_read(id, bytes),
+            Input::Subscribe { id, topic, timeout } => {
+                self.run(now, |s, cx| s.streams.subscribe(cx, id, *topic, timeout));
+            }
+            Input::Unsubscribe(id) => self.run(now, |s, cx| s.streams.unsubscribe(cx, id)),
+            Input::PagesRead(id, total) => self.run(now, |s, cx| s.streams.on_read(cx, id, total)),
             Input::Network(NetworkEvent::PeerUp(peer)) => self.on_peer_up(now, peer),
             Input::Network(NetworkEvent::PeerDown(peer, how)) => self.on_peer_gone(now, peer, how),
             Input::Network(NetworkEvent::Frame { from, lane, frame }) => {
@@ -242,6 +249,8 @@ impl Kernel {
         self.run(now, |s, cx| s.agents.hosted.tick_calls(cx));
         // After all calls on agents, so that a step's replies share one frame per node.
         self.run(now, |s, cx| s.swarms.flush(cx));
+        // After the retries, which may have published events or opened subscriptions.
+        self.run(now, |s, cx| s.streams.flush(cx));
         self.run(now, |s, cx| s.routing.save_policy_state(cx));
         // Routing, placement and gossip have consulted the failure policy since the first drain.
         self.drain_failure_events(now);
@@ -275,6 +284,7 @@ impl Kernel {
             s.cluster.poll_timeout(),
             s.plugins.poll_timeout(),
             s.routing.poll_timeout(),
+            s.streams.poll_timeout(),
             s.swarms.poll_timeout(),
             self.failures.poll_timeout(),
             self.outbox.proposals.poll_timeout(),
@@ -381,6 +391,7 @@ impl Kernel {
         }
         self.run(now, |s, cx| s.plugins.finish_activations(cx));
         self.run(now, |s, cx| s.leader.on_applied(cx, (group, index), events, agents_changed));
+        self.run(now, |s, cx| s.streams.on_applied(cx, group, events));
         self.run(now, |s, cx| s.agents.on_applied(cx, group, events));
         self.run(now, |s, cx| s.requests.serve_reads(cx, group));
     }
@@ -422,8 +433,12 @@ impl Kernel {
 
     fn on_leadership(&mut self, now: Now, group: GroupId, leadership: Leadership) {
         let was_leader = self.state.leads(group);
-        if self.state.leadership.insert(group, leadership) == Some(leadership) {
+        let previous = self.state.leadership.insert(group, leadership);
+        if previous == Some(leadership) {
             return;
+        }
+        if let Some(leader) = previous.and_then(|previous| previous.leader) {
+            self.run(now, |s, cx| s.streams.on_leader_gone(cx, group, leader));
         }
         self.run(now, |s, cx| s.cluster.on_leader_changed(cx, group));
         if self.state.leads(group) && !was_leader {
@@ -453,6 +468,7 @@ impl Kernel {
         self.run(now, |s, cx| s.cluster.on_peer_up(cx, peer));
         self.redirect_requests(now);
         self.subsystems.plugins.on_peer_up(now);
+        self.subsystems.streams.on_peer_up(now.mono, peer);
         if self.state.leadership.values().any(|known| known.leader == Some(peer)) {
             self.subsystems.agents.resend_updates();
         }
@@ -467,6 +483,7 @@ impl Kernel {
             s.routing.refresh(cx, &s.cluster);
             s.agents.cancel_calls_from(cx, peer);
             s.routing.on_peer_gone(cx, peer);
+            s.streams.on_peer_gone(cx, peer);
             s.swarms.on_peer_gone(cx, peer);
         });
         for id in self.subsystems.requests.sent_to(peer) {

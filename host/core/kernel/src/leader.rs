@@ -17,16 +17,14 @@ mod candidates;
 mod courier;
 mod credits;
 mod duties;
-mod events;
 mod handover;
 mod kv_leases;
-mod output;
 mod placement;
 mod results;
 mod resumer;
 mod round;
+mod round_timers;
 mod schedules;
-mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,14 +44,12 @@ use self::attempts::Plans;
 use self::courier::Courier;
 use self::credits::Offers;
 use self::duties::Proposal;
-use self::events::Streams;
 use self::handover::{Inbox, Renewals, TRANSFER_MAX, shorten};
 use self::kv_leases::KvLeases;
-use self::output::LiveOutput;
 use self::placement::Placement;
 use self::resumer::Resumer;
+use self::round_timers::RoundTimers;
 use self::schedules::Scheduler;
-use self::turns::Turns;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, lease_ended};
 use crate::frame::{ControlFrame, LeaseTimes, Timer};
@@ -195,11 +191,9 @@ impl LedGroup {
 pub(crate) struct Leader {
     groups: BTreeMap<GroupId, LedGroup>,
     placement: Placement,
-    turns: Turns,
+    round_timers: RoundTimers,
     offers: Offers,
     handovers: Inbox,
-    output: LiveOutput,
-    streams: Streams,
     /// Leases granted under this node's leadership since the node started.
     leases_granted: u64,
 }
@@ -209,23 +203,17 @@ impl Leader {
         Self {
             groups: BTreeMap::new(),
             placement: Placement::new(config, versions),
-            turns: Turns::default(),
+            round_timers: RoundTimers::default(),
             offers: Offers::default(),
             handovers: Inbox::default(),
-            output: LiveOutput::default(),
-            streams: Streams::default(),
             leases_granted: 0,
         }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         let groups = self.groups.values().filter_map(LedGroup::poll_timeout);
-        let others = [
-            self.turns.poll_timeout(),
-            self.placement.pools.poll_timeout(),
-            self.streams.poll_timeout(),
-        ];
-        groups.chain(others.into_iter().flatten()).chain(self.output.poll_timeout()).min()
+        let others = [self.round_timers.poll_timeout(), self.placement.pools.poll_timeout()];
+        groups.chain(others.into_iter().flatten()).min()
     }
 
     pub(crate) const fn leases_granted(&self) -> u64 {
@@ -255,9 +243,6 @@ impl Leader {
                 (None, _) => {}
             },
             ToLeader::EndAttempt(report) => self.end_attempt(cx, report),
-            ToLeader::Output(id, task, request) => self.output.serve(cx, id, task, request),
-            ToLeader::Publish(id, publication) => self.streams.publish(cx, id, *publication),
-            ToLeader::ReadEvents(id, group, query) => self.streams.read(cx, id, group, *query),
             ToLeader::Delivered(shipment, is_committed) => {
                 if let Some(led) = self.groups.get_mut(&shipment.from) {
                     led.courier.on_result(cx.now.mono, shipment, is_committed);
@@ -301,13 +286,11 @@ impl Leader {
                 }
             }
             self.placement.abandon(cx, group);
-            self.output.abandon(cx, group);
-            self.streams.abandon(cx, group);
         }
         self.invalidate_placement();
         if self.groups.is_empty() {
             self.offers.clear();
-            (self.turns, self.placement.vacancies) = Default::default();
+            (self.round_timers, self.placement.vacancies) = Default::default();
             // The policy state would go stale while another node sees the outcomes.
             self.placement.pools.clear();
         }
@@ -340,7 +323,7 @@ impl Leader {
 
     /// Makes the next tick look for assignable tasks.
     pub(crate) const fn invalidate_placement(&mut self) {
-        self.turns.invalidate();
+        self.round_timers.invalidate();
     }
 
     /// Tracks the leases that the entries of any group granted or ended.
@@ -362,20 +345,19 @@ impl Leader {
             self.groups.values_mut().for_each(|led| led.adoption_stale = true);
         }
         if events.is_empty() {
-            self.turns.retain_tasks(|task| cx.view.timeouts(task).is_some());
+            self.round_timers.retain_tasks(|task| cx.view.timeouts(task).is_some());
         }
         for event in events {
             let EventKind::Task { task, state, agent, .. } = event else { continue };
             if let (TaskState::Leased, Some(agent)) = (state, agent) {
                 self.offers.on_granted(*agent, (group, index));
                 if !self.groups.contains_key(&group) {
-                    self.turns.on_claimed(*agent);
+                    self.round_timers.on_claimed(*agent);
                 }
             }
-            self.turns.on_task_event(*task);
+            self.round_timers.on_task_event(*task);
             self.on_task_event(cx, group, *task, *state);
         }
-        self.streams.on_applied(cx, group);
         if let (Some(led), Some(ledger)) = (self.groups.get_mut(&group), cx.view.group(group)) {
             led.kv_leases.sync(cx.now.mono, ledger);
         }
@@ -387,8 +369,6 @@ impl Leader {
             timers.cancel_range((task, Token(0))..=(task, Token(u64::MAX)));
         }
         led.plans.on_task_event(task);
-        self.output.on_task_event(cx, task);
-        self.streams.on_task_event(cx, task);
         if state == TaskState::Leased {
             if let Some(lease) = cx.view.lease(task) {
                 led.start_timers(cx, &lease);

@@ -15,6 +15,7 @@
 //! | `cluster` | Gossip, membership changes, the feature level and leader balancing |
 //! | `plugins` | Activation, download and staged rollout of components |
 //! | `routing` | Calls made at this node, and the index of agents that can serve them |
+//! | `streams` | Subscriptions, and the live events and output of the groups that this node leads |
 //! | `swarms` | Broadcasts and direct calls in flight, and the mailboxes of this node's agents |
 //!
 //! Subsystems borrow a `context`, which also lends them the failure policy, and request work with a
@@ -40,6 +41,7 @@ mod proposals;
 mod request;
 mod routing;
 mod screen;
+mod streams;
 mod swarms;
 
 pub use calendar::check_calendar;
@@ -51,8 +53,8 @@ pub use io::{
     ApiRequestId, ArchiveLimits, Autopilot, CRASH_WINDOW, CRASHES_MAX, DiskHealth, DryRun, Effect,
     GroupChange, GroupChangeError, Input, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure,
     MemberConfig, MemberInfo, Now, PREPARED_CACHE_SIZE, Preparation, PreparationError,
-    PreparedComponent, RestartRule, StoredPacks, Supervisor, Ticket, WEIGHT_DEFAULT, WorkFailure,
-    WorkId, WorkOrder,
+    PreparedComponent, RestartRule, StoredPacks, SubscriptionId, Supervisor, Ticket,
+    WEIGHT_DEFAULT, WorkFailure, WorkId, WorkOrder,
 };
 pub use kernel::Kernel;
 pub use metrics::{KernelMetric, KernelMetrics};

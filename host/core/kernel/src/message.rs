@@ -19,10 +19,10 @@ use quorate_types::policy_slot::{PolicyKind, PolicySlotName};
 use quorate_types::progress::Progress;
 use quorate_types::rollout::Plan;
 use quorate_types::routing::Metrics;
-use quorate_types::service::{EventQuery, Publication, RolloutAction};
-use quorate_types::worker::{AttemptEnd, OutputPart, OutputPosition, WorkerCallId};
+use quorate_types::service::{Publication, RolloutAction, Topic};
+use quorate_types::worker::{AttemptEnd, OutputPart, WorkerCallId};
 use quorate_types::{
-    AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, LoadSample, NodeId,
+    AgentId, AgentSpec, CallId, CapabilitySet, Digest, GroupId, Incarnation, LoadSample, NodeId,
     PolicyEpoch, RequestError, TaskId, Time, Token,
 };
 
@@ -89,6 +89,10 @@ pub(crate) enum Purpose {
     SwarmBarrier,
     SwarmStepDown,
     Deliver(Shipment),
+    /// Open the subscription with this number.
+    Subscribe(u64, GroupId),
+    /// Fetch what answers this request from another node.
+    Relay(PendingId),
 }
 
 /// The messages of one shard for another, up to a number.
@@ -122,6 +126,8 @@ impl Purpose {
             Self::SwarmBarrier => Message::SwarmBarrier(result),
             Self::SwarmStepDown => Message::SwarmSteppedDown(result),
             Self::Deliver(shipment) => ToLeader::Delivered(shipment, result.is_ok()).into(),
+            Self::Subscribe(number, group) => ToStreams::Subscribed(number, group, result).into(),
+            Self::Relay(id) => ToRequests::Finish(id, result).into(),
         }
     }
 }
@@ -133,6 +139,7 @@ pub(crate) enum Message {
     Leader(ToLeader),
     Cluster(ToCluster),
     Plugins(ToPlugins),
+    Streams(ToStreams),
     /// An effect that waits for the messages posted before it.
     Effect(Effect),
     Control(ControlFrame),
@@ -147,6 +154,8 @@ pub(crate) enum Message {
     MetricsReported(Option<PendingId>, (AgentId, Incarnation), Metrics),
     /// This peer's gossip record of an agent's metrics has changed.
     MetricsChanged(NodeId, AgentId),
+    /// Reply to a node with a part of the body of the attempt that it has, from this offset.
+    ReadCallBody(PendingId, NodeId, (CallId, u32), u64),
     /// Reply with the labels and metrics of these agents.
     DescribeRouting(PendingId, Vec<AgentId>),
     /// An external worker now asks for no work, or with `false` asks for work again.
@@ -271,6 +280,7 @@ pub(crate) enum CallReport {
     Output { part: OutputPart, is_last: bool },
     Response { head: Option<ResponseHead>, part: OutputPart, is_last: bool },
     Defer { delay: Duration, reason: String },
+    ReadBody { offset: u64 },
 }
 
 #[derive(Debug)]
@@ -279,9 +289,6 @@ pub(crate) enum ToLeader {
     /// Renew a KV lease, and answer the request if one is given.
     RenewKvLease(Option<PendingId>, LeaseId),
     EndAttempt(AttemptReport),
-    Output(PendingId, TaskId, OutputRequest),
-    Publish(PendingId, Box<Publication>),
-    ReadEvents(PendingId, GroupId, Box<EventQuery>),
     /// The receiving shard has committed these messages, or with `false` may not have.
     Delivered(Shipment, bool),
     /// End these attempts of a shard's tasks, if they are in the namespace.
@@ -306,11 +313,22 @@ pub(crate) struct AttemptReport {
 }
 
 #[derive(Debug)]
+pub(crate) enum ToStreams {
+    /// Push a topic to the subscription that has this number at this node.
+    Subscribe(PendingId, (NodeId, u64), GroupId, Box<Topic>),
+    /// Answer the request with the topic's next page.
+    ReadOnce(PendingId, GroupId, Box<Topic>),
+    /// The leader's answer to one of this node's subscriptions.
+    Subscribed(u64, GroupId, OpResult),
+    Publish(PendingId, Box<Publication>),
+    Output(PendingId, TaskId, OutputRequest),
+}
+
+#[derive(Debug)]
 pub(crate) enum OutputRequest {
     SetProgress(Token, Progress),
     ReadProgress,
     Write(Token, OutputPart),
-    Read(OutputPosition),
 }
 
 /// The work of placement, by which submissions are paced.
@@ -405,7 +423,7 @@ macro_rules! into_message {
 }
 
 into_message!(Requests(ToRequests), Agents(ToAgents), Leader(ToLeader));
-into_message!(Cluster(ToCluster), Plugins(ToPlugins));
+into_message!(Cluster(ToCluster), Plugins(ToPlugins), Streams(ToStreams));
 
 #[derive(Debug)]
 pub(crate) struct ApplySpec {

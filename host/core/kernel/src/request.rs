@@ -25,6 +25,7 @@ mod repeats;
 mod route;
 mod secrets;
 mod sessions;
+mod streams;
 mod task_keys;
 mod tasks;
 mod worker;

@@ -84,6 +84,8 @@ pub(crate) fn check_operation(
     let deny = |reason: &str| Refusal::Denied(cx.view.system().denial(from, restriction, reason));
     let resources = match operation {
         Operation::NodeUp { .. } | Operation::Stopping(_) | Operation::Barrier => return Ok(()),
+        // Only the node that was sent the attempt gets an answer.
+        Operation::CallBody { .. } => return Ok(()),
         Operation::Unused(_) | Operation::Leave => return Err(deny("it holds no blobs")),
         Operation::ReserveKeys { .. }
         | Operation::ReleaseKeys { .. }
@@ -220,6 +222,7 @@ pub(crate) fn call(cx: &mut Ctx<'_>, from: NodeId, frame: CallFrame) -> Option<C
         // These count only from the node that was asked, or that has made the call.
         CallFrame::Abandon { .. }
         | CallFrame::Read { .. }
+        | CallFrame::Streams(_)
         | CallFrame::Update { .. }
         | CallFrame::LastChunk(..)
         | CallFrame::Relay(

@@ -239,6 +239,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                     self.parts.mailbox.inputs.push_always(Input::CancelCall(id));
                 }
             }
+            Effect::Page(id, page) => self.with_waiters(|waiters| waiters.send_page(id, page)),
             Effect::Send(to, Lane::Call, frame) => {
                 self.backlog.send(&self.parts.network, to, frame);
             }

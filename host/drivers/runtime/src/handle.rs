@@ -9,6 +9,7 @@ mod kv_watch;
 mod large_values;
 mod metrics;
 mod submitter;
+mod subscription;
 mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,12 +30,12 @@ use quorate_types::limits::FEATURE_LEVEL_TRACING;
 use quorate_types::metrics::Page;
 use quorate_types::restriction::Restrictions;
 use quorate_types::rotation::{Rotation, SecretId};
-use quorate_types::service::{GossipKeys, Keyring, NodePhase, ReplyFuture, Source};
+use quorate_types::service::{self, GossipKeys, Keyring, NodePhase, ReplyFuture, Source, Topic};
 use quorate_types::span::{ActiveSpan, Tracer};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     Digest, Disk, Event, EventRevision, GroupId, Network, NodeId, NodeService, Reply, Request,
-    RequestError, ShardLayout, TaskId, Time,
+    RequestError, Requirements, ShardLayout, TaskId, Time,
 };
 
 use crate::groups::Groups;
@@ -46,10 +47,12 @@ pub use backup::Origin;
 use call_stream::CallStream;
 use kv_watch::KvWatchStream;
 use submitter::Submitter;
+use subscription::Subscription;
 pub(crate) use waiters::Waiters;
 
 type Response = Result<Reply, RequestError>;
 type ResponseSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Response>;
+type PageItem = Result<service::Page, RequestError>;
 type CallItem = Result<CallEvent, RequestError>;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -236,6 +239,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         let span = self.telemetry.tracer().and_then(|tracer| spans::start_call(tracer, &call));
         call.parent = span.as_ref().map(ActiveSpan::id).filter(|_id| self.peers_trace());
         Box::new(CallStream::start(self.submitter(), call, span))
+    }
+
+    fn subscribe(&self, topic: Topic, deadline_ms: u64) -> Box<dyn Source<PageItem>> {
+        Box::new(Subscription::open(self.submitter(), topic, Duration::from_millis(deadline_ms)))
+    }
+
+    fn streams_bodies(&self, wanted: &Requirements) -> bool {
+        let system = self.parts.groups.view(GroupId::SYSTEM);
+        let profiles = system.agents_for(wanted).map(|agent| system.profile_of(agent));
+        let mut takers = profiles.filter(|profile| profile.passthrough).peekable();
+        takers.peek().is_some() && takers.all(|profile| profile.streamed_bodies)
     }
 
     fn put_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {

@@ -1,25 +1,26 @@
 //! `/v1/sessions`: sessions, their state, and signals and stops for their turns.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_types::access::Role;
 use quorate_types::http::{SessionSignalled, SignalSession, StopTurn};
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::service::{Consistency, SessionRequest, StateQuery, WorkflowRequest, op};
+use quorate_types::service::{Consistency, SessionRequest, StateQuery, Topic, WorkflowRequest, op};
 use quorate_types::session::{SessionId, SessionPage, SessionSettings, SessionView, StatePage};
 use quorate_types::workflow::Signal;
 use quorate_types::{Request, RequestError, TaskId, Token};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::queues::listing;
 use crate::routes::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
+use crate::server::subscription::Subscription;
 use crate::server::{ApiError, ApiResult, Input};
 
 /// The time that a signal gives its turn to begin the wait. A reader can see the event that asks
 /// for the signal just before that.
 const SIGNAL_WAIT_MS: u64 = 2_000;
-const SIGNAL_POLL: Duration = Duration::from_millis(25);
 
 /// The session in the path.
 pub(super) fn named(input: &Input) -> ApiResult<SessionId> {
@@ -145,7 +146,12 @@ async fn awaiting_turn(input: &Input, id: &SessionId, signal: &SignalSession) ->
         if !may_wait || Instant::now() >= until {
             break;
         }
-        tokio::time::sleep(SIGNAL_POLL).await;
+
+        let topic = Topic::Signal { session: id.clone(), turn, name: signal.name.clone() };
+        let mut moment = Subscription::new(Arc::clone(&input.api), topic, input.deadline());
+        if let Ok(Err(error)) = timeout_at(until, moment.next()).await {
+            return Err(error.into());
+        }
         session = read().await?;
     }
 

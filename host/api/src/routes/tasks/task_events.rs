@@ -2,14 +2,13 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::stream;
 use quorate_types::http::{EventInput, PublishEvents};
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::service::{Consistency, EventQuery, Publication, StreamId, op};
+use quorate_types::service::{Consistency, EventQuery, Page, Publication, StreamId, Topic, op};
 use quorate_types::session::SessionId;
-use quorate_types::task_event::{EventsPublished, TaskEvent, TaskEventKind};
+use quorate_types::task_event::{EventsPublished, TaskEvent};
 use quorate_types::{RequestError, TaskId};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -17,13 +16,11 @@ use super::journal::spec_of;
 use super::sessions::named;
 use crate::server::answer::Json;
 use crate::server::sse::{EventData, Events, sse};
-use crate::server::{ApiError, ApiResult, Input, Shared};
+use crate::server::subscription::Subscription;
+use crate::server::{ApiError, ApiResult, Closing, Input};
 
-/// The leader holds a read for three seconds.
-const READ_DEADLINE_MS: u64 = 5_000;
-const READ_PAUSE: Duration = Duration::from_millis(100);
-/// The failed reads in a row after which the stream ends, so that the client tries another node.
-const FAILURES_MAX: u32 = 3;
+/// The time without a leader after which the stream ends, so that the client tries another node.
+const OUTAGE_MS_MAX: u64 = 15_000;
 
 impl EventData for TaskEvent {
     const NAMES: &'static [&'static str] = &[];
@@ -73,21 +70,25 @@ async fn follow(
     let waits = input.params.flag("follow")?.unwrap_or(true);
     let permit = input.api.stream_permit()?;
 
-    // The first read precedes the response, so that a bad offset gets its status.
-    let query =
-        EventQuery { stream, turn, after, waits: false, consistency: Consistency::Linearizable };
-    let first = input.api.request_raw(op::task_events(query.clone()), input.deadline()).await;
-    let follower = Follower {
-        api: Arc::clone(&input.api),
-        query: EventQuery { waits, ..query },
-        unsent: first.map_err(explained)?.into(),
+    let query = EventQuery { stream, turn, after, waits, consistency: Consistency::Linearizable };
+    let mut follower = Follower {
+        pages: Subscription::new(Arc::clone(&input.api), Topic::Events(query), input.deadline()),
+        unsent: VecDeque::new(),
+        has_last_page: false,
+        // A reader that does not follow would take the end of the stream for its head.
+        closing: waits.then(|| input.api.closing()),
         _permit: permit,
     };
+
+    // The first page precedes the response, so that a bad offset gets its status.
+    let first = follower.pages.next().await.map_err(explained)?;
+    follower.take(first);
+    follower.pages.set_deadline(OUTAGE_MS_MAX);
 
     Ok(sse(stream::unfold(Some(follower), |follower| async move {
         let mut follower = follower?;
         let event = follower.next().await.transpose()?;
-        let goes_on = event.as_ref().is_ok_and(|event| !follower.ends_with(event));
+        let goes_on = event.is_ok();
         let item = event.map(|event| (Some(event.offset.to_string()), event)).map_err(explained);
         Some((item, goes_on.then_some(follower)))
     })))
@@ -101,56 +102,33 @@ fn explained(error: RequestError) -> ApiError {
 }
 
 struct Follower {
-    api: Shared,
-    /// Its `after` is the offset of the last event that was sent.
-    query: EventQuery,
+    pages: Subscription,
     unsent: VecDeque<TaskEvent>,
+    has_last_page: bool,
+    closing: Option<Closing>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Follower {
-    fn ends_with(&self, event: &TaskEvent) -> bool {
-        let is_one_task =
-            self.query.turn.is_some() || matches!(self.query.stream, StreamId::Task(_));
-        is_one_task && event.kind == TaskEventKind::End
+    fn take(&mut self, page: Page) {
+        self.has_last_page = self.pages.topic().ends_with(&page);
+        if let Page::Events(events) = page {
+            self.unsent = events.into();
+        }
     }
 
-    /// Returns the next event. `None` ends the stream, at shutdown or once a read has caught up.
+    /// Returns the next event. `None` ends the stream, after the last page or at shutdown.
     async fn next(&mut self) -> Result<Option<TaskEvent>, RequestError> {
-        loop {
-            if let Some(event) = self.unsent.pop_front() {
-                self.query.after = event.offset;
-                return Ok(Some(event));
-            }
-
-            let mut closing = self.api.closing();
-            self.unsent = tokio::select! {
-                page = self.read() => page?.into(),
-                // A reader that does not follow would take the end of the stream for its head.
-                () = closing.wait(), if self.query.waits => return Ok(None),
+        while self.unsent.is_empty() && !self.has_last_page {
+            let page = match &mut self.closing {
+                Some(closing) => tokio::select! {
+                    page = self.pages.next() => page?,
+                    () = closing.wait() => return Ok(None),
+                },
+                None => self.pages.next().await?,
             };
-            if self.unsent.is_empty() && !self.query.waits {
-                return Ok(None);
-            }
+            self.take(page);
         }
-    }
-
-    async fn read(&self) -> Result<Vec<TaskEvent>, RequestError> {
-        let mut consistency =
-            if self.query.waits { Consistency::Stale } else { Consistency::Linearizable };
-        for _failure in 1..FAILURES_MAX {
-            if let Ok(page) = self.read_at(consistency).await {
-                return Ok(page);
-            }
-            // A deposed leader may not know the offset yet.
-            consistency = Consistency::Linearizable;
-            tokio::time::sleep(READ_PAUSE).await;
-        }
-        self.read_at(consistency).await
-    }
-
-    async fn read_at(&self, consistency: Consistency) -> Result<Vec<TaskEvent>, RequestError> {
-        let request = op::task_events(EventQuery { consistency, ..self.query.clone() });
-        self.api.request_raw(request, READ_DEADLINE_MS).await
+        Ok(self.unsent.pop_front())
     }
 }

@@ -12,20 +12,19 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use quorate_types::http::OutputChunk;
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::service::op;
+use quorate_types::service::{Page, Topic};
 use quorate_types::worker::{OutputPart, OutputPosition};
-use quorate_types::{Payload, TaskId, TaskState};
+use quorate_types::{Payload, TaskState};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::task_watch;
 use crate::server::sse::{EventData, Events, Item, sse};
 use crate::server::state::timed_out;
+use crate::server::subscription::Subscription;
 use crate::server::wire::OneTask;
-use crate::server::{Api, ApiError, ApiResult, Input, Shared};
+use crate::server::{Api, ApiError, ApiResult, DEADLINE_MS_DEFAULT, Input, Shared};
 
-/// The leader holds a read for a second.
-const READ_DEADLINE_MS: u64 = 3_000;
 /// The pause after a failed read, such as in an election or below the feature level.
 const READ_PAUSE: Duration = Duration::from_millis(500);
 /// A large result may have to come from another node.
@@ -54,7 +53,7 @@ impl EventData for OutputEvent {
 
 struct Follower {
     api: Shared,
-    id: TaskId,
+    parts: Subscription,
     states: BoxStream<'static, Item<OneTask>>,
     may_have_output: bool,
     /// The end of the output that was sent, and the bytes that follow it.
@@ -69,12 +68,15 @@ pub(crate) async fn follow(input: &Input) -> ApiResult<Events<OutputEvent>> {
         let next = "also give the `attempt` of the last event, or omit both to start over";
         return Err(ApiError::invalid("`offset` needs `attempt`", next));
     }
+
+    let position = OutputPosition { attempt: attempt.unwrap_or(0), offset: offset.unwrap_or(0) };
+    let topic = Topic::Output(input.id()?, position);
     let follower = Follower {
         api: Arc::clone(&input.api),
-        id: input.id()?,
+        parts: Subscription::new(Arc::clone(&input.api), topic, DEADLINE_MS_DEFAULT),
         states: task_watch::states(input).await?,
         may_have_output: false,
-        position: OutputPosition { attempt: attempt.unwrap_or(0), offset: offset.unwrap_or(0) },
+        position,
         unsent: None,
         ended: None,
     };
@@ -106,7 +108,7 @@ impl Follower {
                     let Some((_id, response)) = state.transpose()? else { return Ok(None) };
                     self.on_state(response).await?;
                 }
-                (attempt, part) = read(&self.api, self.id, self.position), if self.may_have_output => {
+                (attempt, part) = read(&mut self.parts), if self.may_have_output => {
                     self.position = OutputPosition { attempt, offset: part.offset };
                     self.unsent = Some(part.bytes);
                 }
@@ -140,16 +142,13 @@ pub(crate) fn split_event(bytes: &mut Bytes) -> Bytes {
     bytes.split_to(bytes.len().min(INLINE_BYTES_MAX))
 }
 
-/// Waits for the output after `position`. The result makes up for failed reads.
-async fn read(api: &Api, id: TaskId, position: OutputPosition) -> (u32, OutputPart) {
+/// Waits for the next output. The result makes up for failed reads.
+async fn read(parts: &mut Subscription) -> (u32, OutputPart) {
     loop {
-        let request = op::read_output(id, position);
-        match api.request_raw(request, READ_DEADLINE_MS).await {
-            // A deposed leader may still have an earlier attempt.
-            Ok(Some(found)) if found.0 >= position.attempt => return found,
-            Ok(None) => {}
-            Ok(_) | Err(_) => tokio::time::sleep(READ_PAUSE).await,
+        if let Ok(Page::Output(attempt, part)) = parts.next().await {
+            return (attempt, part);
         }
+        tokio::time::sleep(READ_PAUSE).await;
     }
 }
 

@@ -5,6 +5,7 @@
 //! that has less time left. A call that has hardly waited always starts, because it may be a
 //! cheaper one than the others, and because only a call that runs can correct the measurement.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,8 @@ use crate::frame::{CallFrame, CallUpdate, FEATURE_LEVEL_COMPACT_CALLS};
 const FEATURE_LEVEL_CALL_TIMING: u32 = 17;
 /// Calls that may wait for each slot of an agent, besides the running one (a bulkhead).
 pub(super) const QUEUED_PER_SLOT: u32 = 3;
+/// A call that has waited this long has found every agent full.
+const STARVED_AFTER: Duration = Duration::from_millis(100);
 
 /// An attempt that has reached its agent's node.
 pub(crate) struct CallAttempt {
@@ -27,6 +30,25 @@ pub(crate) struct CallAttempt {
     pub(crate) agent: (AgentId, Incarnation),
     pub(crate) timeout: Duration,
     pub(crate) spec: CallSpec,
+}
+
+impl CallAttempt {
+    /// Whether an agent that is at its `limit` takes the attempt all the same. `held` has the node
+    /// of each call that the agent has.
+    ///
+    /// A node refills a slot as soon as its own call ends, and so would keep that slot for ever.
+    /// Another node's waiting calls may therefore exceed the limit, up to an equal share of it.
+    pub(super) fn is_owed_a_slot(&self, limit: usize, held: impl Iterator<Item = NodeId>) -> bool {
+        let waited = Duration::from_millis(self.spec.deadline_ms).saturating_sub(self.timeout);
+        if !self.key.is_routed() || waited < STARVED_AFTER {
+            return false;
+        }
+
+        let held: Vec<_> = held.collect();
+        let own = held.iter().filter(|node| **node == self.key.from).count();
+        let nodes: BTreeSet<_> = held.iter().chain([&self.key.from]).collect();
+        held.len() < 2 * limit && own < (limit / nodes.len()).max(1)
+    }
 }
 
 /// Identifies one attempt of a call across the cluster.

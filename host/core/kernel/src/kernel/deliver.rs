@@ -26,6 +26,7 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
         Message::Leader(message) => s.leader.receive(cx, &s.cluster, message),
         Message::Cluster(message) => s.cluster.receive(cx, &s.requests, message),
         Message::Plugins(message) => s.plugins.receive(cx, &s.agents, &mut s.routing, message),
+        Message::Streams(message) => s.streams.receive(cx, message),
         Message::Effect(effect) => cx.emit(effect),
         Message::Control(frame) => on_control_frame(s, cx, own, frame),
         Message::Call(frame) => on_call_frame(s, cx, own, frame),
@@ -49,6 +50,12 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
         }
         Message::MetricsChanged(node, agent) => {
             s.routing.on_metrics_changed(cx, &s.cluster, node, agent);
+        }
+        Message::ReadCallBody(id, from, attempt, offset) => {
+            match s.routing.calls().body_part(from, attempt, offset) {
+                Ok(part) => cx.reply(id, Reply::Body(part)),
+                Err(error) => cx.reject(id, error),
+            }
         }
         Message::DescribeRouting(id, agents) => {
             cx.reply(id, Reply::AgentRouting(s.routing.describe(cx, &s.cluster, &agents)));
@@ -289,6 +296,7 @@ fn on_call_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: Call
         CallFrame::Read { call, attempt, bytes } => {
             s.agents.on_response_read(cx, CallKey { from, call, attempt }, bytes);
         }
+        CallFrame::Streams(frame) => s.streams.on_frame(cx, from, frame),
         CallFrame::Swarm(frame) => s.swarms.on_frame(cx, &mut s.agents, from, frame),
         CallFrame::Update { call, update, .. } if from == cx.config.node && Swarms::owns(call) => {
             s.swarms.on_call_update(cx, &mut s.agents, call, update);

@@ -9,6 +9,7 @@ use crate::leader::Leader;
 use crate::plugins::Plugins;
 use crate::request::Requests;
 use crate::routing::Routing;
+use crate::streams::Streams;
 use crate::swarms::Swarms;
 
 pub(super) struct Subsystems {
@@ -18,6 +19,7 @@ pub(super) struct Subsystems {
     pub(super) cluster: Cluster,
     pub(super) plugins: Plugins,
     pub(super) routing: Routing,
+    pub(super) streams: Streams,
     pub(super) swarms: Swarms,
 }
 

@@ -41,6 +41,7 @@ mod scopes;
 mod secrets;
 mod shards;
 mod stale_views;
+mod subscriptions;
 mod swarms;
 mod task_keys;
 mod task_limits;
@@ -110,6 +111,7 @@ struct Harness {
     last_id: u64,
     responses: Vec<(ApiRequestId, Result<Reply, RequestError>)>,
     events: Vec<Result<CallEvent, RequestError>>,
+    pages: Vec<(crate::SubscriptionId, Result<quorate_types::service::Page, RequestError>)>,
     cluster_events: Vec<ClusterEventKind>,
     /// While this is `Some`, proposals collect here instead of committing.
     held: Option<Vec<Effect>>,
@@ -232,6 +234,7 @@ impl Harness {
             last_id: 0,
             responses: Vec::new(),
             events: Vec::new(),
+            pages: Vec::new(),
             cluster_events: Vec::new(),
             held: None,
             omit_events: false,
@@ -308,6 +311,7 @@ impl Harness {
                 }
                 Effect::Respond(id, result) => self.responses.push((id, result)),
                 Effect::CallEvent(_call, event) => self.events.push(event),
+                Effect::Page(id, page) => self.pages.push((id, page)),
                 Effect::StartWork(work, order) => {
                     self.work.push((work, *order));
                     if !self.queue_work {

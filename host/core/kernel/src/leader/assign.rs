@@ -24,11 +24,11 @@ impl Leader {
         routing: &mut Routing,
         shards: Vec<GroupId>,
     ) {
-        let is_due = self.turns.start_round(cx.now.mono);
+        let is_due = self.round_timers.start_round(cx.now.mono);
         // One round per entry is cheaper than one per step, and sees more tasks and free slots.
         if !shards.is_empty() && shards.iter().all(|shard| cx.is_committing(*shard)) {
             if is_due {
-                self.turns.invalidate();
+                self.round_timers.invalidate();
             }
             return;
         }
@@ -54,12 +54,12 @@ impl Leader {
             let Some(shard) = cx.view.group(*group) else { return false };
             let time = cx.ledger_time(*group);
             if let Some(at) = shard.next_ready(time) {
-                self.turns.wake_after(cx.now.mono, at.since(time));
+                self.round_timers.wake_after(cx.now.mono, at.since(time));
             }
             self.placement.can_assign(shard)
         });
         let round =
-            Round::new(&shards, cluster, &self.offers, &mut self.placement, &mut self.turns);
+            Round::new(&shards, cluster, &self.offers, &mut self.placement, &mut self.round_timers);
         let mut is_full = false;
         for (group, batch) in round.run(cx, routing) {
             let Some(led) = self.groups.get_mut(&group) else { continue };

@@ -89,7 +89,7 @@ pub(super) struct Capacity<'a> {
     /// Leases and assignments in flight.
     pub(super) held: u32,
     /// The shards that have placed a task that this agent could have taken, one bit each.
-    pub(super) in_turn: u128,
+    pub(super) may_go_next: u128,
     /// The shards that may still assign to this agent.
     pub(super) allowed: u128,
     /// The lowest priority that may still be assigned to this agent.
@@ -313,7 +313,7 @@ impl<'a> Candidates<'a> {
             agent,
             free,
             held,
-            in_turn: 0,
+            may_go_next: 0,
             allowed: u128::MAX,
             floor: 0,
             draining: false,

@@ -50,15 +50,13 @@ impl Leader {
         let now = cx.now.mono;
         self.offers.tick(now, &cx.state.applied);
         self.handovers.expire(now);
-        self.output.tick(cx);
-        self.streams.tick(cx);
         let mut assigning = Vec::new();
         for (&group, led) in &mut self.groups {
             // The node may have been elected again without stepping down in between.
             led.term = cx.state.leadership.get(&group).map_or(led.term, |known| known.term);
             led.take_over(now, self.handovers.take(group, led.term));
             if led.paused_until.take_if(|until| *until <= now).is_some() {
-                self.turns.invalidate();
+                self.round_timers.invalidate();
             }
             if led.paused_until.is_some() {
                 continue;
@@ -66,7 +64,7 @@ impl Leader {
             let role = cx.config.layout.role(group);
             if role != GroupRole::Shard {
                 // Every change to a node's status or record also invalidates placement.
-                if self.turns.is_stale() || !led.declaring_down.is_empty() {
+                if self.round_timers.is_stale() || !led.declaring_down.is_empty() {
                     led.declare_down(cx, group, cluster);
                 }
                 led.remove_absent_agents(cx, group);
@@ -134,7 +132,7 @@ impl Leader {
                     Ok(_) | Err(_) => Vec::new(),
                 };
                 self.placement.on_assigned(cx, batch, &tokens);
-                self.turns.invalidate();
+                self.round_timers.invalidate();
             }
         }
     }

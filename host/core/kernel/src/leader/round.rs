@@ -10,7 +10,7 @@
 //! leaders leave the agent alone until that task's assignment commits, so the turn passes through
 //! the logs and no slot is filled twice. In its turn, a shard also assigns later tasks. For each
 //! task of another leader that it passes, it leaves a slot free, and it never passes a higher
-//! priority. [`super::turns`] bounds all waiting.
+//! priority. [`super::round_timers`] bounds all waiting.
 
 mod collect;
 
@@ -26,7 +26,7 @@ use quorate_types::{AgentId, GroupId, Requirements, TaskId, Time};
 use super::candidates::{Candidates, Capacity, TaskKind};
 use super::credits::{Offers, RETURN_MAX};
 use super::placement::{Answer, AssignBatch, Placement, work_of};
-use super::turns::Turns;
+use super::round_timers::RoundTimers;
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::routing::Routing;
@@ -93,7 +93,7 @@ pub(super) struct Round<'a> {
     own: &'a [GroupId],
     cluster: &'a Cluster,
     placement: &'a mut Placement,
-    turns: &'a mut Turns,
+    round_timers: &'a mut RoundTimers,
     found: Candidates<'a>,
     queues: Vec<Queue<'a>>,
     shown: Option<Shown<'a>>,
@@ -110,13 +110,13 @@ impl<'a> Round<'a> {
         cluster: &'a Cluster,
         offers: &'a Offers,
         placement: &'a mut Placement,
-        turns: &'a mut Turns,
+        round_timers: &'a mut RoundTimers,
     ) -> Self {
         Self {
             own,
             cluster,
             placement,
-            turns,
+            round_timers,
             found: Candidates::new(own, cluster, offers),
             queues: Vec::new(),
             shown: None,
@@ -133,7 +133,7 @@ impl<'a> Round<'a> {
         routing: &mut Routing,
     ) -> BTreeMap<GroupId, AssignBatch> {
         if !self.collect_queues(cx) {
-            self.turns.on_idle();
+            self.round_timers.on_idle();
             return self.batches;
         }
         let ranks = self.namespace_ranks();
@@ -179,10 +179,10 @@ impl<'a> Round<'a> {
             }
         }
         if self.found.has_isolation {
-            self.turns.wake_after(cx.now.mono, ISOLATION_CHECK);
+            self.round_timers.wake_after(cx.now.mono, ISOLATION_CHECK);
         }
         self.batches.retain(|_group, batch| !batch.assignments.is_empty());
-        self.turns.end_round(cx.now.mono, &self.withheld, !self.batches.is_empty());
+        self.round_timers.end_round(cx.now.mono, &self.withheld, !self.batches.is_empty());
         self.batches
     }
 
@@ -204,13 +204,13 @@ impl<'a> Round<'a> {
     fn select(&mut self, cx: &Ctx<'_>, at: usize, task: &ReadyTask) -> Vec<AgentId> {
         let (mut agents, now) = (self.queues[at].agents.clone(), cx.now.mono);
         // The policy may accept no agent but the one that failed.
-        let avoid = task.avoid.filter(|_failed| !self.turns.was_declined(task.id));
+        let avoid = task.avoid.filter(|_failed| !self.round_timers.was_declined(task.id));
         if let Some(failed) = avoid.filter(|failed| agents.contains(failed)) {
             let others =
                 || agents.iter().filter(|id| **id != failed).map(|id| &self.found.capacities[id]);
             if others().any(|other| other.free > 0)
                 || others().any(Capacity::is_present)
-                    && self.turns.may_wait(now, task.id, AVOID_MAX)
+                    && self.round_timers.may_wait(now, task.id, AVOID_MAX)
             {
                 agents.retain(|agent| *agent != failed);
             }
@@ -248,11 +248,11 @@ impl<'a> Round<'a> {
     fn pass(&mut self, cx: &Ctx<'_>, routing: &Routing, at: usize, task: &ReadyTask) -> bool {
         let (now, mut emptiest) = (cx.now.mono, None);
         let agents = self.select(cx, at, task);
-        if self.turns.is_overdue(now, task.id) {
+        if self.round_timers.is_overdue(now, task.id) {
             // Only the task's own leader hears the policy decline it.
             self.show(cx, routing, at, task, &agents, false);
             if self.shown.take().is_some_and(|shown| self.placement.may_decline(shown.pool)) {
-                self.turns.on_declined(now, task.id);
+                self.round_timers.on_declined(now, task.id);
                 return true;
             }
         }
@@ -261,12 +261,12 @@ impl<'a> Round<'a> {
             let Some(one) = self.found.capacities.get_mut(&id).filter(|one| one.free > 0) else {
                 continue;
             };
-            if self.turns.is_unclaimed(now, id) {
+            if self.round_timers.is_unclaimed(now, id) {
                 continue;
             }
             self.withheld.insert(id);
-            if !self.turns.is_sharing(now) {
-                one.allowed &= one.in_turn;
+            if !self.round_timers.is_sharing(now) {
+                one.allowed &= one.may_go_next;
                 one.floor = one.floor.max(task.priority);
             }
             emptiest = emptiest.max(Some((one.free, id)));
@@ -275,7 +275,7 @@ impl<'a> Round<'a> {
             Some(one) => one.free = if task.alone { 0 } else { one.free - 1 },
             None => return (task.alone || task.avoid.is_some()) && self.has_free_slot(at),
         }
-        self.turns.on_passed(now, task.id);
+        self.round_timers.on_passed(now, task.id);
         true
     }
 
@@ -296,7 +296,7 @@ impl<'a> Round<'a> {
             return true;
         }
         if self.placement.pools.is_loading(cx.now.mono, kind.wanted, &*cx.state.source) {
-            self.turns.wake_after(cx.now.mono, LOADING_CHECK);
+            self.round_timers.wake_after(cx.now.mono, LOADING_CHECK);
             return false;
         }
 
@@ -323,7 +323,7 @@ impl<'a> Round<'a> {
             answer = self.choose(shard, task, &work);
         }
         if self.awaits_worker(&answer) {
-            if self.turns.may_wait(cx.now.mono, task.id, RETURN_MAX) {
+            if self.round_timers.may_wait(cx.now.mono, task.id, RETURN_MAX) {
                 return true;
             }
             let agents = self.select(cx, at, task);
@@ -334,7 +334,7 @@ impl<'a> Round<'a> {
         let (mut choice, shown) = match (answer, &mut self.shown) {
             (Answer::Agent(choice), Some(shown)) => (choice, shown),
             (Answer::Declined, _) => {
-                self.turns.on_declined(cx.now.mono, task.id);
+                self.round_timers.on_declined(cx.now.mono, task.id);
                 self.queues[at].was_declined = true;
                 return true;
             }
@@ -357,7 +357,7 @@ impl<'a> Round<'a> {
         queue.placed += 1;
         if queue.placed == 1 {
             for id in &queue.agents {
-                self.found.capacities.entry(*id).and_modify(|one| one.in_turn |= bit(shard));
+                self.found.capacities.entry(*id).and_modify(|one| one.may_go_next |= bit(shard));
             }
         }
         true

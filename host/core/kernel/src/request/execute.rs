@@ -15,7 +15,9 @@ use super::{Requests, blob_gc, kv, worker_nodes};
 use crate::context::Ctx;
 use crate::frame::{Operation, OperationError, Response, reject, reply};
 use crate::io::{Effect, GroupChange};
-use crate::message::{AttemptReport, PendingId, Target, ToCluster, ToLeader, ToPlugins, ToWorkers};
+use crate::message::{
+    AttemptReport, Message, PendingId, Target, ToCluster, ToLeader, ToPlugins, ToWorkers,
+};
 use crate::screen::{self, Refusal};
 
 impl Requests {
@@ -114,6 +116,9 @@ impl Requests {
                 | Operation::FlushSubmissions,
                 _,
             ) => self.finish(cx, id, reject(misrouted(GroupId::SYSTEM))),
+            (Operation::CallBody { call, attempt, offset }, _) => {
+                cx.post(Message::ReadCallBody(id, from, (call, attempt), offset));
+            }
             (Operation::Leave, _) => {
                 let leave = GroupChange::Leave(cx.config.node);
                 self.tickets.insert(cx.change_group(GroupId::SYSTEM, leave), id);

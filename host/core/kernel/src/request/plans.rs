@@ -93,6 +93,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::RemoveTasks(selector) => tasks::remove(cx, selector)?,
         Request::Workflow(request) => workflows::plan(cx, request)?,
         Request::Session(request) => sessions::plan(cx, request)?,
+        Request::Subscribe(number, topic) => super::streams::subscribe(cx, number, *topic)?,
         Request::Quota(request) => quotas::plan(cx, request)?,
         Request::Namespaces(query, consistency) => {
             Plan::read(consistency, cx.config.layout.groups(), move |cx, stale| {

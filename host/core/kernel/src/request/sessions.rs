@@ -6,17 +6,18 @@ use quorate_ledger::ShardCommand;
 use quorate_types::error::check_size;
 use quorate_types::query::Consistency;
 use quorate_types::queue::Listing;
-use quorate_types::service::{Publication, SessionRequest, StateQuery, StreamId};
+use quorate_types::service::{Publication, SessionRequest, StateQuery, Topic};
 use quorate_types::session::{SessionId, SessionPage};
 use quorate_types::task_event::{EventDrop, check_events};
 use quorate_types::workflow::{EntryContent, JournalWrite, WRITE_BYTES_MAX};
 use quorate_types::{Reply, RequestError, TaskId, Token, cbor};
 
 use super::plan::{Answer, Plan, Planned};
+use super::streams;
 use super::tasks::{missing, shard_of};
 use super::worker::under_lease;
 use crate::context::{Ctx, lease_ended};
-use crate::message::{Target, ToLeader};
+use crate::message::ToStreams;
 
 const PAGE_MAX: u32 = 1000;
 /// The sessions that one page of a search examines in each shard, since it runs on the event loop.
@@ -62,18 +63,9 @@ pub(super) fn plan(cx: &Ctx<'_>, request: SessionRequest) -> Planned {
             publication.drops.iter().try_for_each(EventDrop::check)?;
             check_size("the list of drops", cbor::length(&publication.drops), WRITE_BYTES_MAX)?;
             let Publication { task, token, .. } = publication;
-            under_lease(cx, task, token, |id| ToLeader::Publish(id, Box::new(publication)))?
+            under_lease(cx, task, token, |id| ToStreams::Publish(id, Box::new(publication)))?
         }
-        SessionRequest::Events(query) => {
-            let group = match &query.stream {
-                StreamId::Session(id) => id.group(layout),
-                StreamId::Task(task) => shard_of(cx, *task)?,
-            };
-            let consistency = query.consistency;
-            Plan::deliver(move |id| ToLeader::ReadEvents(id, group, Box::new(query)))
-                .at(Target::Leader(group))
-                .after(consistency, [group])
-        }
+        SessionRequest::Events(query) => streams::read_once(cx, Topic::Events(query))?,
         SessionRequest::Deliver(to, delivery) => {
             let mut groups = delivery.messages.iter().map(|it| layout.group_of_submission(&it.1));
             if delivery.messages.is_empty() || groups.any(|group| group != to) {

@@ -4,17 +4,21 @@ use std::time::Duration;
 
 use quorate_ledger::ShardCommand;
 use quorate_types::query::Consistency;
+use quorate_types::service::Topic;
 use quorate_types::worker::{WorkerCallId, WorkerRequest};
 use quorate_types::{GroupId, RequestError, TaskId, Token};
 
 use super::plan::{Plan, Planned};
+use super::streams;
 use super::tasks::shard_of;
 use crate::context::Ctx;
-use crate::message::{CallReport, Message, OutputRequest, PendingId, Target, ToAgents, ToLeader};
+use crate::message::{
+    CallReport, Message, OutputRequest, PendingId, Target, ToAgents, ToLeader, ToStreams,
+};
 
 pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
     let output = |task, token, request| {
-        under_lease(cx, task, token, move |id| ToLeader::Output(id, task, request))
+        under_lease(cx, task, token, move |id| ToStreams::Output(id, task, request))
     };
     let report = |call, report| {
         Ok(Plan::deliver(move |id| ToAgents::CallReport(id, call, report)).at(holder_of(cx, call)?))
@@ -57,9 +61,9 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
             output(task, token, OutputRequest::Write(token, part))
         }
         WorkerRequest::ReadOutput(task, position) => {
-            let read = move |id| ToLeader::Output(id, task, OutputRequest::Read(position));
-            Ok(Plan::deliver(read).at(Target::Leader(shard_of(cx, task)?)))
+            streams::read_once(cx, Topic::Output(task, position))
         }
+        WorkerRequest::ReadBody { call, offset } => report(call, CallReport::ReadBody { offset }),
         WorkerRequest::DeferTask(deferral) => {
             Ok(Plan::propose(shard_of(cx, deferral.task)?, ShardCommand::Defer(deferral)))
         }
@@ -81,11 +85,11 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
 ///
 /// A worker drops its task when it hears that the lease has ended. A leader that is new, or has been
 /// replaced, may just not have applied the lease yet, so it catches up before it says so.
-pub(super) fn under_lease(
+pub(super) fn under_lease<M: Into<Message>>(
     cx: &Ctx<'_>,
     task: TaskId,
     token: Token,
-    message: impl FnOnce(PendingId) -> ToLeader + Send + 'static,
+    message: impl FnOnce(PendingId) -> M + Send + 'static,
 ) -> Planned {
     let group = shard_of(cx, task)?;
     let leader = Target::Leader(group);

@@ -14,7 +14,7 @@ use super::pending::Origin;
 use super::plan::Plan;
 use super::{Requests, access, keyed};
 use crate::context::Ctx;
-use crate::message::{OutputRequest, PendingId, Target, ToAgents, ToLeader, ToWorkers};
+use crate::message::{OutputRequest, PendingId, Target, ToAgents, ToStreams, ToWorkers};
 
 /// Rejects what a starting worker would answer from an empty state.
 pub(super) fn check_caught_up(cx: &Ctx<'_>, request: &Request) -> Result<(), RequestError> {
@@ -90,7 +90,7 @@ impl Requests {
         let Some(pending) = self.pending.get_mut(id) else { return };
         let holder = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
         if holder.is_none_or(|agent| !agent.spec.hosted) && pending.target.group().is_some() {
-            return cx.post(ToLeader::Output(id, task, OutputRequest::ReadProgress));
+            return cx.post(ToStreams::Output(id, task, OutputRequest::ReadProgress));
         }
         let holder = holder.map(|agent| agent.spec.node);
         let peer = if let Origin::Peer(peer, _id) = pending.origin { Some(peer) } else { None };

@@ -9,26 +9,20 @@ use quorate_types::{RequestError, TaskId, TaskState};
 
 use super::live_events::{Live, LiveEvents};
 use crate::ledger::Ledger;
-use crate::shard::journals::PAGE_BYTES_MAX;
 use crate::shard::streams::{BLOCK, Content, DROP_SEQ, END_SEQ, block_at, end_error, stream_of};
 use crate::shard::task::Task;
 
-/// The encoding of an event or of a dropped range, apart from its content.
-const EVENT_BYTES: usize = 64;
-
-#[derive(Default)]
 struct Page {
     events: Vec<TaskEvent>,
-    bytes: usize,
+    bytes_left: usize,
 }
 
 impl Page {
     /// Adds an event. Returns `None` once the page is full.
     fn push(&mut self, event: TaskEvent) -> Option<()> {
-        let content = event.bytes().len() + event.error.as_ref().map_or(0, String::len);
-        self.bytes += EVENT_BYTES * (1 + event.dropped.len()) + content;
+        self.bytes_left = self.bytes_left.saturating_sub(event.size());
         self.events.push(event);
-        (self.bytes < PAGE_BYTES_MAX).then_some(())
+        (self.bytes_left > 0).then_some(())
     }
 }
 
@@ -52,13 +46,15 @@ impl Ledger {
         self.shard.streams().changed_since(earlier.shard.streams())
     }
 
-    /// The next page of a stream. A session that does not exist yet has an empty one.
+    /// The next page of a stream, which ends with the event that reaches `bytes_max`. A session that
+    /// does not exist yet has an empty one.
     ///
     /// # Errors
     /// `NotFound` for an unknown task, and `Compacted` for an offset that is not in the stream.
     pub fn events<'a>(
         &self,
         query: &EventQuery,
+        bytes_max: usize,
         live: impl FnOnce(TaskId) -> Option<&'a LiveEvents>,
     ) -> Result<Vec<TaskEvent>, RequestError> {
         let streams = self.shard.streams();
@@ -88,7 +84,8 @@ impl Ledger {
 
         let running = writer.and_then(|it| self.shard.task(it)).filter(|it| it.lease().is_some());
         let position = query.after.max(expired);
-        let mut read = Read { ledger: self, query, position, page: Page::default() };
+        let page = Page { events: Vec::new(), bytes_left: bytes_max };
+        let mut read = Read { ledger: self, query, position, page };
         let open_block = running.map_or(u64::MAX, |task| streams.block_of(task));
         if read.ended_attempts(open_block).is_some() {
             match (running, followed) {

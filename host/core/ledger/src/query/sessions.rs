@@ -22,6 +22,15 @@ const SMALL_STATE_BYTES: u64 = 16 << 10;
 const SMALL_STATE_KEYS: u32 = 64;
 
 impl Ledger {
+    /// Whether a turn is its session's current one, and does not await this signal yet.
+    pub fn may_yet_await(&self, session: &SessionId, turn: TaskId, name: &str) -> bool {
+        let current = self.shard.sessions().get(session).and_then(|session| session.current);
+        let entry = self.shard.journals().entry(turn, name);
+        let awaits =
+            entry.is_some_and(|it| it.content.kind == EntryKind::Signal && it.is_pending());
+        current == Some(turn) && !awaits
+    }
+
     /// A session with its turns, and the signals that the current one awaits.
     pub fn session(&self, id: &SessionId) -> Option<SessionView> {
         let session = self.shard.sessions().get(id)?;

@@ -186,6 +186,15 @@ impl TaskEvent {
         Self { state: Some(state), error, ..Self::new(offset, TaskEventKind::End, Some(task)) }
     }
 
+    /// An estimate of the event's encoding, bytes.
+    pub fn size(&self) -> usize {
+        /// The encoding of an event or of a dropped range, apart from its content.
+        const ITEM_BYTES: usize = 64;
+
+        let content = self.bytes().len() + self.error.as_ref().map_or(0, String::len);
+        ITEM_BYTES * (1 + self.dropped.len()) + content
+    }
+
     /// The emitted content, which is empty for the other kinds.
     pub fn bytes(&self) -> &[u8] {
         if let Some(Payload::Inline(bytes)) = &self.data { bytes } else { &[] }

@@ -304,6 +304,14 @@ pub enum WorkerRequest {
     },
     /// Replaces an agent's metrics. It never leaves its node. Answered by `Reply::Done`.
     Metrics(AgentId, Incarnation, Metrics),
+    /// Reads a part of the streamed body of an HTTP request. Answered by `Reply::Body`, which is
+    /// empty at the end.
+    ReadBody {
+        /// The call.
+        call: WorkerCallId,
+        /// The number of bytes before the part.
+        offset: u64,
+    },
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod permits;
 mod request;
 mod session;
 mod spec;
+mod subscription;
 mod workflow;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,8 +30,10 @@ pub use self::permits::Resource;
 pub use self::request::{Reply, Request};
 pub use self::session::{Delivery, EventQuery, Publication, SessionRequest, StateQuery, StreamId};
 pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
+pub use self::subscription::{Page, SUBSCRIPTION_WINDOW_BYTES, Topic};
 pub use self::workflow::{LINKS_MAX, LinkPage, LinkQuery, LinkState, TaskLinks, WorkflowRequest};
 use crate::access::TokenInfo;
+use crate::agent::Requirements;
 use crate::compaction::Compaction;
 use crate::council::{CouncilReply, CouncilRequest};
 pub use crate::error::RequestError;
@@ -97,6 +100,21 @@ pub trait NodeService: Send + Sync + 'static {
 
     /// Routes a call. The first error ends the stream, and dropping the stream cancels the call.
     fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, RequestError>>>;
+
+    /// Follows a topic. An error ends the stream, and the reader may then subscribe again from its
+    /// position. `deadline_ms` limits the search for the leader. Requires feature level 27.
+    fn subscribe(
+        &self,
+        _topic: Topic,
+        _deadline_ms: u64,
+    ) -> Box<dyn Source<Result<Page, RequestError>>> {
+        Box::new(NoEvents)
+    }
+
+    /// Whether there are agents for such an HTTP request, and all of them take a streamed body.
+    fn streams_bodies(&self, _wanted: &Requirements) -> bool {
+        false
+    }
 
     /// Stores a blob durably on a majority of the voters. The other servers get it soon after.
     fn put_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>>;

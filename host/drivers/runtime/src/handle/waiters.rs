@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Waker;
 
 use openraft_rt::{AsyncRuntime, OneshotSender};
-use quorate_kernel::{ApiRequestId, HealthGauges, KernelMetrics};
+use quorate_kernel::{ApiRequestId, HealthGauges, KernelMetrics, SubscriptionId};
 use quorate_ledger::ClockOffset;
 use quorate_types::access::ValidTokens;
 use quorate_types::service::NodePhase;
@@ -14,7 +14,7 @@ use quorate_types::view::CallEvent;
 use quorate_types::{CallId, RequestError};
 
 use super::submitter::stopping;
-use super::{CallItem, ResponseSender};
+use super::{CallItem, PageItem, ResponseSender};
 use crate::queue::Queue;
 
 /// Reply chunks buffered for one slow caller. A reply is at most 64 MiB; the count is high enough
@@ -58,6 +58,7 @@ fn chunk_bytes(event: &CallItem) -> usize {
 pub(crate) struct Waiters<RT: AsyncRuntime> {
     pub(super) requests: BTreeMap<ApiRequestId, ResponseSender<RT>>,
     pub(super) calls: BTreeMap<CallId, Queue<CallItem>>,
+    pub(super) subscriptions: BTreeMap<SubscriptionId, Queue<PageItem>>,
     /// The callers that have got events in this step. Each is woken once, after the step, and then
     /// finds a short reply complete.
     callers: Vec<Waker>,
@@ -80,6 +81,7 @@ impl<RT: AsyncRuntime> Default for Waiters<RT> {
         Self {
             requests: BTreeMap::new(),
             calls: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
             callers: Vec::new(),
             unread: Unread::default(),
             next: 0,
@@ -115,6 +117,13 @@ impl<RT: AsyncRuntime> Waiters<RT> {
         taken || last
     }
 
+    pub(crate) fn send_page(&mut self, id: SubscriptionId, page: PageItem) {
+        if let Some(queue) = self.subscriptions.get(&id) {
+            self.callers.extend(queue.take_reader());
+            queue.push_always(page);
+        }
+    }
+
     /// Ends a step. Returns the callers to wake, which should happen outside the lock.
     pub(crate) fn publish(
         &mut self,
@@ -139,6 +148,7 @@ impl<RT: AsyncRuntime> Waiters<RT> {
             queue.push_always(Err(stopping()));
             queue.close();
         }
+        self.subscriptions.values().for_each(|queue| queue.push_always(Err(stopping())));
     }
 
     pub(super) fn next_id(&mut self) -> u64 {

@@ -9,9 +9,9 @@
 //! If the worker only moves to another node, its running calls stay here until they finish.
 
 mod one_way;
+mod output;
 mod pulls;
 mod reports;
-mod responses;
 mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,7 +25,7 @@ use quorate_types::worker::EXCHANGE_ITEMS_MAX;
 use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Time};
 
 pub(crate) use self::one_way::{Backlog, OneWay};
-use self::responses::ResponseFlow;
+use self::output::ResponseFlow;
 use self::timeouts::has_other_agents;
 use super::liveness::Liveness;
 use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, RunTime};
@@ -58,8 +58,6 @@ struct Call {
     taken_at: Time,
     /// The node whose poll took the call, or `None` while the call is queued.
     taken_by: Option<NodeId>,
-    /// The length of the part of the reply that the worker has streamed.
-    sent_bytes: u64,
     /// How often the worker has handed the call back.
     deferrals: u32,
     flow: ResponseFlow,
@@ -86,6 +84,8 @@ struct Inbox {
     one_way: one_way::Queue,
     /// The taken calls that await a reply. Each uses a slot.
     running: BTreeSet<u64>,
+    /// The calls that the worker has ended itself since its last poll, or that this poll lists.
+    replied: BTreeSet<u64>,
     /// The open polls, oldest first, each with its node and the time at which it expires.
     pulls: VecDeque<(NodeId, Pull, Time)>,
     /// The time of the latest pull or reply.
@@ -251,13 +251,14 @@ impl WorkerCalls {
         rng: &mut Rng,
         attempt: CallAttempt,
     ) {
-        let CallAttempt { key, agent: worker, timeout, spec } = attempt;
+        let CallAttempt { key, agent: worker, timeout, ref spec } = attempt;
         let is_here = cx.view.agent(worker.0).is_some_and(|record| {
             (record.incarnation, record.spec.node) == (worker.1, cx.config.node)
                 && !record.spec.hosted
                 && record.retired.is_none()
                 && !record.is_standby()
                 && (spec.http.is_none() || record.profile.passthrough)
+                && (!spec.has_streamed_body() || record.profile.streamed_bodies)
         });
         if !is_here {
             return key.send(cx, CallUpdate::Unknown);
@@ -269,24 +270,24 @@ impl WorkerCalls {
             // The router has not heard of the pause yet, or is a worker node, which hears of none.
             return key.send(cx, CallUpdate::Busy);
         }
-        let (now, one_way) = (cx.now.mono, !wants_reply(&spec));
+        let (now, one_way) = (cx.now.mono, !wants_reply(spec));
         let per_slot = 1 + usize::try_from(QUEUED_PER_SLOT).unwrap_or_default();
         let limit = if one_way { EXCHANGE_ITEMS_MAX } else { slots_of(cx, worker) * per_slot };
         let is_absent = self.inbox(now, worker).is_absent(now);
         // A call that has had as many attempts as there are other agents waits for a while.
         // Otherwise, workers that poll rarely would pass it around and never see it.
-        if self.held_bytes + self.one_way.bytes + held_size(&spec) > HELD_BYTES_MAX
-            || is_absent && has_other_agents(cx, liveness, key, worker, &spec, key.attempt)
+        if self.held_bytes + self.one_way.bytes + held_size(spec) > HELD_BYTES_MAX
+            || is_absent && has_other_agents(cx, liveness, key, worker, spec, key.attempt)
         {
             return key.send(cx, CallUpdate::Busy);
         }
-        let budget = Budget::of(key, &spec, now, timeout);
+        let budget = Budget::of(key, spec, now, timeout);
         if budget.is_some_and(|budget| !self.make_time(cx, worker, budget, now + timeout)) {
             return key.refuse_as_late(cx);
         }
         let inbox = self.inbox(now, worker);
         let (held, call_time) = (inbox.held(), inbox.call_time);
-        if held >= limit {
+        if held >= limit && !attempt.is_owed_a_slot(limit, self.callers_of(worker)) {
             return key.send(cx, CallUpdate::Busy);
         }
         let had_to_wait = held + cx.view.leases_count(worker.0) >= slots_of(cx, worker);
@@ -295,14 +296,13 @@ impl WorkerCalls {
         let call = Call {
             key,
             worker,
-            spec,
+            spec: attempt.spec,
             received_at,
             deadline,
             budget,
             had_to_wait,
             taken_at,
             taken_by,
-            sent_bytes: 0,
             deferrals: 0,
             flow: ResponseFlow::default(),
         };
@@ -312,6 +312,13 @@ impl WorkerCalls {
         }
         self.inbox(now, worker).queued.push_back(nonce);
         self.hand_out(cx, worker);
+    }
+
+    /// The node of each call that a worker has.
+    fn callers_of(&self, worker: Worker) -> impl Iterator<Item = NodeId> {
+        let inbox = self.inboxes.get(&worker).into_iter();
+        let nonces = inbox.flat_map(|inbox| inbox.queued.iter().chain(&inbox.running));
+        nonces.filter_map(|nonce| Some(self.table.get(nonce)?.key.from))
     }
 
     pub(super) fn running(&self, cx: &Ctx<'_>) -> Vec<(CallKey, bool)> {

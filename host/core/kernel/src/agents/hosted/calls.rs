@@ -111,19 +111,27 @@ impl HostedAgents {
         index: usize,
         attempt: CallAttempt,
     ) {
-        let CallAttempt { key, agent: (agent, incarnation), timeout, spec } = attempt;
+        let CallAttempt { key, agent: (agent, incarnation), timeout, .. } = attempt;
+        // The agent has registered since the caller's node decided against a blob.
+        if attempt.spec.has_streamed_body() {
+            return key.send(cx, CallUpdate::Unknown);
+        }
         // The network promises at-most-once delivery, but a duplicate must never run twice.
         if self.calls.by_key.contains_key(&key) {
             return;
         }
-        let (now, budget) = (cx.now.mono, Budget::of(key, &spec, cx.now.mono, timeout));
+        let (now, budget) = (cx.now.mono, Budget::of(key, &attempt.spec, cx.now.mono, timeout));
         if budget.is_some_and(|budget| !self.table.can_finish(index, now, budget)) {
             return key.refuse_as_late(cx);
         }
         let start_within = budget.and_then(|budget| self.table.wait_max(index, now, budget));
-        if !self.table.admit_call(index, QUEUED_PER_SLOT) {
+        let held = self.calls.table.values().filter(|call| call.order.agent == index);
+        let may_exceed = |limit| attempt.is_owed_a_slot(limit, held.map(|call| call.key.from));
+        if !self.table.admit_call(index, QUEUED_PER_SLOT, may_exceed) {
             return key.send(cx, CallUpdate::Busy);
         }
+
+        let spec = attempt.spec;
         let CallKey { from, call, attempt } = key;
         let caller = cx.view.node(from).map_or_else(Incarnation::default, |node| node.incarnation);
         let input = spec.input();

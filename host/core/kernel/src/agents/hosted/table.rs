@@ -138,9 +138,15 @@ impl AgentTable {
     }
 
     /// Counts a call unless every slot already has one running and `queued` waiting.
-    pub(super) fn admit_call(&mut self, index: usize, queued: u32) -> bool {
+    pub(super) fn admit_call(
+        &mut self,
+        index: usize,
+        queued: u32,
+        may_exceed: impl FnOnce(usize) -> bool,
+    ) -> bool {
         self.table.get_mut(&index).is_some_and(|hosted| {
-            let admitted = hosted.calls < hosted.slots.max(1) * (1 + queued);
+            let limit = hosted.slots.max(1) * (1 + queued);
+            let admitted = hosted.calls < limit || may_exceed(limit as usize);
             hosted.calls += u32::from(admitted);
             self.changed.insert(index);
             admitted

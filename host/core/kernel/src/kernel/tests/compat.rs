@@ -27,7 +27,9 @@ use quorate_types::service::{
     AgentFilter, Consistency, LinkPage, LinkQuery, LinkState, RolloutAction, TaskFilter, TaskLinks,
     WorkflowRequest,
 };
-use quorate_types::service::{EventQuery, Publication, SessionRequest, StateQuery, StreamId};
+use quorate_types::service::{
+    EventQuery, Page, Publication, SessionRequest, StateQuery, StreamId, Topic,
+};
 use quorate_types::task_event::{EventDrop, EventsPublished, TaskEvent};
 use quorate_types::task_info::{LeasedTask, TaskInfo, TaskInfoPage};
 use quorate_types::view::{
@@ -41,6 +43,7 @@ use self::samples::{Samples, all, check, variants, wrap};
 use self::session_values::*;
 use self::values::*;
 use self::workflow_values::*;
+use crate::frame::stream::{StreamFrame, StreamItem};
 use crate::frame::swarm::{Content, MemberOutcome, Refusal, SwarmFrame};
 use crate::frame::{
     Abort, CallFrame, CallUpdate, ControlFrame, LeaseTimes, MirrorFrame, Operation, OperationError,
@@ -116,6 +119,7 @@ fn worker_requests() -> Samples<WorkerRequest> {
             call: WORKER_CALL, head: Some(response_head()), part: output_part(), is_last: true,
         },
         "metrics" => Metrics(AGENT, INCARNATION, metrics()),
+        "read-body" => ReadBody { call: WORKER_CALL, offset: 5 },
     )
 }
 
@@ -269,6 +273,30 @@ fn session_requests() -> Samples<SessionRequest> {
         "task-events" => Events(query(StreamId::Task(task()))),
         "deliver" => Deliver(quorate_types::GroupId(1), delivery()),
     )
+}
+
+fn topics() -> Samples<Topic> {
+    let (stream, consistency) = (StreamId::Task(task()), Consistency::Linearizable);
+    variants!(Topic;
+        "events" => Events(EventQuery { stream, turn: None, after: 7, waits: true, consistency }),
+        "output" => Output(task(), OutputPosition { attempt: 2, offset: 5 }),
+        "signal" => Signal { session: session_id(), turn: task(), name: "approve".into() },
+    )
+}
+
+fn stream_frame() -> StreamFrame {
+    let pages = variants!(Page;
+        "events" => Events(task_events()),
+        "output" => Output(2, output_part()),
+        "signal" => Signal,
+    );
+    let mut items = all(variants!(StreamItem;
+        "error" => Page(Err(error())),
+        "read" => Read(65_536),
+        "cancel" => Cancel,
+    ));
+    items.extend(all(pages).into_iter().map(|page| StreamItem::Page(Ok(page))));
+    StreamFrame { sent: 3, received: 2, is_probe: true, items: (7..).zip(items).collect() }
 }
 
 fn task_events() -> Vec<TaskEvent> {
@@ -488,6 +516,7 @@ fn requests() -> Samples<Request> {
         "slot-policies" => SlotPolicies("balancer".into(), Consistency::Stale),
         "slot" => Slot(SlotRequest::Remove("failure/namespace=team".into())),
         "agent-routing" => AgentRouting(vec![AGENT]),
+        "subscribe" => Subscribe(7, Box::new(Topic::Output(task(), OutputPosition::default()))),
         "session" => Session(SessionRequest::Get(session_id(), Consistency::Stale)),
         "workflow" => Workflow(WorkflowRequest::Fields(Vec::new())),
         "agent-logs" => Deployment(DeploymentRequest::Logs(NODE, log_query())),
@@ -511,6 +540,7 @@ fn requests() -> Samples<Request> {
     requests.extend(wrap("quota", quota_requests(), Request::Quota));
     requests.extend(wrap("slot", slot_requests(), Request::Slot));
     requests.extend(wrap("session", session_requests(), Request::Session));
+    requests.extend(wrap("subscribe", topics(), |topic| Request::Subscribe(7, Box::new(topic))));
     requests.extend(wrap("workflow", workflow_requests(), Request::Workflow));
     requests.extend(wrap("worker", worker_requests(), Request::Worker));
     requests
@@ -794,6 +824,7 @@ fn replies() -> Samples<Reply> {
         "session-state" => SessionState(Default::default()),
         "events-published" => EventsPublished(EventsPublished { next: 1, stored_outside_steps: 2 }),
         "task-events" => TaskEvents(task_events()),
+        "body" => Body("hello".into()),
         "reported" => Reported(vec![Ok(()), Err(error())]),
         "renewed" => Renewed(10_000),
         "kv" => Kv(vec![kv_answer()]),
@@ -864,6 +895,7 @@ fn control_frames_match_frozen_samples() {
             request: 7, shard: quorate_types::GroupId(2), keys: vec![(1, key)],
         },
         "flush-submissions" => FlushSubmissions,
+        "call-body" => CallBody { call: CallId(77), attempt: 2, offset: 5 },
         "release-keys" => ReleaseKeys { request: 7, index: INDEX },
         "submit-batches" => SubmitBatches(quorate_ledger::TaskBatch::group(submissions())),
         "crash" => Abort { task: task(), token: TOKEN, reason: "why".into(), cause: Abort::Crash },
@@ -960,6 +992,7 @@ fn call_frames_match_frozen_samples() {
             call, attempt, agent: AGENT, incarnation: INCARNATION, timeout_ms: 500, spec,
         },
         "abandon" => Abandon { call, attempt },
+        "streams" => Streams(stream_frame()),
         "swarm" => Swarm(SwarmFrame::Finished(Vec::new())),
         "relay" => Relay(RelayFrame::Return(Vec::new())),
         "response" => Update { call, attempt, update: CallUpdate::Done(0) },

@@ -485,3 +485,35 @@ fn only_the_node_that_holds_a_call_cancels_it() {
     from_peer(&mut env, &CallFrame::Relay(answer));
     assert_eq!(work(&mut env, open).cancelled, [elsewhere]);
 }
+
+#[test]
+fn full_worker_gives_a_node_whose_calls_have_waited_an_equal_share() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let (agent, incarnation) = register(&mut env, "w", 1);
+    (1..=10).for_each(|id| start(&mut env, id, false));
+
+    let mut is_taken = |id, waited_ms: u64| {
+        let spec = Box::new(CallSpec { deadline_ms: 60_000, ..call("echo") });
+        let timeout_ms = 60_000 - waited_ms;
+        let start =
+            CallFrame::Start { call: CallId(id), attempt: 1, agent, incarnation, timeout_ms, spec };
+        from_peer(&mut env, &start).is_empty()
+    };
+    assert!(!is_taken(1, 0), "a new call tries the other agents first");
+    assert_eq!([2, 3, 4].map(|id| is_taken(id, 500)), [true, true, false]);
+}
+
+#[test]
+fn workers_own_reply_does_not_end_its_poll() {
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
+    let worker = register(&mut env, "w", 2);
+    start(&mut env, 1, false);
+    let first = take_one(&mut env, worker).id;
+    answer(&mut env, first, Ok(Payload::default())).expect("accepted");
+
+    let next = poll(&mut env, worker, &[first]);
+    assert!(env.response(next).is_none());
+    start(&mut env, 2, false);
+    let work = work(&mut env, next);
+    assert_eq!((work.calls.len(), work.cancelled), (1, vec![first]));
+}

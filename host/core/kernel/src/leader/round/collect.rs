@@ -107,12 +107,12 @@ impl<'a> Round<'a> {
         let ready = cx.view.ready_in(shard, (kind.wanted, kind.queue), claims, now);
         for task in ready.filter(|task| !self.placement.is_in_flight(task.id)) {
             // A declined task will probably take no slot, so it does not count against them.
-            if self.turns.was_declined(task.id) {
-                if !self.turns.is_resting(cx.now.mono, task.id) {
+            if self.round_timers.was_declined(task.id) {
+                if !self.round_timers.is_resting(cx.now.mono, task.id) {
                     if tasks.len() < ASSIGN_BATCH {
                         tasks.push_back(task);
                     } else {
-                        self.turns.wake_after(cx.now.mono, Duration::ZERO);
+                        self.round_timers.wake_after(cx.now.mono, Duration::ZERO);
                     }
                 }
                 declined += 1;

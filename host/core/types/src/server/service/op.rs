@@ -41,7 +41,7 @@ use crate::task::Submission;
 use crate::task_event::{EventsPublished, TaskEvent};
 use crate::task_info::{TaskInfo, TaskInfoPage};
 use crate::view::{MemberView, NodeView, PolicyView, SkippedTasks, Submitted};
-use crate::worker::{OutputPart, OutputPosition, WorkerRequest};
+use crate::worker::WorkerRequest;
 use crate::workflow::{
     GraphSubmitted, GraphTask, JournalPage, JournalWrite, JournalWritten, TaskTree, WorkflowFields,
 };
@@ -141,8 +141,8 @@ table! {
     explain(id: TaskId, read: Consistency) -> TaskExplanation =
         Request::Explain(id, read), Reply::Explanation(it) => *it;
     progress(id: TaskId) -> Option<Progress> = Request::Progress(id), Reply::Progress(it) => it;
-    read_output(id: TaskId, after: OutputPosition) -> Option<(u32, OutputPart)> =
-        Request::Worker(WorkerRequest::ReadOutput(id, after)), Reply::Output(it) => it;
+    read_body(call: crate::worker::WorkerCallId, offset: u64) -> Bytes =
+        Request::Worker(WorkerRequest::ReadBody { call, offset }), Reply::Body(it) => it;
     renew(id: TaskId, token: Token) -> u64 = Request::Renew(id, token), Reply::Renewed(ms) => ms;
     report(results: WorkerRequest) -> Each<()> = Request::Worker(results), Reply::Reported(it) => it;
     retry_tasks(selector: TaskSelector) -> TasksChanged = Request::RetryTasks(selector), Reply::TasksChanged(it) => it;

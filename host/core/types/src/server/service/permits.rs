@@ -125,6 +125,7 @@ impl Check<'_> {
         let spec = request.spec();
         match request {
             Request::As(_actor, inner) => self.request(inner),
+            Request::Subscribe(_number, topic) => self.request(&topic.read()),
             Request::Keyed(key, inner) => self.request(inner).and_then(|()| self.key(key)),
             // A node hands the role of its own crashed agent to a standby.
             Request::Promote(Promote::Replace(agent, _), _) => self.look_up([OwnAgent(*agent)]),
@@ -193,7 +194,8 @@ impl Check<'_> {
             Request::Worker(WorkerRequest::Poll(poll)) => self.look_up([Agent(poll.agent)]),
             Request::Worker(WorkerRequest::Reply(replies)) => self.look_up(replies.iter().map(|(call, _)| Agent(call.agent))),
             Request::Worker(
-                WorkerRequest::CallOutput { call, .. } | WorkerRequest::DeferCall { call, .. } | WorkerRequest::CallResponse { call, .. },
+                WorkerRequest::CallOutput { call, .. } | WorkerRequest::DeferCall { call, .. } | WorkerRequest::CallResponse { call, .. }
+                | WorkerRequest::ReadBody { call, .. },
             ) => self.look_up([Agent(call.agent)]),
             Request::AgentRouting(agents) => self.look_up(agents.iter().copied().map(Agent)),
             // A poll revives its worker. Only the leader marks an agent as down.

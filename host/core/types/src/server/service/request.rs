@@ -284,6 +284,9 @@ pub enum Request {
     AgentRouting(Vec<AgentId>),
     /// Changes or reads sessions, or publishes or reads events.
     Session(super::SessionRequest),
+    /// Makes a shard's leader push a topic to the sender's subscription with this number. Only the
+    /// kernel sends this. Answered by `Reply::Done`.
+    Subscribe(u64, Box<super::Topic>),
 }
 
 /// The reply to a [`Request`].
@@ -413,6 +416,8 @@ pub enum Reply {
     DetailedDecisions(Vec<crate::replay::DetailedDecision>),
     /// To `AgentRouting`, without the agents that have nothing to show.
     AgentRouting(BTreeMap<AgentId, crate::routing::AgentRouting>),
+    /// To `WorkerRequest::ReadBody`.
+    Body(Bytes),
     /// To `SessionRequest::List`.
     Sessions(crate::session::SessionPage),
     /// To `SessionRequest::Get`.

@@ -88,7 +88,7 @@ pub struct EventQuery {
     pub turn: Option<TaskId>,
     /// The offset of the last event that the reader has, or 0 for the oldest that is kept.
     pub after: u64,
-    /// Whether the leader waits a few seconds for a first event.
+    /// Whether to wait for events. A single read waits a few seconds, and a subscription for ever.
     pub waits: bool,
     /// A stale read never returns a wrong event, but it can refuse an offset that is valid.
     pub consistency: Consistency,

@@ -13,7 +13,7 @@ use crate::feature_level::{
     FEATURE_LEVEL_REPLAY as REPLAY, FEATURE_LEVEL_RESTRICTIONS as RESTRICTIONS,
     FEATURE_LEVEL_ROTATION as ROTATION, FEATURE_LEVEL_ROUTING as ROUTING,
     FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SESSIONS as SESSIONS,
-    FEATURE_LEVEL_SETUP as SETUP, FEATURE_LEVEL_SWARMS as SWARMS,
+    FEATURE_LEVEL_SETUP as SETUP, FEATURE_LEVEL_STREAMS as STREAMS, FEATURE_LEVEL_SWARMS as SWARMS,
     FEATURE_LEVEL_TASK_SEARCH as TASK_SEARCH, FEATURE_LEVEL_TREE_REMOVAL as TREE_REMOVAL,
     FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
@@ -131,6 +131,7 @@ impl Request {
                 op("stopping a turn that does not pause", PAUSES, OPERATOR, UNAUDITED, Command),
             Self::Session(SessionRequest::Publish(_)) => op("an event", SESSIONS, WORKER, UNAUDITED, Other),
             Self::Session(SessionRequest::Events(_)) => op("reading events", SESSIONS, VIEWER, UNAUDITED, Other),
+            Self::Subscribe(..) => op("a subscription", STREAMS, VIEWER, UNAUDITED, Other),
             Self::Session(SessionRequest::Deliver(..)) =>
                 op("delivering a shard's messages", SESSIONS, NODE, UNAUDITED, Other),
 
@@ -213,6 +214,8 @@ impl Request {
             Self::Register(_) | Self::Deregister(..) =>
                 op("a registration", 1, WORKER, UNAUDITED, Command),
             Self::AgentRouting(_) => read("reading agents", OwnCopy),
+            Self::RegisterAgent(registration) if registration.profile.streamed_bodies =>
+                op("a worker that takes streamed bodies", STREAMS, WORKER, UNAUDITED, Command),
             Self::RegisterAgent(registration) if registration.profile.describes_runs() =>
                 op("a worker with a version or a handler that pauses", PAUSES, WORKER, UNAUDITED, Command),
             Self::RegisterAgent(registration) if !registration.profile.is_default() =>
@@ -275,6 +278,7 @@ impl Request {
             ) => op("a worker's progress, output or deferral", HANDLERS, WORKER, UNAUDITED, Other),
             Self::Worker(WorkerRequest::CallResponse { .. }) =>
                 op("a response to an HTTP request", ROUTING, WORKER, UNAUDITED, Other),
+            Self::Worker(WorkerRequest::ReadBody { .. }) => op("a streamed body", STREAMS, WORKER, UNAUDITED, Other),
             // Older nodes pass the gossip record on without reading it.
             Self::Worker(WorkerRequest::Metrics(..)) => op("reporting metrics", 1, WORKER, UNAUDITED, Other),
             Self::Worker(WorkerRequest::DeferTask(_)) =>

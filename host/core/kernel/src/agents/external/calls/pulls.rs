@@ -104,7 +104,10 @@ impl WorkerCalls {
                 swarm: call.spec.broadcast.as_ref().map(|broadcast| broadcast.swarm.clone()),
             });
         }
-        let is_answered = !calls.is_empty() || !cancelled.is_empty();
+
+        // The worker knows of its own replies, so those do not end its poll.
+        let is_news = |id: &WorkerCallId| !inbox.replied.contains(&id.nonce);
+        let is_answered = !calls.is_empty() || cancelled.iter().any(is_news);
         if is_answered {
             inbox.pulls.remove(at);
             inbox.active_at = now;
@@ -129,6 +132,10 @@ impl WorkerCalls {
         }
         let inbox = self.inbox(now, worker);
         inbox.pulls.retain(|known| !is_this(known));
+        if !inbox.replied.is_empty() {
+            let listed = pull.running.iter().map(|id| id.nonce);
+            inbox.replied = listed.filter(|nonce| inbox.replied.contains(nonce)).collect();
+        }
         inbox.pulls.push_back((from, pull, now + 3 * PULL_INTERVAL));
         inbox.active_at = now;
         let at = inbox.pulls.len() - 1;

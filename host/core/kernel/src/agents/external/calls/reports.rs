@@ -1,44 +1,26 @@
-//! What an external worker reports about a call that it has taken: a part of the reply, the end of
-//! the reply, a failure, or that it wants the call again later.
+//! What an external worker reports about a call that it has taken: the end of the reply, a failure,
+//! or that it wants the call again later. `output` has the parts of a reply.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
-use quorate_types::passthrough::ResponseHead;
 use quorate_types::rng::Rng;
-use quorate_types::worker::{OutputPart, WorkerCallId};
+use quorate_types::worker::WorkerCallId;
 use quorate_types::{Payload, Reply, RequestError};
 
 use super::{Call, Liveness, ResponseFlow, Worker, WorkerCalls, has_ended, is_one_way};
 use crate::agents::redelivery_delay;
-use crate::context::Ctx;
-use crate::frame::CallUpdate;
-use crate::message::{CallReport, PendingId};
+use crate::context::{Ctx, INTERNAL_TIMEOUT};
+use crate::frame::{CallUpdate, Operation};
+use crate::message::{CallReport, PendingId, Purpose, Target};
 
 fn not_awaited(id: WorkerCallId) -> RequestError {
     RequestError::Conflict(format!(
         "call {id} awaits no reply: it was answered or cancelled, its deadline has passed, or its \
          worker was replaced; discard the reply"
     ))
-}
-
-impl Call {
-    fn send_chunk(&mut self, cx: &mut Ctx<'_>, chunk: Bytes) {
-        // An ordinary reply to an HTTP request is a success without headers.
-        self.send_head(cx, || ResponseHead::new(200, Vec::new()));
-        if !chunk.is_empty() {
-            let offset = self.sent_bytes;
-            self.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
-            if self.flow.has_head {
-                self.flow.first_byte_at.get_or_insert(cx.now.mono);
-                self.key.send(cx, CallUpdate::Part(offset, chunk));
-            } else {
-                self.key.send(cx, CallUpdate::Chunk(chunk));
-            }
-        }
-    }
 }
 
 impl WorkerCalls {
@@ -62,7 +44,7 @@ impl WorkerCalls {
     }
 
     /// Sends the rest of a reply, or a failure, to the caller.
-    fn finish(
+    pub(super) fn finish(
         &mut self,
         cx: &mut Ctx<'_>,
         id: WorkerCallId,
@@ -78,10 +60,11 @@ impl WorkerCalls {
         inbox.record(answered_at.since(call.received_at), is_ok);
         inbox.call_time.record(cx.now.mono.since(call.taken_at));
         inbox.active_at = cx.now.mono;
+        inbox.replied.insert(id.nonce);
         let last = match result {
             Ok(rest) => {
                 call.send_chunk(cx, rest);
-                CallUpdate::Done(call.sent_bytes)
+                CallUpdate::Done(call.flow.window.sent())
             }
             Err(AttemptFailure { error, retry: true }) => {
                 CallUpdate::Faulted { message: error, crashed: false }
@@ -89,31 +72,6 @@ impl WorkerCalls {
             Err(AttemptFailure { error, retry: false }) => CallUpdate::Failed(error),
         };
         call.key.send(cx, last);
-        Ok(call.worker)
-    }
-
-    /// Sends the bytes of a part that the caller does not have yet.
-    pub(super) fn stream(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: WorkerCallId,
-        part: &OutputPart,
-        is_last: bool,
-    ) -> Result<Worker, RequestError> {
-        let call = self.awaited(cx, id)?;
-        let sent = call.sent_bytes;
-        let new = part.since(sent).filter(|_new| !is_last || sent <= part.end());
-        let Some(new) = new else {
-            return Err(RequestError::Invalid(format!(
-                "call {id} has {sent} bytes of its reply, which bytes {} to {} do not continue",
-                part.offset,
-                part.end()
-            )));
-        };
-        if is_last {
-            return self.finish(cx, id, Ok(new));
-        }
-        call.send_chunk(cx, new);
         Ok(call.worker)
     }
 
@@ -222,12 +180,28 @@ impl WorkerCalls {
                     Err(error) => cx.reject(id, error),
                 };
             }
+            CallReport::ReadBody { offset } => return self.read_body(cx, id, call, offset),
             CallReport::Defer { delay, reason } => self.defer(cx, rng, call, delay, &reason),
         };
         match accepted {
             Ok(worker) => {
                 cx.reply(id, Reply::Done);
                 self.on_reported(cx, liveness, worker);
+            }
+            Err(error) => cx.reject(id, error),
+        }
+    }
+
+    /// Passes the request for a part of a streamed body on to the caller's node.
+    fn read_body(&mut self, cx: &mut Ctx<'_>, id: PendingId, call: WorkerCallId, offset: u64) {
+        match self.awaited(cx, call) {
+            Ok(Call { key, spec, .. }) if spec.has_streamed_body() => {
+                let part = Operation::CallBody { call: key.call, attempt: key.attempt, offset };
+                cx.request(Purpose::Relay(id), Target::Node(key.from), part, INTERNAL_TIMEOUT);
+            }
+            Ok(_inline) => {
+                let reason = format!("call {call} has no streamed body; read its `input`");
+                cx.reject(id, RequestError::Invalid(reason));
             }
             Err(error) => cx.reject(id, error),
         }

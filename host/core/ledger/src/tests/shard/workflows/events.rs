@@ -30,7 +30,7 @@ impl Reader {
 
     fn read(&mut self, run: &Run, live: Option<&LiveEvents>) -> String {
         loop {
-            let page = run.ledger.events(&self.query, |_task| live).unwrap();
+            let page = run.ledger.events(&self.query, 1 << 20, |_task| live).unwrap();
             let Some(event) = page.into_iter().find(|it| it.offset > self.query.after) else {
                 break;
             };
@@ -46,7 +46,10 @@ impl Reader {
     }
 
     fn is_expired(&self, run: &Run) -> bool {
-        matches!(run.ledger.events(&self.query, |_task| None), Err(RequestError::Compacted(_)))
+        matches!(
+            run.ledger.events(&self.query, 1 << 20, |_task| None),
+            Err(RequestError::Compacted(_))
+        )
     }
 }
 

@@ -9,10 +9,10 @@ use quorate_types::{AgentId, TaskId, Time};
 /// An agent is left to another leader for at most this long without getting a lease from it. That
 /// leader may be unable to reach the agent. The time is far longer than a commit takes.
 const WITHHOLD_MAX: Duration = Duration::from_secs(1);
-/// A leader that sees free slots for this long without getting a turn stops waiting for turns:
+/// A leader that sees free slots for this long without being next stops waiting for that:
 /// other shards then have a steady stream of more urgent tasks, which leaves slots unused.
-const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
-/// The time after which such a leader waits for its turn again.
+const PRECEDENCE_WAIT_MAX: Duration = Duration::from_millis(250);
+/// The time after which such a leader waits to be next again.
 const SHARING_PERIOD: Duration = Duration::from_secs(2);
 /// Keeps the event loop from spinning on a wake time that has passed.
 const WAKE_DELAY_MIN: Duration = Duration::from_millis(1);
@@ -22,7 +22,7 @@ const REST_MIN: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct RoundTimers {
     /// Whether anything changed since the last round that could make a task assignable.
     stale: bool,
     wake_at: Option<Time>,
@@ -38,7 +38,7 @@ pub(super) struct Turns {
     passed: BTreeMap<TaskId, Time>,
 }
 
-impl Turns {
+impl RoundTimers {
     pub(super) const fn poll_timeout(&self) -> Option<Time> {
         self.wake_at
     }
@@ -65,7 +65,7 @@ impl Turns {
         self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// Whether slots that other leaders do not need may be used out of turn.
+    /// Whether slots that other leaders do not need may be used out of order.
     pub(super) fn is_sharing(&self, now: Time) -> bool {
         now < self.sharing_until
     }
@@ -89,12 +89,12 @@ impl Turns {
         }
         let waits = !placed && !withheld.is_empty();
         self.waiting_since = waits.then(|| self.waiting_since.unwrap_or(now));
-        if self.waiting_since.is_some_and(|since| since + TURN_WAIT_MAX <= now) {
+        if self.waiting_since.is_some_and(|since| since + PRECEDENCE_WAIT_MAX <= now) {
             self.stale |= !self.is_sharing(now);
             self.sharing_until = now + SHARING_PERIOD;
         }
         if !withheld.is_empty() {
-            self.wake_after(now, if self.stale { Duration::ZERO } else { TURN_WAIT_MAX });
+            self.wake_after(now, if self.stale { Duration::ZERO } else { PRECEDENCE_WAIT_MAX });
         }
     }
 
@@ -124,7 +124,7 @@ impl Turns {
         self.passed.get(&task).is_some_and(|since| *since + WITHHOLD_MAX <= now)
     }
 
-    /// Lets a declined task rest, so that the tasks behind it get their turn.
+    /// Lets a declined task rest, so that the tasks behind it are considered.
     pub(super) fn on_declined(&mut self, now: Time, task: TaskId) {
         let before = self.declined.get(&task).map(|(_until, rest)| *rest);
         let rest = before.map_or(REST_MIN, |rest| (2 * rest).min(REST_MAX));

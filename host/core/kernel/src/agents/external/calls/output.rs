@@ -1,10 +1,11 @@
-//! An external worker's response to an HTTP request, with back-pressure from its reader.
+//! The output of an external worker's call: a streamed reply, or the response to an HTTP request.
 //!
-//! A part is passed on at once. If the worker is then more than a window ahead of the caller, the
-//! answer to its report is held back until the caller has caught up.
+//! A part has an offset, so that it can be repeated, and is passed on at once. A response also has a
+//! window: if the worker is further ahead of the caller, the answer to its report is held back.
 
 use bytes::Bytes;
 use quorate_types::passthrough::{ResponseHead, WINDOW_BYTES};
+use quorate_types::window::Window;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, OutputPart, WorkerCallId};
 use quorate_types::{Reply, RequestError, Time};
 
@@ -14,7 +15,7 @@ use crate::context::Ctx;
 use crate::frame::{CallUpdate, Pull};
 use crate::message::PendingId;
 
-/// The progress of an HTTP response.
+/// The progress of a reply.
 #[derive(Debug, Default)]
 pub(super) struct ResponseFlow {
     pub(super) has_head: bool,
@@ -22,8 +23,7 @@ pub(super) struct ResponseFlow {
     pub(super) first_byte_at: Option<Time>,
     /// The time since which the worker's polls have not listed the request as running.
     pub(super) unlisted_since: Option<Time>,
-    /// The bytes that the caller has read.
-    read_bytes: u64,
+    pub(super) window: Window<WINDOW_BYTES>,
     /// The report that waits for the caller.
     waiter: Option<PendingId>,
 }
@@ -45,15 +45,28 @@ fn too_far_ahead() -> RequestError {
 impl Call {
     /// Whether the caller has been sent anything, so that the call cannot start over.
     pub(super) const fn has_begun(&self) -> bool {
-        self.sent_bytes > 0 || self.flow.has_head
+        self.flow.window.sent() > 0 || self.flow.has_head
     }
 
-    const fn is_ahead(&self) -> bool {
-        self.sent_bytes.saturating_sub(self.flow.read_bytes) > WINDOW_BYTES
+    pub(super) fn send_chunk(&mut self, cx: &mut Ctx<'_>, chunk: Bytes) {
+        // An ordinary reply to an HTTP request is a success without headers.
+        self.send_head(cx, || ResponseHead::new(200, Vec::new()));
+        if chunk.is_empty() {
+            return;
+        }
+
+        let offset = self.flow.window.sent();
+        self.flow.window.on_sent(u64::try_from(chunk.len()).unwrap_or(u64::MAX));
+        if self.flow.has_head {
+            self.flow.first_byte_at.get_or_insert(cx.now.mono);
+            self.key.send(cx, CallUpdate::Part(offset, chunk));
+        } else {
+            self.key.send(cx, CallUpdate::Chunk(chunk));
+        }
     }
 
     /// Sends the head of an HTTP response, unless one was sent or the call is an ordinary one.
-    pub(super) fn send_head(&mut self, cx: &mut Ctx<'_>, head: impl FnOnce() -> ResponseHead) {
+    fn send_head(&mut self, cx: &mut Ctx<'_>, head: impl FnOnce() -> ResponseHead) {
         if self.spec.http.is_some() && !std::mem::replace(&mut self.flow.has_head, true) {
             let head = Box::new(head());
             self.flow.is_server_error = head.is_server_error();
@@ -63,6 +76,31 @@ impl Call {
 }
 
 impl WorkerCalls {
+    /// Sends the bytes of a part that the caller does not have yet.
+    pub(super) fn stream(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: WorkerCallId,
+        part: &OutputPart,
+        is_last: bool,
+    ) -> Result<Worker, RequestError> {
+        let call = self.awaited(cx, id)?;
+        let sent = call.flow.window.sent();
+        let new = part.since(sent).filter(|_new| !is_last || sent <= part.end());
+        let Some(new) = new else {
+            return Err(RequestError::Invalid(format!(
+                "call {id} has {sent} bytes of its reply, which bytes {} to {} do not continue",
+                part.offset,
+                part.end()
+            )));
+        };
+        if is_last {
+            return self.finish(cx, id, Ok(new));
+        }
+        call.send_chunk(cx, new);
+        Ok(call.worker)
+    }
+
     /// Passes a part on, and answers the report now or once the caller has caught up.
     pub(super) fn respond(
         &mut self,
@@ -78,10 +116,10 @@ impl WorkerCalls {
             let reason = format!("call {id} is not an HTTP request; send a reply instead");
             return Err(RequestError::Invalid(reason));
         }
-        if call.is_ahead() {
+        if call.flow.window.is_full() {
             // The worker has waited in vain, perhaps because a frame was lost in either direction.
-            call.key.send(cx, CallUpdate::Part(call.sent_bytes, Bytes::new()));
-            if part.end() > call.sent_bytes {
+            call.key.send(cx, CallUpdate::Part(call.flow.window.sent(), Bytes::new()));
+            if part.end() > call.flow.window.sent() {
                 return Err(too_far_ahead());
             }
         }
@@ -95,7 +133,7 @@ impl WorkerCalls {
         }
 
         let worker = self.stream(cx, id, part, is_last)?;
-        match self.table.get_mut(&id.nonce).filter(|call| call.is_ahead()) {
+        match self.table.get_mut(&id.nonce).filter(|call| call.flow.window.is_full()) {
             // An earlier report has timed out at the worker, which has now repeated it.
             Some(call) => {
                 let earlier = call.flow.waiter.replace(report);
@@ -134,8 +172,8 @@ impl WorkerCalls {
         let call = self.by_key.get(&key).and_then(|nonce| self.table.get_mut(nonce));
         let Some(call) = call else { return };
 
-        call.flow.read_bytes = call.flow.read_bytes.max(bytes);
-        if !call.is_ahead()
+        call.flow.window.on_read(bytes);
+        if !call.flow.window.is_full()
             && let Some(waiter) = call.flow.waiter.take()
         {
             cx.reply(waiter, Reply::Done);

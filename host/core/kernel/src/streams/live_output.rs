@@ -5,13 +5,12 @@
 //! start of the result, from which a reader gets whatever it has missed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
-use quorate_types::deadlines::Deadlines;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::progress::Progress;
+use quorate_types::service::Page;
 use quorate_types::worker::{OutputPart, OutputPosition};
-use quorate_types::{GroupId, Reply, RequestError, TaskId, Time, Token};
+use quorate_types::{GroupId, Reply, RequestError, TaskId, Token};
 
 use crate::context::{Ctx, lease_ended};
 use crate::message::{OutputRequest, PendingId};
@@ -21,12 +20,12 @@ const TASK_BYTES_MAX: usize = CALL_BYTES_MAX;
 /// The output kept for all tasks. Beyond it, waiting tasks lose theirs, and then a task's output
 /// goes only to readers that wait for it.
 const TOTAL_BYTES_MAX: usize = 128 << 20;
-/// A read without output ends after this long, so that the reads of departed clients do not pile up.
-const READ_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 struct Attempt {
     number: u32,
+    /// The lease under which the worker last reported.
+    token: Option<Token>,
     progress: Option<Progress>,
     /// The offset of the first byte of `recent`.
     start: u64,
@@ -53,16 +52,6 @@ impl Attempt {
         self.recent.drain(..dropped);
         self.start += u64::try_from(dropped).unwrap_or(0);
     }
-
-    /// The output that directly follows a reader's position, if there is any.
-    fn after(&self, position: OutputPosition) -> Option<(u32, OutputPart)> {
-        let offset = position.offset_in(self.number);
-        let skipped = usize::try_from(offset.checked_sub(self.start)?).ok()?;
-        (skipped < self.recent.len()).then(|| {
-            let bytes: Vec<u8> = self.recent.range(skipped..).copied().collect();
-            (self.number, OutputPart { offset, bytes: bytes.into() })
-        })
-    }
 }
 
 fn attempt_number(cx: &Ctx<'_>, task: TaskId, token: Token) -> Result<u32, RequestError> {
@@ -76,13 +65,28 @@ pub(super) struct LiveOutput {
     total_bytes: usize,
     /// The tasks whose output is from an attempt that has suspended.
     waiting: BTreeSet<TaskId>,
-    readers: BTreeMap<(TaskId, PendingId), OutputPosition>,
-    read_deadlines: Deadlines<(TaskId, PendingId)>,
+    /// The tasks whose output is beyond the limit, and stays only until the end of the step.
+    overflow: Vec<TaskId>,
 }
 
 impl LiveOutput {
-    pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.read_deadlines.earliest()
+    /// The output that directly follows a reader's position, if there is any.
+    pub(super) fn after(
+        &self,
+        task: TaskId,
+        position: OutputPosition,
+        bytes_max: usize,
+    ) -> Option<Page> {
+        // A deposed leader may still have an earlier attempt.
+        let attempt = self.attempts.get(&task).filter(|it| it.number >= position.attempt)?;
+        let offset = position.offset_in(attempt.number);
+        let skipped = usize::try_from(offset.checked_sub(attempt.start)?).ok()?;
+        if skipped >= attempt.recent.len() {
+            return None;
+        }
+
+        let bytes: Vec<u8> = attempt.recent.range(skipped..).take(bytes_max).copied().collect();
+        Some(Page::Output(attempt.number, OutputPart { offset, bytes: bytes.into() }))
     }
 
     pub(super) fn serve(
@@ -92,20 +96,18 @@ impl LiveOutput {
         task: TaskId,
         request: OutputRequest,
     ) {
-        let known = self.attempts.get(&task);
         let written = match request {
             OutputRequest::ReadProgress => {
-                return cx.reply(id, Reply::Progress(known.and_then(|one| one.progress.clone())));
+                let progress = self.attempts.get(&task).and_then(|one| one.progress.clone());
+                return cx.reply(id, Reply::Progress(progress));
             }
-            OutputRequest::Read(position) => {
-                if let found @ Some(_) = known.and_then(|attempt| attempt.after(position)) {
-                    return cx.reply(id, Reply::Output(found));
-                }
-                self.readers.insert((task, id), position);
-                return self.read_deadlines.set((task, id), cx.now.mono + READ_WAIT);
+            OutputRequest::SetProgress(token, progress) => {
+                attempt_number(cx, task, token).map(|_number| {
+                    let attempt = self.attempts.entry(task).or_default();
+                    attempt.token = Some(token);
+                    attempt.progress = Some(progress);
+                })
             }
-            OutputRequest::SetProgress(token, progress) => attempt_number(cx, task, token)
-                .map(|_number| self.attempts.entry(task).or_default().progress = Some(progress)),
             OutputRequest::Write(token, part) => self.write(cx, task, token, &part),
         };
         match written {
@@ -116,7 +118,7 @@ impl LiveOutput {
 
     fn write(
         &mut self,
-        cx: &mut Ctx<'_>,
+        cx: &Ctx<'_>,
         task: TaskId,
         token: Token,
         part: &OutputPart,
@@ -134,26 +136,33 @@ impl LiveOutput {
         if attempt.number != number {
             *attempt = Attempt { number, progress: attempt.progress.take(), ..Attempt::default() };
         }
+        attempt.token = Some(token);
         attempt.append(part);
-        let waiting = self.readers.range((task, PendingId::MIN)..=(task, PendingId::MAX));
-        let served: Vec<_> =
-            waiting.filter_map(|(key, position)| Some((*key, attempt.after(*position)?))).collect();
-        for (key, found) in served {
-            self.readers.remove(&key);
-            self.read_deadlines.cancel(key);
-            cx.reply(key.1, Reply::Output(Some(found)));
+
+        self.total_bytes = self.total_bytes - before + attempt.recent.len();
+        if self.total_bytes > TOTAL_BYTES_MAX {
+            self.overflow.push(task);
         }
-        self.total_bytes -= before;
-        if self.total_bytes + attempt.recent.len() > TOTAL_BYTES_MAX {
+        Ok(())
+    }
+
+    /// Drops the output that is beyond the limit, once its readers have had their chance.
+    pub(super) fn drop_overflow(&mut self) {
+        for task in self.overflow.drain(..) {
+            let Some(attempt) = self.attempts.get_mut(&task) else { continue };
+            self.total_bytes -= attempt.recent.len();
             attempt.keep_last(0);
             attempt.recent.shrink_to_fit();
         }
-        self.total_bytes += attempt.recent.len();
-        Ok(())
     }
 
     pub(super) fn on_task_event(&mut self, cx: &Ctx<'_>, task: TaskId) {
         let Some(attempt) = self.attempts.get(&task) else { return };
+        // The view may be ahead of the events, so the worker can report before its lease's event.
+        if cx.view.lease(task).is_some_and(|lease| Some(lease.token) == attempt.token) {
+            return;
+        }
+
         if !cx.view.shard_of(task).is_some_and(|shard| shard.is_between_steps(task)) {
             self.forget(task);
         } else if !attempt.recent.is_empty() {
@@ -167,16 +176,9 @@ impl LiveOutput {
     }
 
     /// Forgets the tasks of a shard that this node no longer leads.
-    pub(super) fn abandon(&mut self, cx: &Ctx<'_>, group: GroupId) {
+    pub(super) fn forget_group(&mut self, cx: &Ctx<'_>, group: GroupId) {
         let in_shard = |task: &TaskId| cx.config.layout.group_of_task(*task) == Some(group);
         let tasks: Vec<_> = self.attempts.keys().copied().filter(in_shard).collect();
         tasks.into_iter().for_each(|task| self.forget(task));
-    }
-
-    pub(super) fn tick(&mut self, cx: &mut Ctx<'_>) {
-        while let Some(key) = self.read_deadlines.pop_expired(cx.now.mono) {
-            self.readers.remove(&key);
-            cx.reply(key.1, Reply::Output(None));
-        }
     }
 }

@@ -1,0 +1,268 @@
+//! Subscriptions: the events and the output of tasks, pushed from a shard's leader to their readers.
+//!
+//! A subscription has an offset and a window. The reader's node opens it with an ordinary request,
+//! which finds the leader, is screened, and waits for any read barrier. From then on, the leader
+//! sends pages while the window allows, and nothing is sent while nothing happens.
+//!
+//! The kernel repairs no subscription. A new leader, a broken connection or a lost frame ends it
+//! with an error, and its reader subscribes again from its offset.
+//!
+//! A call's reply has a window of the same kind, but passes through the call's router, which may
+//! start another attempt. So it travels in that attempt's frames (`agents::external::calls::output`).
+
+mod links;
+mod live_events;
+mod live_output;
+mod older_nodes;
+mod subscribers;
+mod subscriptions;
+
+use std::time::Duration;
+
+use quorate_types::service::{Page, StreamId, Topic};
+use quorate_types::{EventKind, GroupId, NodeId, Reply, RequestError, Time};
+
+use self::links::Links;
+use self::live_events::LiveEventTable;
+use self::live_output::LiveOutput;
+use self::older_nodes::Polls;
+use self::subscribers::{Recipient, Subscribers};
+use self::subscriptions::Subscriptions;
+use crate::context::Ctx;
+use crate::frame::stream::{StreamFrame, StreamItem};
+use crate::io::SubscriptionId;
+use crate::message::{PendingId, ToRequests, ToStreams};
+
+/// The pages that one step sends. The rest wait for the next step, so that many readers of long
+/// transcripts do not keep the event loop from other work.
+const STEP_BYTES_MAX: u64 = 1 << 20;
+
+/// The data that exists only in the memory of a shard's leader.
+#[derive(Debug, Default)]
+struct Live {
+    events: LiveEventTable,
+    output: LiveOutput,
+}
+
+impl Live {
+    /// The page that follows a topic's position, of about `bytes_max` at most.
+    fn page(
+        &self,
+        cx: &Ctx<'_>,
+        group: GroupId,
+        topic: &Topic,
+        bytes_max: usize,
+    ) -> Result<Option<Page>, RequestError> {
+        let shard = cx.view.group(group).ok_or_else(leader_changed)?;
+        Ok(match topic {
+            Topic::Events(query) => {
+                Some(Page::Events(shard.events(query, bytes_max, |task| self.events.get(task))?))
+            }
+            Topic::Output(task, position) => self.output.after(*task, *position, bytes_max),
+            Topic::Signal { session, turn, name } => {
+                (!shard.may_yet_await(session, *turn, name)).then_some(Page::Signal)
+            }
+        })
+    }
+}
+
+fn leader_changed() -> RequestError {
+    RequestError::Unavailable("the leader changed".to_owned())
+}
+
+#[derive(Debug)]
+pub(crate) struct Streams {
+    /// The readers at this node.
+    subscriptions: Subscriptions,
+    /// The readers of the shards that this node leads, at any node.
+    subscribers: Subscribers,
+    live: Live,
+    links: Links,
+    polls: Polls,
+}
+
+impl Streams {
+    pub(crate) fn new(boot: u64) -> Self {
+        Self {
+            subscriptions: Subscriptions::new(boot),
+            subscribers: Subscribers::default(),
+            live: Live::default(),
+            links: Links::default(),
+            polls: Polls::default(),
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        if self.subscribers.has_ready() {
+            return Some(Time::ZERO);
+        }
+        self.links.poll_timeout().into_iter().chain(self.polls.poll_timeout()).min()
+    }
+
+    pub(crate) fn subscribe(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: SubscriptionId,
+        topic: Topic,
+        timeout: Duration,
+    ) {
+        self.subscriptions.open(cx, id, topic, timeout);
+    }
+
+    pub(crate) fn unsubscribe(&mut self, cx: &Ctx<'_>, id: SubscriptionId) {
+        self.subscriptions.close(cx, &mut self.links, id);
+    }
+
+    pub(crate) fn on_read(&mut self, cx: &Ctx<'_>, id: SubscriptionId, total: u64) {
+        self.subscriptions.on_read(cx, &mut self.links, id, total);
+    }
+
+    pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, message: ToStreams) {
+        match message {
+            ToStreams::Subscribe(id, (node, number), group, topic) => {
+                let recipient = Recipient::Subscription(node, number);
+                if self.add_subscriber(cx, id, recipient, group, *topic) {
+                    cx.reply(id, Reply::Done);
+                }
+            }
+            ToStreams::ReadOnce(id, group, topic) => {
+                let wait = older_nodes::wait_of(&topic);
+                if self.add_subscriber(cx, id, Recipient::Request(id), group, *topic) {
+                    self.polls.add(id, cx.now.mono + wait);
+                }
+            }
+            ToStreams::Subscribed(number, group, result) => {
+                self.subscriptions.on_opened(cx, &mut self.links, number, group, result);
+            }
+            ToStreams::Publish(id, publication) => {
+                let task = publication.task;
+                self.live.events.publish(cx, id, *publication);
+                self.subscribers.wake_events_of(cx, task);
+            }
+            ToStreams::Output(id, task, request) => {
+                self.live.output.serve(cx, id, task, request);
+                self.subscribers.wake(&StreamId::Task(task));
+            }
+        }
+    }
+
+    /// Returns false if the request was refused, or goes to another leader.
+    fn add_subscriber(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        recipient: Recipient,
+        group: GroupId,
+        topic: Topic,
+    ) -> bool {
+        // The leader can change during the request's read barrier.
+        if !cx.state.leads(group) {
+            cx.post(ToRequests::NotLeader(id));
+            return false;
+        }
+
+        let added = self.subscribers.add(cx, recipient, group, topic);
+        added.map_err(|full| cx.reject(id, full)).is_ok()
+    }
+
+    pub(crate) fn on_frame(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: StreamFrame) {
+        if !self.links.on_frame(from, &frame) {
+            tracing::debug!(%from, "a frame was lost; ending the subscriptions with the peer");
+            self.end_all_with(cx, from, "a frame between two nodes was lost");
+        }
+
+        for (number, item) in frame.items {
+            let recipient = Recipient::Subscription(from, number);
+            match item {
+                StreamItem::Page(page) => {
+                    self.subscriptions.on_page(cx, &mut self.links, from, number, page);
+                }
+                StreamItem::Read(total) => self.subscribers.on_read(recipient, total),
+                StreamItem::Cancel => _ = self.subscribers.remove(recipient),
+            }
+        }
+    }
+
+    pub(crate) fn on_peer_up(&mut self, now: Time, peer: NodeId) {
+        self.links.on_peer_up(now, peer);
+    }
+
+    pub(crate) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
+        self.end_all_with(cx, peer, "the connection to the leader has ended");
+        self.links.on_peer_gone(peer);
+    }
+
+    /// Ends the subscriptions between this node and a peer, in both directions.
+    fn end_all_with(&mut self, cx: &mut Ctx<'_>, peer: NodeId, reason: &str) {
+        let error = RequestError::Unavailable(reason.to_owned());
+        for recipient in self.subscribers.at_node(peer) {
+            self.end_subscriber(cx, recipient, error.clone());
+        }
+
+        for group in cx.config.layout.shards() {
+            if cx.state.leader(group) == Some(peer) {
+                self.subscriptions.fail_group(cx, &mut self.links, (group, peer), &error);
+            }
+        }
+    }
+
+    /// Ends what depended on a group's leader, which has been replaced or has begun another term.
+    pub(crate) fn on_leader_gone(&mut self, cx: &mut Ctx<'_>, group: GroupId, leader: NodeId) {
+        self.subscriptions.fail_group(cx, &mut self.links, (group, leader), &leader_changed());
+
+        for recipient in self.subscribers.of_group(group) {
+            self.end_subscriber(cx, recipient, leader_changed());
+        }
+        if !cx.state.leads(group) {
+            self.live.events.forget_group(cx, group);
+            self.live.output.forget_group(cx, group);
+        }
+    }
+
+    fn end_subscriber(&mut self, cx: &mut Ctx<'_>, recipient: Recipient, error: RequestError) {
+        self.subscribers.remove(recipient);
+        match recipient {
+            Recipient::Subscription(node, number) => {
+                self.links.push(node, number, StreamItem::Page(Err(error)));
+            }
+            Recipient::Request(id) => {
+                self.polls.remove(id);
+                cx.post(ToRequests::NotLeader(id));
+            }
+        }
+    }
+
+    pub(crate) fn on_applied(&mut self, cx: &Ctx<'_>, group: GroupId, events: &[EventKind]) {
+        if !cx.state.leads(group) {
+            return;
+        }
+
+        for event in events {
+            let EventKind::Task { task, .. } = event else { continue };
+            self.live.events.forget_if_ended(cx, *task);
+            self.live.output.on_task_event(cx, *task);
+            self.subscribers.wake_events_of(cx, *task);
+        }
+        self.subscribers.on_applied(cx, group);
+    }
+
+    /// Sends the pages that are ready, in one frame per peer.
+    pub(crate) fn flush(&mut self, cx: &mut Ctx<'_>) {
+        let mut bytes = 0;
+        while bytes < STEP_BYTES_MAX
+            && let Some((recipient, page)) = self.subscribers.next_page(cx, &self.live)
+        {
+            bytes += page.as_ref().map_or(0, Page::size);
+            match recipient {
+                Recipient::Subscription(node, number) => {
+                    self.links.push(node, number, StreamItem::Page(page));
+                }
+                Recipient::Request(id) => self.polls.answer(cx, id, page),
+            }
+        }
+
+        self.live.output.drop_overflow();
+        self.polls.expire(cx, &mut self.subscribers);
+        self.links.flush(cx);
+    }
+}
