@@ -93,6 +93,36 @@ async fn stream_resumes_after_the_loss_of_the_leader_and_of_all_servers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn open_stream_goes_on_at_the_next_leader_and_a_long_transcript_arrives_whole() {
+    let mut cluster = at_newest_level(TestCluster::of(3).await).await;
+    let leader = leader_index(&cluster.client).await;
+    let follower = (leader + 1) % 3;
+    let api = Api::at(&cluster, follower);
+    let mut stream = Stream::open(&cluster, follower, "", &json!(0)).await;
+    let agent = api.register("chat", 1).await;
+    api.ok(&format!("POST {SESSION}/turns"), json!({ "timeouts": { "heartbeat_ms": 300_000 } }))
+        .await;
+    let (turn, token, _spec) = api.lease(&agent).await;
+
+    // The reader is many windows behind when its leader dies.
+    let text = |seq: u32| format!("{seq:>8192}");
+    for step in 0..8 {
+        let events: Vec<_> =
+            (1..=64).map(|nth| event(64 * step + nth, &text(64 * step + nth))).collect();
+        let entries = json!([{ "name": format!("step-{step}"), "value": "" }]);
+        let write = json!({ "token": token, "entries": entries, "events": events });
+        api.ok(&format!("POST {turn}/journal"), write).await;
+    }
+    cluster.kill_node(leader).expect("killed");
+
+    let last = json!({ "token": token, "events": [event(513, &text(513))] });
+    api.ok(&format!("POST {turn}/events"), last).await;
+    for seq in 1..=513 {
+        stream.data(&text(seq)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn turns_at_a_worker_node_keep_state_and_progress_and_take_one_approval_each() {
     let cluster = TestCluster::with_workers(1, &[worker(&[], Vec::new())]).await;
     let cluster = at_newest_level(cluster).await;

@@ -1,4 +1,5 @@
-//! The readers of events and state. Each request goes to a random node, so every page is a resumption.
+//! The readers of events and state. Each request or subscription goes to a random node, so that
+//! readers resume often.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,11 +7,13 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::FEATURE_LEVEL_SESSIONS;
+use quorate_types::feature_level::FEATURE_LEVEL_STREAMS;
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency::{Linearizable, Stale};
-use quorate_types::service::{EventQuery, StateQuery, StreamId, op};
+use quorate_types::service::{EventQuery, Page, StateQuery, StreamId, Topic, op};
 use quorate_types::session::{SessionId, StatePage};
-use quorate_types::{Reply, RequestError, TaskId, TaskState};
+use quorate_types::task_event::TaskEvent;
+use quorate_types::{NodeService as _, Reply, RequestError, TaskId, TaskState};
 
 use super::{pause, send};
 use crate::checkers::sessions::Transcript;
@@ -23,6 +26,11 @@ use crate::workload::Api;
 const READ_TIMEOUT_MS: u64 = 5_000;
 /// The longest pauses between pages: of a live reader, and of one that misses whole attempts.
 const PAUSES_MS_MAX: [u64; 2] = [10, 2_000];
+/// The share of reads that poll, as an older node's do.
+const POLLS_PPM: u32 = 250_000;
+/// A reader moves to another node after this many pages, or this long without one.
+const PAGES_MAX: u32 = 8;
+const IDLE_MAX: Duration = Duration::from_secs(1);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The readers that follow whole sessions until the run ends.
@@ -38,6 +46,11 @@ impl Readers {
         let mut readers = Self { is_drained: Arc::default(), running: Vec::new() };
         for pause_ms_max in PAUSES_MS_MAX {
             readers.add_to_each_session(api, rng, pause_ms_max);
+        }
+        for session in (0..SESSIONS).map(session_id) {
+            let is_drained = Arc::clone(&readers.is_drained);
+            let reader = stay_subscribed(api.clone(), rng.fork(), session, is_drained);
+            readers.running.push(SimRuntime::spawn(reader));
         }
         readers
     }
@@ -74,7 +87,79 @@ const fn query(stream: StreamId, after: u64) -> EventQuery {
     EventQuery { stream, turn: None, after, waits: false, consistency: Linearizable }
 }
 
-/// Adds the next page to a transcript, and returns its length. Like the HTTP server, a follower
+fn check_page(api: &Api, query: &mut EventQuery, transcript: &mut Transcript, page: &[TaskEvent]) {
+    for event in page {
+        api.world().annotate(|| format!("{query:?} gives {event:?}"));
+        api.world().check(|checkers| checkers.sessions.read(transcript, event));
+    }
+    query.after = transcript.offset();
+}
+
+/// Adds a few pages to a transcript, through a subscription if the cluster has them.
+async fn follow(api: &Api, rng: &mut Rng, query: &mut EventQuery, transcript: &mut Transcript) {
+    if !api.has_level(rng, FEATURE_LEVEL_STREAMS) || rng.bernoulli(POLLS_PPM) {
+        read_page(api, rng, query, transcript).await;
+        return;
+    }
+    let Some(endpoint) = api.any(rng) else { return pause(rng, 400).await };
+
+    let topic = Topic::Events(EventQuery { consistency: Linearizable, ..query.clone() });
+    let mut pages = endpoint.handle.subscribe(topic, READ_TIMEOUT_MS);
+    for _page in 0..PAGES_MAX {
+        match SimRuntime::timeout(IDLE_MAX, pages.next()).await {
+            Ok(Some(Ok(Page::Events(page)))) => check_page(api, query, transcript, &page),
+            Ok(Some(Err(error @ (RequestError::Compacted(_) | RequestError::NotFound(_))))) => {
+                let message = format!("a subscription to {query:?} was refused: {error}");
+                return api.world().report(Invariant::Events, message);
+            }
+            Ok(Some(_)) => return pause(rng, 400).await,
+            Ok(None) | Err(_) => return,
+        }
+    }
+}
+
+/// Subscribes to a session for the whole run, and again only when the subscription fails. So this
+/// reader never catches up if a subscription stalls without an error.
+async fn stay_subscribed(api: Api, mut rng: Rng, session: SessionId, is_drained: Arc<AtomicBool>) {
+    let mut transcript = Transcript::default();
+    let mut live = EventQuery { waits: true, ..query(StreamId::Session(session.clone()), 0) };
+    let mut open = None;
+    loop {
+        if open.is_none() && api.has_level(&mut rng, FEATURE_LEVEL_STREAMS) {
+            open = api.any(&mut rng).map(|endpoint| {
+                (endpoint.handle.subscribe(Topic::Events(live.clone()), READ_TIMEOUT_MS), endpoint)
+            });
+        }
+        let Some((pages, endpoint)) = &mut open else {
+            if is_drained.load(Ordering::Relaxed) && !api.has_level(&mut rng, FEATURE_LEVEL_STREAMS)
+            {
+                return;
+            }
+            pause(&mut rng, 400).await;
+            continue;
+        };
+
+        match SimRuntime::timeout(IDLE_MAX, pages.next()).await {
+            Ok(Some(Ok(Page::Events(page)))) => check_page(&api, &mut live, &mut transcript, &page),
+            Err(_idle) if api.is_open(endpoint) => {
+                if is_drained.load(Ordering::Relaxed) {
+                    let rest = op::task_events(query(live.stream.clone(), live.after));
+                    if matches!(send(&api, &mut rng, rest).await, Some(Ok(rest)) if rest.is_empty())
+                    {
+                        break;
+                    }
+                }
+            }
+            Ok(_) | Err(_) => {
+                open = None;
+                pause(&mut rng, 100).await;
+            }
+        }
+    }
+    api.world().check(|checkers| checkers.sessions.check_transcript(&session, &transcript));
+}
+
+/// Adds the next page to a transcript, and returns its length. Like an older node, a follower
 /// reads stale pages, except at first and after a failure.
 async fn read_page(
     api: &Api,
@@ -85,11 +170,7 @@ async fn read_page(
     let request = op::task_events(query.clone()).request;
     match api.request_with_timeout(rng, "read events", request, READ_TIMEOUT_MS).await {
         Some(Ok(Reply::TaskEvents(page))) => {
-            for event in &page {
-                api.world().annotate(|| format!("{query:?} gives {event:?}"));
-                api.world().check(|checkers| checkers.sessions.read(transcript, event));
-            }
-            query.after = transcript.offset();
+            check_page(api, query, transcript, &page);
             query.consistency = if query.waits { Stale } else { Linearizable };
             return Some(page.len());
         }
@@ -120,7 +201,7 @@ pub(super) async fn follow_task(
     let mut transcript = Transcript::default();
 
     loop {
-        read_page(api, rng, &mut query, &mut transcript).await;
+        follow(api, rng, &mut query, &mut transcript).await;
         if let Some(state) = transcript.end_of(task) {
             api.world().count(|stats| transcript.count(stats));
             return state;
@@ -139,7 +220,7 @@ async fn follow_session(
     let mut transcript = Transcript::default();
     let mut live = EventQuery { waits: true, ..query(StreamId::Session(session.clone()), 0) };
     while !is_drained.load(Ordering::Relaxed) {
-        read_page(&api, &mut rng, &mut live, &mut transcript).await;
+        follow(&api, &mut rng, &mut live, &mut transcript).await;
         pause(&mut rng, pause_ms_max).await;
     }
 
