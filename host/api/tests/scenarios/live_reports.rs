@@ -19,13 +19,16 @@ async fn refused_reports_do_not_fail_the_others() {
         { "task": second },
         { "task": second, "renew": { "token": 2 }, "progress": { "token": 2, "done_ppm": 1 } },
         { "task": second, "renew": { "token": 2 } },
+        { "renew": { "token": 2 } },
+        { "call": "c1-1-2", "renew": { "token": 2 }, "reply": { "offset": 0, "chunk": "a" } },
+        { "task": second, "reply": { "offset": 0, "chunk": "a" } },
     ]);
 
     let response = server.post("/v1/tasks:report", &json!({ "reports": reports })).await;
     let results = body_of(response, 200).await["results"].take();
     let status = |result: &Value| result["problem"]["status"].as_u64().unwrap_or(200);
     let statuses: Vec<_> = results.as_array().expect("a list").iter().map(status).collect();
-    assert_eq!(statuses, [200, 409, 400, 400, 400, 200]);
+    assert_eq!(statuses, [200, 409, 400, 400, 400, 200, 400, 400, 400]);
     assert!(results[0]["accepted"]["term_ms"].is_u64(), "{results}");
 }
 

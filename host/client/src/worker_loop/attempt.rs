@@ -275,9 +275,14 @@ impl Attempts {
         let Some(slot) = self.slot_for(call).await else { return Ok(()) };
         let is_streamed = call.reply && call.swarm.is_none();
         let feed = OpenFeed(Arc::new(if is_streamed { Feed::paced() } else { Feed::default() }));
-        let write = |offset: u64, chunk: Bytes| client.write_call_output(id, offset, chunk);
+        let reports = &self.link.live;
+        let write = |offset: u64, chunk: Bytes| reports.reply(id, offset, chunk);
         let stream = async {
-            if is_streamed { feed.0.send_output(None, write).await } else { pending().await }
+            if is_streamed {
+                feed.0.send_output(Some(reports.ticks), write).await
+            } else {
+                pending().await
+            }
         };
         let outcome = tokio::select! {
             biased;

@@ -1,4 +1,5 @@
-//! Sends the renewals, events, output and progress of a worker's tasks in shared requests.
+//! Sends the renewals, events, output and progress of a worker's tasks, and the streamed replies
+//! of its calls, in shared requests.
 //!
 //! A report that is alone takes its own route. So do all, if the node knows no batches.
 
@@ -6,12 +7,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::http::{PublishEvents, Renew, Renewed, ReportProgress, TaskOutput};
+use quorate_types::http::{CallOutput, PublishEvents, Renew, Renewed, ReportProgress, TaskOutput};
 use quorate_types::problem::Problem;
 use quorate_types::progress::Progress;
 use quorate_types::task_event::EventsPublished;
 use quorate_types::view::LeaseView;
-use quorate_types::worker::EXCHANGE_ITEMS_MAX;
+use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCallId};
 use quorate_types::{Payload, TaskId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,29 @@ struct Outcomes {
 struct Outcome {
     accepted: Option<Value>,
     problem: Option<Problem>,
+}
+
+/// The subject and the kind of a report.
+#[derive(Clone, Copy)]
+enum Route {
+    Task(TaskId, &'static str),
+    Reply(WorkerCallId),
+}
+
+impl Route {
+    fn request(self) -> HttpRequest {
+        match self {
+            Self::Task(task, kind) => HttpRequest::post(&["v1", "tasks", &task.to_string(), kind]),
+            Self::Reply(call) => HttpRequest::post(&["v1", "calls", &call.to_string(), "output"]),
+        }
+    }
+
+    fn item(self, body: &impl Serialize) -> Value {
+        match self {
+            Self::Task(task, kind) => json!({ "task": task, kind: body }),
+            Self::Reply(call) => json!({ "call": call, "reply": body }),
+        }
+    }
 }
 
 pub(super) struct LiveReports {
@@ -93,7 +117,9 @@ impl LiveReports {
         let body = Renew { token: lease.token };
         let alone =
             |request| async { self.client.send::<Renewed>(request).await.map(|it| json!(it)) };
-        self.send(&self.renewals, (lease.task, "renew"), &body, limit, alone).await.map(drop)
+        self.send(&self.renewals, Route::Task(lease.task, "renew"), &body, limit, alone)
+            .await
+            .map(drop)
     }
 
     pub(super) async fn publish(
@@ -105,7 +131,7 @@ impl LiveReports {
             self.client.send::<EventsPublished>(request).await.map(|it| json!(it))
         };
         let limit = self.client.0.timeout;
-        parsed(self.send(&self.streams, (task, "events"), body, limit, alone).await?)
+        parsed(self.send(&self.streams, Route::Task(task, "events"), body, limit, alone).await?)
     }
 
     pub(super) async fn output(
@@ -115,7 +141,16 @@ impl LiveReports {
         chunk: Bytes,
     ) -> Result<(), ClientError> {
         let body = TaskOutput { token: lease.token, offset, chunk: Payload::Inline(chunk) };
-        self.tell((lease.task, "output"), &body).await
+        self.tell(Route::Task(lease.task, "output"), &body).await
+    }
+
+    pub(super) async fn reply(
+        &self,
+        call: WorkerCallId,
+        offset: u64,
+        chunk: Bytes,
+    ) -> Result<(), ClientError> {
+        self.tell(Route::Reply(call), &CallOutput { offset, chunk: Payload::Inline(chunk) }).await
     }
 
     pub(super) async fn progress(
@@ -124,11 +159,11 @@ impl LiveReports {
         Progress { done_ppm, note }: Progress,
     ) -> Result<(), ClientError> {
         let body = ReportProgress { token: lease.token, done_ppm, note };
-        self.tell((lease.task, "progress"), &body).await
+        self.tell(Route::Task(lease.task, "progress"), &body).await
     }
 
     /// Sends a report whose own route has an empty answer.
-    async fn tell(&self, route: (TaskId, &str), body: &impl Serialize) -> Result<(), ClientError> {
+    async fn tell(&self, route: Route, body: &impl Serialize) -> Result<(), ClientError> {
         let alone =
             |request| async { self.client.send_discarding(request).await.map(|()| Value::Null) };
         self.send(&self.streams, route, body, self.client.0.timeout, alone).await.map(drop)
@@ -137,7 +172,7 @@ impl LiveReports {
     async fn send<F>(
         &self,
         merger: &Merger<Value>,
-        (task, kind): (TaskId, &str),
+        route: Route,
         body: &impl Serialize,
         limit: Duration,
         alone: impl FnOnce(HttpRequest) -> F,
@@ -145,14 +180,14 @@ impl LiveReports {
     where
         F: Future<Output = Result<Value, ClientError>>,
     {
-        let request = HttpRequest::post(&["v1", "tasks", &task.to_string(), kind]).json(body)?;
+        let request = route.request().json(body)?;
         let alone = |left| alone(request.timeout(left));
         let is_refused = self.refused_at().is_some_and(|at| at.elapsed() < WITHOUT_BATCHES);
         if is_refused {
             return alone(limit).await;
         }
 
-        let item = json!({ "task": task, kind: body }).to_string();
+        let item = route.item(body).to_string();
         merger.write(item.as_bytes(), limit, alone, |items, left| self.batch(items, left)).await
     }
 

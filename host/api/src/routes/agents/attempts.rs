@@ -12,7 +12,9 @@ use quorate_types::progress::Progress;
 use quorate_types::run::Pause;
 use quorate_types::service::op;
 use quorate_types::text::clipped;
-use quorate_types::worker::{Deferral, EXCHANGE_ITEMS_MAX, OutputPart, WorkerRequest};
+use quorate_types::worker::{
+    Deferral, EXCHANGE_ITEMS_MAX, OutputPart, WorkerCallId, WorkerRequest,
+};
 use quorate_types::workflow::WorkflowFields;
 use quorate_types::{Payload, Request, RequestError, TaskId};
 
@@ -58,7 +60,15 @@ pub(super) async fn write_task_output(
 }
 
 pub(crate) async fn call_output(input: &Input, body: CallOutput) -> ApiResult<NoContent> {
-    let (call, part) = (input.id()?, part(body.offset, body.chunk)?);
+    write_call_output(input, input.id()?, body).await
+}
+
+pub(super) async fn write_call_output(
+    input: &Input,
+    call: WorkerCallId,
+    body: CallOutput,
+) -> ApiResult<NoContent> {
+    let part = part(body.offset, body.chunk)?;
     send(input, WorkerRequest::CallOutput { call, part, is_last: false }).await
 }
 

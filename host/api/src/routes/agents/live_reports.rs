@@ -1,4 +1,5 @@
-//! `POST /v1/tasks:report`: the renewals, events, output and progress of many tasks in one request.
+//! `POST /v1/tasks:report`: the renewals, events, output and progress of many tasks, and the
+//! streamed replies of many calls, in one request.
 //!
 //! None of these is written to the log, and each is safe to repeat. An item has the body and the
 //! answer of its own route.
@@ -7,17 +8,17 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use quorate_types::http::{PublishEvents, Renew, Renewed, ReportProgress, TaskOutput};
+use quorate_types::http::{CallOutput, PublishEvents, Renew, Renewed, ReportProgress, TaskOutput};
 use quorate_types::problem::Problem;
 use quorate_types::service::op;
 use quorate_types::task_event::EventsPublished;
-use quorate_types::worker::EXCHANGE_ITEMS_MAX;
+use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCallId};
 use quorate_types::{RequestError, TaskId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
-use super::attempts::{report_progress, write_task_output};
+use super::attempts::{report_progress, write_call_output, write_task_output};
 use crate::routes::tasks::task_events::publish_for;
 use crate::server::answer::Json;
 use crate::server::ownership::{self, Resource};
@@ -36,12 +37,12 @@ pub(crate) struct LiveReports {
     reports: Vec<LiveReport>,
 }
 
-/// A task, and exactly one of the other fields.
+/// A task with exactly one of `renew`, `events`, `output` and `progress`, or a call with `reply`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct LiveReport {
     /// The task.
-    task: TaskId,
+    task: Option<TaskId>,
     /// The body of `POST /v1/tasks/{id}/renew`.
     renew: Option<Renew>,
     /// The body of `POST /v1/tasks/{id}/events`.
@@ -50,6 +51,10 @@ struct LiveReport {
     output: Option<TaskOutput>,
     /// The body of `POST /v1/tasks/{id}/progress`.
     progress: Option<ReportProgress>,
+    /// The call.
+    call: Option<WorkerCallId>,
+    /// The body of `POST /v1/calls/{id}/output`.
+    reply: Option<CallOutput>,
 }
 
 /// The response to `POST /v1/tasks:report`.
@@ -77,7 +82,7 @@ enum LiveAnswer {
     Renewed(Renewed),
     /// To `events`.
     Published(EventsPublished),
-    /// To `output` and `progress`.
+    /// To `output`, `progress` and `reply`.
     Empty {},
 }
 
@@ -110,7 +115,21 @@ pub(crate) async fn report_many(input: &Input, body: LiveReports) -> ApiResult<J
 }
 
 async fn report_one(input: &Input, report: LiveReport) -> ApiResult<LiveAnswer> {
-    let LiveReport { task, renew, events, output, progress } = report;
+    let LiveReport { task, renew, events, output, progress, call, reply } = report;
+    let is_on_task = renew.is_some() || events.is_some() || output.is_some() || progress.is_some();
+    let task = match (task, call, reply) {
+        (Some(task), None, None) => task,
+        (None, Some(call), Some(reply)) if !is_on_task => {
+            let agent = Resource::Agent(call.agent);
+            ownership::check_resource(input, "call", agent, &call.to_string()).await?;
+            write_call_output(input, call, reply).await?;
+            return Ok(LiveAnswer::Empty {});
+        }
+        _ => {
+            let next = "give `task` with one kind of report, or `call` with `reply`";
+            return Err(ApiError::invalid("the report has no single subject", next));
+        }
+    };
     ownership::check_resource(input, "task", Resource::Task(task), &task.to_string()).await?;
 
     match (renew, events, output, progress) {
