@@ -180,14 +180,18 @@ impl Quorate {
     }
 
     /// Runs an external echo worker at each node, until the result is dropped.
-    pub(crate) async fn responders(&self, slots: u32) -> anyhow::Result<JoinSet<()>> {
+    pub(crate) async fn responders(
+        &self,
+        slots: u32,
+        wants_push: bool,
+    ) -> anyhow::Result<JoinSet<()>> {
         let mut responders = JoinSet::new();
         let connections = self.connect(NODES).await?.into_iter().zip(self.connect(NODES).await?);
         for (node, (polling, reporting)) in connections.enumerate() {
             let mut registration = Registration::new(format!("responder-{node}"), ["echo"], slots);
             registration.calls = true;
             let agent = self.client(node).register_worker(&registration).await?;
-            let responder = Responder { polling, reporting, agent, slots };
+            let responder = Responder { polling, reporting, agent, slots, wants_push };
             responders.spawn(async move {
                 responder.run().await.expect("the responder keeps running");
             });

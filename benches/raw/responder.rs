@@ -1,4 +1,4 @@
-//! A minimal external worker that echoes calls. It has them pushed, or polls a node that cannot push.
+//! A minimal external worker that echoes calls. It has them pushed, or polls for them.
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
@@ -19,6 +19,7 @@ pub(super) struct Responder {
     pub(super) reporting: Http,
     pub(super) agent: Registered,
     pub(super) slots: u32,
+    pub(super) wants_push: bool,
 }
 
 #[derive(Deserialize)]
@@ -56,10 +57,11 @@ impl Replies {
 impl Responder {
     pub(super) async fn run(mut self) -> anyhow::Result<Infallible> {
         let path = format!("/v1/agents/{}/exchange", self.agent.id);
+        let header = if self.wants_push { PUSH_HEADER } else { "" };
         let mut replies = Replies::default();
         loop {
             let poll = self.exchange(std::mem::take(&mut replies), self.slots);
-            let body = self.polling.post(&path, PUSH_HEADER, &poll).await?.success()?;
+            let body = self.polling.post(&path, header, &poll).await?.success()?;
             // A stream has no length, so its body is still unread.
             if body.is_empty() {
                 self.answer_stream(&path).await?;

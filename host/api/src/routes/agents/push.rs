@@ -27,6 +27,10 @@ use crate::server::{ApiError, ApiResult, Input, Shared, headers};
 /// Broadcasts without replies take no slot. A response ends once it has carried this many, so that
 /// a slow worker can leave the rest in its bounded mailbox.
 const MESSAGES_MAX: usize = 256;
+/// A worker with this many calls is busy, so its next calls wait a moment for each other. Otherwise
+/// each would cost an event and a reply of its own, where a worker that polls gets them in batches.
+const BUSY_CALLS: usize = 4;
+const BATCH_WAIT: Duration = Duration::from_millis(1);
 
 /// An event of pushed work.
 #[derive(Serialize, JsonSchema)]
@@ -105,6 +109,10 @@ impl Push {
     }
 
     async fn next(&mut self, started: Instant) -> ApiResult<PushEvent> {
+        if self.poll.running.len() >= BUSY_CALLS {
+            tokio::time::sleep(BATCH_WAIT).await;
+        }
+
         let wait_ms = micros(self.window.saturating_sub(started.elapsed())) / 1000;
         if wait_ms > 0 && self.messages < MESSAGES_MAX {
             let poll = WorkPoll { wait_ms, ..self.poll.clone() };
