@@ -172,7 +172,7 @@ async fn accept_loop(
     let finished = async {
         all_closed(&mut connections).await;
         if let Some(api) = &opened {
-            api.sessions_closed().await;
+            api.native_streams_closed().await;
         }
     };
     tokio::select! {

@@ -2,9 +2,10 @@
 //!
 //! This module exists for the CLI, and may change in any release.
 
+mod channel;
 mod gauges;
+mod polls;
 mod relay;
-mod session;
 mod upstream;
 
 use std::convert::Infallible;
@@ -15,11 +16,13 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use quorate_types::http::{Registered, Registration};
+use quorate_types::problem::ProblemKind;
 use quorate_types::routing::AgentProfile;
 use tokio::time::sleep;
 
+use self::channel::Channel;
 pub use self::gauges::{Gauge, Gauges};
-use self::session::Session;
+use self::polls::Polls;
 pub use self::upstream::{Credential, Upstream, UpstreamOptions};
 use crate::client::Client;
 use crate::error::ClientError;
@@ -74,20 +77,22 @@ impl Proxy {
         let mut stops = pin!(stops);
         let mut pause = Duration::ZERO;
         loop {
-            let agent = tokio::select! {
-                agent = self.register_after(pause) => agent?,
+            let (agent, has_streams) = tokio::select! {
+                registered = self.register_after(pause) => registered?,
                 _stop = stops.next() => return Ok(()),
             };
             on_registered(agent);
 
-            let mut session = Session::new(self.client.clone(), Arc::clone(&self.upstream), agent);
+            let channel = Arc::new(Channel::new(self.client.clone()));
+            let mut polls = Polls::new(Arc::clone(&channel), Arc::clone(&self.upstream), agent);
             let outcome = tokio::select! {
-                outcome = session.run(&mut stops, self.drain_timeout) => outcome,
+                outcome = polls.run(&mut stops, self.drain_timeout) => outcome,
+                never = channel.keep_stream(), if has_streams => match never {},
                 never = self.report_gauges(agent) => match never {},
             };
-            let is_draining = session.is_draining();
+            let is_draining = polls.is_draining();
             // Closes the connections of the requests that are still running.
-            drop(session);
+            drop(polls);
 
             match outcome {
                 Err(error) if has_ended(&error) && is_draining => return Ok(()),
@@ -102,12 +107,27 @@ impl Proxy {
         }
     }
 
-    async fn register_after(&self, pause: Duration) -> Result<Registered, ClientError> {
+    /// Also returns whether the cluster has streamed bodies, and so knows a proxy's frames.
+    async fn register_after(&self, pause: Duration) -> Result<(Registered, bool), ClientError> {
         sleep(pause).await;
         self.upstream.checked().await;
 
-        let register = || self.client.register_worker_with(&self.registration, &self.profile);
-        persist("register", register).await
+        let mut streaming = self.profile.clone();
+        streaming.streamed_bodies = true;
+        match self.register(&streaming).await {
+            // An older node does not know the field, and a newer one may wait for the feature level.
+            Err(error)
+                if matches!(error.kind(), Some(ProblemKind::Invalid | ProblemKind::Conflict)) =>
+            {
+                tracing::debug!(%error, "registering without streamed bodies");
+                Ok((self.register(&self.profile).await?, false))
+            }
+            registered => Ok((registered?, true)),
+        }
+    }
+
+    async fn register(&self, profile: &AgentProfile) -> Result<Registered, ClientError> {
+        persist("register", || self.client.register_worker_with(&self.registration, profile)).await
     }
 
     async fn report_gauges(&self, agent: Registered) -> Infallible {

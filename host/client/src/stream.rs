@@ -84,6 +84,18 @@ impl Client {
     /// ```
     pub async fn connect_stream(&self) -> Result<StreamSession, ClientError> {
         let (socket, url) = self.dial_any(self.0.timeout).await?;
+        Ok(self.start_stream(socket, url))
+    }
+
+    /// Like [`Self::connect_stream`], but returns `None` if a proxy does not pass the upgrade on.
+    pub(crate) async fn connect_upgraded_stream(
+        &self,
+    ) -> Result<Option<StreamSession>, ClientError> {
+        let (socket, url) = self.dial_any(self.0.timeout).await?;
+        Ok(socket.upgraded.is_some().then(|| self.start_stream(socket, url)))
+    }
+
+    fn start_stream(&self, socket: dial::Socket, url: String) -> StreamSession {
         let (commands, waiting) = mpsc::channel(COMMANDS_MAX);
         let (disconnects, disconnected) = watch::channel(());
         let session = SessionTask::new(self.clone(), waiting, disconnects);
@@ -101,7 +113,7 @@ impl Client {
             client,
             url,
         };
-        Ok(StreamSession(Arc::new(shared)))
+        StreamSession(Arc::new(shared))
     }
 }
 
@@ -112,6 +124,10 @@ impl StreamSession {
         let mut disconnected = self.0.disconnected.clone();
         drop(self);
         while disconnected.changed().await.is_ok() {}
+    }
+
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
     }
 
     fn next_id(&self) -> u64 {

@@ -2,6 +2,7 @@
 //!
 //! The scenarios of a test run concurrently on one cluster, each with a capability of its own.
 
+mod costs;
 mod faults;
 mod lifecycle;
 mod messages;

@@ -6,13 +6,15 @@ use bytes::BytesMut;
 use quorate_types::cbor;
 use quorate_types::http::{CallReport, Exchange, Exchanged, TaskReport};
 use quorate_types::kv::{Change, Changes, KvEvent, KvWatch, LockKind, WatchTarget};
+use quorate_types::passthrough::{RequestHead, ResponseHead};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{
-    CallOutput, ClientFrame, HEARTBEAT, PATH, PROTOCOL, ServerFrame, put_frame, take_frame,
+    CallOutput, ClientFrame, HEARTBEAT, PATH, PROTOCOL, ProxyAnswer, ProxyRequest, ServerFrame,
+    put_frame, take_frame,
 };
 use quorate_types::view::CallSpec;
-use quorate_types::worker::{WorkerCall, WorkerCallId};
+use quorate_types::worker::{OutputPart, WorkerCall, WorkerCallId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -57,6 +59,7 @@ fn stream_requests_match_frozen_samples() {
         vec![TaskReport { task: task(), token: TOKEN, result, error: None, retry: true }];
     exchange.replies = vec![CallReport::new(CALL, failure())];
     (exchange.holding, exchange.running) = (Some(vec![TOKEN]), vec![CALL]);
+    let part = || OutputPart { offset: 5, bytes: "hello".into() };
     let mut frames = variants!(ClientFrame;
         "kv" => Kv { header: ask, request: kv_request() },
         "read" => Read { header: ask, reads: kv_reads(), consistency: Consistency::Stale },
@@ -71,7 +74,17 @@ fn stream_requests_match_frozen_samples() {
         "call" => Call { id: 11, spec: Box::new(call), key: Some("key".into()) },
         "exchange" => Exchange { header: ask, agent: AGENT, exchange: Box::new(exchange) },
         "cancel" => Cancel { id: 11 },
+        "proxy" => Proxy { header: ask, request: ProxyRequest::Respond {
+            call: CALL, head: None, part: part(), is_last: false,
+        } },
     );
+    let requests = variants!(ProxyRequest;
+        "poll" => Poll(AGENT, Box::new(Exchange::new(INCARNATION, 2, 30))),
+        "respond" => Respond {
+            call: CALL, head: Some(ResponseHead::new(200, Vec::new())), part: part(), is_last: true,
+        },
+    );
+    frames.extend(wrap("proxy", requests, |request| ClientFrame::Proxy { header: ask, request }));
     let subjects = variants!(WatchTarget;
         "key" => Key("app/key".into()),
         "prefix" => Prefix("app/".into()),
@@ -108,6 +121,10 @@ fn stream_responses_match_frozen_samples() {
         reply: true,
         swarm: None,
     };
+    let mut head = RequestHead::new("POST".into(), "/chat".into(), None, Vec::new());
+    head.streamed_bytes = Some(2 << 20);
+    let calls =
+        ProxyAnswer::Calls { calls: vec![(Some(head), call.clone())], cancelled: vec![CALL] };
     let exchanged = Exchanged {
         results: vec![Ok(()).into()],
         replies: vec![Err(refused).into()],
@@ -118,6 +135,8 @@ fn stream_responses_match_frozen_samples() {
     let frames = variants!(ServerFrame;
         "called" => Called(11, Ok(output)),
         "exchanged" => Exchanged(11, Ok(exchanged)),
+        "proxy-calls" => Proxy(11, Ok(calls)),
+        "proxy-accepted" => Proxy(11, Ok(ProxyAnswer::Accepted)),
         "kv" => Kv(11, Ok(kv_answer())),
         "error" => Kv(11, Err(error())),
         "found" => Read(11, Ok((kv_found(), true))),

@@ -15,7 +15,7 @@ pub(crate) struct StreamRequest {
     pub(crate) audited: Audited,
 }
 
-pub(crate) const STREAM_REQUESTS: [StreamRequest; 11] = [
+pub(crate) const STREAM_REQUESTS: [StreamRequest; 12] = [
     StreamRequest { frame: "read", role: Role::Viewer, audited: Audited::Never },
     StreamRequest { frame: "watch", role: Role::Viewer, audited: Audited::Never },
     StreamRequest { frame: "unwatch", role: Role::Viewer, audited: Audited::Never },
@@ -27,12 +27,25 @@ pub(crate) const STREAM_REQUESTS: [StreamRequest; 11] = [
     StreamRequest { frame: "call", role: Role::Worker, audited: Audited::Never },
     StreamRequest { frame: "exchange", role: Role::Worker, audited: Audited::Never },
     StreamRequest { frame: "cancel", role: Role::Worker, audited: Audited::Never },
+    StreamRequest { frame: "proxy", role: Role::Worker, audited: Audited::Never },
 ];
 
 impl StreamRequest {
     pub(crate) const fn of(frame: &ClientFrame) -> Self {
-        let [read, watch, unwatch, kv, keep_alive, bind, unbind, submit, call, exchange, cancel] =
-            STREAM_REQUESTS;
+        let [
+            read,
+            watch,
+            unwatch,
+            kv,
+            keep_alive,
+            bind,
+            unbind,
+            submit,
+            call,
+            exchange,
+            cancel,
+            proxy,
+        ] = STREAM_REQUESTS;
         match frame {
             ClientFrame::Read { .. } => read,
             ClientFrame::Watch { .. } => watch,
@@ -45,6 +58,7 @@ impl StreamRequest {
             ClientFrame::Call { .. } => call,
             ClientFrame::Exchange { .. } => exchange,
             ClientFrame::Cancel { .. } => cancel,
+            ClientFrame::Proxy { .. } => proxy,
         }
     }
 }

@@ -8,6 +8,7 @@
 pub(super) mod stream_access;
 mod stream_audit;
 pub(super) mod stream_fallback;
+mod stream_proxy;
 mod stream_submit;
 pub(super) mod stream_work;
 
@@ -58,7 +59,7 @@ const WATCHES_MAX: usize = 1024;
 const BOUND_MAX: usize = 1024;
 /// Timeout for revoking a closed stream's leases. On failure they expire normally.
 const REVOKE_TIMEOUT_MS: u64 = 10_000;
-/// Leases revoked per request. Each may have a thousand keys, and other clients need a turn.
+/// Leases revoked per request. Each may have a thousand keys, and other clients must not wait long.
 const REVOKE_BATCH: usize = 16;
 
 raw_answer! {
@@ -76,7 +77,7 @@ pub(crate) async fn stream(input: &Input) -> ApiResult<Switching> {
     };
     let (api, access, trace) = (Arc::clone(&input.api), input.access.clone(), input.trace);
     let origin = Origin::new(Transport::Stream, &input.parts.extensions);
-    let permit = api.session_permit()?;
+    let permit = api.native_stream_permit()?;
     let slot = input.parts.extensions.get::<Arc<Slot>>().cloned();
     tokio::spawn(async move {
         match upgrade.await {
@@ -119,7 +120,7 @@ pub(super) async fn run(
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
     let (mut reader, mut writer) = tokio::io::split(socket);
     let outbox = Arc::new(Outbox::default());
-    let session = Arc::new(Session {
+    let connection = Arc::new(Connection {
         work: Arc::new(InFlight::new(Arc::clone(&api), access.clone(), Arc::clone(&outbox))),
         api,
         access,
@@ -133,12 +134,12 @@ pub(super) async fn run(
         let mut out = BytesMut::new();
         loop {
             // The writer sends heartbeats unprompted, because a full stream is not being read.
-            if !session.outbox.take(&mut out, HEARTBEAT_INTERVAL).await {
+            if !connection.outbox.take(&mut out, HEARTBEAT_INTERVAL).await {
                 out.extend_from_slice(HEARTBEAT);
-            } else if session.work.has_requests() {
-                session.outbox.gather(&mut out).await;
+            } else if connection.work.has_requests() {
+                connection.outbox.gather(&mut out).await;
             }
-            session.check_token()?;
+            connection.check_token()?;
             writer.write_all(&out).await?;
             writer.flush().await?;
             out.clear();
@@ -151,8 +152,8 @@ pub(super) async fn run(
     let reading = async {
         let mut watches = BTreeMap::new();
         loop {
-            session.check_token()?;
-            session.handle_frames(&mut buffer, &mut tasks, &mut watches).await?;
+            connection.check_token()?;
+            connection.handle_frames(&mut buffer, &mut tasks, &mut watches).await?;
             buffer.reserve(READ_BYTES);
             if reader.read_buf(&mut buffer).await? == 0 {
                 return Ok(());
@@ -163,16 +164,16 @@ pub(super) async fn run(
     let result: Result<(), StreamError> = tokio::select! {
         result = reading => result,
         result = writing => result,
-        () = session.work.shut_down() => Ok(()),
+        () = connection.work.shut_down() => Ok(()),
     };
     if let Err(error) = result {
         tracing::debug!(%error, "stream ended");
     }
     tasks.abort_all();
-    session.revoke_bound().await;
+    connection.revoke_bound().await;
 }
 
-struct Session {
+struct Connection {
     api: Shared,
     access: Access,
     outbox: Arc<Outbox>,
@@ -200,7 +201,7 @@ struct Batch {
 type Batches = BTreeMap<(Option<GroupId>, bool), Batch>;
 type Watches = BTreeMap<u64, tokio::task::AbortHandle>;
 
-impl Session {
+impl Connection {
     /// Runs before every write, so an idle stream ends at its next heartbeat.
     fn check_token(&self) -> Result<(), StreamError> {
         self.access.check_valid(&self.api).map_err(|_cause| StreamError::TokenEnded)
@@ -330,6 +331,9 @@ impl Session {
             ClientFrame::Exchange { header, agent, exchange } => {
                 self.work.exchange(tasks, (header, weight), agent, *exchange).await;
             }
+            ClientFrame::Proxy { header, request } => {
+                self.work.proxy(tasks, (header, weight), request).await;
+            }
             ClientFrame::Cancel { id } => self.work.cancel(id),
             ClientFrame::Bind { namespace, lease } => {
                 let mut bound = self.bound();
@@ -356,13 +360,15 @@ impl Session {
                 watches.insert(id, tasks.spawn(Arc::clone(self).watch(id, watch)));
             }
             ClientFrame::Read { header, reads, consistency } => {
-                self.spawn(tasks, weight, |session| session.read(header, reads, consistency)).await;
+                self.spawn(tasks, weight, |connection| connection.read(header, reads, consistency))
+                    .await;
             }
             ClientFrame::KeepAlive { header, lease } => {
-                self.spawn(tasks, weight, |session| session.keep_alive(header, lease)).await;
+                self.spawn(tasks, weight, |connection| connection.keep_alive(header, lease)).await;
             }
             ClientFrame::Submit { header, specs } => {
-                self.spawn(tasks, weight, |session| session.submit(header, specs, bytes)).await;
+                self.spawn(tasks, weight, |connection| connection.submit(header, specs, bytes))
+                    .await;
             }
         }
     }
@@ -375,10 +381,10 @@ impl Session {
     ) {
         let permit = Arc::clone(&self.in_flight).acquire_many_owned(weight).await;
         let Ok(permit) = permit else { return };
-        let (answer, session) = (answer(Arc::clone(self)), Arc::clone(self));
+        let (answer, connection) = (answer(Arc::clone(self)), Arc::clone(self));
         tasks.spawn(async move {
             let reply = answer.await;
-            session.send(&reply).await;
+            connection.send(&reply).await;
             drop(permit);
         });
     }

@@ -11,8 +11,8 @@ use quorate_types::swarm::Recipients;
 use quorate_types::{Digest, NodeId};
 
 use super::agents::{
-    self, agent_search, attempts, calls, deployments, exchange, live_reports, registration,
-    secrets, swarms,
+    self, agent_search, attempts, calls, deployments, exchange, live_reports, passthrough,
+    registration, secrets, swarms,
 };
 use super::cluster::{
     backup, compaction, council, doctor, events, membership, namespaces, node, rotation, tokens,
@@ -266,6 +266,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "stream a part of the reply to a call: {offset, chunk}").effect(Effect::Reply),
     route!(Post "/v1/calls/{id}/response", WORKER, Call, attempts::response(body),
         "send a part of the response to an HTTP request: {head, offset, chunk, end}").effect(Effect::Reply),
+    route!(Get "/v1/calls/{id}/body", WORKER, Call, passthrough::read_body(),
+        "read the streamed body of a large HTTP request"),
     route!(Post "/v1/calls/{id}/defer", WORKER, Call, attempts::defer_call(body),
         "try a call again later: {delay_ms, reason}").effect(Effect::Reply),
 

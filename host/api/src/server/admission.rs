@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_types::RequestError;
 use quorate_types::metrics::Page;
@@ -53,6 +54,8 @@ const RETRY_AFTER_MS: u64 = 1_000;
 /// Permits for calls in flight: 512 MiB of bodies, or half of the node's mailbox. Further calls are
 /// refused at once.
 const CALL_PERMITS_MAX: usize = 32_768;
+/// Permits for the streamed bodies of HTTP requests: 256 MiB. Further bodies become blobs.
+const BODY_PERMITS_MAX: usize = 16_384;
 
 /// The kinds of new work that have a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +69,7 @@ pub(crate) struct Admission {
     submissions: Arc<Gate>,
     key_writes: Arc<Gate>,
     calls: Arc<Semaphore>,
+    bodies: Arc<Semaphore>,
 }
 
 impl Admission {
@@ -74,6 +78,7 @@ impl Admission {
             submissions: Arc::default(),
             key_writes: Arc::default(),
             calls: Arc::new(Semaphore::new(CALL_PERMITS_MAX)),
+            bodies: Arc::new(Semaphore::new(BODY_PERMITS_MAX)),
         }
     }
 
@@ -101,6 +106,14 @@ impl Admission {
         permit.map_err(|_full| busy("the node's buffer for calls"))
     }
 
+    /// Counts a body against the budget until the last slice of the result is dropped. Returns
+    /// `None` if it does not fit.
+    pub(crate) fn hold_body(&self, body: &Bytes) -> Option<Bytes> {
+        let permit =
+            Arc::clone(&self.bodies).try_acquire_many_owned(permits_for(body.len())).ok()?;
+        Some(Bytes::from_owner(HeldBody { body: body.clone(), _permit: permit }))
+    }
+
     pub(crate) fn write_metrics(&self, page: &mut Page) {
         let gates = [("submissions", &self.submissions), ("key_writes", &self.key_writes)];
         page.gauges(
@@ -113,6 +126,17 @@ impl Admission {
             "Requests that were refused because the node was overloaded.",
             gates.map(|(work, gate)| ([("work", work)], gate.state.lock().refused)),
         );
+    }
+}
+
+struct HeldBody {
+    body: Bytes,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for HeldBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
     }
 }
 

@@ -12,10 +12,21 @@ use tokio::sync::Notify;
 
 /// Buffer limit in bytes. The last reply, at most one frame, may exceed it.
 const WAITING_MAX: usize = 1 << 20;
+/// The longest wait of a reply that is not urgent.
+const LINGER: Duration = Duration::from_millis(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    Now,
+    /// The reply may wait for others, so that they share a write.
+    Soon,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     waiting: Mutex<BytesMut>,
+    /// Whether `waiting` has an urgent reply. Changes only while that is locked.
+    is_urgent: AtomicBool,
     /// Whether the writer has taken bytes, and has not come back for more.
     is_writing: AtomicBool,
     filled: Notify,
@@ -26,12 +37,21 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Waits for capacity, then lets `write` append to the buffer.
     pub(crate) async fn put(&self, write: impl FnOnce(&mut BytesMut)) {
+        self.put_with(Urgency::Now, write).await;
+    }
+
+    pub(crate) async fn put_with(&self, urgency: Urgency, write: impl FnOnce(&mut BytesMut)) {
         loop {
             {
                 let mut waiting = self.waiting();
                 if waiting.len() < WAITING_MAX {
+                    let is_urgent = urgency == Urgency::Now;
+                    if is_urgent || waiting.is_empty() {
+                        self.is_urgent.fetch_or(is_urgent, Ordering::Relaxed);
+                        self.filled.notify_one();
+                    }
+
                     write(&mut waiting);
-                    self.filled.notify_one();
                     if waiting.len() < WAITING_MAX {
                         self.emptied.notify_one();
                     }
@@ -52,19 +72,29 @@ impl Outbox {
 
     /// Swaps the empty `written` for the buffered bytes. Returns false if none arrive in time.
     pub(crate) async fn take(&self, written: &mut BytesMut, timeout: Duration) -> bool {
-        let taken = tokio::time::timeout(timeout, async {
-            loop {
-                std::mem::swap(&mut *self.waiting(), written);
-                self.is_writing.store(!written.is_empty(), Ordering::Relaxed);
-                if !written.is_empty() {
-                    return;
-                }
-                self.filled.notified().await;
-            }
-        });
-        let taken = taken.await.is_ok();
+        self.is_writing.store(false, Ordering::Relaxed);
+        let filled = self.wait_until(|| !self.waiting().is_empty());
+        if tokio::time::timeout(timeout, filled).await.is_err() {
+            return false;
+        }
+
+        let is_urgent = || self.is_urgent.load(Ordering::Relaxed);
+        if !is_urgent() {
+            tokio::time::timeout(LINGER, self.wait_until(is_urgent)).await.ok();
+        }
+
+        let mut waiting = self.waiting();
+        self.is_writing.store(true, Ordering::Relaxed);
+        self.is_urgent.store(false, Ordering::Relaxed);
+        std::mem::swap(&mut *waiting, written);
         self.emptied.notify_one();
-        taken
+        true
+    }
+
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
+        while !condition() {
+            self.filled.notified().await;
+        }
     }
 
     /// Lets the tasks that are ready add their replies, and appends these to `written`. The writer
@@ -74,6 +104,7 @@ impl Outbox {
         let mut waiting = self.waiting();
         written.extend_from_slice(&waiting);
         waiting.clear();
+        self.is_urgent.store(false, Ordering::Relaxed);
         self.emptied.notify_one();
     }
 }
@@ -98,6 +129,7 @@ pub(crate) fn put(out: &mut BytesMut, reply: &ServerFrame) {
         ServerFrame::Changed(id, _) => ServerFrame::Changed(*id, Err(err)),
         ServerFrame::Called(id, _) => ServerFrame::Called(*id, Err(err)),
         ServerFrame::Exchanged(id, _) => ServerFrame::Exchanged(*id, Err(err)),
+        ServerFrame::Proxy(id, _) => ServerFrame::Proxy(*id, Err(err)),
     };
     if let Err(error) = put_frame(out, &short) {
         unreachable!("an error reply fits in a frame: {error}");
@@ -120,6 +152,21 @@ mod tests {
         outbox.gather(&mut written).await;
         assert_eq!(written, "ab");
         assert!(outbox.waiting().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lazy_replies_wait_briefly_for_each_other() {
+        let (outbox, mut written) = (Outbox::default(), BytesMut::new());
+        for (second, expected_wait) in [(Urgency::Soon, LINGER), (Urgency::Now, LINGER / 5)] {
+            let started = tokio::time::Instant::now();
+            let replies = async {
+                outbox.put_with(Urgency::Soon, |out| out.extend_from_slice(b"a")).await;
+                tokio::time::sleep(LINGER / 5).await;
+                outbox.put_with(second, |out| out.extend_from_slice(b"b")).await;
+            };
+            assert!(tokio::join!(outbox.take(&mut written, LONG), replies).0);
+            assert_eq!((&written.split()[..], started.elapsed()), (&b"ab"[..], expected_wait));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -38,7 +38,7 @@ pub(crate) struct Api {
     pub(crate) anonymous_lines: Mutex<AnonymousLines>,
     pub(crate) token_freshness: Freshness,
     streams: Arc<Semaphore>,
-    sessions: Arc<Semaphore>,
+    native_streams: Arc<Semaphore>,
     blob_units: Arc<Semaphore>,
     backups: Arc<Semaphore>,
     closing: watch::Receiver<bool>,
@@ -66,7 +66,7 @@ impl Api {
             anonymous_lines: Mutex::default(),
             token_freshness: Freshness::default(),
             streams: Arc::new(Semaphore::new(options.streams_max)),
-            sessions: Arc::new(Semaphore::new(options.sessions_max)),
+            native_streams: Arc::new(Semaphore::new(options.sessions_max)),
             blob_units: Arc::new(Semaphore::new(units)),
             // A backup holds a group's whole snapshot in memory.
             backups: Arc::new(Semaphore::new(1)),
@@ -112,8 +112,8 @@ impl Api {
         self.request_raw(request, permit.time_left_ms(deadline_ms)).await
     }
 
-    pub(crate) fn session_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
-        Arc::clone(&self.sessions)
+    pub(crate) fn native_stream_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        Arc::clone(&self.native_streams)
             .try_acquire_owned()
             .map_err(|_full| ApiError::overloaded("the number of native streams"))
     }
@@ -147,9 +147,9 @@ impl Api {
     }
 
     /// Completes once no native stream is open.
-    pub(crate) async fn sessions_closed(&self) {
+    pub(crate) async fn native_streams_closed(&self) {
         let all = u32::try_from(self.options.sessions_max).unwrap_or(u32::MAX);
-        drop(self.sessions.acquire_many(all).await);
+        drop(self.native_streams.acquire_many(all).await);
     }
 
     pub(crate) fn is_closing(&self) -> bool {

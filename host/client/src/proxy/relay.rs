@@ -7,27 +7,29 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
-use quorate_types::Payload;
 use quorate_types::attestation::AttemptFailure;
-use quorate_types::http::{HandedCall, ResponsePart};
+use quorate_types::http::HandedCall;
 use quorate_types::passthrough::{
     Headers, RequestHead, ResponseHead, drop_hop_by_hop, header_text,
 };
 use quorate_types::text::{error_chain, printable};
-use quorate_types::worker::WorkerCall;
+use quorate_types::worker::{OutputPart, WorkerCall};
 use reqwest::Response;
 use reqwest::header::TRANSFER_ENCODING;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
+use super::channel::Channel;
 use super::upstream::{Upstream, UpstreamError};
-use crate::client::Client;
 use crate::error::ClientError;
+use crate::http::retry::HttpRequest;
 use crate::worker_loop::persist::{OnOutage, has_ended, load, persist, persist_upload};
 
 /// The largest part, bytes. Even with every byte escaped, it fits the 1 MiB that proxies often allow
 /// a request. The upstream is not read while this much is unsent.
 const PART_BYTES_MAX: usize = 128 << 10;
+/// The time to read a streamed body, which may have 64 MiB.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The part of an error's body that the caller of an ordinary call is shown, bytes.
 const EXCERPT_BYTES: usize = 512;
 
@@ -46,7 +48,7 @@ enum RelayError {
 }
 
 pub(super) struct Relay {
-    client: Client,
+    channel: Arc<Channel>,
     upstream: Arc<Upstream>,
     call: WorkerCall,
     /// Absent from an ordinary call.
@@ -54,8 +56,8 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn new(client: Client, upstream: Arc<Upstream>, handed: HandedCall) -> Self {
-        Self { client, upstream, call: handed.call, head: handed.http }
+    pub(super) fn new(channel: Arc<Channel>, upstream: Arc<Upstream>, handed: HandedCall) -> Self {
+        Self { channel, upstream, call: handed.call, head: handed.http }
     }
 
     /// Serves the call until its deadline. Dropping the future closes the upstream's connection.
@@ -65,7 +67,7 @@ impl Relay {
 
     /// Tells the node that the request never started, so that any method may go to another agent.
     async fn hand_back(&self, reason: &str) {
-        let defer = || self.client.defer_call(self.call.id, Duration::ZERO, reason);
+        let defer = || self.channel.client.defer_call(self.call.id, Duration::ZERO, reason);
         if let Err(error) = persist("hand a call back", defer).await {
             tracing::debug!(call = %self.call.id, %error, "the call was not handed back");
         }
@@ -92,16 +94,14 @@ impl Relay {
         tracing::warn!(call = %self.call.id, %error, "request failed");
 
         let failure = AttemptFailure { error: error.to_string(), retry };
-        let reply = || self.client.reply(self.call.id, Err(failure.clone()));
+        let reply = || self.channel.client.reply(self.call.id, Err(failure.clone()));
         if let Err(error) = persist("reply", reply).await {
             tracing::debug!(call = %self.call.id, %error, "the failure was not delivered");
         }
     }
 
     async fn forward(&self) -> Result<(), RelayError> {
-        let input = load(&self.client, self.call.input.clone(), OnOutage::Wait).await;
-        let input = input.map_err(|error| RelayError::Input(error.to_string()))?;
-
+        let input = Box::pin(self.input()).await?;
         let response = self.upstream.send(self.request_head(), input).await?;
         let head = response_head(&response);
         let mut body = Body::new(response, self.upstream.idle_timeout());
@@ -110,6 +110,25 @@ impl Relay {
             return Err(RelayError::Status { status: head.status, excerpt: body.excerpt().await });
         }
         self.stream(head, body).await
+    }
+
+    async fn input(&self) -> Result<Bytes, RelayError> {
+        let client = &self.channel.client;
+        let Some(size) = self.head.as_ref().and_then(|head| head.streamed_bytes) else {
+            let input = load(client, self.call.input.clone(), OnOutage::Wait).await;
+            return input.map_err(|error| RelayError::Input(error.to_string()));
+        };
+
+        let read = || {
+            let request = HttpRequest::get(&["v1", "calls", &self.call.id.to_string(), "body"]);
+            client.send_for_bytes(request.timeout(BODY_TIMEOUT))
+        };
+        let (body, _url) = persist("read the body of a request", read).await?;
+        // A proxy in between can hide that the node has cut the body short.
+        if body.len() as u64 != size {
+            return Err(RelayError::Input(format!("got {} of {size} bytes", body.len())));
+        }
+        Ok(body)
     }
 
     /// An ordinary call becomes a POST to the base URL.
@@ -169,16 +188,12 @@ impl Relay {
         end: bool,
     ) -> Result<(), ClientError> {
         const ACTION: &str = "send a part of a response";
-        let client = &self.client;
+        let client = &self.channel.client;
         let id = self.call.id;
 
         if self.head.is_some() {
-            let mut part = ResponsePart::default();
-            part.head = head;
-            part.offset = offset;
-            part.chunk = Payload::Inline(chunk);
-            part.end = end;
-            persist_upload(ACTION, || client.write_response(id, &part)).await
+            let part = OutputPart { offset, bytes: chunk };
+            persist_upload(ACTION, || self.channel.respond(id, head.as_ref(), &part, end)).await
         } else if end {
             persist_upload(ACTION, || client.reply_from(id, offset, chunk.clone())).await
         } else if chunk.is_empty() {

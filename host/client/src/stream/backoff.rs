@@ -51,6 +51,7 @@ pub(super) fn timeout_ms(frame: &mut ClientFrame) -> Option<&mut u64> {
         | ClientFrame::Watch { .. }
         | ClientFrame::Unwatch { .. }
         | ClientFrame::Exchange { .. }
+        | ClientFrame::Proxy { .. }
         | ClientFrame::Cancel { .. } => None,
     }
 }

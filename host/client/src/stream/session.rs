@@ -31,7 +31,7 @@ use super::backoff::{Backoff, timeout_ms};
 use super::dial::{ROUND_PAUSE, Socket};
 use super::fallback;
 use super::quorum::{found, has_no_quorum};
-use super::work::{call_in_doubt, is_repeatable};
+use super::work::{call_in_doubt, is_repeatable, is_work};
 use crate::client::Client;
 use crate::error::ClientError;
 
@@ -334,7 +334,7 @@ impl SessionTask {
             }
             Command::Forget(id) => {
                 let frame = self.forget(id).map(|pending| pending.frame);
-                if matches!(frame, Some(ClientFrame::Call { .. } | ClientFrame::Exchange { .. })) {
+                if frame.is_some_and(|frame| is_work(&frame)) {
                     queue_frame(&mut self.out, &ClientFrame::Cancel { id });
                 }
             }
@@ -391,7 +391,7 @@ impl SessionTask {
                 | ServerFrame::Submitted(id, _)
                 | ServerFrame::Exchanged(id, _) => *id,
                 // A call needs no quorum, and so says nothing about it.
-                ServerFrame::Called(id, _) => {
+                ServerFrame::Called(id, _) | ServerFrame::Proxy(id, _) => {
                     self.respond(*id, Ok(response));
                     continue;
                 }

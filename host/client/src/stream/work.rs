@@ -6,7 +6,9 @@ use quorate_types::http::{DEADLINE_MS_MAX, Exchange, Exchanged};
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::problem::Problem;
 use quorate_types::routing::CallHints;
-use quorate_types::stream_protocol::{CallOutput, ClientFrame, ServerFrame, permits_for};
+use quorate_types::stream_protocol::{
+    CallOutput, ClientFrame, ProxyAnswer, ProxyRequest, ServerFrame, permits_for,
+};
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, RequestError};
 
@@ -107,6 +109,27 @@ impl StreamSession {
         result.map_err(rejected)
     }
 
+    /// Sends a proxy's request, which may `wait` at the node. Fails at once if the connection breaks,
+    /// or has ever broken.
+    pub(crate) async fn proxy(
+        &self,
+        request: ProxyRequest,
+        wait: Duration,
+    ) -> Result<ProxyAnswer, ClientError> {
+        let deadline_ms = u64::try_from(self.0.timeout.as_millis()).unwrap_or(DEADLINE_MS_MAX);
+        let frame = |(id, _timeout_ms)| ClientFrame::Proxy { header: (id, deadline_ms), request };
+
+        let mut disconnected = self.0.disconnected.clone();
+        let answer = tokio::select! {
+            // An answer that has arrived may have calls, which are handed out only once.
+            biased;
+            answer = self.send_cancellable(wait + self.0.timeout, frame) => answer?,
+            _broken = disconnected.changed() => return Err(call_in_doubt()),
+        };
+        let ServerFrame::Proxy(_, result) = answer else { return Err(self.wrong_frame()) };
+        result.map_err(rejected)
+    }
+
     async fn send_cancellable(
         &self,
         timeout: Duration,
@@ -134,7 +157,19 @@ fn rejected(error: RequestError) -> ClientError {
 
 /// Whether a frame that the node may have run can be sent again.
 pub(super) fn is_repeatable(frame: &ClientFrame) -> bool {
-    !matches!(frame, ClientFrame::Call { spec, .. } if !spec.idempotent)
+    if let ClientFrame::Call { spec, .. } = frame {
+        return spec.idempotent;
+    }
+    // A proxy repeats its request over HTTP.
+    !matches!(frame, ClientFrame::Proxy { .. })
+}
+
+/// Whether a frame starts something that can wait for long, and can be cancelled.
+pub(super) const fn is_work(frame: &ClientFrame) -> bool {
+    matches!(
+        frame,
+        ClientFrame::Call { .. } | ClientFrame::Exchange { .. } | ClientFrame::Proxy { .. }
+    )
 }
 
 pub(super) fn call_in_doubt() -> ClientError {

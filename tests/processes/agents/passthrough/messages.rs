@@ -1,6 +1,8 @@
 //! The parts of a request and a response that pass, and those that must not.
 
 use quorate_client::CallRequest;
+use quorate_types::Digest;
+use quorate_types::problem::ProblemKind;
 use reqwest::Method;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -138,6 +140,8 @@ pub(super) async fn large_request_arrives_whole(cluster: &TestCluster) {
     let sent = send(request(cluster, Method::POST, "upload").body(body.clone()));
     let mut received = mock.next().await;
     assert!(received.body == body, "{} other bytes arrived", received.body.len());
+    let blob = cluster.client.get_blob(Digest::of(&body)).await;
+    assert_eq!(blob.expect_err("no blob").kind(), Some(ProblemKind::NotFound));
 
     received.answer(200, "stored").await;
     assert_eq!(status_and_text(sent).await, (200, "stored".to_owned()));

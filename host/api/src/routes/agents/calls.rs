@@ -190,10 +190,12 @@ pub(super) struct Events {
 
 impl Events {
     pub(super) fn start(api: &Api, spec: CallSpec, deadline: Instant) -> ApiResult<Self> {
+        // A streamed body has a budget of its own.
+        let bytes = if spec.has_streamed_body() { 0 } else { spec.body.len() };
         Ok(Self {
             until: deadline + GRACE,
             idempotent: spec.idempotent,
-            _permit: api.admission.admit_call(spec.body.len())?,
+            _permit: api.admission.admit_call(bytes)?,
             source: api.node.call(spec),
         })
     }

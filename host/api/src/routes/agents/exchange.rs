@@ -115,7 +115,7 @@ async fn report_with_writes(
 pub(crate) struct Outcome {
     results: Vec<Receipt>,
     replies: Vec<Receipt>,
-    work: PolledWork,
+    pub(crate) work: PolledWork,
 }
 
 impl Outcome {
@@ -131,8 +131,8 @@ impl TryFrom<Outcome> for Exchanged {
 
     fn try_from(Outcome { results, replies, work }: Outcome) -> Result<Self, RequestError> {
         if !work.heads.is_empty() {
-            let reason = "the native stream cannot carry an HTTP request; a worker that registers \
-                          with `passthrough` must poll over HTTP";
+            let reason = "an exchange on the native stream cannot carry an HTTP request; a worker \
+                          that registers with `passthrough` must poll over HTTP";
             return Err(RequestError::Invalid(reason.to_owned()));
         }
         let leases = work.leases.into_iter().map(Into::into).collect();
@@ -263,7 +263,7 @@ fn check_limits(exchange: &Exchange) -> Result<(), RequestError> {
 }
 
 /// Checks a token that is limited to namespaces against the worker, and returns the worker's.
-async fn namespace_limit(
+pub(crate) async fn namespace_limit(
     api: &Api,
     access: &Access,
     agent: AgentId,

@@ -3,6 +3,7 @@
 //! The method, the query and the headers belong to the agent. So this route has no row in the route
 //! table, which would check them, and takes its own options from `quorate-*` headers.
 
+mod body;
 mod request;
 mod response;
 
@@ -22,9 +23,11 @@ use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{ErrorCode, RequestError, TraceId};
 use tokio::time::Instant;
 
+pub(crate) use self::body::read_body;
 use super::calls::Events;
 use crate::server::access::Access;
-use crate::server::{ApiError, ApiResult, Shared, body};
+use crate::server::body::{drain, is_sent_unasked};
+use crate::server::{ApiError, ApiResult, Shared};
 
 const PREFIX: &str = "/v1/http/";
 
@@ -44,8 +47,8 @@ async fn serve(State(api): State<Shared>, request: Request) -> Response {
     let (mut parts, mut content) = request.into_parts();
     let access = parts.extensions.remove::<Access>().unwrap_or_default();
     let response = forward(api, access, &parts, &mut content).await.into_response();
-    if body::is_sent_unasked(&parts.headers) {
-        body::drain(&mut content).await;
+    if is_sent_unasked(&parts.headers) {
+        drain(&mut content).await;
     }
     response
 }

@@ -57,6 +57,10 @@ pub(crate) struct RegistrationBody {
     /// Whether the worker takes the requests to `/v1/http/CAPABILITY`. Implies `calls`.
     #[serde(default)]
     passthrough: bool,
+    /// Whether the worker reads a large request's body from `GET /v1/calls/{id}/body`, so that it
+    /// needs no blob.
+    #[serde(default)]
+    streamed_bodies: bool,
     /// The queues that the worker takes tasks from. With none, it serves every queue.
     #[serde(default)]
     #[schemars(inner(length(min = 1)))]
@@ -91,6 +95,7 @@ pub(crate) async fn register(
     let mut profile = AgentProfile::new(body.labels, body.weight, body.passthrough);
     profile.version = body.version;
     profile.pausing = body.pausing;
+    profile.streamed_bodies = body.streamed_bodies;
     profile.check()?;
 
     let spec = AgentSpec {

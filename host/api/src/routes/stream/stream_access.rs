@@ -41,6 +41,7 @@ pub(super) fn check(access: &Access, frame: &mut ClientFrame) -> Result<(), Requ
         ClientFrame::Call { spec, .. } => access.check_namespace(&spec.namespace),
         ClientFrame::KeepAlive { .. }
         | ClientFrame::Exchange { .. }
+        | ClientFrame::Proxy { .. }
         | ClientFrame::Cancel { .. }
         | ClientFrame::Unbind { .. }
         | ClientFrame::Unwatch { .. } => Ok(()),
@@ -60,6 +61,7 @@ pub(super) fn rejection(
         ClientFrame::Watch { id, .. } => ServerFrame::Changed(id, Err(error)),
         ClientFrame::Call { id, .. } => ServerFrame::Called(id, Err(error)),
         ClientFrame::Exchange { header: (id, _), .. } => ServerFrame::Exchanged(id, Err(error)),
+        ClientFrame::Proxy { header: (id, _), .. } => ServerFrame::Proxy(id, Err(error)),
         ClientFrame::Bind { .. }
         | ClientFrame::Unbind { .. }
         | ClientFrame::Unwatch { .. }

@@ -4,13 +4,13 @@ use quorate_types::RequestError;
 use quorate_types::kv::KvResponse;
 use quorate_types::stream_protocol::ClientFrame;
 
-use super::Session;
+use super::Connection;
 use crate::routes::frame_table::StreamRequest;
 use crate::server::audit::{AuditLine, deletes_keys};
 use crate::server::route::Audited;
 
 /// Starts a frame's line, if the table of frames asks for one.
-pub(super) fn line(session: &Session, frame: &ClientFrame) -> Option<AuditLine> {
+pub(super) fn line(connection: &Connection, frame: &ClientFrame) -> Option<AuditLine> {
     let row = StreamRequest::of(frame);
     let keys = if let ClientFrame::Kv { request, .. } = frame { Some(request) } else { None };
     let is_audited = match row.audited {
@@ -23,8 +23,14 @@ pub(super) fn line(session: &Session, frame: &ClientFrame) -> Option<AuditLine> 
     }
 
     let operation = row.frame.to_owned();
-    let line = AuditLine::new(&session.api, row.audited, session.origin, session.trace, operation);
-    line.set_caller(&session.access);
+    let line = AuditLine::new(
+        &connection.api,
+        row.audited,
+        connection.origin,
+        connection.trace,
+        operation,
+    );
+    line.set_caller(&connection.access);
     if let Some(request) = keys {
         line.set_namespace(&request.namespace);
         line.note_deletions(&request.operations);

@@ -22,7 +22,7 @@ use crate::server::connection::{Slot, over_budget};
 use crate::server::operation::OCTET_STREAM;
 use crate::server::{ApiError, ApiResult, Input};
 
-/// Bytes between the session and the response. When they are unread, the session waits.
+/// Bytes between the stream and the response. When they are unread, the stream waits.
 const PIPE_BYTES: usize = 64 << 10;
 
 raw_answer! {
@@ -44,14 +44,14 @@ pub(crate) async fn frame(input: &Input) -> ApiResult<Frames> {
     }
     let (api, access, trace) = (Arc::clone(&input.api), input.access.clone(), input.trace);
     let origin = Origin::new(Transport::Stream, &input.parts.extensions);
-    let permit = api.session_permit()?;
-    let (mut pipe, session_end) = tokio::io::duplex(PIPE_BYTES);
-    // Spawned, because the session revokes its lease after the response is dropped.
+    let permit = api.native_stream_permit()?;
+    let (mut pipe, connection_end) = tokio::io::duplex(PIPE_BYTES);
+    // Spawned, because the stream revokes its lease after the response is dropped.
     tokio::spawn(async move {
-        stream::run(api, access, origin, trace, session_end).await;
+        stream::run(api, access, origin, trace, connection_end).await;
         drop(permit);
     });
-    // If the session has ended, so does the response, without an answer.
+    // If the stream has ended, so does the response, without an answer.
     pipe.write_all(&request).await.ok();
     let frames = futures::stream::try_unfold(Some(pipe), move |pipe| async move {
         let Some(mut pipe) = pipe else { return Ok(None) };
@@ -74,7 +74,8 @@ fn is_endless(request: &[u8]) -> Result<bool, ApiError> {
             | ClientFrame::KeepAlive { .. }
             | ClientFrame::Submit { .. }
             | ClientFrame::Call { .. }
-            | ClientFrame::Exchange { .. },
+            | ClientFrame::Exchange { .. }
+            | ClientFrame::Proxy { .. },
         ) => Ok(false),
         Some(
             ClientFrame::Unbind { .. } | ClientFrame::Unwatch { .. } | ClientFrame::Cancel { .. },
@@ -86,7 +87,7 @@ fn is_endless(request: &[u8]) -> Result<bool, ApiError> {
     }
 }
 
-/// The session's next frame with its length, or `None` if the session has ended.
+/// The stream's next frame with its length, or `None` if the stream has ended.
 async fn next_frame(pipe: &mut DuplexStream) -> Option<Bytes> {
     let mut frame = vec![0; HEARTBEAT.len()];
     pipe.read_exact(&mut frame).await.ok()?;

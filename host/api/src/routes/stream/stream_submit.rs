@@ -40,7 +40,7 @@ pub(super) async fn submit(
 
 fn submission(api: &Api, session_trace: TraceId, mut spec: TaskSpec) -> Submission {
     if spec.trace == TraceId::default() {
-        // An exported trace must end, but a session can submit tasks for days.
+        // An exported trace must end, but a connection can submit tasks for days.
         let is_exported = api.node.tracer().is_some();
         spec.trace = if is_exported { api.ids.trace() } else { session_trace };
     }

@@ -1,6 +1,6 @@
-//! Calls and exchanges on the native stream.
+//! Calls, exchanges and a proxy's requests on the native stream.
 //!
-//! Both can wait for long, and a call may wait for a reply that comes later on the same stream. So
+//! All can wait for long, and a call may wait for a reply that comes later on the same stream. So
 //! they have a limit of their own, beyond which they are refused instead of blocking the reader.
 
 use std::collections::BTreeMap;
@@ -14,16 +14,17 @@ use quorate_types::http::Exchange;
 use quorate_types::kv::key::check_namespace;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::routing::CallHints;
-use quorate_types::stream_protocol::{CallOutput, ServerFrame, WORK_PERMITS_MAX};
+use quorate_types::stream_protocol::{CallOutput, ProxyRequest, ServerFrame, WORK_PERMITS_MAX};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, RequestError};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
+use super::stream_proxy::{ProxyRequests, can_answer_lazily};
 use crate::routes::agents::calls::joined;
 use crate::routes::stream::bounded;
 use crate::server::access::Access;
-use crate::server::outbox::{Outbox, put};
+use crate::server::outbox::{Outbox, Urgency, put};
 use crate::server::state::GRACE;
 use crate::server::{Api, Shared};
 
@@ -37,6 +38,7 @@ pub(super) struct InFlight {
     access: Access,
     outbox: Arc<Outbox>,
     permits: Arc<Semaphore>,
+    proxy: ProxyRequests,
     /// Dropping a request's sender cancels it.
     cancels: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
 }
@@ -44,7 +46,8 @@ pub(super) struct InFlight {
 impl InFlight {
     pub(super) fn new(api: Shared, access: Access, outbox: Arc<Outbox>) -> Self {
         let permits = Arc::new(Semaphore::new(WORK_PERMITS_MAX));
-        Self { api, access, outbox, permits, cancels: Mutex::default() }
+        let proxy = ProxyRequests::new(Arc::clone(&api), access.clone());
+        Self { api, access, outbox, permits, proxy, cancels: Mutex::default() }
     }
 
     pub(super) async fn call(
@@ -57,7 +60,7 @@ impl InFlight {
         let (api, deadline_ms) = (Arc::clone(&self.api), bounded(spec.deadline_ms));
         let spec = CallSpec { deadline_ms, key, broadcast: None, http: None, ..spec };
         let answer = async move { call(&api, spec).await };
-        self.spawn(tasks, request, answer, ServerFrame::Called).await;
+        self.spawn(tasks, request, answer, ServerFrame::Called, Urgency::Now).await;
     }
 
     pub(super) async fn exchange(
@@ -79,7 +82,19 @@ impl InFlight {
             .await
             .and_then(TryInto::try_into)
         };
-        self.spawn(tasks, (id, weight), answer, ServerFrame::Exchanged).await;
+        self.spawn(tasks, (id, weight), answer, ServerFrame::Exchanged, Urgency::Now).await;
+    }
+
+    pub(super) async fn proxy(
+        self: &Arc<Self>,
+        tasks: &mut JoinSet<()>,
+        ((id, timeout_ms), weight): ((u64, u64), u32),
+        request: ProxyRequest,
+    ) {
+        let urgency = if can_answer_lazily(&request) { Urgency::Soon } else { Urgency::Now };
+        let this = Arc::clone(self);
+        let answer = async move { this.proxy.run(request, bounded(timeout_ms)).await };
+        self.spawn(tasks, (id, weight), answer, ServerFrame::Proxy, urgency).await;
     }
 
     pub(super) fn has_requests(&self) -> bool {
@@ -117,6 +132,7 @@ impl InFlight {
         (id, weight): (u64, u32),
         answer: impl Future<Output = Result<T, RequestError>> + Send + 'static,
         frame: fn(u64, Result<T, RequestError>) -> ServerFrame,
+        urgency: Urgency,
     ) {
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_many_owned(weight) else {
             let what = "the table of this stream's calls and exchanges".to_owned();
@@ -133,7 +149,7 @@ impl InFlight {
                 answer = answer => frame(id, answer),
             };
             this.cancel(id);
-            this.outbox.put(|out| put(out, &answer)).await;
+            this.outbox.put_with(urgency, |out| put(out, &answer)).await;
             drop(permit);
         });
     }

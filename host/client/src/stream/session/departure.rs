@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::{Command, Exit, PendingRequest, SessionTask};
 use crate::stream::quorum::found;
+use crate::stream::work::is_work;
 
 #[derive(Default)]
 pub(super) struct Departure {
@@ -103,8 +104,4 @@ impl SessionTask {
         }
         false
     }
-}
-
-const fn is_work(frame: &ClientFrame) -> bool {
-    matches!(frame, ClientFrame::Call { .. } | ClientFrame::Exchange { .. })
 }

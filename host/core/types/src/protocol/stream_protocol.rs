@@ -17,9 +17,11 @@ use crate::http::{Exchange, Exchanged};
 use crate::id::{AgentId, PolicyEpoch};
 use crate::kv::{Changes, KvRead, KvReadResult, KvRequest, KvResponse, KvWatch, LeaseId};
 use crate::limits::FRAME_BYTES_MAX;
+use crate::passthrough::{RequestHead, ResponseHead};
 use crate::query::Consistency;
 use crate::task::TaskSpec;
 use crate::view::{CallSpec, Submitted};
+use crate::worker::{OutputPart, WorkerCall, WorkerCallId};
 
 /// The path to upgrade at.
 pub const PATH: &str = "/v1/stream";
@@ -124,11 +126,55 @@ pub enum ClientFrame {
         /// The reports and the poll.
         exchange: Box<Exchange>,
     },
-    /// Cancels a call or an exchange, which may then go unanswered. Not answered.
+    /// Cancels a call, an exchange or a proxy's request, which may then go unanswered. Not answered.
     Cancel {
         /// The number of the request.
         id: u64,
     },
+    /// A request of `quorate agent proxy`, answered by `ServerFrame::Proxy`. A node of an earlier
+    /// release closes the stream, so this needs feature level 27.
+    #[serde(rename = "p")]
+    Proxy {
+        /// The request number, and the timeout in milliseconds, not counting a poll's wait.
+        #[serde(rename = "i")]
+        header: (u64, u64),
+        /// The request.
+        #[serde(rename = "r")]
+        request: ProxyRequest,
+    },
+}
+
+/// A request of a worker that serves HTTP requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProxyRequest {
+    /// A poll for calls only, without reports. Answered by `ProxyAnswer::Calls`.
+    Poll(AgentId, Box<Exchange>),
+    /// A part of a response. Answered by `ProxyAnswer::Accepted` once the next part may follow.
+    #[serde(rename = "r")]
+    Respond {
+        /// The call.
+        call: WorkerCallId,
+        /// The head, which the first part must have.
+        head: Option<ResponseHead>,
+        /// The part of the body.
+        part: OutputPart,
+        /// Whether the part ends the response.
+        is_last: bool,
+    },
+}
+
+/// The answer to a [`ProxyRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProxyAnswer {
+    /// To `Poll`.
+    Calls {
+        /// The new calls, each with its head if it is an HTTP request.
+        calls: Vec<(Option<RequestHead>, WorkerCall)>,
+        /// The calls that the poll listed as running, and that have ended.
+        cancelled: Vec<WorkerCallId>,
+    },
+    /// To `Respond`.
+    Accepted,
 }
 
 /// An agent's whole reply to a call.
@@ -164,6 +210,9 @@ pub enum ServerFrame {
     Called(u64, Result<CallOutput, RequestError>),
     /// To `Exchange`.
     Exchanged(u64, Result<Exchanged, RequestError>),
+    /// To `Proxy`.
+    #[serde(rename = "p")]
+    Proxy(u64, Result<ProxyAnswer, RequestError>),
 }
 
 /// An error from encoding or decoding a frame.

@@ -20,7 +20,7 @@ use quorate_types::passthrough::{
 use quorate_types::routing::PREFIX_BYTES_MAX;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::CallSpec;
-use quorate_types::{Digest, ErrorCode, TraceId};
+use quorate_types::{ErrorCode, TraceId};
 
 use super::PREFIX;
 use crate::routes::agents::calls::hints;
@@ -83,9 +83,8 @@ pub(super) async fn call_of(
         hints: hints(&labels(headers)?, option(headers, COST)?)?,
         http: None,
     };
-    let blob;
-    (spec.body, blob) = read_body(api, headers, content).await?;
-    spec.http = Some(Box::new(Passthrough { head, blob }));
+    spec.http = Some(Box::new(Passthrough { head, blob: None }));
+    read_body(api, headers, content, &mut spec).await?;
     Ok(spec)
 }
 
@@ -170,12 +169,14 @@ async fn is_small(api: &Api, content: &mut Body) -> bool {
     has_ended
 }
 
-/// Returns the body. One that exceeds a frame is stored as a blob, and only its start is returned.
+/// Reads the body into the call. One that exceeds a frame stays in this node's memory, from which
+/// the agent reads it. If an agent cannot do that, or memory is short, the body becomes a blob.
 async fn read_body(
     api: &Api,
     headers: &HeaderMap,
     content: &mut Body,
-) -> ApiResult<(Bytes, Option<(Digest, u64)>)> {
+    spec: &mut CallSpec,
+) -> ApiResult<()> {
     const WHAT: &str = "the body of the request";
 
     let mut content = std::mem::take(content);
@@ -191,13 +192,23 @@ async fn read_body(
     };
     let whole = body::read(api, headers, content, WHAT, BLOB_BYTES_MAX).await?;
     if whole.len() <= CALL_BYTES_MAX {
-        return Ok((whole, None));
+        spec.body = whole;
+        return Ok(());
     }
 
-    // A slice would keep the whole body in memory for as long as the call lasts.
-    let start = Bytes::copy_from_slice(&whole[..PREFIX_BYTES_MAX]);
     let size = u64::try_from(whole.len()).unwrap_or(u64::MAX);
+    let can_stream = api.node.streams_bodies(&spec.requirements());
+    let http = spec.http.as_mut().ok_or_else(|| ApiError::unexpected("an HTTP request"))?;
+    if can_stream && let Some(held) = api.admission.hold_body(&whole) {
+        http.head.streamed_bytes = Some(size);
+        spec.body = held;
+        return Ok(());
+    }
+
+    // The policy sees the start. A slice would keep the whole body in memory for the whole call.
+    spec.body = Bytes::copy_from_slice(&whole[..PREFIX_BYTES_MAX]);
     let stored = tokio::time::timeout(Duration::from_millis(UPLOAD_MS), api.node.put_blob(whole));
     let digest = stored.await.map_err(|_elapsed| timed_out())??;
-    Ok((start, Some((digest, size))))
+    http.blob = Some((digest, size));
+    Ok(())
 }

@@ -8,15 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
-use quorate_types::http::{Exchange, HandedCall, Registered};
+use quorate_types::http::{Exchange, Registered};
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCallId};
-use serde::Deserialize;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::channel::{Channel, Polled};
 use super::relay::Relay;
 use super::upstream::Upstream;
-use crate::client::Client;
 use crate::error::ClientError;
 use crate::worker_loop::persist::{RETRY_PAUSE, is_transient};
 use crate::worker_loop::poll::CROSSING_WAIT_MS;
@@ -28,15 +27,8 @@ const POLL_WAIT_MS: u64 = 1_000;
 /// The node hands out no more calls than the agent has free slots.
 const POLL_CALLS_MAX: u32 = 1_024;
 
-/// The parts of an exchange's response that concern calls.
-#[derive(Default, Deserialize)]
-struct Polled {
-    calls: Vec<HandedCall>,
-    cancelled: Vec<WorkerCallId>,
-}
-
-pub(super) struct Session {
-    client: Client,
+pub(super) struct Polls {
+    channel: Arc<Channel>,
     upstream: Arc<Upstream>,
     agent: Registered,
     /// The polls that can take calls.
@@ -49,10 +41,10 @@ pub(super) struct Session {
     drain_until: Option<Instant>,
 }
 
-impl Session {
-    pub(super) fn new(client: Client, upstream: Arc<Upstream>, agent: Registered) -> Self {
+impl Polls {
+    pub(super) fn new(channel: Arc<Channel>, upstream: Arc<Upstream>, agent: Registered) -> Self {
         Self {
-            client,
+            channel,
             upstream,
             agent,
             polls: JoinSet::new(),
@@ -129,10 +121,10 @@ impl Session {
             exchange.wait_ms = CROSSING_WAIT_MS;
         }
 
-        let client = self.client.clone();
+        let channel = Arc::clone(&self.channel);
         let agent = self.agent.id;
         async move {
-            match client.exchange_as(agent, &exchange).await {
+            match channel.poll(agent, exchange).await {
                 Err(error) if is_transient(&error) => {
                     tracing::warn!(%error, "cannot poll yet");
                     sleep(RETRY_PAUSE).await;
@@ -152,7 +144,7 @@ impl Session {
 
         for handed in polled.calls {
             let id = handed.call.id;
-            let relay = Relay::new(self.client.clone(), Arc::clone(&self.upstream), handed);
+            let relay = Relay::new(Arc::clone(&self.channel), Arc::clone(&self.upstream), handed);
             self.running.insert(id, self.relays.spawn(relay.run()));
         }
     }
