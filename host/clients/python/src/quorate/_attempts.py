@@ -273,7 +273,13 @@ class Attempts:
             await self._post(f"{path}/{verb}", body)
 
         async def send(offset: int, chunk: bytes) -> None:
-            await post("output", offset=offset, chunk=to_inline(chunk))
+            body = {"offset": offset, "chunk": to_inline(chunk)}
+            if offset == 0:
+                # The caller waits for the first chunk, so that waits for no batch.
+                return await post("output", **body)
+
+            request = partial(self.link.live.call_output, id, body, timeout=10)
+            await self.persist(f"send {path}/output", request)
 
         is_streamed = call["reply"] and not call.get("swarm")
         with closing(Output(send if is_streamed else None, hold_back=True)) as output:

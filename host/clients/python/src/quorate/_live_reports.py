@@ -1,4 +1,4 @@
-"""Sends the renewals, events, output and progress of a worker's tasks in shared requests."""
+"""Sends the renewals, events, output and progress of a worker's jobs in shared requests."""
 
 from collections.abc import Callable
 from functools import partial
@@ -35,6 +35,13 @@ class LiveReports:
 
     async def output(self, task: str, body: Json, timeout: float) -> None:
         await self._send(self._streams, task, "output", body, None, timeout)
+
+    async def call_output(self, call: str, body: Json, timeout: float) -> None:
+        async def single(**options: Any) -> Json:
+            await self._http.command("POST", f"/v1/calls/{call}/output", body, **options)
+            return {}
+
+        await self._streams.send(single, lambda: {"call": call, "reply": body}, timeout)
 
     async def progress(self, task: str, body: Json, timeout: float) -> None:
         await self._send(self._streams, task, "progress", body, None, timeout)

@@ -111,10 +111,10 @@ class Output:
             self._sent_at = time.monotonic()
 
     def _should_pace(self) -> bool:
-        """Whether a task's small chunk can wait, to share a request with those of other tasks."""
+        """Whether a small chunk can wait, to share a request with those of other jobs."""
         is_streaming = time.monotonic() < self._sent_at + STREAM_IDLE
         is_small = 0 < len(self._data) - self.sent < _CHUNK_BYTES_MAX
-        return is_streaming and is_small and not self._hold_back
+        return is_streaming and is_small
 
 
 class ProgressSender:
