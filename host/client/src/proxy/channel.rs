@@ -16,7 +16,7 @@ use quorate_types::worker::{OutputPart, WorkerCallId};
 use quorate_types::{AgentId, Payload};
 use serde::Deserialize;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -25,7 +25,7 @@ use crate::worker::exchange::wait_of;
 
 /// The pause before a stream is opened again, and the longest that repeated failures make it.
 const REDIAL_PAUSE: Duration = Duration::from_secs(1);
-const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(60);
+const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The parts of an exchange's response that concern calls.
 #[derive(Default, Deserialize)]
@@ -53,8 +53,11 @@ impl Channel {
                 Ok(Some(stream)) => {
                     let broken = self.on_broken.notified();
                     *self.stream() = Some(stream);
+                    let opened_at = Instant::now();
                     broken.await;
-                    pause = REDIAL_PAUSE;
+                    if opened_at.elapsed() > pause {
+                        pause = REDIAL_PAUSE;
+                    }
                 }
                 Ok(None) => tracing::debug!("the native stream does not pass; using HTTP"),
                 Err(error) => tracing::debug!(%error, "cannot open the native stream; using HTTP"),
@@ -110,7 +113,9 @@ impl Channel {
         wait: Duration,
     ) -> Result<Option<ProxyAnswer>, ClientError> {
         let Some(stream) = self.stream().clone() else { return Ok(None) };
-        let error = match stream.proxy(request(), wait).await {
+        let request = request();
+        let is_part = matches!(request, ProxyRequest::Respond { .. });
+        let error = match stream.proxy(request, wait).await {
             Ok(answer) => return Ok(Some(answer)),
             Err(error) => error,
         };
@@ -118,7 +123,8 @@ impl Channel {
         match error.kind() {
             Some(ProblemKind::NotFound | ProblemKind::Conflict) => return Err(error),
             // Responses whose readers have stalled wait on the stream, and can fill its table.
-            Some(ProblemKind::Busy | ProblemKind::Timeout) => {}
+            Some(ProblemKind::Busy) => {}
+            Some(ProblemKind::Timeout) if is_part => {}
             _ => {
                 if self.stream().take_if(|current| current.is_same(&stream)).is_some() {
                     tracing::debug!(%error, "the native stream has failed; using HTTP");

@@ -45,7 +45,7 @@ struct Live {
 }
 
 impl Live {
-    /// The page that follows a topic's position, of about `bytes_max` at most.
+    /// The page that follows a topic's position. One of events has about `bytes_max` at most.
     fn page(
         &self,
         cx: &Ctx<'_>,
@@ -58,7 +58,7 @@ impl Live {
             Topic::Events(query) => {
                 Some(Page::Events(shard.events(query, bytes_max, |task| self.events.get(task))?))
             }
-            Topic::Output(task, position) => self.output.after(*task, *position, bytes_max),
+            Topic::Output(task, position) => self.output.after(*task, *position),
             Topic::Signal { session, turn, name } => {
                 (!shard.may_yet_await(session, *turn, name)).then_some(Page::Signal)
             }

@@ -7,6 +7,7 @@ use quorate_types::error::check_size;
 use quorate_types::http::Exchange;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::passthrough::ResponseHead;
+use quorate_types::service::NodePhase;
 use quorate_types::stream_protocol::{ProxyAnswer, ProxyRequest};
 use quorate_types::worker::{PolledWork, WorkerRequest};
 use quorate_types::{AgentId, Request, RequestError};
@@ -79,9 +80,9 @@ async fn poll(
         let reason = "a proxy's poll carries no reports, and must set `max_leases` to 0";
         return Err(RequestError::Invalid(reason.to_owned()));
     }
-    // The poll would end at once without work, and the proxy would send the next one here too.
-    if api.is_closing() {
-        return Err(RequestError::Unavailable("this node is stopping".to_owned()));
+    // A stream would keep the proxy at this node. Over HTTP, a load balancer can choose another.
+    if api.is_closing() || api.node.phase() != NodePhase::Serving {
+        return Err(RequestError::Unavailable("this node is drained or stopping".to_owned()));
     }
 
     let outcome = exchange::run(api, access, agent, exchange, deadline_ms).await?;

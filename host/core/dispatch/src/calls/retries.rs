@@ -177,9 +177,7 @@ impl Calls {
         let queue = self.backlog.get(&call.wanted);
         let is_worth_waiting = queue.is_some_and(|it| it.has_busy_agent(&call.too_late_for));
         if !is_worth_waiting || call.too_late_for.len() >= REFUSALS_MAX {
-            let busy = pool_busy(&call.wanted, OVERLOAD_RETRY_MS);
-            self.abandon(now, id, Outcome::Timeout);
-            return self.finish(now, id, Err(busy), cx);
+            return self.refuse_as_overloaded(now, id, cx);
         }
         match call.plan((now, id), Target { probe: false, ..target }, Cause::Refused, cx).next {
             Next::Retry { after_ms: 0, .. } => {}
@@ -193,6 +191,13 @@ impl Calls {
                 self.finish(now, id, Err(busy), cx);
             }
         }
+    }
+
+    pub(super) fn refuse_as_overloaded(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) {
+        let Some(call) = self.calls.get(&id) else { return };
+        let busy = pool_busy(&call.wanted, OVERLOAD_RETRY_MS);
+        self.abandon(now, id, Outcome::Timeout);
+        self.finish(now, id, Err(busy), cx);
     }
 
     pub(super) fn follow(

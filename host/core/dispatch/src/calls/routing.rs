@@ -57,7 +57,8 @@ enum Selection {
 }
 
 impl Calls {
-    /// Sends the next attempt, or else leaves the call in its pool's queue.
+    /// Sends the next attempt, or else leaves the call in its pool's queue. Ends the call if no agent
+    /// has time for it.
     pub(super) fn route(
         &mut self,
         now: Time,
@@ -116,7 +117,13 @@ impl Calls {
                 call.decided_by = Some((scope, epoch));
                 return Err(Obstacle::Declined);
             }
-            Selection::Declined(_) | Selection::ChoicesFull => return Err(Obstacle::ChoicesFull),
+            Selection::Declined(_) | Selection::ChoicesFull => {
+                if pool.table().rows().any(|(one, _open)| !call.too_late_for.contains(&one.agent)) {
+                    return Err(Obstacle::ChoicesFull);
+                }
+                self.refuse_as_overloaded(now, id, cx);
+                return Ok(());
+            }
         };
 
         let recorded = choice.as_ref().and_then(|choice| {

@@ -32,22 +32,42 @@ pub(crate) struct CallAttempt {
     pub(crate) spec: CallSpec,
 }
 
+/// The queue in which a call waits while its agents are full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Source<'a> {
+    pub(super) node: NodeId,
+    pub(super) capability: &'a str,
+    pub(super) is_http: bool,
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn of(key: CallKey, spec: &'a CallSpec) -> Self {
+        let capability = spec.capabilities.first().map_or("", String::as_str);
+        Self { node: key.from, capability, is_http: spec.http.is_some() }
+    }
+}
+
 impl CallAttempt {
-    /// Whether an agent that is at its `limit` takes the attempt all the same. `held` has the node
+    /// Whether an agent that is at its `limit` takes the attempt all the same. `held` has the source
     /// of each call that the agent has.
     ///
-    /// A node refills a slot as soon as its own call ends, and so would keep that slot for ever.
-    /// Another node's waiting calls may therefore exceed the limit, up to an equal share of it.
-    pub(super) fn is_owed_a_slot(&self, limit: usize, held: impl Iterator<Item = NodeId>) -> bool {
+    /// A queue refills a slot as soon as its own call ends, and so would keep that slot for ever.
+    /// The calls of another queue may therefore exceed the limit, up to an equal share of it.
+    pub(super) fn is_owed_a_slot<'a>(
+        &'a self,
+        limit: usize,
+        held: impl Iterator<Item = Source<'a>>,
+    ) -> bool {
         let waited = Duration::from_millis(self.spec.deadline_ms).saturating_sub(self.timeout);
         if !self.key.is_routed() || waited < STARVED_AFTER {
             return false;
         }
 
+        let source = Source::of(self.key, &self.spec);
         let held: Vec<_> = held.collect();
-        let own = held.iter().filter(|node| **node == self.key.from).count();
-        let nodes: BTreeSet<_> = held.iter().chain([&self.key.from]).collect();
-        held.len() < 2 * limit && own < (limit / nodes.len()).max(1)
+        let own = held.iter().filter(|other| **other == source).count();
+        let sources: BTreeSet<_> = held.iter().chain([&source]).collect();
+        held.len() < 2 * limit && own < (limit / sources.len()).max(1)
     }
 }
 

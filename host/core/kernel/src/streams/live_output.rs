@@ -70,13 +70,9 @@ pub(super) struct LiveOutput {
 }
 
 impl LiveOutput {
-    /// The output that directly follows a reader's position, if there is any.
-    pub(super) fn after(
-        &self,
-        task: TaskId,
-        position: OutputPosition,
-        bytes_max: usize,
-    ) -> Option<Page> {
+    /// All the output that directly follows a reader's position. The next chunk can replace any
+    /// that a page leaves out.
+    pub(super) fn after(&self, task: TaskId, position: OutputPosition) -> Option<Page> {
         // A deposed leader may still have an earlier attempt.
         let attempt = self.attempts.get(&task).filter(|it| it.number >= position.attempt)?;
         let offset = position.offset_in(attempt.number);
@@ -85,7 +81,7 @@ impl LiveOutput {
             return None;
         }
 
-        let bytes: Vec<u8> = attempt.recent.range(skipped..).take(bytes_max).copied().collect();
+        let bytes: Vec<u8> = attempt.recent.range(skipped..).copied().collect();
         Some(Page::Output(attempt.number, OutputPart { offset, bytes: bytes.into() }))
     }
 

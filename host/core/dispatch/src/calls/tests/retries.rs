@@ -372,3 +372,16 @@ fn default_policy_keeps_calls_on_their_node_until_its_agent_is_busier() {
     let agents: Vec<_> = router.sent.iter().map(|(_call, _attempt, agent)| *agent).collect();
     assert_eq!(agents, [3, 1, 2, 3, 1, 2]);
 }
+
+#[test]
+fn call_is_refused_once_only_agents_without_time_for_it_are_left() {
+    let mut router = Router::planning(2, &[Action::Requeue]);
+    router.start(false);
+    router.answer(Delivery::TooLate);
+    let busy = router.answer(Delivery::Busy);
+    assert!(router.ended.is_empty());
+
+    router.registry.remove(AgentId(busy));
+    router.advance(5);
+    assert!(matches!(router.ended[..], [Err(RequestError::Busy { .. })]), "{:?}", router.ended);
+}

@@ -28,7 +28,7 @@ pub(crate) use self::one_way::{Backlog, OneWay};
 use self::output::ResponseFlow;
 use self::timeouts::has_other_agents;
 use super::liveness::Liveness;
-use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, RunTime};
+use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, RunTime, Source};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::frame::{CallUpdate, Pull};
@@ -287,7 +287,7 @@ impl WorkerCalls {
         }
         let inbox = self.inbox(now, worker);
         let (held, call_time) = (inbox.held(), inbox.call_time);
-        if held >= limit && !attempt.is_owed_a_slot(limit, self.callers_of(worker)) {
+        if held >= limit && !attempt.is_owed_a_slot(limit, self.sources_of(worker)) {
             return key.send(cx, CallUpdate::Busy);
         }
         let had_to_wait = held + cx.view.leases_count(worker.0) >= slots_of(cx, worker);
@@ -314,11 +314,12 @@ impl WorkerCalls {
         self.hand_out(cx, worker);
     }
 
-    /// The node of each call that a worker has.
-    fn callers_of(&self, worker: Worker) -> impl Iterator<Item = NodeId> {
+    /// The source of each call that a worker has.
+    fn sources_of(&self, worker: Worker) -> impl Iterator<Item = Source<'_>> {
         let inbox = self.inboxes.get(&worker).into_iter();
         let nonces = inbox.flat_map(|inbox| inbox.queued.iter().chain(&inbox.running));
-        nonces.filter_map(|nonce| Some(self.table.get(nonce)?.key.from))
+        let calls = nonces.filter_map(|nonce| self.table.get(nonce));
+        calls.map(|call| Source::of(call.key, &call.spec))
     }
 
     pub(super) fn running(&self, cx: &Ctx<'_>) -> Vec<(CallKey, bool)> {

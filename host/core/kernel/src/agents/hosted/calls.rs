@@ -15,7 +15,7 @@ use quorate_types::{Incarnation, NodeId, Payload, Time};
 
 use super::supervision::CrashCause;
 use super::{HostedAgents, role_of};
-use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT};
+use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, Source};
 use crate::agents::redelivery_delay;
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
@@ -40,6 +40,13 @@ struct HostedCall {
     has_head: bool,
     /// Whether its status counts as a failure of the agent.
     is_server_error: bool,
+}
+
+impl HostedCall {
+    fn source(&self) -> Source<'_> {
+        let WorkOrder { capability, http, .. } = &self.order;
+        Source { node: self.key.from, capability, is_http: http.is_some() }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -126,7 +133,7 @@ impl HostedAgents {
         }
         let start_within = budget.and_then(|budget| self.table.wait_max(index, now, budget));
         let held = self.calls.table.values().filter(|call| call.order.agent == index);
-        let may_exceed = |limit| attempt.is_owed_a_slot(limit, held.map(|call| call.key.from));
+        let may_exceed = |limit| attempt.is_owed_a_slot(limit, held.map(|call| call.source()));
         if !self.table.admit_call(index, QUEUED_PER_SLOT, may_exceed) {
             return key.send(cx, CallUpdate::Busy);
         }

@@ -9,8 +9,8 @@ use crate::session::SessionId;
 use crate::task_event::{TaskEvent, TaskEventKind};
 use crate::worker::{OutputPart, OutputPosition, WorkerRequest};
 
-/// The bytes of a subscription that may be on their way to its reader. This is also about all the
-/// memory that a reader costs once it has stopped reading.
+/// The bytes of a subscription that may be on their way to its reader. With its last page, this is
+/// all the memory that a reader costs once it has stopped reading.
 pub const SUBSCRIPTION_WINDOW_BYTES: u64 = 128 << 10;
 
 /// Something to follow, with the position of its reader.
