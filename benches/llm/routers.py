@@ -106,6 +106,12 @@ class Processes:
         """The CPU time that each program and its descendants have used so far, by its command."""
         return {command: _cpu_seconds(pid) for pid, command in self._commands.items()}
 
+    def rss_bytes(self) -> int:
+        """The memory of all programs and their descendants."""
+        family = [member for pid in self._commands for member in _family(pid)]
+        pages = sum(int((member / "statm").read_text().split()[1]) for member in family)
+        return pages * os.sysconf("SC_PAGE_SIZE")
+
     def first_line(self, output: Path) -> Any:
         """Waits for the first line that a program prints, and returns it as JSON."""
         self.wait_until("a program's first line", lambda: "\n" in output.read_text())
@@ -124,19 +130,19 @@ class Processes:
 
 def model_servers(processes: Processes, count: int, speed_up: float) -> list[str]:
     """Starts servers with empty caches, and returns their URLs."""
-    program = Path(__file__).with_name("model_servers.py")
-    output = processes.start(sys.executable, str(program), str(count), str(speed_up))
+    script = Path(__file__).with_name("model_servers.py")
+    output = processes.start(sys.executable, str(script), str(count), str(speed_up))
     urls: list[str] = processes.first_line(output)
     return urls
 
 
-def _program(binary: Path | None) -> str:
+def program(binary: Path | None) -> str:
     return str(binary.resolve()) if binary else os.environ["QUORATE"]
 
 
 def cluster(processes: Processes, binary: Path | None) -> tuple[list[str], str]:
     """Starts three nodes, and returns their URLs and a token."""
-    command = [_program(binary), "dev", "--nodes", str(NODES), "--data", "data", "--output", "json"]
+    command = [program(binary), "dev", "--nodes", str(NODES), "--data", "data", "--output", "json"]
     started = processes.first_line(processes.start(*command))
     return started["urls"], started["token"]
 
@@ -145,16 +151,16 @@ def quorate(
     processes: Processes, upstreams: Sequence[str], policy: str | None, binary: Path | None = None
 ) -> list[Entry]:
     """Starts three nodes and a proxy for each upstream. Proxy `i` connects to node `i % 3`."""
-    program = _program(binary)
+    executable = program(binary)
     urls, token = cluster(processes, binary)
 
     for index, upstream in enumerate(upstreams):
-        command = [program, "agent", "proxy", upstream, "--url", urls[index % NODES]]
+        command = [executable, "agent", "proxy", upstream, "--url", urls[index % NODES]]
         command += ["--token", token, "--capability", "llm", "--name", f"model-{index}"]
         processes.start(*command, "--slots", str(_PROXY_SLOTS))
 
     if policy:
-        command = [program, "policy", "apply", policy, "--capability", "llm"]
+        command = [executable, "policy", "apply", policy, "--capability", "llm"]
         processes.run(*command, "--timeout", str(_TIMEOUT), "--output", "json")
 
     def has_all_proxies(url: str) -> bool:
@@ -191,8 +197,8 @@ def nginx(processes: Processes, upstream: str) -> Entry:
     upstream = upstream.removeprefix("http://")
     config.write_text(_NGINX_CONFIG.format(address=address, upstream=upstream))
 
-    program = os.environ["NGINX_BINARY"]
-    processes.start(program, "-p", str(processes.folder), "-c", str(config), "-e", "stderr")
+    binary = os.environ["NGINX_BINARY"]
+    processes.start(binary, "-p", str(processes.folder), "-c", str(config), "-e", "stderr")
     processes.wait_until("nginx", lambda: _get(f"http://{address}/health") is not None)
     return Entry(f"http://{address}")
 
@@ -208,18 +214,23 @@ def _get(url: str, token: str | None = None) -> bytes | None:
         return None
 
 
-def _cpu_seconds(pid: int) -> float:
-    """Includes the descendants that still run."""
+def _family(pid: int) -> list[Path]:
+    """The folders in /proc of a process, and of its descendants that still run."""
     process = Path(f"/proc/{pid}")
-    # The program's name may hold spaces. The user and system times are the 14th and 15th fields.
-    user, system = (process / "stat").read_text().rpartition(")")[2].split()[11:13]
-
     children = []
     for thread in process.glob("task/*/children"):
         with suppress(FileNotFoundError):
             children += thread.read_text().split()
-    own = (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
-    return own + sum(_cpu_seconds(int(child)) for child in children)
+    return [process, *(member for child in children for member in _family(int(child)))]
+
+
+def _cpu_seconds(pid: int) -> float:
+    ticks = 0
+    for member in _family(pid):
+        # The program's name may hold spaces. The user and system times are the 14th and 15th fields.
+        user, system = (member / "stat").read_text().rpartition(")")[2].split()[11:13]
+        ticks += int(user) + int(system)
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def _free_ports(count: int) -> list[int]:

@@ -1,6 +1,7 @@
 """Measures many slow streams: the CPU time per token, and the delay that each path adds.
 
 Every answer has one reader. It passes through a session on a Python worker, or through a proxy.
+A last table has the cost of requests and readers that wait.
 """
 
 import argparse
@@ -10,7 +11,7 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -18,6 +19,7 @@ from pathlib import Path
 
 import aiohttp
 
+import pressure
 import routers
 from client import Entry, ReplyError
 from compare import Row, percentile, positive, print_table
@@ -25,6 +27,9 @@ from routers import Processes, StartError
 
 _PACED = str(Path(__file__).with_name("paced.py"))
 _CLIENT = Path(__file__).parents[2] / "host/clients/python/src"
+_REQUESTS = 4_000
+_CALLERS = 32
+_PER_REQUEST = "CPU µs per 8 KiB request"
 _MADE = re.compile(rb"made=([\d.]+)")
 
 
@@ -36,7 +41,9 @@ class Answer:
     later: list[float]
 
 
-Open = Callable[[aiohttp.ClientSession, int, dict[str, float]], Awaitable[aiohttp.ClientResponse]]
+Open = Callable[
+    [aiohttp.ClientSession, int, Mapping[str, object]], Awaitable[aiohttp.ClientResponse]
+]
 
 
 def parse_options() -> argparse.Namespace:
@@ -46,7 +53,7 @@ def parse_options() -> argparse.Namespace:
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
     add = parser.add_argument
-    add("--only", choices=("sessions", "proxies"), help="run one part")
+    add("--only", choices=("sessions", "proxies", "pressure"), help="run one part")
     add("--answers", type=positive, default=200, help="concurrent answers")
     add("--tokens", type=positive, default=300, help="tokens per answer")
     add("--pause-ms", type=positive, default=25, help="time between tokens")
@@ -61,7 +68,7 @@ def _headers(entry: Entry) -> dict[str, str]:
 
 
 async def _open_completion(
-    entries: Sequence[Entry], http: aiohttp.ClientSession, number: int, asked: dict[str, float]
+    entries: Sequence[Entry], http: aiohttp.ClientSession, number: int, asked: Mapping[str, object]
 ) -> aiohttp.ClientResponse:
     entry = entries[number % len(entries)]
     message = {"role": "user", "content": json.dumps(asked)}
@@ -70,7 +77,7 @@ async def _open_completion(
 
 
 async def _open_turn(
-    entries: Sequence[Entry], http: aiohttp.ClientSession, number: int, asked: dict[str, float]
+    entries: Sequence[Entry], http: aiohttp.ClientSession, number: int, asked: Mapping[str, object]
 ) -> aiohttp.ClientResponse:
     entry = entries[number % len(entries)]
     url = f"{entry.url}/v1/sessions/chat/user-{number}/turns"
@@ -99,6 +106,25 @@ async def _read_all(open_answer: Open, count: int, tokens: int, pause: float) ->
 
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http:
         return await asyncio.gather(*map(read, range(count)))
+
+
+async def _ask_all(open_answer: Open) -> None:
+    async def ask() -> None:
+        for number in range(_REQUESTS // _CALLERS):
+            asked = {"tokens": 0.0, "pause": 0.0, "padding": "x" * 8192}
+            async with await open_answer(http, number, asked) as response:
+                if b"[DONE]" not in await response.read():
+                    raise ReplyError(f"{response.url} answered {response.status}")
+
+    async with aiohttp.ClientSession() as http:
+        await asyncio.gather(*(ask() for _ in range(_CALLERS)))
+
+
+def cpu_per_request(processes: Processes, open_answer: Open) -> float:
+    """In microseconds, for a prompt of 8 KiB that is answered at once."""
+    before = sum(processes.cpu_seconds().values())
+    asyncio.run(_ask_all(open_answer))
+    return 1e6 * (sum(processes.cpu_seconds().values()) - before) / _REQUESTS
 
 
 def measure(name: str, processes: Processes, open_answer: Open, options: argparse.Namespace) -> Row:
@@ -151,28 +177,30 @@ def through_proxies(options: argparse.Namespace) -> list[Row]:
             processes, [url], None, options.before
         )
 
-    rows = []
+    rows: list[Row] = []
     for name, start in starts.items():
         with ExitStack() as stack:
             model = Processes(stack)
             upstream = model.first_line(model.start(sys.executable, _PACED, "server"))
             processes = Processes(stack)
             open_answer = partial(_open_completion, start(processes, upstream))
-            rows.append(measure(name, processes, open_answer, options))
+            row = measure(name, processes, open_answer, options)
+            rows.append({**row, _PER_REQUEST: cpu_per_request(processes, open_answer)})
     return rows
 
 
 def main() -> None:
     options = parse_options()
-    rows = []
-    if options.only != "proxies":
-        rows.append(through_sessions("Session", None, _CLIENT, options))
+    if options.only in (None, "sessions"):
+        rows = [through_sessions("Session", None, _CLIENT, options)]
         if options.before or options.before_client:
             client = options.before_client or _CLIENT
             rows.append(through_sessions("Session, before", options.before, client, options))
-    if options.only != "sessions":
-        rows += through_proxies(options)
-    print_table(rows, options.json)
+        print_table(rows, options.json)
+    if options.only in (None, "proxies"):
+        print_table(through_proxies(options), options.json)
+    if options.only in (None, "pressure"):
+        print_table(pressure.measure(options.before), options.json)
 
 
 if __name__ == "__main__":
