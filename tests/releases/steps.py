@@ -138,10 +138,24 @@ def manual(setup: Setup, release: str, arguments: Command, cwd: Path) -> Outcome
     return as_one_test(setup, "manual", setup.in_cluster(sys.executable, script, *arguments), cwd)
 
 
+def follow_moved_modules(tests: Path) -> None:
+    """A release's tests spy on a few private names. Those that have only moved need no exception."""
+    moved = {
+        "quorate._workflow.writes": "quorate._journal_writes",
+        "quorate._workflow.link import Link": "quorate._http_link import HttpLink as Link",
+    }
+    for file in tests.glob("test_*.py"):
+        source = file.read_text()
+        for old, new in moved.items():
+            source = source.replace(old, new)
+        file.write_text(source)
+
+
 def python(setup: Setup, release: str) -> Outcomes:
     folder = python_environment(setup)
     interpreter = folder / "venv/bin/python"
     tests = checkout(setup, release) / "host/clients/python/tests"
+    follow_moved_modules(tests)
     report = folder / f"{release}.json"
 
     command = setup.in_cluster(interpreter, HERE / "unittests.py", tests, setup.pattern, report)
