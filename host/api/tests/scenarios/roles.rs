@@ -9,9 +9,10 @@ use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::restriction::Restriction;
 use quorate_types::service::{Consistency, WorkflowRequest};
 use quorate_types::stream_protocol::{
-    ClientFrame, PROTOCOL, ServerFrame, put_frame, read_frame, take_frame,
+    ClientFrame, PROTOCOL, ProxyRequest, ServerFrame, put_frame, read_frame, take_frame,
 };
 use quorate_types::view::CallSpec;
+use quorate_types::worker::{OutputPart, WorkerCallId};
 use quorate_types::{AgentId, Incarnation, NodeId, Request, TaskSpec, Time, TraceId};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -350,7 +351,18 @@ async fn every_stream_request_checks_the_role_and_the_namespace() {
         http: None,
     };
     let poll = Exchange::new(Incarnation(1), 0, 0);
+    let proxy = |request| ("proxy", ClientFrame::Proxy { header, request });
+    let mut calls_only = poll.clone();
+    calls_only.max_leases = Some(0);
+    let respond = ProxyRequest::Respond {
+        call: WorkerCallId { node: NodeId(1), agent: AgentId(1), nonce: 2 },
+        head: None,
+        part: OutputPart { offset: 0, bytes: "hello".into() },
+        is_last: true,
+    };
     let frames = [
+        proxy(ProxyRequest::Poll(AgentId(1), Box::new(calls_only))),
+        proxy(respond),
         ("read", read(KvRead::Get { namespace: namespace(), key: key() })),
         ("read", read(KvRead::Lease(lease))),
         ("watch", ClientFrame::Watch { id: 1, watch }),
