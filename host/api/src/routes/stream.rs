@@ -10,6 +10,7 @@ mod stream_audit;
 pub(super) mod stream_fallback;
 mod stream_proxy;
 mod stream_submit;
+mod stream_weights;
 pub(super) mod stream_work;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,11 +26,10 @@ use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{KvOperation, KvRead, KvRequest, KvWatch, LeaseId};
-use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use quorate_types::service::{Consistency, op};
 use quorate_types::stream_protocol::{
-    ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, permits_for,
-    read_frame, take_frame,
+    ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, read_frame,
+    take_frame,
 };
 use quorate_types::{GroupId, RequestError, TaskSpec, TraceId};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -37,6 +37,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use self::stream_audit::BatchLines;
+use self::stream_weights::{read_reply_bytes, reply_bytes, weight};
 use self::stream_work::InFlight;
 use crate::server::access::Access;
 use crate::server::admission::NewWork;
@@ -478,25 +479,6 @@ fn is_gated(request: &KvRequest) -> bool {
     request.operations.iter().all(|one| matches!(one, KvOperation::Op(_) | KvOperation::Txn(_)))
 }
 
-/// Upper bound on the reply size: an error may quote a key, and a get may return a maximal value.
-fn reply_bytes(request: &KvRequest) -> usize {
-    request.operations.len() * KEY_BYTES_MAX + request.read_count() * KV_VALUE_BYTES_MAX
-}
-
-/// Upper bound on the reply size of a read frame. Other frames have short replies and count as 0.
-fn read_reply_bytes(message: &ClientFrame) -> usize {
-    let ClientFrame::Read { reads, .. } = message else { return 0 };
-    let found = |read: &KvRead| match read {
-        KvRead::Get { .. } | KvRead::Lease(_) | KvRead::Lock { .. } => KV_VALUE_BYTES_MAX,
-        KvRead::Range { .. } | KvRead::Leases { .. } | KvRead::Locks { .. } => FRAME_BYTES_MAX / 4,
-    };
-    reads.iter().map(found).sum::<usize>().min(FRAME_BYTES_MAX)
-}
-
-fn weight(bytes: usize) -> u32 {
-    permits_for(bytes).min(IN_FLIGHT_MAX)
-}
-
 pub(super) fn bounded(timeout_ms: u64) -> u64 {
     timeout_ms.clamp(1, DEADLINE_MS_MAX)
 }
@@ -504,6 +486,7 @@ pub(super) fn bounded(timeout_ms: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use quorate_types::kv::{KvReadResult, KvRecord, Op, Revision};
+    use quorate_types::limits::FRAME_BYTES_MAX;
 
     use super::*;
 

@@ -266,8 +266,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "stream a part of the reply to a call: {offset, chunk}").effect(Effect::Reply),
     route!(Post "/v1/calls/{id}/response", WORKER, Call, attempts::response(body),
         "send a part of the response to an HTTP request: {head, offset, chunk, end}").effect(Effect::Reply),
-    route!(Get "/v1/calls/{id}/body", WORKER, Call, passthrough::read_body(),
-        "read the streamed body of a large HTTP request"),
+    route!(Get "/v1/calls/{id}/body", WORKER, Call, passthrough::read_body(), "read a large request's body"),
     route!(Post "/v1/calls/{id}/defer", WORKER, Call, attempts::defer_call(body),
         "try a call again later: {delay_ms, reason}").effect(Effect::Reply),
 

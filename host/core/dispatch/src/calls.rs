@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_policy::failure::guard::Next;
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::cbor::DecodeError;
@@ -40,6 +39,7 @@ use crate::version_stats::StatsByVersion;
 use crate::versions::Versions;
 
 mod backlog;
+mod body;
 mod delivery;
 mod reply;
 mod retries;
@@ -56,8 +56,6 @@ pub use waiting::HTTP_WAIT_MAX;
 const CALLS_MAX: usize = 10_000;
 /// The shortest delay before a waiting call is tried again, unless a slot has been freed.
 const BUSY_WAIT: Duration = Duration::from_millis(5);
-/// A part of a streamed body is small enough not to delay the other responses between two nodes.
-const BODY_PART_BYTES: usize = 256 << 10;
 /// The delay that a caller is told when a pool's queue is too long for the call's deadline.
 const OVERLOAD_RETRY_MS: u64 = 250;
 
@@ -317,28 +315,6 @@ impl Calls {
     pub fn started_by(&self, until: Time) -> impl Iterator<Item = (CallId, Option<&Requirements>)> {
         let started = self.calls.iter().filter(move |(_id, call)| call.started_at <= until);
         started.map(|(id, call)| (*id, call.current.is_none().then_some(&*call.wanted)))
-    }
-
-    /// A part of a call's streamed body, for the node that has its current attempt.
-    ///
-    /// # Errors
-    /// `Conflict` if that attempt has ended, or its response has begun.
-    pub fn body_part(
-        &self,
-        reader: NodeId,
-        (id, attempt): (CallId, u32),
-        offset: u64,
-    ) -> Result<Bytes, RequestError> {
-        let call = self.calls.get(&id).filter(|call| {
-            call.attempts == attempt && call.is_at(reader) && !call.reply.has_begun()
-        });
-        let Some(Call { spec, .. }) = call.map(Box::as_ref) else {
-            let reason = "the request has ended, or its response has begun".to_owned();
-            return Err(RequestError::Conflict(reason));
-        };
-
-        let start = usize::try_from(offset).unwrap_or(usize::MAX).min(spec.body.len());
-        Ok(spec.body.slice(start..spec.body.len().min(start + BODY_PART_BYTES)))
     }
 
     /// Returns the next effect. Call until it returns `None`.

@@ -1,4 +1,4 @@
-//! What a proxied request costs: the HTTP requests of its proxy, and the blobs of its body.
+//! Counts the HTTP requests that a proxy sends, and the blobs that a request's body leaves.
 
 use quorate_types::http::Registration;
 use quorate_types::routing::AgentProfile;

@@ -1,5 +1,5 @@
-//! What an external worker reports about a call that it has taken: the end of the reply, a failure,
-//! or that it wants the call again later. `output` has the parts of a reply.
+//! Handles an external worker's report on a call: the end of the reply, a failure, or a request to
+//! get the call again later. `output` has the parts of a reply.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
